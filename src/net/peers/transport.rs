@@ -35,10 +35,14 @@ const WINDOW_BYTES: u32 = 4 << 20;
 /// 65,507 bytes.
 const BULK_PACKET_BYTES: u16 = 6500;
 
-/// Packets of a slot transfer for each acknowledgement. An acknowledgement costs both ends about as
-/// much as a packet. Eight large packets are a fifth of the initial window and eight small ones a
-/// twentieth, so the sender does not have to wait.
-const BULK_PACKETS_PER_ACK: u32 = 8;
+/// Packets that may wait for an acknowledgement. One that is sent alone costs both ends as much as a
+/// packet with data, so it should wait for the next request or reply. Eight large packets are a fifth
+/// of the initial window and eight small ones a twentieth, so the sender does not have to wait.
+const PACKETS_PER_ACK: u32 = 8;
+
+/// The longest wait of an acknowledgement. After heavy loss a window may hold fewer than
+/// [`PACKETS_PER_ACK`], and the sender then pauses for this long.
+const ACK_DELAY: Duration = Duration::from_millis(5);
 
 /// The assumed round trip until one is measured. A lost first packet is sent again after three of
 /// them.
@@ -103,12 +107,16 @@ fn transport(config: &LaneConfig) -> TransportConfig {
         .mtu_discovery_config(Some(MtuDiscoveryConfig::default()))
         .enable_segmentation_offload(config.segmentation_offload)
         .congestion_controller_factory(Arc::new(cubic));
-    if config.hello.lane == BULK_LANE {
+    // The first lane carries only the few messages about the cluster.
+    if config.hello.lane != 0 {
         let mut acks = AckFrequencyConfig::default();
-        acks.ack_eliciting_threshold(VarInt::from_u32(BULK_PACKETS_PER_ACK));
+        acks.ack_eliciting_threshold(PACKETS_PER_ACK.into()).max_ack_delay(Some(ACK_DELAY));
+        transport.ack_frequency_config(Some(acks));
+    }
+    if config.hello.lane == BULK_LANE {
         let mut packets = MtuDiscoveryConfig::default();
         packets.upper_bound(BULK_PACKET_BYTES);
-        transport.ack_frequency_config(Some(acks)).mtu_discovery_config(Some(packets));
+        transport.mtu_discovery_config(Some(packets));
     }
     transport
 }
@@ -184,8 +192,8 @@ mod tests {
         LaneConfig::new(certificate, hello, (Ipv4Addr::LOCALHOST, 0).into())
     }
 
-    /// The packet size between two nodes on this lane, once it has reached `goal` or time is up.
-    async fn packet_bytes(lane: u16, goal: u16) -> u16 {
+    /// Both ends of a connection on this lane.
+    async fn connected(lane: u16) -> (quinn::Connection, quinn::Connection) {
         let config = config(lane);
         let open = || {
             let socket = socket(config.listen, config.socket_buffer_bytes).unwrap();
@@ -196,7 +204,12 @@ mod tests {
         let dialled = one.connect_with(client, other.local_addr().unwrap(), "node").unwrap();
         let accepted = async { other.accept().await.unwrap().await.unwrap() };
         let (dialled, accepted) = tokio::join!(dialled, accepted);
-        let dialled = dialled.unwrap();
+        (dialled.unwrap(), accepted)
+    }
+
+    /// The packet size between two nodes on this lane, once it has reached `goal` or time is up.
+    async fn packet_bytes(lane: u16, goal: u16) -> u16 {
+        let (dialled, accepted) = connected(lane).await;
         let bytes = || [&dialled, &accepted].map(|link| link.stats().path.current_mtu);
         let grown = async {
             while bytes() != [goal; 2] {
@@ -215,5 +228,20 @@ mod tests {
         // Without a slot transfer quinn's default applies. Larger probe packets could be dropped
         // while clients wait.
         assert_eq!(runtime.block_on(packet_bytes(1, 1452)), 1452);
+    }
+
+    #[tokio::test]
+    async fn few_packets_only_acknowledge() {
+        const PACKETS: u64 = 2000;
+        let (dialled, accepted) = connected(1).await;
+        let (mut send, _) = dialled.open_bi().await.unwrap();
+        send.write_all(b"x").await.unwrap();
+        let (_, mut recv) = accepted.accept_bi().await.unwrap();
+        for _ in 0..PACKETS {
+            recv.read_exact(&mut [0]).await.unwrap();
+            send.write_all(b"x").await.unwrap();
+        }
+        let acks = accepted.stats().udp_tx.datagrams;
+        assert!(acks < PACKETS / 3, "{acks}; by default, every second packet is acknowledged");
     }
 }
