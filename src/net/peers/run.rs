@@ -16,7 +16,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::{Notify, Semaphore, watch};
-use tokio::task::spawn_local;
+use tokio::task::{JoinSet, spawn_local, yield_now};
 use tokio::time::{sleep, timeout};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -27,6 +27,9 @@ const HELLO: Duration = Duration::from_millis(PEER_HELLO_MS);
 
 /// A link that lasted this long was healthy, so its node is dialled again without a long pause.
 const GOOD_LINK: Duration = Duration::from_secs(1);
+
+/// Frames of this many bytes fill the smallest packet of QUIC.
+const FULL_PACKET_BYTES: usize = 1200;
 
 /// Accepts connections until the endpoint is closed.
 pub(super) async fn accept(running: Rc<RunningLane>) {
@@ -185,12 +188,10 @@ async fn run(running: Rc<RunningLane>, mut greeted: GreetedPeer) -> Result<(), L
     let _guard = LinkGuard { running: &running, link: &link, _finished: finished_sender };
     handler.linked(Arc::clone(&link));
     greeted.frames.set_bytes_max(shared.config.frame_bytes_max);
-    let why = tokio::select! {
-        biased;
-        why = read(&link, handler, greeted.recv, greeted.frames) => why,
-        why = write(&link, &ready, greeted.send) => why,
-    };
-    link.end(&why);
+    // In a task of its own, so that neither direction polls the other. It ends with this one.
+    let (mut writer, outgoing) = (JoinSet::new(), Arc::clone(&link));
+    writer.spawn_local(async move { outgoing.end(&write(&outgoing, &ready, greeted.send).await) });
+    link.end(&read(&link, handler, greeted.recv, greeted.frames).await);
     Ok(())
 }
 
@@ -261,6 +262,7 @@ async fn write(link: &Link, ready: &Notify, mut send: SendStream) -> String {
         link.swap_outgoing(&mut bytes);
         if bytes.is_empty() {
             ready.notified().await;
+            coalesce(link).await;
             continue;
         }
         // quinn copies each piece and keeps the copy until the peer acknowledges it.
@@ -270,6 +272,18 @@ async fn write(link: &Link, ready: &Notify, mut send: SendStream) -> String {
                 Err(WriteError::ConnectionLost(loss)) => return loss.to_string(),
                 Err(error) => return error.to_string(),
             }
+        }
+    }
+}
+
+/// Lets the other tasks of this thread add frames to a packet that has room. A packet costs several
+/// times as much as a request. No timer is involved, so an idle thread goes on at once.
+async fn coalesce(link: &Link) {
+    // The first yield ends the tasks that are ready, and polls the sockets. The second one handles
+    // the input that this poll found.
+    for _ in 0..2 {
+        if link.bytes_waiting() < FULL_PACKET_BYTES {
+            yield_now().await;
         }
     }
 }
@@ -297,5 +311,38 @@ impl RedialBackoff {
         let pause_us = self.us - self.random % (self.us / 2);
         self.us = (2 * self.us).min(*PEER_REDIAL_MS.end() * 1000);
         Duration::from_micros(pause_us)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::wire::append_frame;
+    use futures_util::FutureExt;
+    use tokio::net::UnixDatagram;
+
+    fn send(link: &Link, bytes: usize) {
+        link.send(|into| append_frame(into, |into| into.resize(into.len() + bytes, 0))).unwrap();
+    }
+
+    #[tokio::test]
+    async fn waiting_input_shares_the_packet() {
+        let link = Arc::new(Link::detached(NodeId(1), 1, 1 << 20, || {}));
+        let (client, server) = UnixDatagram::pair().unwrap();
+        let replies = Arc::clone(&link);
+        tokio::spawn(async move {
+            server.recv(&mut [0]).await.unwrap();
+            // Input passes through several tasks, as in quinn.
+            tokio::spawn(async move { send(&replies, 6) });
+        });
+        let writer = tokio::spawn(async move {
+            client.send(b"x").await.unwrap();
+            send(&link, 6);
+            coalesce(&link).await;
+            assert_eq!(link.bytes_waiting(), 20);
+            send(&link, FULL_PACKET_BYTES);
+            assert!(coalesce(&link).now_or_never().is_some(), "a full packet does not wait");
+        });
+        writer.await.unwrap();
     }
 }
