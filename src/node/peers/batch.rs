@@ -1,7 +1,7 @@
 //! The messages of one batch of requests to other nodes: forwarded requests, and copies of items
 //! that were written here.
 
-use super::completion::{CallSet, Completion, RequiredCalls};
+use super::completion::{BatchQuorums, CallSet, Completion, RequiredCalls};
 use super::reply_memory::ReplyShare;
 use crate::item::{Expiry, Timestamp, Version};
 use crate::limits::{
@@ -12,6 +12,7 @@ use crate::memcache::Protocol;
 use crate::ring::NodeId;
 use crate::store::StoredItem;
 use crate::wire;
+use smallvec::SmallVec;
 use std::sync::Arc;
 
 /// Everything that one batch sends, gathered until the batch ends: one message for each node and
@@ -20,7 +21,7 @@ use std::sync::Arc;
 pub(in crate::node) struct OutgoingBatch {
     /// One call for each entry.
     pub(in crate::node) calls: Vec<OutgoingCall>,
-    required: Vec<RequiredCalls>,
+    required: BatchQuorums,
     /// Calls that carry copies of what the current request wrote.
     copy_calls: CallSet,
     /// The number of requests and items, and their bytes.
@@ -45,7 +46,7 @@ pub(in crate::node) struct OutgoingCall {
 
 #[derive(Debug)]
 pub(in crate::node) enum CallBody {
-    Execute { executor: wire::ExecuteAs, requests: Vec<BatchedRequest> },
+    Execute { executor: wire::ExecuteAs, requests: SmallVec<[BatchedRequest; 1]> },
     Replicate(Vec<BatchedItem>),
 }
 
@@ -126,8 +127,11 @@ impl OutgoingBatch {
             CallBody::Execute { executor: other, .. } => *other == executor,
             CallBody::Replicate(_) => false,
         };
-        let call = self.call_to(to, fits, || CallBody::Execute { executor, requests: Vec::new() });
+        let call =
+            self.call_to(to, fits, || CallBody::Execute { executor, requests: SmallVec::new() });
         let OutgoingCall { body, bytes, .. } = &mut self.calls[usize::from(call)];
+        let len = parts.iter().map(|part| part.len()).sum();
+        bytes.reserve(len);
         for part in parts {
             bytes.extend_from_slice(part);
         }
@@ -136,7 +140,7 @@ impl OutgoingBatch {
         };
         requests.push(BatchedRequest { protocol, is_read, end: bytes.len() });
         self.parts += 1;
-        self.bytes += parts.iter().map(|part| part.len()).sum::<usize>();
+        self.bytes += len;
         let request = requests.len() as u16 - 1;
         if request == 0 {
             self.required.push(RequiredCalls::of(call));
@@ -191,6 +195,8 @@ impl OutgoingBatch {
         let CallBody::Replicate(items) = body else {
             unreachable!("the call was chosen for copies")
         };
+        // The store copies whole words.
+        bytes.reserve(key.len() + item.value_len().next_multiple_of(4));
         bytes.extend_from_slice(key);
         let key_end = bytes.len();
         let meta = item.meta();
@@ -226,7 +232,7 @@ impl OutgoingBatch {
         calls
     }
 
-    pub(in crate::node) fn into_parts(self) -> (Vec<OutgoingCall>, Vec<RequiredCalls>) {
+    pub(in crate::node) fn into_parts(self) -> (Vec<OutgoingCall>, BatchQuorums) {
         (self.calls, self.required)
     }
 

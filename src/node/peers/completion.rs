@@ -4,6 +4,7 @@ use super::replies::{PeerDigests, Replies};
 use super::reply_memory::ReplyShare;
 use crate::item::Timestamp;
 use crate::lock::Locked;
+use smallvec::SmallVec;
 use std::sync::{Arc, Mutex};
 use std::task::Waker;
 
@@ -44,6 +45,9 @@ pub(in crate::node) struct RequiredCalls {
     pub(in crate::node) calls: CallSet,
     pub(in crate::node) min_successes: u8,
 }
+
+/// All quorums that a batch waits for. Most batches have so few that they need no allocation.
+pub(in crate::node) type BatchQuorums = SmallVec<[RequiredCalls; 2]>;
 
 impl RequiredCalls {
     /// Waits for the end of this call. Only [`CallOutcome::Accepted`] meets the requirement. The
@@ -106,8 +110,8 @@ pub(in crate::node) struct Completion {
 
 #[derive(Debug)]
 struct CompletionState {
-    call_states: Vec<CallState>,
-    required: Vec<RequiredCalls>,
+    call_states: SmallVec<[CallState; 2]>,
+    required: BatchQuorums,
     waker: Option<Waker>,
     /// The time at which the task was woken early, if it was.
     alarm: Option<Timestamp>,
@@ -150,7 +154,7 @@ impl CompletionState {
 impl Completion {
     /// Creates the completion of `calls` calls. It is over once the outcome of every requirement is
     /// known.
-    pub(in crate::node) fn new(calls: usize, required: Vec<RequiredCalls>) -> Self {
+    pub(in crate::node) fn new(calls: usize, required: BatchQuorums) -> Self {
         let call_states = std::iter::repeat_with(CallState::default).take(calls).collect();
         let state = CompletionState {
             call_states,

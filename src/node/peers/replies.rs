@@ -3,6 +3,7 @@
 use crate::limits::BUDGET_STEP_BYTES;
 use crate::net::Reserved;
 use crate::wire::{Executed, Reply};
+use smallvec::SmallVec;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -12,7 +13,7 @@ use std::sync::Arc;
 pub(in crate::node) struct Replies {
     /// The replies for clients, one after the other.
     bytes: Vec<u8>,
-    ranges: Vec<ReplyRange>,
+    ranges: SmallVec<[ReplyRange; 1]>,
     /// The number of answered requests, if others were left because the replies were too large.
     pub(in crate::node) answered_before_limit: Option<usize>,
     _memory: Option<Reserved>,
@@ -62,7 +63,7 @@ impl Replies {
             Reply::ReplyLimitReached => ReplyRange::LimitReached,
             Reply::Unacknowledged => ReplyRange::Unacknowledged,
         };
-        let ranges: Vec<ReplyRange> = executed.replies.iter().map(to_range).collect();
+        let ranges: SmallVec<_> = executed.replies.iter().map(to_range).collect();
         let is_unanswered =
             |reply: &ReplyRange| matches!(reply, ReplyRange::LimitReached | ReplyRange::Dropped);
         let is_answered = |reply: &&ReplyRange| {

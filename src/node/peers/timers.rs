@@ -5,6 +5,9 @@ use crate::item::Timestamp;
 use crate::lock::Locked;
 use std::sync::{Arc, Mutex, Weak};
 
+/// How many timers a new one checks for completions that are gone.
+const RECENT_TIMERS: usize = 8;
+
 /// Completions that wake up at a given time if they are still pending. Most are done long before,
 /// so the entries hold weak references.
 #[derive(Debug, Default)]
@@ -13,7 +16,12 @@ pub(in crate::node) struct WakeTimers(Mutex<Vec<(Timestamp, Weak<Completion>)>>)
 impl WakeTimers {
     /// Wakes the task behind `completion` at this time if it is still pending.
     pub(in crate::node) fn wake_at(&self, completion: &Arc<Completion>, at: Timestamp) {
-        self.0.locked().push((at, Arc::downgrade(completion)));
+        let mut timers = self.0.locked();
+        // A timer keeps the memory of its completion. Freeing it here, while it is in the processor's
+        // cache, costs less than on the control thread.
+        let recent = timers.len().saturating_sub(RECENT_TIMERS);
+        timers.extract_if(recent.., |(_, it)| it.strong_count() == 0).for_each(drop);
+        timers.push((at, Arc::downgrade(completion)));
     }
 
     /// Whether no timer is set.
@@ -79,6 +87,17 @@ mod tests {
         timers.end_pauses();
         assert!(pause.is_over(Waker::noop()));
         assert!(!call.is_alarmed() && !call.is_over(Waker::noop()) && !timers.is_empty());
+        timers.wake_due(LATER);
+        assert!(call.is_alarmed());
+    }
+
+    #[test]
+    fn timers_of_finished_batches_are_dropped() {
+        let (timers, _pause, call) = new_timers();
+        for _ in 0..100 {
+            timers.wake_at(&Arc::new(Completion::for_all(1)), LATER);
+        }
+        assert_eq!(timers.0.locked().len(), 3);
         timers.wake_due(LATER);
         assert!(call.is_alarmed());
     }

@@ -16,6 +16,7 @@ use crate::node::observe::latency::RequestCounts;
 use crate::node::peers::batch::{OutgoingCall, RequestRef, SentBatch};
 use crate::node::peers::completion::{CallOutcome, Completion};
 use crate::node::peers::reply_memory::Permit;
+use smallvec::SmallVec;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -96,7 +97,7 @@ impl PendingBatch {
     pub(super) fn settle(&mut self, protocol: Protocol, router: &Router) {
         let is_timed_out = self.is_timed_out(router.now());
         let rounds = self.rounds.iter().enumerate();
-        let rounds: Vec<RoundProgress<'_>> =
+        let rounds: SmallVec<[RoundProgress<'_>; 1]> =
             rounds.map(|round| RoundProgress::of(round, &self.replies, router)).collect();
         if let Some(answered) = rounds.iter().filter_map(RoundProgress::answered_before_limit).max()
         {
@@ -164,7 +165,7 @@ fn put_in(mut out: Output, replies: &[PendingReply]) -> Output {
 /// The calls of a round, and what has become of them since the batch was last resumed.
 pub(super) struct RoundProgress<'a> {
     pub(super) sent: &'a SentBatch,
-    calls: Vec<CallProgress>,
+    calls: SmallVec<[CallProgress; 2]>,
 }
 
 /// What has become of a call.
