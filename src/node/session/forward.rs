@@ -72,26 +72,11 @@ impl Session {
         }
         let is_too_large = |len| Store::item_bytes(key, len) > self.shared().store.item_bytes_max();
         // Each node refuses values that are too large without asking the primary.
-        if self.reads_replicas() || value_len.is_some_and(is_too_large) {
+        if value_len.is_some_and(is_too_large) {
             return None;
         }
         let request_len = used + body_len;
-        if self.refuses(kind) {
-            if let Err(step) = self.value(input, used, body_len) {
-                return Some(step);
-            }
-            self.refuse_write(protocol, &input[..request_len], kind, out);
-            return Some(RequestStep::Done(request_len));
-        }
-        let route = self.route(hash, kind, false);
-        if matches!(route, Route::Local | Route::LocalReplica) {
-            self.counters().reads_from_copies.add(u64::from(route == Route::LocalReplica));
-            return None;
-        }
-        if self.role == ExecutionRole::Peer(ExecuteAs::Primary) {
-            self.not_primary = true;
-            return Some(RequestStep::Done(input.len()));
-        }
+        let route = self.route_away(hash, kind, false)?;
         if let Err(step) = self.value(input, used, body_len) {
             return Some(step);
         }
@@ -109,24 +94,11 @@ impl Session {
     ) -> bool {
         let protocol = self.protocol.unwrap_or(Protocol::Text);
         let Some(hash) = self.hash_of_request(protocol, head) else { return false };
+        let Some(route) = self.route_away(hash, RequestKind::WRITE, false) else { return false };
         let kind =
-            || RequestKind { counted: CountedRequest::of(protocol, head), ..RequestKind::WRITE };
-        if self.refuses(RequestKind::WRITE) {
-            self.refuse_write(protocol, head, kind(), out);
-            return true;
-        }
-        match self.router.route(hash, false) {
-            Route::Local => false,
-            // A node never forwards what another node forwarded to it.
-            _ if self.role != ExecutionRole::Client => {
-                self.not_primary = true;
-                true
-            }
-            route => {
-                self.forward((route, hash), (protocol, kind()), &[head, value], out);
-                true
-            }
-        }
+            RequestKind { counted: CountedRequest::of(protocol, head), ..RequestKind::WRITE };
+        self.forward((route, hash), (protocol, kind), &[head, value], out);
+        true
     }
 
     /// The hash of a request's first key.
@@ -165,28 +137,12 @@ impl Session {
         partial_reply: bool,
         out: &mut Output,
     ) -> bool {
-        if self.reads_replicas() {
-            return false;
-        }
         let reads = read.touch.is_none();
         let counted = CountedRequest::of_command(&Command::Read(*read));
         let kind = RequestKind { partial_reply, ..self.kind(reads, counted) };
-        if self.refuses(kind) {
-            // This node refuses the write, even if another node forwarded it.
-            self.refuse_write(Protocol::Text, &[], kind, out);
-            return true;
-        }
         // `get` and `gets` never change an item, so the route may reuse an earlier moment of the
         // batch.
-        let route = self.route(key.hash, kind, reads);
-        if matches!(route, Route::Local | Route::LocalReplica) {
-            self.counters().reads_from_copies.add(u64::from(route == Route::LocalReplica));
-            return false;
-        }
-        if self.role != ExecutionRole::Client {
-            self.not_primary = true;
-            return true;
-        }
+        let Some(route) = self.route_away(key.hash, kind, reads) else { return false };
         let name: &[u8] = match (read.with_cas, read.touch) {
             (false, None) => b"get ",
             (true, None) => b"gets ",
@@ -257,17 +213,26 @@ impl Session {
         !kind.reads && self.router.refuses_writes()
     }
 
-    fn refuse_write(
-        &self,
-        protocol: Protocol,
-        request: &[u8],
-        kind: RequestKind,
-        out: &mut Output,
-    ) {
-        let failed = ReplyState::failed(FailureReason::TooFewNodes, (protocol, request), kind);
-        self.answer_failure(failed, kind.counted, out);
+    /// The route of a request of any protocol; none if this node executes it now.
+    #[inline]
+    fn route_away(&self, hash: KeyHash, kind: RequestKind, only_reads: bool) -> Option<Route> {
+        if self.reads_replicas() {
+            return None;
+        }
+        if self.refuses(kind) {
+            return Some(Route::WritesRefused);
+        }
+        match self.route(hash, kind, only_reads) {
+            Route::Local => None,
+            Route::LocalReplica => {
+                self.counters().reads_from_copies.add(1);
+                None
+            }
+            route => Some(route),
+        }
     }
 
+    /// Sends a request on its route, or answers that no node will execute it.
     fn forward(
         &mut self,
         (route, hash): (Route, KeyHash),
@@ -275,6 +240,11 @@ impl Session {
         bytes: &[&[u8]],
         out: &mut Output,
     ) {
+        // A node never forwards what another node forwarded to it.
+        if self.role != ExecutionRole::Client && route != Route::WritesRefused {
+            self.not_primary = true;
+            return;
+        }
         let counted = kind.counted;
         if let Some(failed) = self.immediate_error((route, hash), (protocol, kind), bytes) {
             return self.answer_failure(failed, counted, out);
@@ -306,6 +276,7 @@ impl Session {
             | Route::LocalReplica
             | Route::AwaitingLease
             | Route::NoPrimaryYet
+            | Route::WritesRefused
             | Route::OwnersDown => ReplyState::Retry(Box::new(retry())),
         };
         self.router.replies().push(PendingReply {
@@ -323,7 +294,7 @@ impl Session {
         bytes: &[&[u8]],
     ) -> Option<ReplyState> {
         let reason = match route {
-            _ if self.refuses(kind) => FailureReason::TooFewNodes,
+            _ if route == Route::WritesRefused || self.refuses(kind) => FailureReason::TooFewNodes,
             Route::OwnersDown => FailureReason::OwnersDown,
             Route::Primary(primary)
                 if self.router.is_key_unreachable(primary, hash, kind.reads) =>

@@ -285,6 +285,8 @@ pub(super) enum Route {
     NoPrimaryYet,
     /// No node soon: all owners of the key are down.
     OwnersDown,
+    /// No node: the request is a write, and this node accepts none at the moment.
+    WritesRefused,
     /// This node's own copy, though another node is primary.
     LocalReplica,
     /// The copy of another node that is not the primary.
