@@ -1,7 +1,7 @@
 //! Executes requests on this node, for its clients, for other nodes and for batches that wait.
 
 use super::quorum_read::OwnerAnswer;
-use super::request_key::{first_key, line_of, returns_value};
+use super::request_key::{binary_key, first_key, line_of, returns_value};
 use super::router::Router;
 use super::state::{ExecutionRole, RequestStep, Session, UnfinishedRequest};
 use super::value::{StoredValue, without_line_end};
@@ -9,7 +9,7 @@ use crate::item::{HashedKey, Key};
 use crate::memcache::Protocol;
 use crate::memcache::binary::Head;
 use crate::memcache::meta::MetaCommand;
-use crate::memcache::text::{self, Command};
+use crate::memcache::text::{self, Command, PipelinedKeys};
 use crate::net::Output;
 use crate::node::peers::completion::CallSet;
 use crate::store::ReadMode;
@@ -72,9 +72,13 @@ impl Session {
         requests: impl ExactSizeIterator<Item = (Protocol, &'a [u8])>,
     ) {
         if requests.len() > 1 {
-            let hashes =
-                requests.filter_map(|(protocol, bytes)| self.hash_of_request(protocol, bytes));
-            self.router.prefetch_hashes(hashes);
+            self.router.prefetch(requests.filter_map(|(protocol, bytes)| match protocol {
+                Protocol::Text => PipelinedKeys::new(bytes).next(),
+                Protocol::Binary => match Head::find(bytes) {
+                    Head::Complete(request) => binary_key(&request),
+                    _ => None,
+                },
+            }));
         }
     }
 

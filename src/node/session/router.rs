@@ -187,11 +187,6 @@ impl Router {
         }
     }
 
-    /// Prefetches the index entries of the keys whose primary is this node, up to `PREFETCH_MAX`.
-    pub(in crate::node) fn prefetch<'k>(&self, keys: impl Iterator<Item = Key<'k>>) {
-        self.prefetch_hashes(keys.map(|key| self.hashed(key).hash));
-    }
-
     /// Hashes up to `PREFETCH_MAX` keys whose copies arrive, and prefetches their index entries,
     /// whether or not this node is their primary.
     pub(in crate::node) fn prefetch_copies<'k>(
@@ -209,12 +204,12 @@ impl Router {
         hashes
     }
 
-    /// Prefetches the index entries of the hashes whose primary is this node, up to `PREFETCH_MAX`.
-    pub(super) fn prefetch_hashes(&self, keys: impl Iterator<Item = KeyHash>) {
+    /// Prefetches the index entries of the keys whose primary is this node, up to `PREFETCH_MAX`.
+    pub(super) fn prefetch<'k>(&self, keys: impl Iterator<Item = Key<'k>>) {
         let mut hashes = [KeyHash(0); PREFETCH_MAX];
         let mut count = 0;
         for (hash, key) in hashes.iter_mut().zip(keys) {
-            *hash = key;
+            *hash = self.hashed(key).hash;
             count += 1;
         }
         if count > 1 {
