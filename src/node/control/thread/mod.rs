@@ -421,8 +421,9 @@ impl ControlLoop {
     }
 
     fn handle_events(&mut self) {
-        let now = now();
-        for event in self.inbox.take() {
+        // In this order: a lease must not be granted from a moment before its request arrived.
+        let (events, now) = (self.inbox.take(), now());
+        for event in events {
             match event {
                 ControlEvent::Linked(link) => {
                     let linked = self.controller.handle_linked(&link);
