@@ -21,7 +21,7 @@
 //! | [`lab`] | comparison of the ring with other algorithms, and the load generator |
 //! | [`cli`] | the command line |
 //!
-//! A pure module performs no input or output. Without the feature `server` there are only
+//! A pure module performs no input or output. With the feature `client` alone there are only
 //! [`client`] and the pure modules that it needs.
 //!
 //! A request takes this path:
@@ -43,12 +43,14 @@
 pub mod admin;
 #[cfg(feature = "server")]
 pub mod cli;
+#[cfg(feature = "client")]
 pub mod client;
 pub mod cluster;
 pub mod item;
 #[cfg(feature = "lab")]
 pub mod lab;
 pub mod limits;
+#[cfg(feature = "client")]
 mod lock;
 pub mod memcache;
 #[cfg(feature = "server")]
