@@ -4,20 +4,23 @@ use super::items::ClientArgs;
 use crate::cli::{CliError, Exit, output, units};
 use crate::client::{Client, Lock};
 use clap::Args;
+use rustix::process::{
+    Pid, Signal, WaitOptions, getppid, kill_process, kill_process_group, test_kill_process_group,
+    wait,
+};
 #[cfg(target_os = "linux")]
-use rustix::process::set_parent_process_death_signal;
-use rustix::process::{Pid, Signal, getppid, kill_process, kill_process_group};
+use rustix::process::{getpid, set_child_subreaper, set_parent_process_death_signal};
 use std::env;
 use std::ffi::OsString;
 use std::io::{IsTerminal, stdin};
-use std::os::unix::process::ExitStatusExt;
+use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::ExitStatus;
 use std::task::Poll;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::process::{Child, Command};
 use tokio::runtime::Builder;
 use tokio::signal::unix::{Signal as SignalStream, SignalKind, signal};
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 /// The options of `lock` and `lead`.
 #[derive(Clone, Debug, Args)]
@@ -63,6 +66,9 @@ const STOP_SIGNAL: Signal = Signal::USR1;
 /// the lock.
 const STOP_TIMEOUT: Duration = Duration::from_millis(500);
 
+/// How often the processes of a command that is ending are checked.
+const CHECK_PERIOD: Duration = Duration::from_millis(20);
+
 /// What a command that ended by a signal reports in a shell, beside the signal's number.
 const SIGNALLED: i32 = 128;
 
@@ -82,10 +88,10 @@ pub(crate) fn lead(args: &LockArgs) -> Result<Exit, CliError> {
 fn run(args: &LockArgs, again: bool) -> Result<Exit, CliError> {
     let runtime = Builder::new_current_thread().enable_all().build().map_err(CliError::failed)?;
     let code = runtime.block_on(async {
-        let client = args.client.client_for_locks().await?;
         let mut signals = EndSignals::install().map_err(CliError::failed)?;
+        let mut client = None;
         loop {
-            let stopped = match hold(args, &client, &mut signals).await {
+            let stopped = match hold(args, &mut client, &mut signals).await {
                 Ok(Some(code)) => return Ok(code),
                 Ok(None) => CliError::failed(format!(
                     "the lock `{}` is lost: the command was stopped",
@@ -113,9 +119,13 @@ fn run(args: &LockArgs, again: bool) -> Result<Exit, CliError> {
 /// Takes the lock and runs the command. Returns its exit code, or none if the lock is lost meanwhile.
 async fn hold(
     args: &LockArgs,
-    client: &Client,
+    client: &mut Option<Client>,
     signals: &mut EndSignals,
 ) -> Result<Option<i32>, CliError> {
+    let client = match client {
+        Some(client) => client,
+        None => client.insert(args.client.client_for_locks().await?),
+    };
     let failed = |why| CliError::failed(format!("lock `{}`: {why}", args.name));
     let held = match args.no_wait {
         false => tokio::select! {
@@ -204,8 +214,8 @@ pub(crate) struct RunLockedArgs {
     command: Vec<OsString>,
 }
 
-/// Runs the command of `lock`, and stops all of its processes at [`STOP_SIGNAL`]. On Linux that also
-/// comes when `lock` dies, because then nothing renews the lock.
+/// Runs the command of `lock` until all of its processes have ended, and stops them at
+/// [`STOP_SIGNAL`]. On Linux that also comes when `lock` dies, because then nothing renews the lock.
 pub(crate) fn run_locked(args: &RunLockedArgs) -> Result<Exit, CliError> {
     let runtime = Builder::new_current_thread().enable_all().build().map_err(CliError::failed)?;
     std::process::exit(runtime.block_on(supervise(args))?);
@@ -216,21 +226,25 @@ async fn supervise(args: &RunLockedArgs) -> Result<i32, CliError> {
     let mut stop = signal(SignalKind::user_defined1()).map_err(CliError::failed)?;
     #[cfg(target_os = "linux")]
     set_parent_process_death_signal(Some(STOP_SIGNAL)).map_err(CliError::failed)?;
+    // Orphans become children of this process. In a container no other one may reap them.
+    #[cfg(target_os = "linux")]
+    set_child_subreaper(Some(getpid())).map_err(CliError::failed)?;
+    let mut child_ended = signal(SignalKind::child()).map_err(CliError::failed)?;
     // The parent may have died before.
     if getppid() != Pid::from_raw(args.parent) {
         return Err(CliError::failed("`ringcached lock` has ended"));
     }
     let Some((program, arguments)) = args.command.split_first() else { return Ok(0) };
-    let mut command = Command::new(program);
+    let mut command = std::process::Command::new(program);
     // In a terminal, the command stays in the group that may read and that gets the user's signals.
     let has_terminal = stdin().is_terminal();
     if !has_terminal {
         command.process_group(0);
     }
     let started = command.args(arguments).spawn();
-    let mut child =
+    let child =
         started.map_err(|why| CliError::usage(format!("{}: {why}", program.to_string_lossy())))?;
-    let Some(id) = child.id().and_then(|id| Pid::from_raw(id as i32)) else { return Ok(0) };
+    let id = Pid::from_child(&child);
     let send = |signal| {
         // It may have ended already.
         let _ = match has_terminal {
@@ -238,14 +252,25 @@ async fn supervise(args: &RunLockedArgs) -> Result<i32, CliError> {
             false => kill_process_group(id, signal),
         };
     };
+    let (mut code, mut kill_at) = (None, None);
     loop {
+        while let Ok(Some((ended, status))) = wait(WaitOptions::NOHANG) {
+            if ended == id {
+                code = Some(exit_code(ExitStatus::from_raw(status.as_raw())));
+            }
+        }
+        if let Some(code) = code.filter(|_| has_terminal || test_kill_process_group(id).is_err()) {
+            return Ok(code);
+        }
+        if kill_at.is_some_and(|at| at <= Instant::now()) {
+            send(Signal::KILL);
+        }
         tokio::select! {
-            ended = child.wait() => return ended.map(exit_code).map_err(CliError::failed),
+            _ = child_ended.recv() => {}
+            () = sleep(CHECK_PERIOD), if code.is_some() || kill_at.is_some() => {}
             _ = stop.recv() => {
                 send(Signal::TERM);
-                let _ = timeout(STOP_TIMEOUT, child.wait()).await;
-                // Whatever is left of the group.
-                send(Signal::KILL);
+                kill_at.get_or_insert(Instant::now() + STOP_TIMEOUT);
             }
             signal = signals.next() => {
                 if !has_terminal || signal == Signal::TERM {
