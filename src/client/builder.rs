@@ -1,7 +1,7 @@
 //! The options of a client.
 
 use super::near::NearCache;
-use super::node::{ClientTls, Options};
+use super::node::{ClientTls, Options, Redacted};
 use super::topology::Topology;
 use super::{Client, ClientError};
 use std::sync::Arc;
@@ -69,7 +69,7 @@ impl ClientBuilder {
     /// Logs in with a name and a password.
     #[must_use]
     pub fn user(mut self, name: impl Into<String>, password: impl Into<String>) -> Self {
-        self.options.user = Some((name.into(), password.into()));
+        self.options.user = Some((name.into(), Redacted(password.into())));
         self
     }
 

@@ -9,11 +9,13 @@ use super::{ClientBuilder, ClientError};
 #[cfg(feature = "server")]
 use crate::node::LocalReads;
 use bytes::Bytes;
+use futures_util::FutureExt;
 use futures_util::future::join_all;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::ops::ControlFlow;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::task::coop::consume_budget;
@@ -46,6 +48,9 @@ pub struct VersionedValue {
 /// Whether a request may be sent again if a node may have executed it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Repeat {
+    /// A read. Its first attempt may still answer while other nodes are asked.
+    Hedged,
+    /// A write. Only its last attempt counts, so that the caller's next write cannot overtake it.
     Always,
     IfNotSent,
 }
@@ -108,7 +113,7 @@ impl Client {
         let flags = self.read_flags(flags);
         let read = self.near().map(|near| near.begin_read(key.key));
         let write = |out: &mut Vec<u8>| key.command("mg", &flags, out);
-        let reply = self.send(key, Repeat::Always, write).await?;
+        let reply = self.send(key, Repeat::Hedged, write).await?;
         if let Some(read) = read {
             read.keep(&reply);
         }
@@ -158,7 +163,7 @@ impl Client {
         key: impl AsRef<[u8]>,
     ) -> Result<Option<VersionedValue>, ClientError> {
         let key = WireKey::new(key.as_ref())?;
-        let reply = self.send(key, Repeat::Always, |out| key.command("mg", " v c", out)).await?;
+        let reply = self.send(key, Repeat::Hedged, |out| key.command("mg", " v c", out)).await?;
         let version = reply.version;
         Ok(reply.into_value().map(|value| VersionedValue { value, version }))
     }
@@ -193,7 +198,7 @@ impl Client {
             let begin =
                 |near| keys.iter().map(move |key| NearCache::begin_read(near, key.as_ref()));
             let kept: Vec<_> = self.near().into_iter().flat_map(begin).collect();
-            let replies = self.send_to(owner, keys.len() as u32, Repeat::Always, write).await?;
+            let replies = self.send_to(owner, keys.len() as u32, Repeat::Hedged, write).await?;
             replies.iter().zip(kept).for_each(|(reply, read)| read.keep(reply));
             Ok::<_, ClientError>(keys.into_iter().zip(replies))
         });
@@ -342,18 +347,28 @@ impl Client {
     ) -> Result<Vec<MetaReply>, ClientError> {
         let timeout = self.topology.options.timeout;
         let until = Instant::now() + timeout;
-        // Another node may answer in the rest of the time.
-        let patience = if repeat == Repeat::Always { timeout / TRIES } else { timeout };
+        let mut first = pin!(self.attempt(owner, 0, count, &write).fuse());
         let mut attempts = 0;
         loop {
             let nodes = self.topology.nodes();
-            let request = nodes.server(owner, attempts).request(count, attempts > 0, &write);
+            let patience = match repeat {
+                Repeat::Hedged => timeout / TRIES,
+                // Every other node forwards a write to the same primary, so one of them is enough.
+                Repeat::Always if attempts == 0 && !nodes.were_all_asked(1) => timeout / TRIES,
+                Repeat::Always | Repeat::IfNotSent => timeout,
+            };
+            let request = async {
+                if attempts == 0 {
+                    return first.as_mut().await;
+                }
+                tokio::select! {
+                    Ok(replies) = &mut first, if repeat == Repeat::Hedged => Ok(replies),
+                    outcome = Box::pin(self.attempt(owner, attempts, count, &write)) => outcome,
+                }
+            };
             let limit = (Instant::now() + patience).min(until);
             let failure = match timeout_at(limit.into(), request).await {
-                Ok(Ok(replies)) => match replies.iter().find_map(MetaReply::failed_node) {
-                    None => return Ok(replies),
-                    Some(why) => RequestFailure { why: ClientError::Refused(why), was_sent: true },
-                },
+                Ok(Ok(replies)) => return Ok(replies),
                 Ok(Err(failure)) => failure,
                 Err(_) => RequestFailure { why: ClientError::TimedOut, was_sent: true },
             };
@@ -368,6 +383,22 @@ impl Client {
             if Instant::now() >= until {
                 return Err(failure.why);
             }
+        }
+    }
+
+    /// Sends requests to the node whose turn it is after `failed` attempts.
+    async fn attempt(
+        &self,
+        owner: usize,
+        failed: usize,
+        count: u32,
+        write: impl FnOnce(&mut Vec<u8>),
+    ) -> Result<Vec<MetaReply>, RequestFailure> {
+        let nodes = self.topology.nodes();
+        let replies = nodes.server(owner, failed).request(count, failed > 0, write).await?;
+        match replies.iter().find_map(MetaReply::transient_refusal) {
+            None => Ok(replies),
+            Some(why) => Err(RequestFailure { was_sent: !why.is_write_quorum_missing(), why }),
         }
     }
 }

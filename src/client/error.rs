@@ -38,7 +38,19 @@ impl ClientError {
 
     /// Whether another try will fail for the same reason.
     pub(super) fn is_lasting(&self) -> bool {
-        !matches!(self, Self::TimedOut | Self::Disconnected(_) | Self::Unconfirmed(_))
+        const LASTING: [&str; 3] = ["out of memory", "too large", "too many requests"];
+        match self {
+            Self::TimedOut | Self::Disconnected(_) | Self::Unconfirmed(_) => false,
+            Self::Refused(why) if why.starts_with("SERVER_ERROR") => {
+                LASTING.iter().any(|reason| why.contains(reason))
+            }
+            _ => true,
+        }
+    }
+
+    /// Whether a node did not execute a write because it sees too few other nodes.
+    pub(super) fn is_write_quorum_missing(&self) -> bool {
+        matches!(self, Self::Refused(why) if why.contains("not enough live nodes"))
     }
 }
 

@@ -46,8 +46,8 @@ enum FetchPlan<'a, T> {
     Found(T),
     /// This client computes it for all.
     Compute(FetchLease<'a>),
-    /// The client that computed it has failed, and another one tries now. Instead of waiting for that
-    /// one too, this client computes the value for itself.
+    /// This client computes it for itself: the cluster grants no lease, or the client has waited for
+    /// another one that failed.
     ComputeAlone,
 }
 
@@ -56,7 +56,8 @@ impl Client {
     /// `ttl`.
     ///
     /// Of all clients of the cluster, only one computes a value; the others wait for it. If it fails,
-    /// or takes over a minute, the others compute the value for themselves.
+    /// or takes over a minute, the others compute the value for themselves. So do all clients
+    /// while the cluster accepts no write of the key.
     ///
     /// Before the item expires, one client renews it, while the others still get the old value. This
     /// begins when a quarter of `ttl` is left, but not over ten seconds or an eighth of `ttl` before
@@ -122,6 +123,12 @@ impl Client {
         key: WireKey<'a>,
         renewed_s: u64,
     ) -> Result<FetchPlan<'a, T>, ClientError> {
+        // A request for a lease is a write. A plain read also succeeds while writes wait or fail.
+        let flags = if self.near().is_some() { " v c" } else { " v c t" };
+        let mut reply = self.read(key, flags).await?;
+        let mut asks = !reply.won
+            && !reply.is_pending
+            && (reply.value.is_none() || reply.left_s.is_some_and(|left_s| left_s < renewed_s));
         // By this version the client knows its lease again if the first reply was lost. Plain
         // memcacheds may not know the flag.
         let own = if self.is_cluster() { random() } else { 0 };
@@ -132,10 +139,19 @@ impl Client {
         // The versions of a value that another client computes, and of one that is none for this program.
         let (mut awaited, mut unfit) = (None, None);
         loop {
-            let reply = self.read(key, &flags).await?;
+            if std::mem::replace(&mut asks, true) {
+                reply = match self.read(key, &flags).await {
+                    Err(why) if !why.is_lasting() => {
+                        let old = reply.into_value().as_ref().and_then(read);
+                        return Ok(old.map_or(FetchPlan::ComputeAlone, FetchPlan::Found));
+                    }
+                    other => other?,
+                };
+            }
             let has_lease = reply.won || own != 0 && reply.version == own;
             let (version, is_pending) = (reply.version, reply.is_pending);
-            let value = reply.value.filter(|value| !value.is_empty() || !has_lease && !is_pending);
+            let value =
+                reply.value.take().filter(|value| !value.is_empty() || !has_lease && !is_pending);
             if has_lease {
                 (lease.version, lease.old) = (version, value);
                 return Ok(FetchPlan::Compute(lease));

@@ -1,5 +1,6 @@
 //! A node of a cluster in the process of its client.
 
+use super::node::Redacted;
 use super::request::WireKey;
 use super::topology::Topology;
 use super::{Client, ClientBuilder, ClientError};
@@ -67,7 +68,7 @@ pub struct LocalNodeBuilder {
     config: ServerConfig,
     cluster: String,
     name: Option<String>,
-    secret: Option<String>,
+    secret: Option<Redacted>,
     peer_listen: SocketAddr,
     join: Vec<String>,
     copies: u8,
@@ -124,7 +125,7 @@ impl LocalNodeBuilder {
     /// The secret that all nodes of the cluster share.
     #[must_use]
     pub fn secret(mut self, secret: impl Into<String>) -> Self {
-        self.secret = Some(secret.into());
+        self.secret = Some(Redacted(secret.into()));
         self
     }
 
@@ -146,6 +147,13 @@ impl LocalNodeBuilder {
     #[must_use]
     pub fn copies(mut self, copies: u8) -> Self {
         self.copies = copies;
+        self
+    }
+
+    /// Refuses writes while fewer nodes serve, as `--min-nodes-for-writes` does.
+    #[must_use]
+    pub fn min_nodes_for_writes(mut self, nodes: usize) -> Self {
+        self.config.settings.min_nodes_for_writes = nodes;
         self
     }
 
@@ -177,9 +185,11 @@ impl LocalNodeBuilder {
             return Err(ClientError::InvalidOption(mistake.unwrap_or_default().to_owned()));
         };
         let (listen, host) = (self.peer_listen, self.peer_listen.ip());
-        let starts_alone = join.is_empty() && self.secret.is_none();
+        let starts_alone = join.is_empty()
+            && self.secret.is_none()
+            && self.config.settings.min_nodes_for_writes <= 1;
         let secret =
-            self.secret.map_or_else(|| Ok(Secret::of_machine()), |text| Secret::new(&text));
+            self.secret.map_or_else(|| Ok(Secret::of_machine()), |text| Secret::new(&text.0));
         let node =
             self.name.as_deref().map_or(self.config.node, |it| Node::new(NodeId::from_name(it)));
         let cluster = ClusterConfig {

@@ -2,7 +2,7 @@
 
 use super::commands::Repeat;
 use super::reply::{MetaReply, ReplyStatus};
-use super::request::{WireKey, random, whole_s};
+use super::request::{RELATIVE_S_MAX, WireKey, random, whole_s};
 use super::{Client, ClientError};
 use futures_util::future::try_join_all;
 use std::sync::Arc;
@@ -23,6 +23,9 @@ const TTL_S_MIN: u64 = 3;
 
 /// Pauses between two tries to take a lock that another program has.
 const TRY_PAUSES: [Duration; 2] = [Duration::from_millis(20), Duration::from_millis(500)];
+
+/// A program that waits for a lock gives up if all its tries fail for this long. A failover takes less.
+const FAILING_MAX: Duration = Duration::from_secs(30);
 
 /// A lock, or one permit of a semaphore, that this program holds. It is renewed until it is released or dropped.
 ///
@@ -51,8 +54,8 @@ impl Client {
     /// Takes a lock, or returns none if another program has it. Locks need a cluster or one node:
     /// several memcacheds do not agree about them.
     ///
-    /// If this program ends without releasing it, others get the lock after `ttl`: whole seconds, and
-    /// at least three.
+    /// If this program ends without releasing it, others get the lock after `ttl`: whole seconds,
+    /// from three to 30 days.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -96,12 +99,17 @@ impl Client {
     ) -> Result<Lock, ClientError> {
         let keys = permit_keys(name, permits);
         let [mut pause, longest] = TRY_PAUSES;
+        let mut failing_since = None;
         loop {
             match self.take_one(&keys, ttl).await {
                 Ok(Some(lock)) => return Ok(lock),
-                // A node failed, and nobody has the lock.
-                Ok(None) | Err(ClientError::Unconfirmed(_)) => {}
-                Err(why) => return Err(why),
+                Ok(None) => failing_since = None,
+                Err(why) => {
+                    let since = failing_since.get_or_insert_with(Instant::now);
+                    if why.is_lasting() || since.elapsed() >= FAILING_MAX {
+                        return Err(why);
+                    }
+                }
             }
             match self.near().and_then(|near| near.until_changed(&keys)) {
                 Some(changed) => changed.await,
@@ -133,7 +141,7 @@ impl Client {
     }
 
     async fn take(self, name: String, ttl: Duration) -> Result<Option<Lock>, ClientError> {
-        let ttl_s = whole_s(ttl).max(TTL_S_MIN);
+        let ttl_s = whole_s(ttl).clamp(TTL_S_MIN, RELATIVE_S_MAX);
         let holder = format!("{:016x}", random());
         let key = WireKey::new(name.as_bytes())?;
         let began = Instant::now();

@@ -165,7 +165,7 @@ impl ServerNode {
                 PipelinedConnection::start(stream, reply_timeout, near.clone())
             }
         };
-        if let Some((name, password)) = &self.options.user {
+        if let Some((name, Redacted(password))) = &self.options.user {
             let pair = format!("{name} {password}");
             // A node without users stores this as an item, which has expired already.
             let login = format!("set auth 0 -1 {}\r\n{pair}\r\n", pair.len());
@@ -193,9 +193,19 @@ pub(super) struct Options {
     pub(super) connections: usize,
     /// The longest time for a request, with all its repetitions.
     pub(super) timeout: Duration,
-    pub(super) user: Option<(String, String)>,
+    pub(super) user: Option<(String, Redacted)>,
     pub(super) tls: Option<ClientTls>,
     pub(super) near: Option<Arc<NearCache>>,
+}
+
+/// A password or secret, which debug output does not show.
+#[derive(Clone)]
+pub(super) struct Redacted(pub(super) String);
+
+impl std::fmt::Debug for Redacted {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("<redacted>")
+    }
 }
 
 /// Encrypts connections to nodes.

@@ -69,12 +69,9 @@ impl MetaReply {
     }
 
     /// Why the cluster could not answer now, if another try may succeed.
-    pub(super) fn failed_node(&self) -> Option<String> {
-        const LASTING: [&str; 3] = ["out of memory", "too large", "too many requests"];
+    pub(super) fn transient_refusal(&self) -> Option<ClientError> {
         let ReplyStatus::Refused(why) = &self.status else { return None };
-        let is_lasting =
-            !why.starts_with("SERVER_ERROR") || LASTING.iter().any(|it| why.contains(it));
-        (!is_lasting).then(|| why.clone())
+        Some(ClientError::Refused(why.clone())).filter(|why| !why.is_lasting())
     }
 
     /// Takes the next reply out of the input. Returns none if it is incomplete.

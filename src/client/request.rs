@@ -9,7 +9,7 @@ use std::hash::BuildHasher;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// memcached reads longer times to live as seconds since 1970.
-const RELATIVE_S_MAX: u64 = 30 * 24 * 3600;
+pub(super) const RELATIVE_S_MAX: u64 = 30 * 24 * 3600;
 
 /// The last second that memcached can tell.
 const UNIX_S_MAX: u64 = i32::MAX as u64;

@@ -142,10 +142,12 @@ async fn read(
                 }
                 // These servers form no cluster: the client divides the keys among them.
                 Ok(Err(_)) if !is_cluster => return of_servers(seeds),
-                Ok(_) => {}
-                Err(why) if why.is_lasting() => return Err(why),
-                Err(why) => failure = why,
+                Err(why) if !failure.is_lasting() => failure = why,
+                Ok(_) | Err(_) => {}
             }
+        }
+        if failure.is_lasting() {
+            break;
         }
         sleep(REFRESH_PAUSE).await;
     }

@@ -2,6 +2,7 @@
 
 use crate::node::{Node, PATIENCE, path, program, wait_until};
 use crate::nodes::{all_serve, nodes, start_another};
+use crate::servers::Memcached;
 use bytes::Bytes;
 use ringcached::client::{Client, ClientError};
 use std::collections::BTreeMap;
@@ -118,8 +119,9 @@ fn a_node_that_dies_fails_no_request() {
                         let (key, value) = (format!("{task}-{}", number % 50), number.to_string());
                         let began = Instant::now();
                         cache.set(&key, &value, None).await?;
+                        let stored = Instant::now();
                         let read = cache.get(&key).await?;
-                        let took = began.elapsed() / 2;
+                        let took = stored.elapsed().max(stored - began);
                         assert_eq!(read.as_deref(), Some(value.as_bytes()), "{key}");
                         let mut slowest = slowest.lock().unwrap();
                         *slowest = took.max(*slowest);
@@ -272,7 +274,7 @@ fn failed_computations_hold_nobody_up() {
 
 /// Servers that form no cluster share the keys.
 #[test]
-fn several_memcacheds_are_used_too() {
+fn single_nodes_share_the_keys() {
     let servers = ["one", "other"]
         .map(|name| Node::start(&format!("client-{name}"), "--peer-listen off --admin-listen off"));
     run(async {
@@ -288,6 +290,26 @@ fn several_memcacheds_are_used_too() {
         // Single nodes announce changes too.
         let addresses = servers.each_ref().map(|server| server.address().to_string());
         Client::builder().nodes(addresses).near_cache(1 << 20).connect().await?;
+        Ok(())
+    });
+}
+
+#[test]
+fn several_memcacheds_are_used_too() {
+    let (Some(one), Some(other)) = (Memcached::start(), Memcached::start()) else {
+        return println!("skipped: memcached is not installed");
+    };
+    run(async {
+        let cache = Client::connect([&one, &other].map(|it| it.address.to_string())).await?;
+        let keys: Vec<String> = (0..200).map(|number| format!("key-{number}")).collect();
+        for key in &keys {
+            let fetch = async || Ok::<_, ClientError>("1");
+            cache.get_or_fetch(key, Duration::from_secs(60), fetch).await?;
+            assert_eq!(cache.increment(key, 1).await?, 2);
+        }
+        assert_eq!(cache.get_many(&keys).await?.len(), 200);
+        let share = Client::connect([one.address.to_string()]).await?.get_many(&keys).await?.len();
+        assert!((50..150).contains(&share), "{share}");
         Ok(())
     });
 }

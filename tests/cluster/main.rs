@@ -10,6 +10,10 @@ mod node;
 #[path = "../serve/http.rs"]
 mod http;
 
+#[allow(dead_code, reason = "only memcached is needed here")]
+#[path = "../differential/servers.rs"]
+mod servers;
+
 mod access;
 mod admin;
 mod again;
@@ -19,6 +23,7 @@ mod browser;
 mod bulk;
 mod certificates;
 mod client;
+mod client_faults;
 mod clocks;
 mod crowd;
 mod cuts;
