@@ -1,5 +1,6 @@
 // As probe.py.
 import java.util.concurrent.Callable;
+import java.util.function.Function;
 import net.spy.memcached.MemcachedClient;
 
 class Probe {
@@ -9,6 +10,10 @@ class Probe {
     static final String KEY = "probe-" + ProcessHandle.current().pid() + "-";
     static int failed;
     static long slowestNs;
+
+    interface Write {
+        boolean call(String key, String value) throws Exception;
+    }
 
     static void expect(Object expected, Callable<Object> call) {
         Object found = null;
@@ -29,9 +34,13 @@ class Probe {
 
     public static void main(String[] arguments) throws Exception {
         MemcachedClient client = Cache.connect();
+        probe(client::get, (key, value) -> client.set(key, 60, value).get());
+    }
+
+    static void probe(Function<String, Object> read, Write write) throws Exception {
         for (int number = 0; number < KEYS; number++) {
             String key = KEY + number;
-            expect(true, () -> client.set(key, 60, "before").get());
+            expect(true, () -> write.call(key, "before"));
         }
         System.out.println("ready");
         System.in.read();
@@ -39,13 +48,13 @@ class Probe {
         slowestNs = 0;
         for (int number = 0; number < KEYS; number++) {
             String key = KEY + number;
-            expect("before", () -> client.get(key));
-            expect(true, () -> client.set(key, 60, "after").get());
+            expect("before", () -> read.apply(key));
+            expect(true, () -> write.call(key, "after"));
         }
         Thread.sleep(PAUSE_MS);
         for (int number = 0; number < KEYS; number++) {
             String key = KEY + number;
-            expect("after", () -> client.get(key));
+            expect("after", () -> read.apply(key));
         }
         System.out.println(failed + " " + slowestNs / 1_000_000);
         System.exit(0);

@@ -17,6 +17,8 @@ from pathlib import Path
 HERE = Path(__file__).resolve().parent
 PAGE = (HERE / "../../../docs/clients.md").resolve()
 SPYMEMCACHED = "/usr/share/java/spymemcached.jar"
+SPRING = ":".join([SPYMEMCACHED, "/usr/share/java/commons-logging.jar",
+                   *(f"/usr/share/java/spring3-{name}.jar" for name in ("aop", "beans", "context", "core", "expression"))])
 
 # Writes that the others forwarded to the node before they noticed; the page says that these fail with any client.
 UNDER_WAY = 3
@@ -35,6 +37,7 @@ class Client:
     ending: str
     after: str = ""  # Behind the block and the probe.
     before: str = ""
+    closing: str = ""  # Ends the expression that `before` opens around the block.
     failed_max: int = 0  # As the page promises.
     leaves_stalled: bool = True  # Whether it leaves a process whose machine still accepts connections.
 
@@ -69,6 +72,17 @@ function visit(string $id, ?string $value): mixed {
 }
 probe(fn($id) => visit($id, null), fn($id, $value) => visit($id, $value) !== false && visit($id, null) === $value);
 """
+LARAVEL = r"""
+foreach (['Cache', 'Config', 'Container'] as $part) require_once "Illuminate/$part/autoload.php";
+// Each call builds the application again, as a web request does.
+$cache = function () use ($stores) {
+    $app = new Illuminate\Container\Container;
+    $app['config'] = new Illuminate\Config\Repository(['cache' => ['stores' => $stores]]);
+    (new Illuminate\Cache\CacheServiceProvider($app))->register();
+    return $app['cache']->store('memcached');
+};
+probe(fn($key) => $cache()->get($key), fn($key, $value) => $cache()->put($key, $value, 60));
+"""
 
 CLIENTS = [
     Client("pymemcache", python("pymemcache"), "python3 {0}.py", "py", "probe(client.get, client.set)"),
@@ -83,8 +97,13 @@ CLIENTS = [
            "probe([$client, 'get'], [$client, 'set']);", failed_max=3, leaves_stalled=False),
     Client("PHP sessions", debian("php-memcached", "php"), "PHP_INI_SCAN_DIR=:$(dirname {0}) php {0}.php", "ini",
            SESSIONS),
+    Client("Laravel", debian("php-illuminate-cache php-illuminate-config php-illuminate-container php-memcached", "php"),
+           "php {0}.php", "php", LARAVEL, before="$stores = [\n", closing="];\n", failed_max=4, leaves_stalled=False),
     Client("spymemcached", debian("libspymemcached-java", "javac"),
            f"cd $(dirname {{0}}) && javac -cp {SPYMEMCACHED} *.java && java -cp .:{SPYMEMCACHED} Probe", "java",
+           failed_max=1, leaves_stalled=False),
+    Client("Spring", debian("libspring-context-java libspymemcached-java", "javac"),
+           f"cd $(dirname {{0}}) && javac -cp {SPRING} *.java && java -cp .:{SPRING} SpringProbe", "java",
            failed_max=1, leaves_stalled=False),
     Client("gomemcache", debian("golang-github-bradfitz-gomemcache-dev", "go"),
            "GO111MODULE=off GOPATH=/usr/share/gocode GOCACHE=$(dirname {0})/cache go run $(dirname {0})/*.go", "go"),
@@ -107,8 +126,13 @@ def block(heading, nodes):
 def write(client, folder, nodes):
     """Writes the program of a client. Returns its path without the ending."""
     folder.mkdir(parents=True)
-    code = client.before + block(client.heading, nodes)
+    code = client.before + block(client.heading, nodes) + client.closing
     match client.ending:
+        case "java" if client.heading == "Spring":
+            (folder / "Cache.java").write_text(block("spymemcached", nodes))
+            (folder / "CachingConfig.java").write_text(code)
+            for name in "Probe.java", "SpringProbe.java":
+                (folder / name).write_text((HERE / name).read_text())
         case "java" | "go":
             (folder / f"Cache.{client.ending}").write_text(code)
             name = {"java": "Probe.java", "go": "probe.go"}[client.ending]
@@ -173,8 +197,6 @@ def main():
         if not good:
             print((place / "stderr").read_text()[-2000:], file=sys.stderr)
             all_good = False
-    if not stalls:
-        print("Laravel", "-", "not run: it needs packages of Composer", sep="\t")
     sys.exit(not all_good)
 
 
