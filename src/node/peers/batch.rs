@@ -42,6 +42,8 @@ pub(in crate::node) struct OutgoingCall {
     pub(in crate::node) bytes: Vec<u8>,
     /// Bytes of copies that were handed to the link, which keeps them until they are sent.
     sent_bytes: usize,
+    /// Whether the call has copies, or a request that is no read.
+    writes: bool,
 }
 
 #[derive(Debug)]
@@ -54,7 +56,6 @@ pub(in crate::node) enum CallBody {
 #[derive(Clone, Copy, Debug)]
 pub(in crate::node) struct BatchedRequest {
     pub(in crate::node) protocol: Protocol,
-    is_read: bool,
     pub(in crate::node) end: usize,
 }
 
@@ -129,7 +130,8 @@ impl OutgoingBatch {
         };
         let call =
             self.call_to(to, fits, || CallBody::Execute { executor, requests: SmallVec::new() });
-        let OutgoingCall { body, bytes, .. } = &mut self.calls[usize::from(call)];
+        let OutgoingCall { body, bytes, writes, .. } = &mut self.calls[usize::from(call)];
+        *writes |= !is_read;
         let len = parts.iter().map(|part| part.len()).sum();
         bytes.reserve(len);
         for part in parts {
@@ -138,7 +140,7 @@ impl OutgoingBatch {
         let CallBody::Execute { requests, .. } = body else {
             unreachable!("the call was chosen for requests")
         };
-        requests.push(BatchedRequest { protocol, is_read, end: bytes.len() });
+        requests.push(BatchedRequest { protocol, end: bytes.len() });
         self.parts += 1;
         self.bytes += len;
         let request = requests.len() as u16 - 1;
@@ -191,7 +193,8 @@ impl OutgoingBatch {
     ) -> u16 {
         let is_replicate = |body: &CallBody| matches!(body, CallBody::Replicate(_));
         let call = self.call_to(to, is_replicate, || CallBody::Replicate(Vec::new()));
-        let OutgoingCall { body, bytes, .. } = &mut self.calls[usize::from(call)];
+        let OutgoingCall { body, bytes, writes, .. } = &mut self.calls[usize::from(call)];
+        *writes = true;
         let CallBody::Replicate(items) = body else {
             unreachable!("the call was chosen for copies")
         };
@@ -251,6 +254,7 @@ impl OutgoingBatch {
                 body: make(),
                 bytes: Vec::with_capacity(capacity),
                 sent_bytes: 0,
+                writes: false,
             });
             self.calls.len() - 1
         });
@@ -264,7 +268,7 @@ impl OutgoingCall {
         let CallBody::Execute { requests, .. } = &self.body else { return (Protocol::Text, b"") };
         let number = usize::from(number);
         let from = number.checked_sub(1).map_or(0, |before| requests[before].end);
-        let BatchedRequest { protocol, end, .. } = requests[number];
+        let BatchedRequest { protocol, end } = requests[number];
         (protocol, &self.bytes[from..end])
     }
 
@@ -280,10 +284,7 @@ impl OutgoingCall {
 
     /// Whether all requests of this call are reads.
     pub(in crate::node) fn only_reads(&self) -> bool {
-        match &self.body {
-            CallBody::Execute { requests, .. } => requests.iter().all(|request| request.is_read),
-            CallBody::Replicate(_) => false,
-        }
+        !self.writes
     }
 
     /// Whether the other node executes these requests as the primary.
