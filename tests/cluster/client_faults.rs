@@ -114,9 +114,11 @@ fn debug_output_shows_no_secrets() {
 fn a_lock_outlasts_all_its_processes() {
     let nodes = nodes("client-lock-orphan", 1, FLAGS);
     let job = format!("lock job --server {}", nodes[0].address());
-    // The shell ends at once. Its orphan then tries to get the lock, for some time.
+    // The shell ends at once. One orphan is stopped; the other tries to get the lock for some time.
     let second = format!("{} {job} --no-wait -- echo twice", env!("CARGO_BIN_EXE_ringcached"));
-    let script = format!("(for try in $(seq 10); do {second}; done; echo over) & exit 7");
+    let script = format!(
+        "sleep 600 & trap '' TERM; (for try in $(seq 10); do {second}; done; echo over) & exit 7"
+    );
     let output = program(&format!("{job} -- sh -c")).arg(script).output().unwrap();
     assert_eq!(String::from_utf8_lossy(&output.stdout), "over\n");
     assert_eq!(output.status.code(), Some(7));

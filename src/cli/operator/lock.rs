@@ -4,6 +4,7 @@ use super::items::ClientArgs;
 use crate::cli::{CliError, Exit, output, units};
 use crate::client::{Client, Lock};
 use clap::Args;
+use rustix::io::Errno;
 use rustix::process::{
     Pid, Signal, WaitOptions, getppid, kill_process, kill_process_group, test_kill_process_group,
     wait,
@@ -66,6 +67,9 @@ const STOP_SIGNAL: Signal = Signal::USR1;
 /// the lock.
 const STOP_TIMEOUT: Duration = Duration::from_millis(500);
 
+/// Time for the processes that a command leaves behind to end, while the lock is still held.
+const ORPHAN_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// How often the processes of a command that is ending are checked.
 const CHECK_PERIOD: Duration = Duration::from_millis(20);
 
@@ -88,10 +92,10 @@ pub(crate) fn lead(args: &LockArgs) -> Result<Exit, CliError> {
 fn run(args: &LockArgs, again: bool) -> Result<Exit, CliError> {
     let runtime = Builder::new_current_thread().enable_all().build().map_err(CliError::failed)?;
     let code = runtime.block_on(async {
+        let client = connect(args, again).await?;
         let mut signals = EndSignals::install().map_err(CliError::failed)?;
-        let mut client = None;
         loop {
-            let stopped = match hold(args, &mut client, &mut signals).await {
+            let stopped = match hold(args, &client, &mut signals).await {
                 Ok(Some(code)) => return Ok(code),
                 Ok(None) => CliError::failed(format!(
                     "the lock `{}` is lost: the command was stopped",
@@ -116,16 +120,25 @@ fn run(args: &LockArgs, again: bool) -> Result<Exit, CliError> {
     }
 }
 
+/// Connects to the cluster. With `again`, it waits until a node answers.
+async fn connect(args: &LockArgs, again: bool) -> Result<Client, CliError> {
+    loop {
+        match args.client.client_for_locks().await {
+            Err(why) if again && matches!(why.exit, Exit::CannotConnect | Exit::TimedOut) => {
+                output::note(format_args!("{why}; trying again"));
+                sleep(RETRY_PAUSE).await;
+            }
+            outcome => return outcome,
+        }
+    }
+}
+
 /// Takes the lock and runs the command. Returns its exit code, or none if the lock is lost meanwhile.
 async fn hold(
     args: &LockArgs,
-    client: &mut Option<Client>,
+    client: &Client,
     signals: &mut EndSignals,
 ) -> Result<Option<i32>, CliError> {
-    let client = match client {
-        Some(client) => client,
-        None => client.insert(args.client.client_for_locks().await?),
-    };
     let failed = |why| CliError::failed(format!("lock `{}`: {why}", args.name));
     let held = match args.no_wait {
         false => tokio::select! {
@@ -214,8 +227,8 @@ pub(crate) struct RunLockedArgs {
     command: Vec<OsString>,
 }
 
-/// Runs the command of `lock` until all of its processes have ended, and stops them at
-/// [`STOP_SIGNAL`]. On Linux that also comes when `lock` dies, because then nothing renews the lock.
+/// Runs the command of `lock`. Stops its process group when it ends, or at [`STOP_SIGNAL`]. On Linux
+/// that also comes when `lock` dies, because then nothing renews the lock.
 pub(crate) fn run_locked(args: &RunLockedArgs) -> Result<Exit, CliError> {
     let runtime = Builder::new_current_thread().enable_all().build().map_err(CliError::failed)?;
     std::process::exit(runtime.block_on(supervise(args))?);
@@ -252,14 +265,23 @@ async fn supervise(args: &RunLockedArgs) -> Result<i32, CliError> {
             false => kill_process_group(id, signal),
         };
     };
+    let terminate = |kill_at: Option<Instant>, timeout| {
+        send(Signal::TERM);
+        kill_at.into_iter().chain([Instant::now() + timeout]).min()
+    };
     let (mut code, mut kill_at) = (None, None);
     loop {
         while let Ok(Some((ended, status))) = wait(WaitOptions::NOHANG) {
             if ended == id {
                 code = Some(exit_code(ExitStatus::from_raw(status.as_raw())));
+                if !has_terminal {
+                    kill_at = terminate(kill_at, ORPHAN_TIMEOUT);
+                }
             }
         }
-        if let Some(code) = code.filter(|_| has_terminal || test_kill_process_group(id).is_err()) {
+        if let Some(code) =
+            code.filter(|_| has_terminal || test_kill_process_group(id) == Err(Errno::SRCH))
+        {
             return Ok(code);
         }
         if kill_at.is_some_and(|at| at <= Instant::now()) {
@@ -267,11 +289,8 @@ async fn supervise(args: &RunLockedArgs) -> Result<i32, CliError> {
         }
         tokio::select! {
             _ = child_ended.recv() => {}
-            () = sleep(CHECK_PERIOD), if code.is_some() || kill_at.is_some() => {}
-            _ = stop.recv() => {
-                send(Signal::TERM);
-                kill_at.get_or_insert(Instant::now() + STOP_TIMEOUT);
-            }
+            () = sleep(CHECK_PERIOD), if kill_at.is_some() => {}
+            _ = stop.recv() => kill_at = terminate(kill_at, STOP_TIMEOUT),
             signal = signals.next() => {
                 if !has_terminal || signal == Signal::TERM {
                     send(signal);
