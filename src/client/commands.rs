@@ -50,7 +50,7 @@ pub struct VersionedValue {
 pub(super) enum Repeat {
     /// A read. Its first attempt may still answer while other nodes are asked.
     Hedged,
-    /// A write. Only its last attempt counts, so that the caller's next write cannot overtake it.
+    /// A write. It does not return before its last attempt, which might replace the next write.
     Always,
     IfNotSent,
 }
@@ -350,11 +350,13 @@ impl Client {
         let mut first = pin!(self.attempt(owner, 0, count, &write).fuse());
         let mut attempts = 0;
         loop {
-            let nodes = self.topology.nodes();
+            let (nodes, now) = (self.topology.nodes(), Instant::now());
             let patience = match repeat {
                 Repeat::Hedged => timeout / TRIES,
-                // Every other node forwards a write to the same primary, so one of them is enough.
-                Repeat::Always if attempts == 0 && !nodes.were_all_asked(1) => timeout / TRIES,
+                // The last attempt of a write gets half of the time, in case all nodes are slow.
+                Repeat::Always if !nodes.were_all_asked(1) && now + timeout / 2 < until => {
+                    timeout / TRIES
+                }
                 Repeat::Always | Repeat::IfNotSent => timeout,
             };
             let request = async {
@@ -366,7 +368,7 @@ impl Client {
                     outcome = Box::pin(self.attempt(owner, attempts, count, &write)) => outcome,
                 }
             };
-            let limit = (Instant::now() + patience).min(until);
+            let limit = (now + patience).min(until);
             let failure = match timeout_at(limit.into(), request).await {
                 Ok(Ok(replies)) => return Ok(replies),
                 Ok(Err(failure)) => failure,
@@ -378,6 +380,10 @@ impl Client {
             }
             attempts += 1;
             if nodes.were_all_asked(attempts) {
+                // A read that asks for a lease can do without it.
+                if repeat == Repeat::Hedged && failure.why.is_write_quorum_missing() {
+                    return Err(failure.why);
+                }
                 sleep(ROUND_PAUSE).await;
             }
             if Instant::now() >= until {

@@ -159,8 +159,8 @@ impl Client {
             Err(why) => return Err(why),
         };
         let held = HeldLock { key: name.as_str().into(), holder: holder.into(), token, ttl_s };
-        // An item that was read once is not evicted soon.
-        let is_here = self.get_versioned(&name).await?.is_some();
+        // An item that was read once is not evicted soon. If the read fails, the lock is still taken.
+        let is_here = self.get_versioned(&name).await != Ok(None);
         let until = began + held.safe();
         if !is_here || Instant::now() >= until {
             held.release(&self).await?;
