@@ -53,10 +53,15 @@ impl Prefixes {
 
     /// Applies `count` to the counts of the key's prefix. Does nothing if counting is off, the key
     /// has no prefix, or there are too many prefixes already.
+    #[inline]
     pub fn count(&self, key: &[u8], count: impl FnOnce(&mut Counts)) {
-        if !self.are_counted() {
-            return;
+        if self.are_counted() {
+            self.count_prefix(key, count);
         }
+    }
+
+    #[cold]
+    fn count_prefix(&self, key: &[u8], count: impl FnOnce(&mut Counts)) {
         let end = key.iter().position(|&byte| byte == self.delimiter);
         let Some(prefix) = end.map(|end| &key[..end]) else { return };
         let mut counts = self.counts.locked();

@@ -193,11 +193,7 @@ impl Router {
         &self,
         keys: impl Iterator<Item = &'k [u8]>,
     ) -> [KeyHash; PREFETCH_MAX] {
-        let (mut hashes, mut reader) = ([KeyHash(0); PREFETCH_MAX], self.view.borrow_mut());
-        let (view, mut count) = (reader.view(), 0);
-        for (hash, key) in hashes.iter_mut().zip(keys) {
-            (*hash, count) = (view.hash(key), count + 1);
-        }
+        let (hashes, count) = self.hash_all(keys);
         if count > 1 {
             self.shared.store.prefetch(&hashes[..count]);
         }
@@ -206,16 +202,25 @@ impl Router {
 
     /// Prefetches the index entries of the keys whose primary is this node, up to `PREFETCH_MAX`.
     pub(super) fn prefetch<'k>(&self, keys: impl Iterator<Item = Key<'k>>) {
-        let mut hashes = [KeyHash(0); PREFETCH_MAX];
-        let mut count = 0;
-        for (hash, key) in hashes.iter_mut().zip(keys) {
-            *hash = self.hashed(key).hash;
-            count += 1;
-        }
+        let (mut hashes, count) = self.hash_all(keys.map(Key::bytes));
         if count > 1 {
             let local = self.partition_local(&mut hashes[..count]);
             self.shared.store.prefetch(&hashes[..local]);
         }
+    }
+
+    /// The hashes of up to `PREFETCH_MAX` keys, and their number.
+    #[inline]
+    fn hash_all<'k>(
+        &self,
+        keys: impl Iterator<Item = &'k [u8]>,
+    ) -> ([KeyHash; PREFETCH_MAX], usize) {
+        let (mut hashes, mut reader) = ([KeyHash(0); PREFETCH_MAX], self.view.borrow_mut());
+        let (view, mut count) = (reader.view(), 0);
+        for (hash, key) in hashes.iter_mut().zip(keys) {
+            (*hash, count) = (view.hash(key), count + 1);
+        }
+        (hashes, count)
     }
 
     /// Moves the hashes whose primary is this node to the front, and returns their number. The ring
