@@ -7,7 +7,7 @@ use crate::node::control::config::ClusterConfig;
 use crate::node::settings::Settings;
 use crate::wire::{BULK_LANE, Hello};
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::sync::Arc;
 
 /// The bound QUIC endpoints of the control thread, of the transfer thread and of the workers, each with
@@ -34,8 +34,9 @@ pub(super) fn bind_lanes(
         }
     };
     let frame_bytes = settings.item_bytes_max + FRAME_HEADROOM_BYTES;
-    // Binds this many ports behind the gossip port, or any free port.
-    let bind = |hello: Hello, offset| {
+    let after_gossip = |offset| gossip.port().checked_add(offset);
+    // Binds the wanted port, or any free one.
+    let bind = |hello: Hello, wanted: Option<u16>| {
         let listen = |port| {
             let address = SocketAddr::new(gossip.ip(), port);
             let mut peers = LaneConfig::new(identity.clone(), hello.clone(), address);
@@ -43,20 +44,24 @@ pub(super) fn bind_lanes(
             peers.outbox_bytes_max = peers.outbox_bytes_max.max(2 * peers.frame_bytes_max);
             LaneLinks::bind(peers)
         };
-        let wanted = gossip.port().checked_add(offset).map(listen);
-        wanted.and_then(Result::ok).map_or_else(|| listen(0), Ok)
+        wanted.map(listen).and_then(Result::ok).map_or_else(|| listen(0), Ok)
     };
     let (mut workers, mut lanes) = (Vec::new(), Vec::new());
     for lane in 1..=settings.threads.clamp(1, LANES_MAX) as u16 {
-        let (peers, worker) = bind(Hello { lane, ..hello.clone() }, lane + 1)?;
+        let (peers, worker) = bind(Hello { lane, ..hello.clone() }, after_gossip(lane + 1))?;
         workers.push(worker);
         lanes.push(peers);
     }
     hello.lanes = lanes.iter().map(|lane| lane.local_addr().port()).collect();
     let (bulk, bulk_lane) =
-        bind(Hello { lane: BULK_LANE, ..hello.clone() }, lanes.len() as u16 + 2)?;
+        bind(Hello { lane: BULK_LANE, ..hello.clone() }, after_gossip(lanes.len() as u16 + 2))?;
     hello.bulk = bulk.local_addr().port();
-    let (control_links, control_lane) = bind(hello, 1)?;
+    // The process watch needs the same port of TCP. Near a random port, connections often have it.
+    let control_port = match config.listen.port() {
+        0 => free_tcp_port(gossip.ip(), after_gossip(1)),
+        _ => after_gossip(1),
+    };
+    let (control_links, control_lane) = bind(hello, control_port)?;
     Ok(BoundLanes {
         control_links,
         control_lane,
@@ -64,4 +69,23 @@ pub(super) fn bind_lanes(
         lanes,
         workers,
     })
+}
+
+/// The wanted port if TCP can listen there, or else any such port.
+fn free_tcp_port(ip: IpAddr, wanted: Option<u16>) -> Option<u16> {
+    let listener =
+        wanted.into_iter().chain([0]).find_map(|port| TcpListener::bind((ip, port)).ok());
+    Some(listener?.local_addr().ok()?.port())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_taken_port_is_avoided() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let taken = listener.local_addr().unwrap();
+        assert_ne!(free_tcp_port(taken.ip(), Some(taken.port())).unwrap(), taken.port());
+    }
 }
