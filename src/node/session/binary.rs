@@ -98,7 +98,7 @@ impl Session {
                 return RequestStep::Close(used);
             }
             Verb::Flush => {
-                if self.router.has_pending_work() {
+                if self.has_pending_work() {
                     return RequestStep::FlushReplies(0);
                 }
                 if !self.shared().settings.flush_enabled {

@@ -20,7 +20,7 @@ impl Session {
         out: &mut Output,
     ) -> RequestStep {
         // Earlier requests of the batch have to finish first.
-        if self.router.has_pending_work() {
+        if self.has_pending_work() {
             return RequestStep::FlushReplies(0);
         }
         let from = out.bytes().len();
@@ -46,7 +46,7 @@ impl Session {
     /// Ends a flush of either protocol. If the other nodes have to apply it too, its reply, which
     /// starts at `from`, waits for them.
     pub(super) fn announce_flush(
-        &self,
+        &mut self,
         floor: Option<Version>,
         from: usize,
         used: usize,
@@ -54,7 +54,7 @@ impl Session {
     ) -> RequestStep {
         let Some(floor) = floor else { return RequestStep::Done(used) };
         let state = ReplyState::Flush(self.router.begin_flush(floor));
-        self.router.replies().push(PendingReply::new(from, out.bytes().len(), state));
+        self.pending().push(PendingReply::new(from, out.bytes().len(), state));
         RequestStep::FlushReplies(used)
     }
 

@@ -192,7 +192,7 @@ impl Session {
     /// Whether a write of this key has to wait for earlier reads of it in the same batch.
     #[inline]
     pub(super) fn must_wait_for_reads(&self, hash: KeyHash) -> bool {
-        self.role == ExecutionRole::Client && self.router.replies().is_read_from_copies(hash)
+        self.pending_batch.as_ref().is_some_and(|pending| pending.read_from_copies.contains(&hash))
     }
 
     /// How to handle a request for one key.
@@ -257,7 +257,7 @@ impl Session {
         };
         let retry = || Retry::new(protocol, bytes.concat(), kind);
         if bypass.is_some() || matches!(route, Route::RemoteReplica(_) | Route::Quorum) {
-            self.router.replies().from_copies.insert(hash);
+            self.pending().read_from_copies.insert(hash);
         }
         let state = match route {
             Route::Primary(node) => bypass.unwrap_or_else(|| {
@@ -279,11 +279,7 @@ impl Session {
             | Route::WritesRefused
             | Route::OwnersDown => ReplyState::Retry(Box::new(retry())),
         };
-        self.router.replies().push(PendingReply {
-            counted,
-            info,
-            ..PendingReply::new(from, from, state)
-        });
+        self.pending().push(PendingReply { counted, info, ..PendingReply::new(from, from, state) });
     }
 
     /// The end of a request for a key that no node will answer for.
@@ -320,7 +316,7 @@ impl Session {
             return None;
         }
         // The read must not overtake an earlier write of the same batch.
-        if router.replies().wrote || breakers.may_ask(primary, router.shared.now()) {
+        if self.has_pending_write() || breakers.may_ask(primary, router.shared.now()) {
             return None;
         }
         let others = self.router.readable_owners_except(hash, Some(primary));
@@ -348,7 +344,7 @@ impl Session {
             let (text, partial_reply) = (None, request.is_none());
             let write = AwaitedAcks { text, failed, calls, required_acks, partial_reply };
             let state = ReplyState::AwaitingAcks(write);
-            self.router.replies().push(PendingReply::new(from, to, state));
+            self.pending().push(PendingReply::new(from, to, state));
         }
     }
 

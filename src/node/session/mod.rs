@@ -7,7 +7,6 @@
 pub(in crate::node) mod admin;
 pub(in crate::node) mod auth;
 pub(in crate::node) mod backlog;
-pub(in crate::node) mod batch_replies;
 pub(in crate::node) mod binary;
 pub(in crate::node) mod change;
 pub(in crate::node) mod checks;

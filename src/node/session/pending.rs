@@ -16,6 +16,7 @@ use crate::node::observe::latency::RequestCounts;
 use crate::node::peers::batch::{OutgoingCall, RequestRef, SentBatch};
 use crate::node::peers::completion::{CallOutcome, Completion};
 use crate::node::peers::reply_memory::Permit;
+use crate::ring::KeyHash;
 use smallvec::SmallVec;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -46,9 +47,38 @@ pub(super) struct PendingBatch {
     /// Whether the batch was resumed since `since`. If not, this node may have stalled.
     pub(super) was_resumed: bool,
     pub(super) backlog: Backlog,
+    /// Whether the batch has an unfinished write.
+    pub(super) wrote: bool,
+    /// Keys that are read from owners other than the primary. A write sent to the primary could
+    /// overtake such a read, which would then see it.
+    pub(super) read_from_copies: BTreeSet<KeyHash>,
 }
 
 impl PendingBatch {
+    /// Creates a batch that has no pending reply yet.
+    pub(super) fn new(now: Timestamp) -> Self {
+        Self {
+            out: Output::default(),
+            then: Next::Read,
+            replies: Vec::new(),
+            rounds: Vec::new(),
+            since: now,
+            began: None,
+            requests: RequestCounts::default(),
+            local_part: LocalPart::default(),
+            retry_timer: None,
+            was_resumed: false,
+            backlog: Backlog::default(),
+            wrote: false,
+            read_from_copies: BTreeSet::new(),
+        }
+    }
+
+    pub(super) fn push(&mut self, reply: PendingReply) {
+        self.wrote |= reply.writes();
+        self.replies.push(reply);
+    }
+
     /// Bytes of memory that the batch takes, as [`PendingReply::held`] counts them. Large values of
     /// this node count only when they are sent: the store shares their memory.
     pub(super) fn held(&self) -> usize {

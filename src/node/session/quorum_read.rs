@@ -196,7 +196,7 @@ mod tests {
         let (mut batch, get) = (OutgoingBatch::default(), b"get k\r\n");
         let at = batch.add_request(NodeId(3), ExecuteAs::Primary, Protocol::Text, true, &[get]);
         let primary_call = Some((1, at));
-        session.router.replies().push(PendingReply { primary_call, ..reply });
+        session.pending().push(PendingReply { primary_call, ..reply });
         session.end_batch(Next::Read, &mut Output::default());
         let primary = Arc::new(Completion::for_all(1));
         let rounds = &mut session.pending_batch.as_mut().unwrap().rounds;

@@ -204,7 +204,7 @@ impl Session {
     pub(super) fn route(&self, hash: KeyHash, kind: RequestKind, only_reads: bool) -> Route {
         match kind.may_use_replica
             && self.role == ExecutionRole::Client
-            && !self.router.replies().wrote
+            && !self.has_pending_write()
         {
             true => self.router.route_read(hash, only_reads),
             false => self.router.route(hash, only_reads),

@@ -1,6 +1,5 @@
 //! Continues batches that wait for other nodes, and sends again what no node has answered yet.
 
-use super::backlog::Backlog;
 use super::failure_replies::{FailureReason, unacknowledged_quiet};
 use super::forwarded_request::Retry;
 use super::peer_reply::trim_partial;
@@ -8,11 +7,10 @@ use super::pending::PendingBatch;
 use super::pending_reply::{AwaitedAcks, PendingReply, ReplyState};
 use super::router::Route;
 use super::state::Session;
-use super::timing::LocalPart;
 use crate::limits::{REPLIES_AT_ONCE, REPLY_QUEUE_MS};
 use crate::memcache::Protocol;
 use crate::net::{Next, Output, Progress};
-use crate::node::observe::latency::{RequestCounts, RequestPath};
+use crate::node::observe::latency::RequestPath;
 use crate::node::peers::reply_memory::ReplyShare;
 use crate::wire::ExecuteAs;
 use std::task::Waker;
@@ -31,36 +29,21 @@ const FEW_ANSWERS_PAUSE_MS: u64 = 25;
 impl Session {
     /// Ends the batch: sends its messages to other nodes, and waits if any reply depends on them.
     pub(super) fn end_batch(&mut self, then: Next, out: &mut Output) -> Next {
-        let now = self.now();
-        let mut replies = std::mem::take(&mut *self.router.replies()).all;
-        let batch = std::mem::take(&mut *self.router.batch());
-        if batch.is_empty() && replies.is_empty() {
+        if !self.has_pending_work() {
             return then;
         }
-        let sent = self.router.send(batch, now);
-        if replies.is_empty() {
-            return then;
+        let (router, now) = (&self.router, self.now());
+        let sent = router.send(std::mem::take(&mut *router.batch()), now);
+        let Some(pending) = &mut self.pending_batch else { return then };
+        if pending.replies.iter().any(PendingReply::may_be_hedged) {
+            router.wake_for_hedge(&sent);
         }
-        if replies.iter().any(PendingReply::may_be_hedged) {
-            self.router.wake_for_hedge(&sent);
+        pending.rounds = vec![sent];
+        for reply in &mut pending.replies {
+            reply.add_flush_round(&mut pending.rounds, now);
         }
-        let mut rounds = vec![sent];
-        for reply in &mut replies {
-            reply.add_flush_round(&mut rounds, now);
-        }
-        self.pending_batch = Some(Box::new(PendingBatch {
-            out: out.take_rest(),
-            then,
-            replies,
-            rounds,
-            since: now,
-            began: Some(self.shared().elapsed()),
-            requests: RequestCounts::default(),
-            local_part: LocalPart::default(),
-            retry_timer: None,
-            was_resumed: false,
-            backlog: Backlog::default(),
-        }));
+        (pending.out, pending.then) = (out.take_rest(), then);
+        pending.began = Some(router.shared().elapsed());
         Next::Wait
     }
 

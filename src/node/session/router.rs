@@ -1,6 +1,5 @@
 //! Routes each key to its primary, and local requests to the store.
 
-use super::batch_replies::BatchReplies;
 use crate::cluster::ClusterView;
 use crate::item::{HashedKey, Key, Op, Outcome, StoreOp, Timestamp};
 use crate::limits::HEDGE_MS;
@@ -38,7 +37,6 @@ pub(in crate::node) struct Router {
     pub(super) worker: usize,
     /// Requests and copies that the current batch sends to other nodes.
     batch: RefCell<OutgoingBatch>,
-    replies: RefCell<BatchReplies>,
     /// How many copies of the current request must be acknowledged.
     required_acks: Cell<u8>,
     /// Keys of this node whose execution was deferred in the current batch. Later requests of the
@@ -68,7 +66,6 @@ impl Router {
             view: RefCell::new(shared.view.reader()),
             worker,
             batch: RefCell::default(),
-            replies: RefCell::default(),
             required_acks: Cell::new(0),
             deferred_keys: RefCell::default(),
             has_old_requests: Cell::default(),
@@ -307,7 +304,9 @@ impl Drop for BatchGuard {
         self.0.view.borrow_mut().unpin();
         self.0.shared.cluster.active_batches.end(self.0.worker);
         if thread::panicking() {
-            self.0.drop_pending_replies();
+            // The next request must not wait for the copies of the one that panicked. They are
+            // still sent, because its write may have been executed.
+            self.0.end_request();
         }
     }
 }
@@ -449,10 +448,6 @@ impl Router {
         self.batch.borrow_mut()
     }
 
-    pub(super) fn replies(&self) -> RefMut<'_, BatchReplies> {
-        self.replies.borrow_mut()
-    }
-
     /// Ends the current request: returns its copies to other nodes, and how many of them must be
     /// acknowledged.
     pub(super) fn end_request(&self) -> (CallSet, u8) {
@@ -464,21 +459,6 @@ impl Router {
     pub(in crate::node) fn send(&self, batch: OutgoingBatch, now: Timestamp) -> SentBatch {
         let floor = self.shared.store.flush_floor(now);
         self.shared.cluster.send(self.shared.lane(self.worker), batch, floor, now)
-    }
-
-    /// Drops the pending replies of a batch that panicked. Its client is disconnected, and the next
-    /// batch must not wait for them. Messages to other nodes stay for the next batch: there may be
-    /// copies of executed writes among them.
-    #[cold]
-    fn drop_pending_replies(&self) {
-        self.replies.take();
-        self.required_acks.set(0);
-        self.batch().end_request(0);
-    }
-
-    /// Whether the current batch has requests, copies or pending replies.
-    pub(super) fn has_pending_work(&self) -> bool {
-        !self.batch().is_empty() || !self.replies().is_empty()
     }
 
     /// The slots whose writes this node receives.
@@ -560,7 +540,6 @@ impl fmt::Debug for Router {
 mod tests {
     use super::*;
     use crate::item::{Expiry, StoreMode};
-    use crate::node::session::pending_reply::{PendingReply, ReplyState};
     use crate::node::test_nodes::{START_MS, node_of};
     use std::panic::{AssertUnwindSafe, catch_unwind};
     use std::sync::atomic::AtomicU64;
@@ -569,17 +548,12 @@ mod tests {
     const OTHER: NodeId = NodeId(2);
 
     #[test]
-    fn a_panic_leaves_no_replies_to_the_next_batch() {
+    fn a_panic_leaves_no_waits_to_the_next_batch() {
         let shared = node_of(&[ME, OTHER], &Arc::new(AtomicU64::new(START_MS)));
         let router = Rc::new(Router::new(&shared, 0));
         let set = StoreOp::new(StoreMode::Set, b"v", Expiry::Never);
         let broken = catch_unwind(AssertUnwindSafe(|| {
             let _guard = Router::begin_batch(&router);
-            router.replies().push(PendingReply::new(
-                0,
-                0,
-                ReplyState::Finished(b"not for others".to_vec()),
-            ));
             router.required_acks.set(1);
             let key = router.hashed(Key::new(b"k").unwrap());
             router.store(key, set, None, |_, _| ());
@@ -587,9 +561,8 @@ mod tests {
         }));
         assert!(broken.is_err());
         let _next = Router::begin_batch(&router);
-        assert!(router.replies().is_empty());
         let (copies, required_acks) = router.end_request();
         assert!(copies.is_empty() && required_acks == 0, "no reply waits for its copies");
-        assert!(router.has_pending_work(), "the copy still goes to the other owner");
+        assert!(!router.batch().is_empty(), "the copy still goes to the other owner");
     }
 }

@@ -155,7 +155,7 @@ mod tests {
             let kind = RequestKind { counted, ..RequestKind::WRITE };
             let retry = Retry::new(Protocol::Text, request.to_vec(), kind);
             let reply = PendingReply::new(0, 0, ReplyState::Retry(Box::new(retry)));
-            session.router.replies().push(PendingReply { counted, ..reply });
+            session.pending().push(PendingReply { counted, ..reply });
         }
         session.end_batch(Next::Read, &mut Output::default());
         assert_eq!(finish(&mut session, &clock_ms), "STORED\r\nVALUE k 0 1\r\n1\r\nEND\r\n");

@@ -42,7 +42,7 @@ pub struct Session {
     /// The version of the rate limits that the session knows.
     pub(super) limits_version: u16,
     pub(super) unfinished: Option<Box<UnfinishedRequest>>,
-    /// The last batch, if it waits for other nodes.
+    /// The current batch, if some of its replies wait for other nodes.
     pub(super) pending_batch: Option<Box<PendingBatch>>,
     /// What requests are checked for before they are executed; none without limits and users.
     pub(super) checks: Option<Box<RequestChecks>>,
@@ -139,6 +139,21 @@ impl Session {
             Some(UnfinishedRequest::Watch(watcher)) => Some(watcher),
             _ => None,
         }
+    }
+
+    /// The replies of the current batch that wait for other nodes. The caller adds one.
+    pub(super) fn pending(&mut self) -> &mut PendingBatch {
+        self.pending_batch.get_or_insert_with(|| Box::new(PendingBatch::new(self.router.now())))
+    }
+
+    /// Whether the current batch has requests, copies or pending replies.
+    pub(super) fn has_pending_work(&self) -> bool {
+        self.pending_batch.is_some() || !self.router.batch().is_empty()
+    }
+
+    /// Whether the current batch has an unfinished write.
+    pub(super) fn has_pending_write(&self) -> bool {
+        self.pending_batch.as_ref().is_some_and(|pending| pending.wrote)
     }
 
     pub(super) fn shared(&self) -> &Shared {
