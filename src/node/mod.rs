@@ -8,6 +8,7 @@ mod peer_server;
 mod peers;
 mod rate_limit;
 mod replication;
+mod router;
 mod server;
 mod session;
 mod settings;

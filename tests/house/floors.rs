@@ -46,7 +46,7 @@ const LAYERS: [Module; 15] = [
 
 /// The modules inside `node`, in layers by the same rule. Its test nodes use several of them, and
 /// belong to no layer.
-const NODE_LAYERS: [&str; 16] = [
+const NODE_LAYERS: [&str; 17] = [
     "clock",
     "rate_limit",
     "users",
@@ -57,6 +57,7 @@ const NODE_LAYERS: [&str; 16] = [
     "shared",
     "local_reads",
     "statistics",
+    "router",
     "session",
     "replication",
     "peer_server",

@@ -6,7 +6,7 @@ use crate::net::peers::{Lane, LaneLinks};
 use crate::node::clock::now;
 use crate::node::peer_server::lane;
 use crate::node::replication::transfer::{NextStep, SlotTransfer};
-use crate::node::session::router::Router;
+use crate::node::router::Router;
 use crate::node::shared::{Shared, StopOnPanic};
 use std::io;
 use std::rc::Rc;

@@ -21,7 +21,7 @@ use crate::cluster::{AfterFailure, MemberChange, MemberChangeKind, Members, Node
 use crate::item::Timestamp;
 use crate::limits::{RECOVERY_SCANS_MAX, RECOVERY_STEP_MS, VERSION_AHEAD_MS};
 use crate::node::peers::batch::OutgoingBatch;
-use crate::node::session::router::Router;
+use crate::node::router::Router;
 use crate::ring::NodeId;
 use crate::store::FullWalk;
 use crate::wire::{Message, NodeGeneration, RecoverWrites, RecoveryStatus};

@@ -4,7 +4,7 @@
 use super::merge_plan::{KeyList, KeyVersion};
 use crate::item::Timestamp;
 use crate::limits::{LIST_ITEMS_MAX, LIST_MS, LISTINGS_MAX};
-use crate::node::session::router::Router;
+use crate::node::router::Router;
 use crate::ring::NodeId;
 use crate::store::FullWalk;
 use crate::wire::KeyListState;

@@ -9,7 +9,7 @@ use crate::item::Timestamp;
 use crate::limits::STALE_NOTICES_MAX;
 use crate::node::peers::barrier::Barrier;
 use crate::node::peers::slots::SlotSet;
-use crate::node::session::router::Router;
+use crate::node::router::Router;
 use crate::ring::NodeId;
 use crate::wire::{Message, StaleCopy};
 use std::collections::BTreeMap;

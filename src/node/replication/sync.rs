@@ -7,7 +7,7 @@ use crate::node::peers::digests::{ComparisonState, DigestComparison};
 use crate::node::peers::overview::InfoVersion;
 use crate::node::peers::transfer_scope::TransferScope;
 use crate::node::peers::transfers::TransferOutcome;
-use crate::node::session::router::Router;
+use crate::node::router::Router;
 use crate::ring::NodeId;
 use std::collections::BTreeMap;
 use std::fmt;

@@ -19,7 +19,7 @@ use crate::net::peers::LaneLinks;
 use crate::node::peers::batch::OutgoingBatch;
 use crate::node::peers::transfer_scope::{RecordKind, TransferScope};
 use crate::node::peers::transfers::{TransferOutcome, TransferProgress};
-use crate::node::session::router::Router;
+use crate::node::router::Router;
 use crate::node::settings::transfer_limit::TransferLimit;
 use crate::ring::NodeId;
 use crate::store::FullWalk;

@@ -2,7 +2,6 @@
 
 use super::quorum_read::OwnerAnswer;
 use super::request_key::{binary_key, first_key, line_of, returns_value};
-use super::router::Router;
 use super::state::{ExecutionRole, RequestStep, Session, UnfinishedRequest};
 use super::value::{StoredValue, without_line_end};
 use crate::item::{HashedKey, Key};
@@ -12,6 +11,7 @@ use crate::memcache::meta::MetaCommand;
 use crate::memcache::text::{self, Command, PipelinedKeys};
 use crate::net::Output;
 use crate::node::peers::completion::CallSet;
+use crate::node::router::Router;
 use crate::store::ReadMode;
 use crate::wire::ExecuteAs;
 use std::rc::Rc;

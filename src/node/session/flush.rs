@@ -5,11 +5,11 @@
 
 use super::failure_replies::TOO_FEW_NODES;
 use super::pending_reply::{PendingFlush, PendingReply, ReplyState};
-use super::router::Router;
 use super::state::{RequestStep, Session, answer};
 use crate::item::{Expiry, Timestamp, Version};
 use crate::memcache::text::{Refusal, reply};
 use crate::net::Output;
+use crate::node::router::Router;
 use tracing::warn;
 
 impl Session {

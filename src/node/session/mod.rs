@@ -22,19 +22,15 @@ pub(in crate::node) mod item_dump;
 pub(in crate::node) mod login;
 pub(in crate::node) mod lru_crawler;
 pub(in crate::node) mod meta;
+pub(in crate::node) mod owner_reads;
 pub(in crate::node) mod peer_reply;
 pub(in crate::node) mod pending;
 pub(in crate::node) mod pending_reply;
 pub(in crate::node) mod permissions;
 pub(in crate::node) mod quorum_read;
 pub(in crate::node) mod read;
-pub(in crate::node) mod read_routing;
-pub(in crate::node) mod replica;
 pub(in crate::node) mod request_key;
 pub(in crate::node) mod retry;
-pub(in crate::node) mod router;
-pub(in crate::node) mod sampling;
-pub(in crate::node) mod slots;
 pub(in crate::node) mod slow_requests;
 pub(in crate::node) mod state;
 pub(in crate::node) mod stats;
@@ -52,12 +48,13 @@ use crate::memcache::Protocol;
 use crate::memcache::text::PipelinedKeys;
 use crate::net::{ConnectionHandler, Next, Output, Progress};
 use crate::node::observe::latency::RequestPath;
+use crate::node::router::Router;
+use crate::node::router::timing::BatchStart;
 use login::Login;
-use router::Router;
 use state::{RequestStep, UnfinishedRequest};
 use std::task::Waker;
 use std::time::Instant;
-use timing::{BatchStart, LocalPart};
+use timing::LocalPart;
 
 /// Bytes of a batch after which the session looks ahead and prefetches. The first request is
 /// answered before that, because a single request gains nothing from a prefetch.

@@ -6,7 +6,6 @@
 use super::backlog::Backlog;
 use super::failure_replies::FailureReason;
 use super::pending_reply::{PendingReply, ReplyState};
-use super::router::Router;
 use super::timing::LocalPart;
 use crate::item::Timestamp;
 use crate::limits::OUTPUT_BYTES_HIGH;
@@ -16,6 +15,7 @@ use crate::node::observe::latency::RequestCounts;
 use crate::node::peers::batch::{OutgoingCall, RequestRef, SentBatch};
 use crate::node::peers::completion::{CallOutcome, Completion};
 use crate::node::peers::reply_memory::Permit;
+use crate::node::router::Router;
 use crate::ring::KeyHash;
 use smallvec::SmallVec;
 use std::collections::BTreeSet;

@@ -5,13 +5,13 @@ use super::forwarded_request::Retry;
 use super::peer_reply::trim_partial;
 use super::pending::PendingBatch;
 use super::pending_reply::{AwaitedAcks, PendingReply, ReplyState};
-use super::router::Route;
 use super::state::Session;
 use crate::limits::{REPLIES_AT_ONCE, REPLY_QUEUE_MS};
 use crate::memcache::Protocol;
 use crate::net::{Next, Output, Progress};
 use crate::node::observe::latency::RequestPath;
 use crate::node::peers::reply_memory::ReplyShare;
+use crate::node::router::Route;
 use crate::wire::ExecuteAs;
 use std::task::Waker;
 

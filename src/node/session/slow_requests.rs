@@ -3,12 +3,13 @@
 use super::forwarded_request::{CountedRequest, RequestInfo};
 use super::request_key::{binary_name, line_of};
 use super::state::Session;
-use super::timing::{BatchStart, LocalPart};
+use super::timing::LocalPart;
 use crate::item::{Timestamp, UriEncoded};
 use crate::memcache::binary::Head;
 use crate::memcache::{Protocol, Tokens};
 use crate::node::observe::latency::RequestCounts;
 use crate::node::peers::batch::SentBatch;
+use crate::node::router::timing::BatchStart;
 use crate::report::SlowRequest;
 use crate::ring::NodeId;
 use std::time::Duration;
@@ -122,9 +123,9 @@ mod tests {
     use crate::net::{ConnectionHandler, Next, Output, Progress};
     use crate::node::peers::batch::OutgoingBatch;
     use crate::node::peers::completion::{CallOutcome, Completion};
+    use crate::node::router::{Route, Router};
     use crate::node::session::forwarded_request::{RequestKind, Retry};
     use crate::node::session::pending_reply::{PendingReply, ReplyState};
-    use crate::node::session::router::{Route, Router};
     use crate::node::test_nodes::{START_MS, node_of};
     use crate::store;
     use crate::wire::ExecuteAs;

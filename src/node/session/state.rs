@@ -3,13 +3,13 @@
 use super::item_dump::ItemDump;
 use super::login::{Login, PendingLogin, RequestChecks};
 use super::pending::PendingBatch;
-use super::router::Router;
 use crate::item::Timestamp;
 use crate::memcache::text::{self, Refusal, reply};
 use crate::memcache::{Protocol, Tokens};
 use crate::net::{ConnectionRecord, Output};
 use crate::node::observe::counters::Counters;
 use crate::node::observe::watch::Watcher;
+use crate::node::router::Router;
 use crate::node::settings::Binding;
 use crate::node::shared::Shared;
 use crate::wire::ExecuteAs;

@@ -1,25 +1,13 @@
-//! The time that requests are judged by, and how long batches take on this node.
+//! How long a batch took on this node before it waited for other nodes.
 
-use super::router::Router;
-use crate::item::Timestamp;
-use crate::node::observe::latency::RequestCounts;
 use crate::node::peers::batch::{OutgoingCall, SentBatch};
+use crate::node::router::timing::BatchStart;
 use crate::report::SlowRequest;
 use crate::store;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// Bytes of a request that the slow log may need. A command and the longest key fit.
 const REQUEST_BYTES: usize = 320;
-
-/// The start of a batch.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct BatchStart {
-    pub(super) began: Instant,
-    /// The time for which the input had waited for this thread.
-    pub(super) queued: Duration,
-    /// The time for which this thread had waited for locks of the store before.
-    pub(super) lock_wait: Duration,
-}
 
 /// The part of a batch before it waited for other nodes.
 #[derive(Debug, Default)]
@@ -73,79 +61,5 @@ impl LocalPart {
             execute_s: self.executed.as_secs_f64(),
             ..SlowRequest::default()
         }
-    }
-}
-
-impl Router {
-    /// The time by which this node judges whether it may execute as the primary.
-    ///
-    /// A write needs the current moment, or two nodes might execute for a key at once. A read
-    /// (`only_reads`) may reuse the moment of an earlier read in its batch.
-    ///
-    /// That is safe because all requests of a batch arrive before it begins. A write that another
-    /// node executes after that moment runs concurrently with the read. A reply without it is as
-    /// correct as one with it, however long the batch takes.
-    pub(super) fn lease_time(&self, only_reads: bool) -> Timestamp {
-        if !only_reads {
-            return self.shared().now();
-        }
-        let first_read_at = self.first_read_at.get().unwrap_or_else(|| self.shared().now());
-        self.first_read_at.set(Some(first_read_at));
-        first_read_at
-    }
-
-    /// The requests of clients that this worker has counted since the last call.
-    #[inline]
-    pub(super) fn take_request_counts(&self) -> RequestCounts {
-        let counts = RequestCounts::of(self.counters());
-        counts.since(self.request_counts.replace(counts))
-    }
-
-    /// Starts to measure a batch.
-    #[inline]
-    pub(super) fn start_batch(&self) -> BatchStart {
-        let began = Instant::now();
-        let ready_since = self.ready_since.take().unwrap_or(began);
-        let queued = began.saturating_duration_since(ready_since);
-        BatchStart { began, queued, lock_wait: store::lock_wait() }
-    }
-
-    /// The wall clock of this machine, in milliseconds.
-    pub(in crate::node) fn wall_ms(&self) -> u64 {
-        (self.shared().wall_ms)()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::node::session::router::Route;
-    use crate::node::test_nodes::{START_MS, node_of};
-    use crate::ring::{KeyHash, NodeId};
-    use std::rc::Rc;
-    use std::sync::Arc;
-    use std::sync::atomic::{AtomicU64, Ordering};
-
-    const ME: NodeId = NodeId(1);
-
-    #[test]
-    fn only_reads_reuse_an_earlier_moment_of_their_batch() {
-        let clock_ms = Arc::new(AtomicU64::new(START_MS));
-        let shared = node_of(&[ME], &clock_ms);
-        let router = Rc::new(Router::new(&shared, 0));
-        shared.cluster.tick(shared.now());
-        let (first, second) = (KeyHash(1), KeyHash(2));
-        let guard = Router::begin_batch(&router);
-        assert_eq!(router.route(first, true), Route::Local);
-        // The node stalls for so long that other nodes may declare it down.
-        clock_ms.fetch_add(10_000, Ordering::Relaxed);
-        assert_eq!(router.route(first, true), Route::Local);
-        assert_eq!(router.route(first, false), Route::AwaitingLease);
-        assert_eq!(router.route(first, true), Route::AwaitingLease, "it follows a deferred write");
-        assert_eq!(router.route(second, true), Route::Local);
-        drop(guard);
-        assert_eq!(router.route(second, true), Route::AwaitingLease, "no batch is open");
-        let _next = Router::begin_batch(&router);
-        assert_eq!(router.route(second, true), Route::AwaitingLease);
     }
 }

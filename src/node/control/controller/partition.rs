@@ -35,7 +35,7 @@ impl Controller {
 
     /// Raises the in-sync watermark: all owners have every write with an older version. Requests
     /// need not carry older items: see
-    /// [`Router::ask_primary`](crate::node::session::router::Router::ask_primary).
+    /// [`Router::ask_primary`](crate::node::router::Router::ask_primary).
     pub(super) fn record_in_sync(&self, others: &[NodeId], now: Timestamp) {
         let mut members = self.members.iter();
         let are_in_sync = !others.is_empty()

@@ -22,7 +22,7 @@ use crate::node::replication::open_since::OpenSince;
 use crate::node::replication::stale_notices::StaleNotices;
 use crate::node::replication::sync::SlotSync;
 use crate::node::replication::transfer::SlotTransfer;
-use crate::node::session::router::Router;
+use crate::node::router::Router;
 use crate::node::shared::Shared;
 use crate::ring::{Layout, NodeId};
 use crate::wire::NodeGeneration;

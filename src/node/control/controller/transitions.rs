@@ -120,7 +120,7 @@ pub(super) mod tests {
     use crate::memcache::Protocol;
     use crate::net::peers::Link;
     use crate::node::peers::batch::OutgoingBatch;
-    use crate::node::session::router::Router;
+    use crate::node::router::Router;
     use crate::node::shared::Shared;
     use crate::node::test_nodes::{START_MS, node_of};
     use crate::ring::Layout;

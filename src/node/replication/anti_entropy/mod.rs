@@ -28,7 +28,7 @@ use crate::limits::{
 };
 use crate::node::peers::batch::OutgoingBatch;
 use crate::node::peers::digests::{ComparisonState, DigestComparison, DigestDifferences};
-use crate::node::session::router::Router;
+use crate::node::router::Router;
 use crate::ring::{KeyHash, NodeId};
 use crate::wire::{KeyListState, ListKeys, ListedKeys, Message, TransferKeys};
 use std::collections::{BTreeMap, BTreeSet};

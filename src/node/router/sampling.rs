@@ -1,6 +1,6 @@
 //! Samples requests, to find the hot keys.
 
-use super::router::Router;
+use super::Router;
 use crate::item::HashedKey;
 use crate::node::observe::hot_keys::{REQUESTS_PER_SAMPLE, RequestSample, SampledOp};
 

@@ -1,6 +1,6 @@
 //! Reads this node's slots for anti-entropy.
 
-use super::router::Router;
+use super::Router;
 use crate::item::{Timestamp, Version};
 use crate::node::peers::batch::OutgoingBatch;
 use crate::ring::{KeyHash, NodeId};

@@ -1,6 +1,6 @@
 //! The copies that this node keeps, for the code that brings copies up to date.
 
-use super::router::Router;
+use super::Router;
 use crate::cluster::AfterFailure;
 use crate::item::{HashedKey, ReplicatedItem, Timestamp};
 use crate::node::peers::batch::OutgoingBatch;

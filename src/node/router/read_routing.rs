@@ -1,35 +1,29 @@
 //! Reads that need not go to the primary: by `read_from`, the nearest copy or more than half of the
 //! owners answer them.
 
-use super::forwarded_request::{RequestKind, Retry};
-use super::pending_reply::ReplyState;
-use super::quorum_read::{MultiOwnerRead, ReadQuorum};
-use super::router::{Route, Router};
-use super::state::{ExecutionRole, Session};
+use super::{Route, Router};
 use crate::cluster::{ClusterView, ReadCandidate, ReadFrom, majority, nearest};
-use crate::item::{HashedKey, Timestamp, Version};
+use crate::item::{Timestamp, Version};
 use crate::limits::STALE_COPY_GRACE_MS;
-use crate::memcache::meta::MetaRequest;
-use crate::net::Output;
 use crate::node::peers::ClusterPeers;
 use crate::node::settings::write_ack::WriteAck;
 use crate::ring::{KeyHash, NodeId};
-use crate::wire::{ExecuteAs, Message, StaleCopy};
+use crate::wire::{Message, StaleCopy};
 use std::time::Duration;
 
 /// The owners of a key other than its primary.
-pub(super) struct OtherOwners {
+pub(in crate::node) struct OtherOwners {
     /// Owners that have caught up and can answer reads.
-    pub(super) owners: Vec<NodeId>,
+    pub(in crate::node) owners: Vec<NodeId>,
     /// How many of them have to answer a read.
-    pub(super) required: u8,
+    pub(in crate::node) required: u8,
     /// Live owners that acknowledge writes but are still catching up.
-    pub(super) joining: u8,
+    pub(in crate::node) joining: u8,
 }
 
 impl Router {
     /// The route of a read that changes nothing and follows no write of its batch.
-    fn route_read(&self, hash: KeyHash, only_reads: bool) -> Route {
+    pub(in crate::node) fn route_read(&self, hash: KeyHash, only_reads: bool) -> Route {
         let route = self.route(hash, only_reads);
         match self.shared().settings.read_from {
             ReadFrom::Primary => route,
@@ -61,7 +55,7 @@ impl Router {
 
     /// The nearest live owners, as many as form a majority. None if too few of them have caught up
     /// and can be asked.
-    fn majority(&self, hash: KeyHash) -> Option<Vec<NodeId>> {
+    pub(in crate::node) fn majority(&self, hash: KeyHash) -> Option<Vec<NodeId>> {
         let mut reader = self.view.borrow_mut();
         let view = reader.view();
         let needed = majority(count_live_owners(view, hash));
@@ -86,14 +80,14 @@ impl Router {
         }
     }
 
-    fn write_ack(&self) -> WriteAck {
+    pub(in crate::node) fn write_ack(&self) -> WriteAck {
         self.shared.cluster.write_ack
     }
 
     /// The owners that can answer a read in place of the primary at this moment, and how many of
     /// them have to. Leaves this node out unless it is up to date: after a stall it may have been
     /// declared down without knowing it.
-    pub(super) fn readable_owners_except(
+    pub(in crate::node) fn readable_owners_except(
         &self,
         hash: KeyHash,
         primary: Option<NodeId>,
@@ -104,13 +98,13 @@ impl Router {
     }
 
     /// Whether the view lets this node answer reads of a key.
-    pub(super) fn answers(&self, hash: KeyHash) -> bool {
+    pub(in crate::node) fn answers(&self, hash: KeyHash) -> bool {
         self.view.borrow_mut().view().may_answer_reads(hash, self.me())
     }
 
     /// How many owners may have acknowledged writes that this node lacks. Besides the owners that
     /// serve, it counts dead ones whose last writes may still arrive here.
-    pub(super) fn possible_owners(&self, hash: KeyHash) -> u8 {
+    pub(in crate::node) fn possible_owners(&self, hash: KeyHash) -> u8 {
         let mut reader = self.view.borrow_mut();
         let view = reader.view();
         let owners = view.read_owners(hash);
@@ -130,7 +124,7 @@ impl Router {
     /// Young versions are skipped: their copies are on the way, or the writer marks the slot
     /// itself. An owner without any version is skipped too. It may have evicted the item for want
     /// of memory, and would evict it again after each repair.
-    pub(super) fn start_read_repair(
+    pub(in crate::node) fn start_read_repair(
         &self,
         slot: u32,
         (newest_owner, newest_version): (NodeId, u64),
@@ -196,135 +190,4 @@ fn read_candidates<'a>(
         let (is_silent, round_trip) = (peer.is_silent(now), peer.round_trip());
         Some(ReadCandidate { is_unresponsive: is_silent, round_trip, ..candidate })
     })
-}
-
-impl Session {
-    /// The route of a request. After a write in the same batch, reads go to the primary too, so
-    /// that they cannot overtake the write.
-    pub(super) fn route(&self, hash: KeyHash, kind: RequestKind, only_reads: bool) -> Route {
-        match kind.may_use_replica
-            && self.role == ExecutionRole::Client
-            && !self.has_pending_write()
-        {
-            true => self.router.route_read(hash, only_reads),
-            false => self.router.route(hash, only_reads),
-        }
-    }
-
-    /// Whether this session answers reads from this node's copies, whichever node is primary.
-    pub(super) fn reads_replicas(&self) -> bool {
-        matches!(
-            self.role,
-            ExecutionRole::Replica
-                | ExecutionRole::Peer(ExecuteAs::HedgedRead | ExecuteAs::ReplicaRead)
-        )
-    }
-
-    /// Answers a read from this node's copy. Returns false if the read may win the right to
-    /// recache, which only the primary grants.
-    pub(super) fn meta_get_copy(
-        &mut self,
-        request: (&MetaRequest<'_>, HashedKey<'_>),
-        out: &mut Output,
-    ) -> bool {
-        let role = std::mem::replace(&mut self.role, ExecutionRole::Replica);
-        self.meta_get(request, out);
-        self.role = role;
-        !std::mem::take(&mut self.not_primary)
-    }
-
-    /// Asks more than half of the owners of a key. If too few of them can answer, the request is
-    /// retried with the primary.
-    pub(super) fn ask_majority(&mut self, hash: KeyHash, retry: Retry) -> ReplyState {
-        let Some(owners) = self.router.majority(hash) else {
-            return ReplyState::Retry(Box::new(retry));
-        };
-        let write_ack = self.router.write_ack();
-        let quorum = ReadQuorum { answers: owners.len() as u8, write_ack, unreachable: 0 };
-        let mut read = MultiOwnerRead::new(self.router.slot(hash), quorum, true, retry);
-        // If this node is among the owners, it is the first, so a failure here means that no other
-        // node has been asked.
-        match self.send_reads(&owners, ExecuteAs::ReplicaRead, &mut read) {
-            true => ReplyState::Quorum(Box::new(read)),
-            false => ReplyState::Retry(Box::new(read.retry)),
-        }
-    }
-
-    /// Asks the owners of a key other than the primary, possibly including this node.
-    pub(super) fn ask_owners(
-        &mut self,
-        hash: KeyHash,
-        primary: Option<NodeId>,
-        retry: &Retry,
-    ) -> Option<ReplyState> {
-        let OtherOwners { owners, required, joining } =
-            self.router.readable_owners_except(hash, primary);
-        if owners.is_empty() {
-            return None;
-        }
-        // A joining owner answers no reads until its slots are transferred, which takes too long to
-        // wait for.
-        let answers = required.saturating_sub(joining).max(1);
-        let unreachable = owners.iter().filter(|&&owner| self.router.is_unreachable(owner));
-        let unreachable = unreachable.count() as u8;
-        Some(self.ask_some(hash, (&owners, answers, unreachable), retry))
-    }
-
-    /// Reads this node's own copy while it is the primary without a valid lease.
-    ///
-    /// The copy has every acknowledged write unless another owner has become primary. That can only
-    /// happen unnoticed during a network partition.
-    pub(super) fn ask_local_copy(&mut self, hash: KeyHash, retry: &Retry) -> Option<ReplyState> {
-        let mut owners = self.router.readable_owners_except(hash, None).owners;
-        owners.retain(|&owner| self.router.is_me(owner));
-        (!owners.is_empty()).then(|| self.ask_some(hash, (&owners, 1, 0), retry))
-    }
-
-    /// Asks the given owners, of which `answers` have to answer.
-    fn ask_some(
-        &mut self,
-        hash: KeyHash,
-        (owners, answers, unreachable): (&[NodeId], u8, u8),
-        retry: &Retry,
-    ) -> ReplyState {
-        let write_ack = self.router.write_ack();
-        let quorum = ReadQuorum { answers, write_ack, unreachable };
-        self.counters().reads_hedged.add(u64::from(!retry.too_few_answers));
-        let slot = self.router.slot(hash);
-        let mut read = MultiOwnerRead::new(slot, quorum, false, retry.clone());
-        self.send_reads(owners, ExecuteAs::HedgedRead, &mut read);
-        read.settled(true, false, &self.router)
-    }
-
-    /// Asks each of these owners, and adds their calls to the quorum read. Returns false if a
-    /// majority is needed and this node, one of the owners, cannot answer.
-    fn send_reads(
-        &mut self,
-        owners: &[NodeId],
-        executor: ExecuteAs,
-        read: &mut MultiOwnerRead,
-    ) -> bool {
-        let (protocol, reads) = (read.retry.protocol, read.retry.kind.reads);
-        for &owner in owners {
-            let bytes = &read.retry.bytes;
-            if !self.router.is_me(owner) {
-                let at =
-                    self.router.batch().add_request(owner, executor, protocol, reads, &[bytes]);
-                read.open_calls.push(at);
-                continue;
-            }
-            let mut reply = Output::default();
-            let mut session = Self::of_batch(&self.router, executor);
-            match session.read_copy(protocol, bytes, &mut reply) {
-                Some(answer) => {
-                    let reply = reply.take();
-                    self.router.batch().add_held_bytes(reply.len());
-                    read.add(owner, answer, reply);
-                }
-                None if read.is_majority => return false,
-                None => {}
-            }
-        }
-        true
-    }
 }

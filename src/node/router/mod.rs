@@ -1,5 +1,11 @@
 //! Routes each key to its primary, and local requests to the store.
 
+pub(in crate::node) mod read_routing;
+mod replica;
+mod sampling;
+mod slots;
+pub(in crate::node) mod timing;
+
 use crate::cluster::ClusterView;
 use crate::item::{HashedKey, Key, Op, Outcome, StoreOp, Timestamp};
 use crate::limits::HEDGE_MS;
@@ -32,9 +38,9 @@ const LATE_CHECK_MS: u64 = 10;
 /// Routes requests by key, for all sessions of one worker. Every request for an item passes through
 /// the router. No other type knows the primary and the other owners of a key.
 pub(in crate::node) struct Router {
-    pub(super) shared: Arc<Shared>,
-    pub(super) view: RefCell<ViewReader>,
-    pub(super) worker: usize,
+    pub(in crate::node) shared: Arc<Shared>,
+    view: RefCell<ViewReader>,
+    worker: usize,
     /// Requests and copies that the current batch sends to other nodes.
     batch: RefCell<OutgoingBatch>,
     /// How many copies of the current request must be acknowledged.
@@ -47,16 +53,16 @@ pub(in crate::node) struct Router {
     /// When the current batch began.
     now: Cell<Timestamp>,
     /// The time of the first read of the current batch.
-    pub(super) first_read_at: Cell<Option<Timestamp>>,
+    first_read_at: Cell<Option<Timestamp>>,
     /// When the input of the next batch was found ready, if it has waited since.
-    pub(super) ready_since: Cell<Option<Instant>>,
+    pub(in crate::node) ready_since: Cell<Option<Instant>>,
     /// Takes the counts of clients' requests that are counted later, by their replies.
-    pub(super) discarded_counts: Counters,
+    pub(in crate::node) discarded_counts: Counters,
     /// The counts of clients' requests when the last batch ended.
-    pub(super) request_counts: Cell<RequestCounts>,
+    request_counts: Cell<RequestCounts>,
     /// Requests until the next sample of hot keys, and the state of its random numbers.
-    pub(super) until_sample: Cell<u32>,
-    pub(super) sample_state: Cell<u32>,
+    until_sample: Cell<u32>,
+    sample_state: Cell<u32>,
 }
 
 impl Router {
@@ -103,21 +109,21 @@ impl Router {
         &self.shared.cluster
     }
 
-    pub(super) fn counters(&self) -> &Counters {
+    pub(in crate::node) fn counters(&self) -> &Counters {
         self.shared.counters(self.worker)
     }
 
-    pub(super) fn latencies(&self) -> &Latencies {
+    pub(in crate::node) fn latencies(&self) -> &Latencies {
         self.shared.latencies(self.worker)
     }
 
-    pub(super) fn counters_for_peers(&self) -> &Counters {
+    pub(in crate::node) fn counters_for_peers(&self) -> &Counters {
         self.shared.counters_for_peers(self.worker)
     }
 
     /// Reads an item.
     #[inline]
-    pub(super) fn read<R>(
+    pub(in crate::node) fn read<R>(
         &self,
         key: HashedKey<'_>,
         mode: ReadMode,
@@ -131,7 +137,7 @@ impl Router {
 
     /// Executes `op` here, and copies a change to the other owners.
     #[inline]
-    pub(super) fn apply<R>(
+    pub(in crate::node) fn apply<R>(
         &self,
         key: HashedKey<'_>,
         op: &Op<'_>,
@@ -144,7 +150,7 @@ impl Router {
     /// Writes a value here, and copies it to the other owners. A large value with a buffer of its
     /// own (`shared`) is stored without being copied.
     #[inline]
-    pub(super) fn store<R>(
+    pub(in crate::node) fn store<R>(
         &self,
         key: HashedKey<'_>,
         store: StoreOp<'_>,
@@ -178,7 +184,7 @@ impl Router {
 
     /// Tells clients that keep copies of items that this one has changed.
     #[inline]
-    pub(super) fn announce_change(&self, key: HashedKey<'_>, has_changed: bool, now: Timestamp) {
+    fn announce_change(&self, key: HashedKey<'_>, has_changed: bool, now: Timestamp) {
         if has_changed && self.shared.watch.wants(Topic::Changes) {
             self.shared.watch.announce_change(key.key.bytes(), now);
         }
@@ -198,7 +204,7 @@ impl Router {
     }
 
     /// Prefetches the index entries of the keys whose primary is this node, up to `PREFETCH_MAX`.
-    pub(super) fn prefetch<'k>(&self, keys: impl Iterator<Item = Key<'k>>) {
+    pub(in crate::node) fn prefetch<'k>(&self, keys: impl Iterator<Item = Key<'k>>) {
         let (mut hashes, count) = self.hash_all(keys.map(Key::bytes));
         if count > 1 {
             let local = self.partition_local(&mut hashes[..count]);
@@ -246,13 +252,13 @@ impl Router {
 
     /// Whether the cluster has other nodes, or is to have them.
     #[inline]
-    pub(super) fn is_clustered(&self) -> bool {
+    pub(in crate::node) fn is_clustered(&self) -> bool {
         !self.view.borrow_mut().view().is_alone() || self.lacks_write_quorum()
     }
 
     /// Whether this node refuses writes: it sees too few serving nodes, or they may be outdated.
     #[inline]
-    pub(super) fn refuses_writes(&self) -> bool {
+    pub(in crate::node) fn refuses_writes(&self) -> bool {
         self.lacks_write_quorum() || self.has_old_requests.get()
     }
 
@@ -263,14 +269,14 @@ impl Router {
     /// Finds out whether requests have waited here for too long. Must be called before those of a client
     /// are executed.
     #[inline]
-    pub(super) fn check_age(&self) {
+    pub(in crate::node) fn check_age(&self) {
         self.has_old_requests.set(self.shared.cluster.may_have_old_requests(self.now()));
     }
 }
 
 /// The node, or nodes, that execute a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Route {
+pub(in crate::node) enum Route {
     /// This node, which is the primary.
     Local,
     /// Another node, the primary.
@@ -315,7 +321,7 @@ impl Drop for BatchGuard {
 impl Router {
     /// The route of a request for a key. A request that only reads (`only_reads`) may be judged by
     /// an earlier moment of the current batch.
-    pub(super) fn route(&self, hash: KeyHash, only_reads: bool) -> Route {
+    pub(in crate::node) fn route(&self, hash: KeyHash, only_reads: bool) -> Route {
         let mut reader = self.view.borrow_mut();
         let in_batch = reader.is_pinned();
         let may_reuse_time = only_reads && in_batch;
@@ -349,7 +355,7 @@ impl Router {
             && view.index_of(self.me()).is_some_and(|me| view.executes(me))
     }
 
-    pub(super) fn is_me(&self, node: NodeId) -> bool {
+    pub(in crate::node) fn is_me(&self, node: NodeId) -> bool {
         self.me() == node
     }
 
@@ -369,7 +375,7 @@ impl Router {
     }
 
     /// Whether a read stops waiting for `node`; if so, the circuit breaker counts a failure.
-    pub(super) fn check_read_timeout(
+    pub(in crate::node) fn check_read_timeout(
         &self,
         node: NodeId,
         sent_at: Timestamp,
@@ -387,7 +393,7 @@ impl Router {
     /// If the primary's copy may be stale, this node sends its own copy first. After a network
     /// partition, for example, the other side continues with what this node wrote during the
     /// partition.
-    pub(super) fn ask_primary(
+    pub(in crate::node) fn ask_primary(
         &self,
         (primary, hash): (NodeId, KeyHash),
         protocol: Protocol,
@@ -418,7 +424,7 @@ impl Router {
     }
 
     /// Whether `node` has been unreachable for long.
-    pub(super) fn is_unreachable(&self, node: NodeId) -> bool {
+    pub(in crate::node) fn is_unreachable(&self, node: NodeId) -> bool {
         self.shared.cluster.unreachable_nodes.has(node)
     }
 
@@ -450,7 +456,7 @@ impl Router {
 
     /// Ends the current request: returns its copies to other nodes, and how many of them must be
     /// acknowledged.
-    pub(super) fn end_request(&self) -> (CallSet, u8) {
+    pub(in crate::node) fn end_request(&self) -> (CallSet, u8) {
         let required_acks = self.required_acks.take();
         (self.batch().end_request(required_acks), required_acks)
     }
@@ -485,7 +491,7 @@ impl Router {
     }
 
     /// Sets a timer that wakes the batch when it is time for hedged reads.
-    pub(super) fn wake_for_hedge(&self, sent: &SentBatch) {
+    pub(in crate::node) fn wake_for_hedge(&self, sent: &SentBatch) {
         let cluster = &self.shared.cluster;
         let hedge_ms =
             |node| cluster.peer(node).map_or(*HEDGE_MS.start(), |peer| peer.hedge_after_ms());
@@ -499,18 +505,18 @@ impl Router {
     }
 
     /// Whether a ring change has just moved primaries, and some nodes may not know it yet.
-    pub(super) fn has_just_changed(&self) -> bool {
+    pub(in crate::node) fn has_just_changed(&self) -> bool {
         self.view.borrow_mut().view().has_new_primaries()
     }
 
     /// A completion without calls. It ends after `ms`, or when the cluster view changes.
-    pub(super) fn pause(&self, ms: u64) -> Arc<Completion> {
+    pub(in crate::node) fn pause(&self, ms: u64) -> Arc<Completion> {
         let pause = Arc::new(Completion::pause());
         self.wake_after(&pause, ms);
         pause
     }
 
-    pub(super) fn me(&self) -> NodeId {
+    fn me(&self) -> NodeId {
         self.shared.cluster.me
     }
 
