@@ -40,6 +40,14 @@ impl<'a> Line<'a> {
     }
 }
 
+/// The first line of a request or reply, without its end.
+#[must_use]
+pub fn line_of(request: &[u8]) -> &[u8] {
+    let end = memchr::memchr(b'\n', request).unwrap_or(request.len());
+    let line = &request[..end];
+    line.strip_suffix(b"\r").unwrap_or(line)
+}
+
 /// Lines that read keys may be longer than all others.
 #[cold]
 fn bytes_max(input: &[u8]) -> usize {

@@ -10,12 +10,14 @@ mod key;
 mod line;
 pub mod meta;
 mod number;
+mod request;
 pub mod text;
 mod tokens;
 
 pub use change::{ChangeNotice, KeyBucket};
 pub use key::KeyText;
-pub use line::Line;
+pub use line::{Line, line_of};
+pub use request::{ItemCommand, ItemRequest};
 pub use tokens::Tokens;
 
 /// The protocol of a connection.

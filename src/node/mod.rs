@@ -1,6 +1,7 @@
 //! A running cache node: its clients, its peers and its store.
 
 mod clock;
+mod command;
 mod control;
 mod local_reads;
 mod observe;

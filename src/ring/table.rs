@@ -30,6 +30,13 @@ impl Table {
         KeyHash::new(self.seed, key)
     }
 
+    /// The seed of [`Self::hash`].
+    #[inline]
+    #[must_use]
+    pub fn seed(&self) -> u64 {
+        self.seed
+    }
+
     /// The owners of the key with this hash.
     #[inline]
     #[must_use]

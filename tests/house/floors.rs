@@ -46,7 +46,7 @@ const LAYERS: [Module; 15] = [
 
 /// The modules inside `node`, in layers by the same rule. Its test nodes use several of them, and
 /// belong to no layer.
-const NODE_LAYERS: [&str; 17] = [
+const NODE_LAYERS: [&str; 18] = [
     "clock",
     "rate_limit",
     "users",
@@ -58,6 +58,7 @@ const NODE_LAYERS: [&str; 17] = [
     "local_reads",
     "statistics",
     "router",
+    "command",
     "session",
     "replication",
     "peer_server",

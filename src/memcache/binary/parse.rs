@@ -1,8 +1,9 @@
 //! Parses binary requests up to their value.
 
 use super::{HEADER_BYTES, Header, REQUEST_MAGIC, Status};
-use crate::item::{CountKind, StoreMode};
+use crate::item::{CountKind, Key, StoreMode};
 use crate::limits::KEY_BYTES_MAX;
+use crate::memcache::text::store_name;
 
 /// The command of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -107,7 +108,43 @@ impl<'a> Head<'a> {
     }
 }
 
-impl BinaryRequest<'_> {
+impl<'a> BinaryRequest<'a> {
+    /// The key, if this is a request for an item.
+    #[must_use]
+    pub fn item_key(&self) -> Option<Key<'a>> {
+        let is_for_item = matches!(
+            self.verb,
+            Verb::Get { .. }
+                | Verb::Touch
+                | Verb::Store(_)
+                | Verb::Extend(_)
+                | Verb::Delete
+                | Verb::Count(_)
+        );
+        Key::new(self.key).ok().filter(|_| is_for_item)
+    }
+
+    /// The name of the text command that does the same, for log lines.
+    #[must_use]
+    pub fn name(&self) -> &'static str {
+        match self.verb {
+            Verb::Get { touch: false, .. } => "get",
+            Verb::Get { .. } => "gat",
+            Verb::Touch => "touch",
+            Verb::Store(mode) | Verb::Extend(mode) => store_name(mode, self.compare()),
+            Verb::Delete => "delete",
+            Verb::Count(CountKind::Increment) => "incr",
+            Verb::Count(CountKind::Decrement) => "decr",
+            Verb::Flush => "flush_all",
+            Verb::Stat => "stats",
+            Verb::Verbosity => "verbosity",
+            Verb::Version => "version",
+            Verb::Quit => "quit",
+            Verb::Noop => "noop",
+            Verb::SaslList | Verb::SaslAuth => "sasl",
+        }
+    }
+
     /// The 32-bit number at byte `at` of the extras, or zero if they are shorter.
     #[must_use]
     pub fn extra_32(&self, at: usize) -> u32 {

@@ -43,6 +43,13 @@ pub fn status(out: &mut Vec<u8>, to: &Header, status: Status) {
     out.extend_from_slice(text);
 }
 
+/// Writes a status, unless a quiet request succeeded.
+pub fn status_unless_quiet(out: &mut Vec<u8>, request: &BinaryRequest<'_>, result: Status) {
+    if result != Status::Done || !request.quiet {
+        status(out, &request.header, result);
+    }
+}
+
 /// Answers a read that found nothing.
 pub fn miss(out: &mut Vec<u8>, to: &BinaryRequest<'_>) {
     if to.quiet {

@@ -50,6 +50,21 @@ pub enum Command<'a> {
 }
 
 impl Command<'_> {
+    /// Whether the command changes nothing, judged by its words alone.
+    #[inline]
+    #[must_use]
+    pub fn reads(&self) -> bool {
+        match self {
+            Self::Meta(meta::MetaCommand::Get(request)) => {
+                let flags = &request.flags;
+                flags.ttl.is_none() && flags.vivify.is_none() && flags.recache.is_none()
+            }
+            Self::Meta(meta::MetaCommand::Debug { .. }) => true,
+            Self::Read(read) => read.touch.is_none(),
+            _ => false,
+        }
+    }
+
     /// Whether the client wants no reply.
     #[must_use]
     pub fn noreply(&self) -> bool {
@@ -129,6 +144,19 @@ pub fn parse(line: &[u8]) -> Result<Command<'_>, Refusal> {
         b"prepend" => store(words, StoreMode::Prepend),
         b"cas" => compare_and_swap(words),
         _ => AdminCommand::parse(name, words).map(Command::Admin),
+    }
+}
+
+/// The name of the classic command for a write.
+#[must_use]
+pub fn store_name(mode: StoreMode, compare: Option<u64>) -> &'static str {
+    match mode {
+        StoreMode::Set if compare.is_some() => "cas",
+        StoreMode::Set => "set",
+        StoreMode::Add => "add",
+        StoreMode::Replace => "replace",
+        StoreMode::Append => "append",
+        StoreMode::Prepend => "prepend",
     }
 }
 

@@ -28,6 +28,8 @@ pub const NOT_NUMERIC: &[u8] = b"CLIENT_ERROR cannot increment or decrement non-
 pub const TOO_LARGE: &[u8] = b"SERVER_ERROR object too large for cache\r\n";
 /// There is no memory for the item, even after evictions.
 pub const NO_ROOM: &[u8] = b"SERVER_ERROR out of memory storing object\r\n";
+/// The node sees too few other nodes to accept writes.
+pub const TOO_FEW_NODES: &[u8] = b"SERVER_ERROR not enough live nodes for writes\r\n";
 /// The connection is not authenticated.
 pub const UNAUTHENTICATED: &[u8] = b"CLIENT_ERROR unauthenticated\r\n";
 /// The user name or the password is wrong.

@@ -9,9 +9,13 @@ use crate::limits::{
     PEER_REPLY_BYTES_FREE, PEER_REPLY_BYTES_HIGH, RECENT_READS_MAX, REPLY_BYTES_HIGH,
 };
 use crate::lock::Locked;
-use crate::memcache::Protocol;
+use crate::memcache::binary::{self, Head, InvalidRequest, Status};
+use crate::memcache::text::Refusal;
+use crate::memcache::{ItemRequest, Protocol};
 use crate::net::Output;
 use crate::net::peers::Link;
+use crate::node::command::accounting::Accounting;
+use crate::node::command::{Executor, NotPrimary, OwnerAnswer};
 use crate::node::peers::batch::SentBatch;
 use crate::node::peers::completion::{CallOutcome, CallSet};
 use crate::node::peers::overview::InfoVersion;
@@ -19,8 +23,6 @@ use crate::node::peers::replies::{PeerDigests, Replies};
 use crate::node::replication::anti_entropy::AntiEntropyMessage;
 use crate::node::replication::merge_plan::KeyVersion;
 use crate::node::router::Router;
-use crate::node::session::Session;
-use crate::node::session::quorum_read::OwnerAnswer;
 use crate::node::statistics::node_report;
 use crate::ring::{KeyHash, NodeId};
 use crate::store::{MergeOutcome, PREFETCH_MAX};
@@ -30,6 +32,7 @@ use crate::wire::{
     RecentReads, RecoverWrites, RecoveryStatus, Replicate, Reply, StaleCopy, SyncDone,
     TransferKeys,
 };
+use smallvec::SmallVec;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::rc::Rc;
@@ -302,7 +305,7 @@ impl PeerExecutor {
     }
 
     fn execute(&mut self, link: &Arc<Link>, message: &Execute<'_>, now: Timestamp) {
-        let mut session = Session::of_peer(&self.router, message.executor);
+        let executor = Executor::new(Accounting::of_peers(&self.router), message.executor);
         // The sender may not know yet that this node has restarted. After a network partition, old
         // requests may arrive that the other side has executed already. A node that returns from a
         // partition also sends copies, which are refused while this node considers it down.
@@ -319,42 +322,45 @@ impl PeerExecutor {
         let waiting = link.bytes_waiting() + self.jobs_bytes;
         let is_behind = waiting >= PEER_REPLY_BYTES_HIGH;
         let mut is_full = false;
-        let mut execute_one = |session: &mut Session, request: &wire::Request<'_>| {
-            let mut executed = ExecutedRequest::default();
+        let mut execute_one = |sent: &wire::Request<'_>, request: Option<&ItemRequest<'_>>| {
+            let (mut executed, from) = (ExecutedRequest::default(), out.bytes().len());
             if !is_allowed {
                 return executed;
             }
-            let (protocol, from) = (to_protocol(request.protocol), out.bytes().len());
-            let bytes = request.bytes;
+            let value_bytes = || request.map_or(0, |request| executor.value_bytes(request));
             // All later requests are skipped as well, so that none overtakes another.
             is_full |= from > REPLY_BYTES_HIGH
-                || is_behind && from + session.value_bytes(protocol, bytes) > PEER_REPLY_BYTES_FREE;
+                || is_behind && from + value_bytes() > PEER_REPLY_BYTES_FREE;
             executed.is_skipped = is_full;
-            if executed.is_skipped {
-                return executed;
-            }
-            let is_executed = if message.executor == wire::ExecuteAs::Primary {
-                let copies = session.execute(protocol, bytes, &mut out);
-                (executed.calls, executed.required_acks) = copies.unwrap_or_default();
-                copies.is_some()
-            } else {
-                executed.owner_answer = session.read_copy(protocol, bytes, &mut out);
-                executed.owner_answer.is_some()
+            let result = match (request, message.executor) {
+                _ if is_full => return executed,
+                (Some(request), wire::ExecuteAs::Primary) => executor
+                    .execute_as_primary(request, &mut out)
+                    .map(|copies| (executed.calls, executed.required_acks) = copies),
+                (Some(request), _) => executor
+                    .read_copy(request, &mut out)
+                    .map(|answer| executed.owner_answer = Some(answer)),
+                (None, wire::ExecuteAs::Primary) => {
+                    refuse_unknown(sent, &mut out);
+                    Ok(())
+                }
+                (None, _) => Err(NotPrimary),
             };
             out.flatten(from);
-            match is_executed {
-                true => executed.reply = Some(from..out.bytes().len()),
-                false => out.bytes().truncate(from),
-            }
+            executed.reply = result.ok().map(|()| from..out.bytes().len());
             executed
         };
         let mut executed = Vec::with_capacity(message.requests.len());
-        for requests in message.requests.chunks(PREFETCH_MAX) {
-            session.prefetch_all(
-                requests.iter().map(|request| (to_protocol(request.protocol), request.bytes)),
-            );
-            executed.extend(requests.iter().map(|request| execute_one(&mut session, request)));
+        let (mut parsed, seed) = (SmallVec::<[_; PREFETCH_MAX]>::new(), self.router.seed());
+        for sent in message.requests.chunks(PREFETCH_MAX) {
+            parsed.clear();
+            parsed.extend(sent.iter().map(|request| parse(request, seed)));
+            self.router
+                .prefetch(parsed.iter().map(|it| it.as_ref().map_or(KeyHash(0), |it| it.hash)));
+            executed
+                .extend(sent.iter().zip(&parsed).map(|(sent, it)| execute_one(sent, it.as_ref())));
         }
+        drop(parsed);
         let batch = std::mem::take(&mut *self.router.batch());
         let sent = self.router.send(batch, now);
         let (link, replies) = (Arc::clone(link), out.take());
@@ -376,9 +382,14 @@ impl PeerExecutor {
                 self.router.shared().apply_flush(Version(message.floor));
             }
             let sender_catching_up = self.router.is_syncing(link.node());
+            let (mut hashes, seed) = (SmallVec::<[_; PREFETCH_MAX]>::new(), self.router.seed());
             for items in message.items.chunks(PREFETCH_MAX) {
-                let hashes = self.router.prefetch_copies(items.iter().map(|item| item.key));
-                for (item, hash) in items.iter().zip(hashes) {
+                hashes.clear();
+                hashes.extend(items.iter().map(|item| KeyHash::new(seed, item.key)));
+                if hashes.len() > 1 {
+                    self.router.shared().store.prefetch(&hashes);
+                }
+                for (item, &hash) in items.iter().zip(&hashes) {
                     accepted &= self.store_copy(hash, sender_catching_up, item, now);
                 }
             }
@@ -503,11 +514,30 @@ fn words(bytes: &[u8], max: usize) -> Result<Vec<u64>, InvalidMessage> {
         .ok_or(InvalidMessage)
 }
 
-fn to_protocol(protocol: wire::ClientProtocol) -> Protocol {
-    match protocol {
+/// Parses a forwarded request. Returns none unless it is complete, and for exactly one item.
+#[inline]
+fn parse<'a>(request: &wire::Request<'a>, seed: u64) -> Option<ItemRequest<'a>> {
+    let protocol = match request.protocol {
         wire::ClientProtocol::Text => Protocol::Text,
         wire::ClientProtocol::Binary => Protocol::Binary,
-    }
+    };
+    ItemRequest::parse(protocol, request.bytes, seed).filter(|request| request.body().is_some())
+}
+
+/// Answers a request that this node does not understand. A node of a later version may send one.
+#[cold]
+fn refuse_unknown(request: &wire::Request<'_>, out: &mut Output) {
+    let header = match (request.protocol, Head::find(request.bytes)) {
+        (wire::ClientProtocol::Text, _) => {
+            return out.bytes().extend_from_slice(Refusal::Unknown.reply());
+        }
+        (_, Head::Complete(request)) => request.header,
+        (_, Head::Invalid(InvalidRequest::Unknown(header) | InvalidRequest::Broken(header, _))) => {
+            header
+        }
+        _ => return,
+    };
+    binary::reply::status(out.bytes(), &header, Status::Unknown);
 }
 
 /// Sends the replies of a job.

@@ -7,7 +7,7 @@ mod slots;
 pub(in crate::node) mod timing;
 
 use crate::cluster::ClusterView;
-use crate::item::{HashedKey, Key, Op, Outcome, StoreOp, Timestamp};
+use crate::item::{HashedKey, Op, Outcome, StoreOp, Timestamp};
 use crate::limits::HEDGE_MS;
 use crate::memcache::Protocol;
 use crate::node::observe::counters::Counters;
@@ -190,40 +190,22 @@ impl Router {
         }
     }
 
-    /// Hashes up to `PREFETCH_MAX` keys whose copies arrive, and prefetches their index entries,
-    /// whether or not this node is their primary.
-    pub(in crate::node) fn prefetch_copies<'k>(
-        &self,
-        keys: impl Iterator<Item = &'k [u8]>,
-    ) -> [KeyHash; PREFETCH_MAX] {
-        let (hashes, count) = self.hash_all(keys);
-        if count > 1 {
-            self.shared.store.prefetch(&hashes[..count]);
-        }
-        hashes
+    /// The seed with which all nodes hash keys.
+    #[inline]
+    pub(in crate::node) fn seed(&self) -> u64 {
+        self.view.borrow_mut().view().read_table().seed()
     }
 
-    /// Prefetches the index entries of the keys whose primary is this node, up to `PREFETCH_MAX`.
-    pub(in crate::node) fn prefetch<'k>(&self, keys: impl Iterator<Item = Key<'k>>) {
-        let (mut hashes, count) = self.hash_all(keys.map(Key::bytes));
+    /// Prefetches the items of the keys whose primary is this node, up to `PREFETCH_MAX`. A single
+    /// key gains nothing from that.
+    pub(in crate::node) fn prefetch(&self, keys: impl ExactSizeIterator<Item = KeyHash>) {
+        let count = keys.len().min(PREFETCH_MAX);
         if count > 1 {
+            let mut hashes = [KeyHash(0); PREFETCH_MAX];
+            hashes.iter_mut().zip(keys).for_each(|(place, hash)| *place = hash);
             let local = self.partition_local(&mut hashes[..count]);
             self.shared.store.prefetch(&hashes[..local]);
         }
-    }
-
-    /// The hashes of up to `PREFETCH_MAX` keys, and their number.
-    #[inline]
-    fn hash_all<'k>(
-        &self,
-        keys: impl Iterator<Item = &'k [u8]>,
-    ) -> ([KeyHash; PREFETCH_MAX], usize) {
-        let (mut hashes, mut reader) = ([KeyHash(0); PREFETCH_MAX], self.view.borrow_mut());
-        let (view, mut count) = (reader.view(), 0);
-        for (hash, key) in hashes.iter_mut().zip(keys) {
-            (*hash, count) = (view.hash(key), count + 1);
-        }
-        (hashes, count)
     }
 
     /// Moves the hashes whose primary is this node to the front, and returns their number. The ring
@@ -244,10 +226,9 @@ impl Router {
         local
     }
 
-    /// Hashes a key, once for each request.
-    #[inline]
-    pub(in crate::node) fn hashed<'k>(&self, key: Key<'k>) -> HashedKey<'k> {
-        HashedKey { key, hash: self.view.borrow_mut().view().hash(key.bytes()) }
+    #[cfg(test)]
+    pub(in crate::node) fn hashed<'k>(&self, key: crate::item::Key<'k>) -> HashedKey<'k> {
+        HashedKey::new(self.seed(), key)
     }
 
     /// Whether the cluster has other nodes, or is to have them.
@@ -545,7 +526,7 @@ impl fmt::Debug for Router {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::item::{Expiry, StoreMode};
+    use crate::item::{Expiry, Key, StoreMode};
     use crate::node::test_nodes::{START_MS, node_of};
     use std::panic::{AssertUnwindSafe, catch_unwind};
     use std::sync::atomic::AtomicU64;

@@ -1,11 +1,12 @@
 //! `version`, `verbosity`, `cache_memlimit`, `shutdown`, `quit`, and the dispatch of other admin
 //! commands to their files.
 
-use super::state::{RequestStep, Session, answer};
+use super::state::{RequestStep, Session};
 use super::tuning::{lru, slabs};
 use crate::limits::{MEMORY_BYTES_MAX, MEMORY_BYTES_MIN};
 use crate::memcache::text::{AdminCommand, reply};
 use crate::net::Output;
+use crate::node::command::answer;
 use crate::node::observe::requesters::Requester;
 use crate::node::settings::VERSION;
 use crate::node::shared::ShutdownMode;

@@ -1,18 +1,19 @@
 //! Checks the requests of clients before they are executed: rate limits, logins and rights.
 //!
-//! A connection without any of them skips this module, and so do requests from other nodes: the node
-//! that received them has checked them.
+//! A connection without any of them skips this module. Requests from other nodes were checked by the
+//! node that received them.
 
-use super::forwarded_request::CountedRequest;
 use super::login::{Login, RequestChecks, credentials};
 use super::permissions::{self, Denial};
-use super::request_key::binary_name;
-use super::state::{RequestStep, Session, UnfinishedRequest, answer};
+use super::state::{RequestStep, Session, UnfinishedRequest};
+use crate::item::Key;
 use crate::limits::CREDENTIALS_BYTES_MAX;
 use crate::memcache::binary::{BinaryRequest, HEADER_BYTES, Status, Verb, reply as binary};
-use crate::memcache::text::{self, AdminCommand, Command, Refusal};
-use crate::memcache::{Protocol, meta};
+use crate::memcache::text::{self, AdminCommand, Command};
+use crate::memcache::{ItemCommand, ItemRequest, line_of, meta};
 use crate::net::{ClientAddress, Output};
+use crate::node::command::accounting::CountedRequest;
+use crate::node::command::answer;
 use tracing::warn;
 
 /// The reply to a request beyond the limit.
@@ -25,10 +26,28 @@ impl Session {
         self.checks.as_ref()?.login.as_ref()
     }
 
-    /// Checks whether a line may be executed. If not, answers it, and returns the step.
+    /// Checks whether a request may be executed. If not, answers it, and returns the step.
+    #[inline]
+    pub(super) fn check(
+        &mut self,
+        request: &ItemRequest<'_>,
+        out: &mut Output,
+    ) -> Option<RequestStep> {
+        self.checks.as_ref()?;
+        match &request.command {
+            ItemCommand::Text(command) => {
+                let parsed = (Some(command), Some(request.key().key));
+                self.check_line(parsed, request.input(), request.head_len, out)
+            }
+            ItemCommand::Binary(request) => self.check_binary(request, out),
+        }
+    }
+
+    /// Checks the line in the first `used` bytes of the input, as [`Self::check`] does. A valid line
+    /// has a command, and a request for one item a key.
     pub(super) fn check_line(
         &mut self,
-        line: &[u8],
+        (parsed, key): (Option<&Command<'_>>, Option<Key<'_>>),
         input: &[u8],
         used: usize,
         out: &mut Output,
@@ -36,22 +55,20 @@ impl Session {
         if self.checks.as_ref()?.allow_all {
             return None;
         }
-        let parsed = &text::parse(line);
+        let line = line_of(&input[..used]);
         let refused = self.count_request(|| requests_of(parsed));
-        if let (Some(requests), Ok(command)) = (refused, parsed) {
-            self.count_errors(CountedRequest::of(Protocol::Text, line), requests);
+        if let (Some(requests), Some(command)) = (refused, parsed) {
+            self.accounting().count_errors(CountedRequest::of_command(command), requests);
             let is_quiet = command.noreply() || is_quiet_read(command);
             return Some(self.refuse_line(is_quiet, TOO_MANY, line, used, out));
         }
-        let denial = self.denial(parsed);
+        let denial = self.denial(parsed, key);
         if self.is_login(parsed, denial, line)
             && !is_denied_write(parsed, denial, line, &input[used..])
         {
-            let step = self.authenticate_line(line, input, used, out);
-            self.keep_count(step);
-            return Some(step);
+            return Some(self.authenticate_line(line, input, used, out));
         }
-        let (denial, command) = (denial?, parsed.as_ref().ok()?);
+        let (denial, command) = (denial?, parsed?);
         let name = line.split(|&byte| byte == b' ').next().unwrap_or_default();
         self.note_denial(&String::from_utf8_lossy(name), denial);
         let is_logged_in = !self.login()?.user()?.is_default;
@@ -62,11 +79,13 @@ impl Session {
 
     /// Why the user may not send a line; none if that is allowed, or if the client has no user.
     #[inline]
-    fn denial(&self, parsed: &Result<Command<'_>, Refusal>) -> Option<Denial> {
+    fn denial(&self, parsed: Option<&Command<'_>>, key: Option<Key<'_>>) -> Option<Denial> {
         let user = self.login()?.user()?;
         match parsed {
             // A line that is answered in parts was checked before its first part.
-            Ok(command) if self.answered == 0 => permissions::denial(&user.user.rights, command),
+            Some(command) if self.answered == 0 => {
+                permissions::denial(&user.user.rights, command, key)
+            }
             _ => None,
         }
     }
@@ -76,19 +95,14 @@ impl Session {
     /// If clients without a login have rights, a login is a `set` of the key `auth`, or one that
     /// cannot be meant otherwise: it is not allowed, or not even valid.
     #[inline]
-    fn is_login(
-        &self,
-        parsed: &Result<Command<'_>, Refusal>,
-        denial: Option<Denial>,
-        line: &[u8],
-    ) -> bool {
+    fn is_login(&self, parsed: Option<&Command<'_>>, denial: Option<Denial>, line: &[u8]) -> bool {
         let Some(login) = self.login() else { return false };
         let Some(user) = login.user() else { return true };
         if !user.is_default || !line.starts_with(b"set ") {
             return false;
         }
         let is_other = match parsed {
-            Ok(Command::Store(head)) => head.key.bytes() != b"auth" && denial.is_none(),
+            Some(Command::Store(head)) => head.key.bytes() != b"auth" && denial.is_none(),
             _ => false,
         };
         !is_other && text::claimed_body(line).is_some()
@@ -105,8 +119,6 @@ impl Session {
     ) -> RequestStep {
         answer(is_quiet, reply, out);
         self.skip_bytes = text::claimed_body(line).unwrap_or(0);
-        // If a part of its value had arrived before, the request was counted.
-        self.keep_count(RequestStep::Done(used));
         RequestStep::Done(used)
     }
 
@@ -129,12 +141,12 @@ impl Session {
         };
         let is_counted = !matches!(request.verb, Verb::Noop | Verb::Quit);
         if let Some(requests) = self.count_request(|| u32::from(is_counted)) {
-            self.count_errors(CountedRequest::of_request(request), requests);
+            self.accounting().count_errors(CountedRequest::of_request(request), requests);
             // A refused quiet read looks like a miss. Writes always get an error reply.
             let is_quiet = request.quiet && matches!(request.verb, Verb::Get { .. });
             return Some(self.refuse_binary_request(request, Status::Busy, is_quiet, out));
         }
-        self.note_denial(binary_name(request), denial?);
+        self.note_denial(request.name(), denial?);
         Some(self.refuse_binary_request(request, Status::Unauthenticated, false, out))
     }
 
@@ -150,7 +162,6 @@ impl Session {
             binary::status(out.bytes(), &request.header, status);
         }
         self.skip_bytes = request.header.body_len;
-        self.keep_count(RequestStep::Done(HEADER_BYTES));
         RequestStep::Done(HEADER_BYTES)
     }
 
@@ -170,6 +181,7 @@ impl Session {
     }
 
     /// Remembers whether the request stays in the input, so that it is counted once.
+    #[inline]
     pub(super) fn keep_count(&mut self, step: RequestStep) {
         if let Some(checks) = &mut self.checks {
             checks.counted = matches!(step, RequestStep::Partial | RequestStep::FlushReplies(0));
@@ -226,12 +238,12 @@ impl Session {
 /// Whether a `set` that only a login allows is no attempt to log in: it has another key than `auth`, and
 /// no name and password as its value.
 fn is_denied_write(
-    parsed: &Result<Command<'_>, Refusal>,
+    parsed: Option<&Command<'_>>,
     denial: Option<Denial>,
     line: &[u8],
     value: &[u8],
 ) -> bool {
-    let (Some(_), Ok(Command::Store(head))) = (denial, parsed) else { return false };
+    let (Some(_), Some(Command::Store(head))) = (denial, parsed) else { return false };
     let len = text::claimed_body(line).unwrap_or(0);
     let is_no_login = || value.get(..len).is_some_and(|value| credentials(value).is_none());
     head.key.bytes() != b"auth" && (len > CREDENTIALS_BYTES_MAX || is_no_login())
@@ -239,11 +251,11 @@ fn is_denied_write(
 
 /// How many requests a line counts as. Lines that end a batch or a connection count nothing, since
 /// the client waits for them. Invalid lines count nothing either: they are refused anyway.
-fn requests_of(parsed: &Result<Command<'_>, Refusal>) -> u32 {
+fn requests_of(parsed: Option<&Command<'_>>) -> u32 {
     match parsed {
-        Ok(Command::Read(read)) => read.keys.count() as u32,
-        Ok(Command::MetaNoop | Command::Admin(AdminCommand::Quit)) | Err(_) => 0,
-        Ok(_) => 1,
+        Some(Command::Read(read)) => read.keys.count() as u32,
+        Some(Command::MetaNoop | Command::Admin(AdminCommand::Quit)) | None => 0,
+        Some(_) => 1,
     }
 }
 

@@ -1,10 +1,9 @@
 //! Replies to requests that the nodes responsible for them did not answer.
 
 use super::forwarded_request::RequestKind;
-use super::request_key::line_of;
 use crate::memcache::binary::{Head, Status, reply as binary};
 use crate::memcache::text::{self, Command};
-use crate::memcache::{Protocol, meta};
+use crate::memcache::{Protocol, line_of, meta};
 use crate::net::Output;
 
 /// The reply to a write that too few copies acknowledged.
@@ -15,10 +14,6 @@ const UNANSWERED: &[u8] = b"SERVER_ERROR node does not answer\r\n";
 
 /// The reply to a write whose owners are all down.
 const UNOWNED: &[u8] = b"SERVER_ERROR all nodes that keep this key are down\r\n";
-
-/// The reply to a write while this node sees too few other nodes.
-pub(in crate::node) const TOO_FEW_NODES: &[u8] =
-    b"SERVER_ERROR not enough live nodes for writes\r\n";
 
 /// The reply to a request whose owners this node cannot reach.
 const UNREACHABLE: &[u8] = b"SERVER_ERROR no link to the node that keeps this key\r\n";
@@ -65,7 +60,7 @@ pub(super) fn failure_reply(
     };
     let error = match reason {
         FailureReason::NoMemory => NO_MEMORY,
-        FailureReason::TooFewNodes => TOO_FEW_NODES,
+        FailureReason::TooFewNodes => text::reply::TOO_FEW_NODES,
         FailureReason::Unacknowledged => UNACKNOWLEDGED,
         FailureReason::Unreachable if !kind.miss_on_failure => UNREACHABLE,
         // Only the reply to a write gives this reason.

@@ -3,12 +3,12 @@
 //! Live nodes get the version up to which all items are flushed, and the reply waits until they
 //! have applied it. Nodes that are down learn the version from the node infos when they return.
 
-use super::failure_replies::TOO_FEW_NODES;
 use super::pending_reply::{PendingFlush, PendingReply, ReplyState};
-use super::state::{RequestStep, Session, answer};
+use super::state::{RequestStep, Session};
 use crate::item::{Expiry, Timestamp, Version};
 use crate::memcache::text::{Refusal, reply};
 use crate::net::Output;
+use crate::node::command::answer;
 use crate::node::router::Router;
 use tracing::warn;
 
@@ -31,7 +31,7 @@ impl Session {
         }
         if self.router.refuses_writes() {
             self.counters().writes_refused.add(1);
-            answer(noreply, TOO_FEW_NODES, out);
+            answer(noreply, reply::TOO_FEW_NODES, out);
             return RequestStep::Done(used);
         }
         let Some(delay) = delay else {

@@ -6,143 +6,77 @@
 //! protocol, byte for byte.
 
 use super::failure_replies::{FailureReason, unacknowledged_quiet};
-use super::forwarded_request::{CountedRequest, RequestKind, Retry};
+use super::forwarded_request::{RequestKind, Retry};
 use super::pending_reply::{AwaitedAcks, PendingReply, ReplyState};
-use super::request_key::{first_key, line_of, reads};
-use super::state::{ExecutionRole, RequestStep, Session};
-use crate::cluster::ReadFrom;
-use crate::item::{HashedKey, Key};
-use crate::memcache::binary::{BinaryRequest, Head, Verb};
-use crate::memcache::text::{self, Command, Read, reply};
-use crate::memcache::{Protocol, meta};
+use super::state::Session;
+use crate::item::HashedKey;
+use crate::memcache::text::{Command, Read, reply};
+use crate::memcache::{ItemRequest, Protocol};
 use crate::net::Output;
-use crate::node::router::{Route, Router};
+use crate::node::command::accounting::CountedRequest;
+use crate::node::router::Route;
 use crate::ring::{KeyHash, NodeId};
-use crate::store::Store;
 use crate::wire::ExecuteAs;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use std::rc::Rc;
 
 impl Session {
-    /// Forwards the request at the start of the input if the primary of its key is another node.
-    /// Returns none if the request is to be executed here.
+    /// Routes a request. Returns false if this node is to execute it as the primary. Otherwise the
+    /// request is forwarded, or answered from this node's copy.
     #[inline(never)]
     pub(super) fn try_forward(
         &mut self,
-        command: &Command<'_>,
-        (key, len): (HashedKey<'_>, Option<usize>),
-        input: &[u8],
-        used: usize,
-        out: &mut Output,
-    ) -> Option<RequestStep> {
-        let reads = reads(command);
-        let mut kind = RequestKind {
-            may_use_replica: false,
-            ..self.kind(reads, CountedRequest::of_command(command))
-        };
-        if let Command::Meta(meta::MetaCommand::Get(request)) = command {
-            kind.may_use_replica = reads;
-            let reads_nearest = self.shared().settings.read_from == ReadFrom::Nearest;
-            if reads_nearest && self.route(key.hash, kind, false) == Route::LocalReplica {
-                if self.meta_get_copy((request, key), out) {
-                    self.counters().reads_from_copies.add(1);
-                    return Some(RequestStep::Done(used));
-                }
-                kind.may_use_replica = false;
-            }
-        }
-        let body_len = len.map_or(0, |len| len + reply::CRLF.len());
-        let kind = (Protocol::Text, kind);
-        self.try_forward_one(key, len, kind, (input, used, body_len), out)
-    }
-
-    /// Forwards a request for one key, of either protocol. Its head takes `used` bytes of the
-    /// input, and `body_len` bytes of body follow.
-    fn try_forward_one(
-        &mut self,
-        HashedKey { key, hash }: HashedKey<'_>,
-        value_len: Option<usize>,
-        (protocol, kind): (Protocol, RequestKind),
-        (input, used, body_len): (&[u8], usize, usize),
-        out: &mut Output,
-    ) -> Option<RequestStep> {
-        if !kind.reads && self.must_wait_for_reads(hash) {
-            return Some(RequestStep::FlushReplies(0));
-        }
-        let is_too_large = |len| Store::item_bytes(key, len) > self.shared().store.item_bytes_max();
-        // Each node refuses values that are too large without asking the primary.
-        if value_len.is_some_and(is_too_large) {
-            return None;
-        }
-        let request_len = used + body_len;
-        let route = self.route_away(hash, kind, false)?;
-        if let Err(step) = self.value(input, used, body_len) {
-            return Some(step);
-        }
-        self.forward((route, hash), (protocol, kind), &[&input[..request_len]], out);
-        Some(RequestStep::Done(request_len))
-    }
-
-    /// Forwards a write whose large value was read into a buffer of its own. Returns false if it is
-    /// to be executed here.
-    pub(in crate::node) fn try_forward_large_value(
-        &mut self,
-        head: &[u8],
-        value: &[u8],
+        request: &ItemRequest<'_>,
+        body: &[u8],
         out: &mut Output,
     ) -> bool {
-        let protocol = self.protocol.unwrap_or(Protocol::Text);
-        let Some(hash) = self.hash_of_request(protocol, head) else { return false };
-        let Some(route) = self.route_away(hash, RequestKind::WRITE, false) else { return false };
-        let kind =
-            RequestKind { counted: CountedRequest::of(protocol, head), ..RequestKind::WRITE };
-        self.forward((route, hash), (protocol, kind), &[head, value], out);
-        true
-    }
-
-    /// The hash of a request's first key.
-    pub(in crate::node) fn hash_of_request(
-        &self,
-        protocol: Protocol,
-        request: &[u8],
-    ) -> Option<KeyHash> {
-        self.with_key(protocol, request, |_, key, _| key.hash)
-    }
-
-    /// Calls `visit` with a request's first key and whether the request only reads.
-    pub(super) fn with_key<R>(
-        &self,
-        protocol: Protocol,
-        request: &[u8],
-        visit: impl FnOnce(&Router, HashedKey<'_>, bool) -> R,
-    ) -> Option<R> {
-        let visit = |key, reads| visit(&self.router, self.router.hashed(key), reads);
-        if protocol == Protocol::Binary {
-            let Head::Complete(request) = Head::find(request) else { return None };
-            return Some(visit(Key::new(request.key).ok()?, only_reads(&request)));
+        let (hash, never_writes) = (request.hash, request.never_writes());
+        let mut kind = self.kind(request.reads(), CountedRequest::of(&request.command));
+        let mut route = self.route(hash, kind, never_writes);
+        if route == Route::LocalReplica {
+            if self.executor(ExecuteAs::ReplicaRead).execute(request, body, out).is_ok() {
+                self.counters().reads_from_copies.add(1);
+                return true;
+            }
+            // Only the primary grants the right to recache.
+            kind.may_use_replica = false;
+            route = self.route(hash, kind, never_writes);
         }
-        let command = text::parse(line_of(request)).ok()?;
-        let mut decoded = None;
-        let (key, _) = first_key(&command, &mut decoded)?;
-        Some(visit(key, reads(&command)))
+        if route != Route::Local {
+            self.forward((route, hash), (request.protocol(), kind), &[request.head(), body], out);
+        }
+        route != Route::Local
     }
 
-    /// Forwards the read of one key, perhaps one of many on a line. Returns false if the key is to
+    /// The route of a request. After a write in the same batch, reads go to the primary too, so
+    /// that they cannot overtake the write.
+    #[inline]
+    fn route(&self, hash: KeyHash, kind: RequestKind, never_writes: bool) -> Route {
+        if self.refuses(kind) {
+            Route::WritesRefused
+        } else if kind.may_use_replica && !self.has_pending_write() {
+            self.router.route_read(hash, never_writes)
+        } else {
+            self.router.route(hash, never_writes)
+        }
+    }
+
+    /// Forwards the read of one of many keys on a line. Returns false if the key is to
     /// be read here.
     pub(super) fn try_forward_read(
         &mut self,
         key: HashedKey<'_>,
         read: &Read<'_>,
-        partial_reply: bool,
         out: &mut Output,
     ) -> bool {
         let reads = read.touch.is_none();
         let counted = CountedRequest::of_command(&Command::Read(*read));
-        let kind = RequestKind { partial_reply, ..self.kind(reads, counted) };
-        // `get` and `gets` never change an item, so the route may reuse an earlier moment of the
-        // batch.
-        let Some(route) = self.route_away(key.hash, kind, reads) else { return false };
+        let kind = RequestKind { partial_reply: true, ..self.kind(reads, counted) };
+        let route = self.route(key.hash, kind, reads);
+        if matches!(route, Route::Local | Route::LocalReplica) {
+            self.counters().reads_from_copies.add((route == Route::LocalReplica).into());
+            return false;
+        }
         let name: &[u8] = match (read.with_cas, read.touch) {
             (false, None) => b"get ",
             (true, None) => b"gets ",
@@ -155,31 +89,14 @@ impl Session {
         true
     }
 
-    /// Forwards a request of the binary protocol if the primary of its key is another node.
-    pub(super) fn try_forward_binary(
-        &mut self,
-        (request, key): (&BinaryRequest<'_>, HashedKey<'_>),
-        input: &[u8],
-        out: &mut Output,
-    ) -> Option<RequestStep> {
-        let kind = self.kind(only_reads(request), CountedRequest::of_request(request));
-        let (head_len, len) = (request.header.head_len(), request.value_len);
-        let kind = (Protocol::Binary, kind);
-        self.try_forward_one(key, Some(len), kind, (input, head_len, len), out)
-    }
-
     /// Deletes an item whose primary is another node. The client gets no reply to the delete.
     /// Returns false if the item is to be deleted here.
-    pub(in crate::node) fn try_forward_delete(
-        &mut self,
-        key: HashedKey<'_>,
-        out: &mut Output,
-    ) -> bool {
+    pub(super) fn try_forward_delete(&mut self, key: HashedKey<'_>, out: &mut Output) -> bool {
         if self.router.refuses_writes() {
             return true;
         }
         let (route, hash) = (self.router.route(key.hash, false), key.hash);
-        if route == Route::Local || self.role != ExecutionRole::Client {
+        if route == Route::Local {
             return false;
         }
         // A binary key may hold bytes that a text line cannot.
@@ -200,7 +117,8 @@ impl Session {
         let misses = reads && !self.shared().settings.strict_quorum;
         RequestKind {
             reads,
-            may_use_replica: reads,
+            // `me` shows what the primary knows of an item.
+            may_use_replica: reads && counted != CountedRequest::Debug,
             partial_reply: false,
             miss_on_failure: misses,
             counted,
@@ -213,25 +131,6 @@ impl Session {
         !kind.reads && self.router.refuses_writes()
     }
 
-    /// The route of a request of any protocol; none if this node executes it now.
-    #[inline]
-    fn route_away(&self, hash: KeyHash, kind: RequestKind, only_reads: bool) -> Option<Route> {
-        if self.reads_replicas() {
-            return None;
-        }
-        if self.refuses(kind) {
-            return Some(Route::WritesRefused);
-        }
-        match self.route(hash, kind, only_reads) {
-            Route::Local => None,
-            Route::LocalReplica => {
-                self.counters().reads_from_copies.add(1);
-                None
-            }
-            route => Some(route),
-        }
-    }
-
     /// Sends a request on its route, or answers that no node will execute it.
     fn forward(
         &mut self,
@@ -240,11 +139,6 @@ impl Session {
         bytes: &[&[u8]],
         out: &mut Output,
     ) {
-        // A node never forwards what another node forwarded to it.
-        if self.role != ExecutionRole::Client && route != Route::WritesRefused {
-            self.not_primary = true;
-            return;
-        }
         let counted = kind.counted;
         if let Some(failed) = self.immediate_error((route, hash), (protocol, kind), bytes) {
             return self.answer_failure(failed, counted, out);
@@ -282,7 +176,8 @@ impl Session {
         self.pending().push(PendingReply { counted, info, ..PendingReply::new(from, from, state) });
     }
 
-    /// The end of a request for a key that no node will answer for.
+    /// The end of a request for a key that no node will answer for. The first piece of `bytes` has the
+    /// whole head, unless the reply is partial.
     pub(super) fn immediate_error(
         &self,
         (route, hash): (Route, KeyHash),
@@ -299,18 +194,20 @@ impl Session {
             }
             _ => return None,
         };
-        Some(ReplyState::failed(reason, (protocol, &bytes.concat()), kind))
+        // The reply depends on the head alone, and a value may be large.
+        let request = if kind.partial_reply { &[] } else { bytes[0] };
+        Some(ReplyState::failed(reason, (protocol, request), kind))
     }
 
     /// Sends a read to the other owners because the primary did not answer the last reads. Returns
     /// none if the read has to go to the primary anyway.
     fn bypass_primary(
-        &mut self,
+        &self,
         (primary, hash): (NodeId, KeyHash),
         (protocol, kind): (Protocol, RequestKind),
         bytes: &[&[u8]],
     ) -> Option<ReplyState> {
-        let router = Rc::clone(&self.router);
+        let router = &self.router;
         let breakers = &router.shared.cluster.breakers;
         if !kind.reads || !breakers.are_any() {
             return None;
@@ -352,9 +249,4 @@ impl Session {
     pub(super) fn is_outgoing_full(&self) -> bool {
         self.router.batch().is_full()
     }
-}
-
-/// Whether a binary request changes nothing.
-fn only_reads(request: &BinaryRequest<'_>) -> bool {
-    matches!(request.verb, Verb::Get { touch: false, .. })
 }

@@ -4,17 +4,16 @@
 //! executed them. A forwarded request is therefore counted here, by its reply. The node that
 //! executes it counts it separately.
 
-use super::failure_replies::{FailureReason, TOO_FEW_NODES};
-use super::forwarded_request::{CountedRequest, RequestInfo};
+use super::failure_replies::FailureReason;
+use super::forwarded_request::RequestInfo;
 use super::pending_reply::{PendingReply, ReplyState};
-use super::request_key::line_of;
 use super::state::Session;
-use super::watching::WrittenItem;
-use crate::item::{CountKind, Expiry, Outcome};
+use crate::item::{Expiry, Outcome};
 use crate::memcache::binary::{HEADER_BYTES, Status};
 use crate::memcache::text::reply;
-use crate::memcache::{Protocol, Tokens};
+use crate::memcache::{Protocol, Tokens, line_of};
 use crate::net::Output;
+use crate::node::command::accounting::{CountedRequest, WrittenItem};
 use crate::node::observe::watch::Topic;
 
 /// The outcome of a reply, as far as it is counted.
@@ -97,7 +96,7 @@ impl Session {
                 let outcome = ReplyOutcome::of(protocol, reply.text());
                 if is_forwarded && outcome == ReplyOutcome::Failed {
                     // The primary may see fewer nodes than this one.
-                    match reply.text() == TOO_FEW_NODES {
+                    match reply.text() == reply::TOO_FEW_NODES {
                         true => self.counters().writes_refused.add(1),
                         false => self.counters().requests_invalid.add(1),
                     }
@@ -148,22 +147,22 @@ impl Session {
 
     /// Counts a request that was not executed here at once, by the outcome that its reply shows.
     fn count_forwarded(&self, counted: CountedRequest, result: ReplyOutcome) {
-        let counters = self.counters();
+        let (counters, accounting) = (self.counters(), self.accounting());
         match counted {
             CountedRequest::Nothing => {}
             CountedRequest::Write { compares } => match result {
-                ReplyOutcome::Failed => self.count_errors(counted, 1),
-                _ => self.count_write(compares, result.of_write()),
+                ReplyOutcome::Failed => accounting.count_errors(counted, 1),
+                _ => accounting.count_write(compares, result.of_write()),
             },
             _ if matches!(result, ReplyOutcome::NoRoom | ReplyOutcome::Failed) => {
-                self.count_errors(counted, 1);
+                accounting.count_errors(counted, 1);
             }
             CountedRequest::Read { hit_touches, .. } if result == ReplyOutcome::Done => {
-                self.count_reads(1, 0, hit_touches);
+                accounting.count_reads(1, 0, hit_touches);
             }
-            CountedRequest::Read { miss_touches, .. } => self.count_reads(0, 1, miss_touches),
+            CountedRequest::Read { miss_touches, .. } => accounting.count_reads(0, 1, miss_touches),
             CountedRequest::Touch => {
-                self.count_reads(result.is_done().into(), (!result.is_done()).into(), true);
+                accounting.count_reads(result.is_done().into(), (!result.is_done()).into(), true);
             }
             CountedRequest::Delete if result.is_done() => counters.delete_hits.add(1),
             CountedRequest::Delete | CountedRequest::Invalidate => {
@@ -172,29 +171,13 @@ impl Session {
             }
             CountedRequest::Count(kind) => match result {
                 ReplyOutcome::Done | ReplyOutcome::Nothing => {
-                    self.note_count(kind, Outcome::Counted { number: 0, created: false });
+                    accounting.note_count(kind, Outcome::Counted { number: 0, created: false });
                 }
-                ReplyOutcome::NotFound => self.note_count(kind, Outcome::NotFound),
+                ReplyOutcome::NotFound => accounting.note_count(kind, Outcome::NotFound),
                 _ => {}
             },
             CountedRequest::Debug => counters.cmd_meta.add(1),
         }
-    }
-
-    /// Counts this many requests that were answered with an error.
-    pub(super) fn count_errors(&self, counted: CountedRequest, requests: u32) {
-        let counters = self.counters();
-        let errors = match counted {
-            CountedRequest::Nothing => return,
-            CountedRequest::Read { miss_touches: false, .. } => &counters.get_errors,
-            CountedRequest::Read { .. } | CountedRequest::Touch => &counters.touch_errors,
-            CountedRequest::Write { .. } => &counters.set_errors,
-            CountedRequest::Delete | CountedRequest::Invalidate => &counters.delete_errors,
-            CountedRequest::Count(CountKind::Increment) => &counters.incr_errors,
-            CountedRequest::Count(CountKind::Decrement) => &counters.decr_errors,
-            CountedRequest::Debug => &counters.cmd_meta,
-        };
-        errors.add(requests.into());
     }
 
     /// Collects what watchers and prefix counts need to know of a forwarded request. They get it
@@ -214,33 +197,34 @@ impl Session {
     #[cold]
     fn report_forwarded(&self, info: &RequestInfo, protocol: Protocol, reply: &[u8]) {
         let (result, key) = (ReplyOutcome::of(protocol, reply), info.key());
+        let accounting = self.accounting();
         let len = (result == ReplyOutcome::Done).then(|| value_len(protocol, reply));
         match info.counted {
             CountedRequest::Read { .. } if info.is_meta => {
-                self.report_read_if_watched(key, len);
+                accounting.report_read_if_watched(key, len);
             }
-            CountedRequest::Read { .. } => self.note_read(key, len),
+            CountedRequest::Read { .. } => accounting.note_read(key, len),
             CountedRequest::Touch if protocol == Protocol::Binary => {
-                self.count_prefix_read(key, result.is_done());
+                accounting.count_prefix_read(key, result.is_done());
             }
             CountedRequest::Write { .. } => {
                 if !info.is_meta {
-                    self.count_prefix_write(key);
+                    accounting.count_prefix_write(key);
                 }
                 if let Some((command, seconds, value_len)) = info.write
-                    && self.is_watched(Topic::Mutations)
+                    && accounting.is_watched(Topic::Mutations)
                 {
                     let item =
                         WrittenItem { expiry: Expiry::from_client(seconds, self.now()), value_len };
-                    self.report_write(key, command, result.of_write(), item);
+                    accounting.report_write(key, command, result.of_write(), item);
                 }
             }
             CountedRequest::Delete => {
                 if !info.is_meta {
-                    self.count_prefix_delete(key);
+                    accounting.count_prefix_delete(key);
                 }
-                if result.is_done() && self.is_watched(Topic::Deletions) {
-                    self.report_delete(key);
+                if result.is_done() && accounting.is_watched(Topic::Deletions) {
+                    accounting.report_delete(key);
                 }
             }
             _ => {}
@@ -266,6 +250,7 @@ fn value_len(protocol: Protocol, reply: &[u8]) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::memcache::text;
     use crate::net::ConnectionHandler;
     use crate::node::observe::counters::Sums;
     use crate::node::session::forwarded_request::RequestKind;
@@ -281,7 +266,7 @@ mod tests {
         let requests =
             ["get k", "touch k 0", "set k 0 0 1", "delete k noreply", "incr k 1", "decr k 1"];
         for request in requests {
-            let counted = CountedRequest::of(Protocol::Text, request.as_bytes());
+            let counted = CountedRequest::of_command(&text::parse(request.as_bytes()).unwrap());
             let kind = RequestKind { counted, ..RequestKind::WRITE };
             // The reply is empty if the client wanted none.
             let (reason, text) = (FailureReason::TimedOut, Vec::new());

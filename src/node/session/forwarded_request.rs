@@ -1,11 +1,10 @@
 //! Requests that other nodes may answer: how to handle them, count them and send them again.
 
-use super::request_key::{command_name, first_key, line_of};
-use crate::item::CountKind;
 use crate::limits::LINE_BYTES_MAX;
-use crate::memcache::binary::{BinaryRequest, Head, Verb};
-use crate::memcache::text::{self, Command, Read};
-use crate::memcache::{Protocol, meta};
+use crate::memcache::binary::Verb;
+use crate::memcache::text::{Command, store_name};
+use crate::memcache::{ItemCommand, ItemRequest, Protocol, meta};
+use crate::node::command::accounting::CountedRequest;
 use crate::ring::NodeId;
 
 /// How to handle a request that other nodes may answer.
@@ -79,84 +78,6 @@ impl Retry {
     }
 }
 
-/// How a forwarded request is counted once its reply is known.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum CountedRequest {
-    /// Not at all: no client asked for it.
-    Nothing,
-    /// As a read. A hit or a miss counts as a touch instead if its flag is set.
-    Read {
-        hit_touches: bool,
-        miss_touches: bool,
-    },
-    Touch,
-    /// As a write; `compares` if it depends on a CAS token.
-    Write {
-        compares: bool,
-    },
-    Delete,
-    /// As a delete that only marks the item stale. Only misses count.
-    Invalidate,
-    /// As an increment or a decrement.
-    Count(CountKind),
-    /// As a `me` command.
-    Debug,
-}
-
-impl CountedRequest {
-    /// How a text command is counted.
-    pub(super) fn of_command(command: &Command<'_>) -> Self {
-        match command {
-            Command::Read(Read { touch, .. }) => {
-                Self::Read { hit_touches: touch.is_some(), miss_touches: touch.is_some() }
-            }
-            Command::Store(head) => Self::Write { compares: head.compare.is_some() },
-            Command::Delete { .. } => Self::Delete,
-            Command::Count { kind, .. } => Self::Count(*kind),
-            Command::Touch { .. } => Self::Touch,
-            Command::Meta(meta::MetaCommand::Get(request)) => {
-                Self::Read { hit_touches: request.flags.ttl.is_some(), miss_touches: false }
-            }
-            Command::Meta(meta::MetaCommand::Set(head)) => {
-                Self::Write { compares: head.request.flags.compare.is_some() }
-            }
-            Command::Meta(meta::MetaCommand::Delete(request)) => match request.flags.invalidate() {
-                true => Self::Invalidate,
-                false => Self::Delete,
-            },
-            Command::Meta(meta::MetaCommand::Count(head)) => Self::Count(head.kind),
-            Command::Meta(meta::MetaCommand::Debug { .. }) => Self::Debug,
-            Command::MetaNoop | Command::Admin(_) => Self::Nothing,
-        }
-    }
-
-    /// How a binary request is counted.
-    pub(super) fn of_request(request: &BinaryRequest<'_>) -> Self {
-        match request.verb {
-            Verb::Get { touch, .. } => Self::Read { hit_touches: touch, miss_touches: touch },
-            Verb::Touch => Self::Touch,
-            Verb::Store(_) | Verb::Extend(_) => {
-                Self::Write { compares: request.compare().is_some() }
-            }
-            Verb::Delete => Self::Delete,
-            Verb::Count(kind) => Self::Count(kind),
-            _ => Self::Nothing,
-        }
-    }
-
-    /// How a request with this head is counted.
-    pub(super) fn of(protocol: Protocol, head: &[u8]) -> Self {
-        match protocol {
-            Protocol::Text => text::parse(line_of(head))
-                .map_or(Self::Nothing, |command| Self::of_command(&command)),
-            Protocol::Binary => match Head::find(head) {
-                Head::Complete(request) => Self::of_request(&request),
-                _ => Self::Nothing,
-            },
-        }
-    }
-}
-
 /// What watchers and prefix counts need to know of a forwarded request.
 #[derive(Debug)]
 pub(super) struct RequestInfo {
@@ -175,7 +96,7 @@ impl RequestInfo {
     }
 
     /// Parses the first bytes of a request.
-    pub(in crate::node) fn of(
+    pub(super) fn of(
         counted: CountedRequest,
         protocol: Protocol,
         pieces: &[&[u8]],
@@ -183,32 +104,24 @@ impl RequestInfo {
         // The head of a binary request is shorter than the longest line.
         let head = pieces.iter().copied().flatten().copied().take(LINE_BYTES_MAX);
         let head: Vec<u8> = head.collect();
-        if protocol == Protocol::Binary {
-            let Head::Complete(request) = Head::find(&head) else { return None };
-            let name = |mode| command_name(mode, request.compare());
-            let write = match request.verb {
-                Verb::Store(mode) => {
-                    Some((name(mode), request.extra_32(4).into(), request.value_len))
-                }
-                Verb::Extend(mode) => Some((name(mode), 0, request.value_len)),
-                _ => None,
-            };
-            return Some(Self { counted, key: request.key.into(), is_meta: false, write });
-        }
-        let command = text::parse(line_of(&head)).ok()?;
-        let write = match command {
-            Command::Store(head) => {
-                Some((command_name(head.mode, head.compare), head.exptime.into(), head.len))
+        // The hash is not needed, so any seed will do.
+        let request = ItemRequest::parse(protocol, &head, 0)?;
+        let (name, seconds) = match &request.command {
+            ItemCommand::Text(Command::Store(head)) => {
+                (store_name(head.mode, head.compare), head.exptime.into())
             }
-            Command::Meta(meta::MetaCommand::Set(head)) => {
+            ItemCommand::Text(Command::Meta(meta::MetaCommand::Set(head))) => {
                 let flags = &head.request.flags;
-                let name = command_name(head.mode, flags.compare);
-                Some((name, flags.ttl.unwrap_or(0).into(), head.len))
+                (store_name(head.mode, flags.compare), flags.ttl.unwrap_or(0).into())
             }
-            _ => None,
+            ItemCommand::Binary(request) if matches!(request.verb, Verb::Store(_)) => {
+                (request.name(), request.extra_32(4).into())
+            }
+            ItemCommand::Binary(request) => (request.name(), 0),
+            ItemCommand::Text(_) => ("", 0),
         };
-        let mut base64 = None;
-        let key = first_key(&command, &mut base64)?.0.bytes().into();
-        Some(Self { counted, key, is_meta: matches!(command, Command::Meta(_)), write })
+        let write = request.value_len.map(|len| (name, seconds, len));
+        let is_meta = matches!(request.command, ItemCommand::Text(Command::Meta(_)));
+        Some(Self { counted, key: request.key().bytes().into(), is_meta, write })
     }
 }

@@ -1,11 +1,12 @@
 //! `lru_crawler`: lists all items, and accepts memcached's tuning.
 
 use super::item_dump::{DumpFormat, ItemDump};
-use super::state::{RequestStep, Session, UnfinishedRequest, answer};
+use super::state::{RequestStep, Session, UnfinishedRequest};
 use super::tuning::{self, number};
 use crate::memcache::Tokens;
 use crate::memcache::text::{Refusal, reply};
 use crate::net::Output;
+use crate::node::command::answer;
 use crate::store::WalkPosition;
 use std::sync::Arc;
 

@@ -1,78 +1,56 @@
 //! Answers the requests of one connection: bytes in, bytes out, no I/O. Nothing in this module ever
 //! blocks.
 //!
-//! A request is parsed, routed by [`Router`] to the primary of its key, and answered. Each family
-//! of commands has a file of its own.
+//! A request for an item is parsed once and routed once, by the [`Router`]. It is then either
+//! executed by [`command`](super::command), or forwarded to the primary of its key. Commands that
+//! concern no item have their files here.
 
-pub(in crate::node) mod admin;
-pub(in crate::node) mod auth;
-pub(in crate::node) mod backlog;
-pub(in crate::node) mod binary;
-pub(in crate::node) mod change;
-pub(in crate::node) mod checks;
-pub(in crate::node) mod cluster;
-pub(in crate::node) mod event_log;
-pub(in crate::node) mod execute;
-pub(in crate::node) mod failure_replies;
-pub(in crate::node) mod flush;
-pub(in crate::node) mod forward;
-pub(in crate::node) mod forward_counts;
-pub(in crate::node) mod forwarded_request;
-pub(in crate::node) mod item_dump;
-pub(in crate::node) mod login;
-pub(in crate::node) mod lru_crawler;
-pub(in crate::node) mod meta;
-pub(in crate::node) mod owner_reads;
-pub(in crate::node) mod peer_reply;
-pub(in crate::node) mod pending;
-pub(in crate::node) mod pending_reply;
-pub(in crate::node) mod permissions;
-pub(in crate::node) mod quorum_read;
-pub(in crate::node) mod read;
-pub(in crate::node) mod request_key;
-pub(in crate::node) mod retry;
-pub(in crate::node) mod slow_requests;
-pub(in crate::node) mod state;
-pub(in crate::node) mod stats;
-pub(in crate::node) mod text;
-pub(in crate::node) mod timing;
-pub(in crate::node) mod tuning;
-pub(in crate::node) mod value;
-pub(in crate::node) mod watching;
-pub(in crate::node) mod write;
+mod admin;
+mod auth;
+mod backlog;
+mod binary;
+mod checks;
+mod cluster;
+mod event_log;
+mod failure_replies;
+mod flush;
+mod forward;
+mod forward_counts;
+mod forwarded_request;
+mod item_dump;
+mod login;
+mod lru_crawler;
+mod multiget;
+mod owner_reads;
+mod peer_reply;
+mod pending;
+mod pending_reply;
+mod permissions;
+mod quorum_read;
+mod requests;
+mod retry;
+mod slow_requests;
+mod state;
+mod stats;
+mod timing;
+mod tuning;
+mod watching;
 
 pub use state::Session;
 
 use crate::limits::OUTPUT_BYTES_HIGH;
-use crate::memcache::Protocol;
-use crate::memcache::text::PipelinedKeys;
 use crate::net::{ConnectionHandler, Next, Output, Progress};
 use crate::node::observe::latency::RequestPath;
 use crate::node::router::Router;
 use crate::node::router::timing::BatchStart;
 use login::Login;
+use requests::ParsedRequests;
 use state::{RequestStep, UnfinishedRequest};
 use std::task::Waker;
 use std::time::Instant;
 use timing::LocalPart;
 
-/// Bytes of a batch after which the session looks ahead and prefetches. The first request is
-/// answered before that, because a single request gains nothing from a prefetch.
-const PREFETCH_FROM: usize = 1;
-
 impl Session {
-    /// Prefetches the items of some requests to come. Returns the bytes that they take, or most of
-    /// the input if there is nothing to prefetch.
-    fn prefetch_ahead(&mut self, input: &[u8]) -> usize {
-        if self.protocol != Some(Protocol::Text) || self.unfinished.is_some() || self.skip_bytes > 0
-        {
-            return input.len();
-        }
-        let mut ahead = PipelinedKeys::new(input);
-        self.router.prefetch(ahead.by_ref());
-        input.len() - ahead.rest().len()
-    }
-
     /// Records the latency of a batch with this input, or leaves that to its end if it waits for
     /// other nodes.
     #[inline]
@@ -127,16 +105,13 @@ impl ConnectionHandler for Session {
         let refused = self.skip_bytes.min(input.len());
         let is_clustered = self.router.is_clustered();
         self.is_clustered = is_clustered;
-        let (mut used, mut prefetched) = (0, PREFETCH_FROM);
+        let (mut used, mut parsed) = (0, ParsedRequests::default());
         let next = loop {
             if out.len() >= OUTPUT_BYTES_HIGH || is_clustered && self.is_outgoing_full() {
                 break Next::Write;
             }
-            if used >= prefetched {
-                prefetched = used + self.prefetch_ahead(&input[used..]);
-            }
             let from = if is_clustered { out.bytes().len() } else { 0 };
-            let step = self.step(&input[used..], out);
+            let step = self.step(&input[used..], &mut parsed, out);
             if is_clustered {
                 self.end_request(Some(&input[used..]), from, out);
             }

@@ -1,55 +1,20 @@
 //! Sends reads to owners other than the primary.
 
-use super::forwarded_request::{RequestKind, Retry};
+use super::forwarded_request::Retry;
 use super::pending_reply::ReplyState;
 use super::quorum_read::{MultiOwnerRead, ReadQuorum};
-use super::state::{ExecutionRole, Session};
-use crate::item::HashedKey;
-use crate::memcache::meta::MetaRequest;
+use super::state::Session;
 use crate::net::Output;
-use crate::node::router::Route;
+use crate::node::command::Executor;
+use crate::node::command::accounting::Accounting;
 use crate::node::router::read_routing::OtherOwners;
 use crate::ring::{KeyHash, NodeId};
 use crate::wire::ExecuteAs;
 
 impl Session {
-    /// The route of a request. After a write in the same batch, reads go to the primary too, so
-    /// that they cannot overtake the write.
-    pub(super) fn route(&self, hash: KeyHash, kind: RequestKind, only_reads: bool) -> Route {
-        match kind.may_use_replica
-            && self.role == ExecutionRole::Client
-            && !self.has_pending_write()
-        {
-            true => self.router.route_read(hash, only_reads),
-            false => self.router.route(hash, only_reads),
-        }
-    }
-
-    /// Whether this session answers reads from this node's copies, whichever node is primary.
-    pub(super) fn reads_replicas(&self) -> bool {
-        matches!(
-            self.role,
-            ExecutionRole::Replica
-                | ExecutionRole::Peer(ExecuteAs::HedgedRead | ExecuteAs::ReplicaRead)
-        )
-    }
-
-    /// Answers a read from this node's copy. Returns false if the read may win the right to
-    /// recache, which only the primary grants.
-    pub(super) fn meta_get_copy(
-        &mut self,
-        request: (&MetaRequest<'_>, HashedKey<'_>),
-        out: &mut Output,
-    ) -> bool {
-        let role = std::mem::replace(&mut self.role, ExecutionRole::Replica);
-        self.meta_get(request, out);
-        self.role = role;
-        !std::mem::take(&mut self.not_primary)
-    }
-
     /// Asks more than half of the owners of a key. If too few of them can answer, the request is
     /// retried with the primary.
-    pub(super) fn ask_majority(&mut self, hash: KeyHash, retry: Retry) -> ReplyState {
+    pub(super) fn ask_majority(&self, hash: KeyHash, retry: Retry) -> ReplyState {
         let Some(owners) = self.router.majority(hash) else {
             return ReplyState::Retry(Box::new(retry));
         };
@@ -66,7 +31,7 @@ impl Session {
 
     /// Asks the owners of a key other than the primary, possibly including this node.
     pub(super) fn ask_owners(
-        &mut self,
+        &self,
         hash: KeyHash,
         primary: Option<NodeId>,
         retry: &Retry,
@@ -88,7 +53,7 @@ impl Session {
     ///
     /// The copy has every acknowledged write unless another owner has become primary. That can only
     /// happen unnoticed during a network partition.
-    pub(super) fn ask_local_copy(&mut self, hash: KeyHash, retry: &Retry) -> Option<ReplyState> {
+    pub(super) fn ask_local_copy(&self, hash: KeyHash, retry: &Retry) -> Option<ReplyState> {
         let mut owners = self.router.readable_owners_except(hash, None).owners;
         owners.retain(|&owner| self.router.is_me(owner));
         (!owners.is_empty()).then(|| self.ask_some(hash, (&owners, 1, 0), retry))
@@ -96,7 +61,7 @@ impl Session {
 
     /// Asks the given owners, of which `answers` have to answer.
     fn ask_some(
-        &mut self,
+        &self,
         hash: KeyHash,
         (owners, answers, unreachable): (&[NodeId], u8, u8),
         retry: &Retry,
@@ -112,24 +77,18 @@ impl Session {
 
     /// Asks each of these owners, and adds their calls to the quorum read. Returns false if a
     /// majority is needed and this node, one of the owners, cannot answer.
-    fn send_reads(
-        &mut self,
-        owners: &[NodeId],
-        executor: ExecuteAs,
-        read: &mut MultiOwnerRead,
-    ) -> bool {
+    fn send_reads(&self, owners: &[NodeId], role: ExecuteAs, read: &mut MultiOwnerRead) -> bool {
         let (protocol, reads) = (read.retry.protocol, read.retry.kind.reads);
         for &owner in owners {
             let bytes = &read.retry.bytes;
             if !self.router.is_me(owner) {
-                let at =
-                    self.router.batch().add_request(owner, executor, protocol, reads, &[bytes]);
+                let at = self.router.batch().add_request(owner, role, protocol, reads, &[bytes]);
                 read.open_calls.push(at);
                 continue;
             }
             let mut reply = Output::default();
-            let mut session = Self::of_batch(&self.router, executor);
-            match session.read_copy(protocol, bytes, &mut reply) {
+            let executor = Executor::new(Accounting::deferred(&self.router), role);
+            match self.parse(bytes).and_then(|it| executor.read_copy(&it, &mut reply).ok()) {
                 Some(answer) => {
                     let reply = reply.take();
                     self.router.batch().add_held_bytes(reply.len());

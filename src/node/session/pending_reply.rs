@@ -3,12 +3,13 @@
 use super::failure_replies::{
     FailureReason, failure_reply, unacknowledged_quiet, unacknowledged_reply,
 };
-use super::forwarded_request::{CountedRequest, RequestInfo, RequestKind, Retry};
+use super::forwarded_request::{RequestInfo, RequestKind, Retry};
 use super::peer_reply::PeerReply;
 use super::pending::{CallProgress, RoundProgress};
 use super::quorum_read::MultiOwnerRead;
 use crate::item::{Timestamp, Version};
 use crate::memcache::Protocol;
+use crate::node::command::accounting::CountedRequest;
 use crate::node::peers::batch::{RequestRef, SentBatch};
 use crate::node::peers::completion::{CallOutcome, CallSet, Completion};
 use crate::node::router::Router;

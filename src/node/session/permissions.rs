@@ -1,6 +1,6 @@
 //! Which rights a request needs.
 
-use super::request_key::{binary_key, first_key, reads};
+use crate::item::Key;
 use crate::memcache::Tokens;
 use crate::memcache::binary::{BinaryRequest, Verb};
 use crate::memcache::meta::MetaCommand;
@@ -32,9 +32,13 @@ pub(super) fn is_admin(rights: &Rights) -> bool {
     rights.commands.first_missing(ADMIN).is_none()
 }
 
-/// Why the rights do not allow a command; none if they do.
+/// Why the rights do not allow a command; none if they do. A request for one item has a `key`.
 #[inline]
-pub(super) fn denial(rights: &Rights, command: &Command<'_>) -> Option<Denial> {
+pub(super) fn denial(
+    rights: &Rights,
+    command: &Command<'_>,
+    key: Option<Key<'_>>,
+) -> Option<Denial> {
     let missing = rights.commands.first_missing(groups_of(command));
     if let Some(group) = missing {
         return Some(Denial::Commands(group));
@@ -43,7 +47,7 @@ pub(super) fn denial(rights: &Rights, command: &Command<'_>) -> Option<Denial> {
         _ if rights.keys.are_all() => true,
         Command::Read(read) => read.keys.into_iter().all(|key| rights.keys.cover(key)),
         // Without a valid key, the command gets its usual error.
-        _ => first_key(command, &mut None).is_none_or(|(key, _)| rights.keys.cover(key.bytes())),
+        _ => key.is_none_or(|key| rights.keys.cover(key.bytes())),
     };
     (!may_use_keys).then_some(Denial::Key)
 }
@@ -61,14 +65,14 @@ pub(super) fn denial_of_binary(rights: &Rights, request: &BinaryRequest<'_>) -> 
     if let Some(group) = rights.commands.first_missing(needed) {
         return Some(Denial::Commands(group));
     }
-    let may_use_key = binary_key(request).is_none_or(|key| rights.keys.cover(key.bytes()));
+    let may_use_key = request.item_key().is_none_or(|key| rights.keys.cover(key.bytes()));
     (!may_use_key).then_some(Denial::Key)
 }
 
 fn groups_of(command: &Command<'_>) -> CommandGroups {
     match command {
         Command::Read(_) | Command::Meta(MetaCommand::Get(_) | MetaCommand::Debug { .. }) => {
-            if reads(command) {
+            if command.reads() {
                 READ
             } else {
                 READ_AND_WRITE

@@ -7,6 +7,7 @@ use super::peer_reply::trim_partial;
 use super::pending::{CallProgress, RoundProgress};
 use super::pending_reply::ReplyState;
 use crate::item::Version;
+use crate::node::command::OwnerAnswer;
 use crate::node::peers::batch::RequestRef;
 use crate::node::router::Router;
 use crate::node::settings::write_ack::WriteAck;
@@ -54,15 +55,6 @@ impl ReadQuorum {
         let needed = usize::from(self.answers.saturating_sub(self.unreachable)).max(1);
         needed.saturating_sub(answers)
     }
-}
-
-/// The version information that an owner adds to the reply to a read.
-#[derive(Clone, Copy, Debug)]
-pub(in crate::node) struct OwnerAnswer {
-    /// The version of the item read, or an older one.
-    pub(in crate::node) version: Version,
-    /// As in [`Reply::Versioned`].
-    pub(in crate::node) owners: u8,
 }
 
 impl MultiOwnerRead {

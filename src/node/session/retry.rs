@@ -9,6 +9,8 @@ use super::state::Session;
 use crate::limits::{REPLIES_AT_ONCE, REPLY_QUEUE_MS};
 use crate::memcache::Protocol;
 use crate::net::{Next, Output, Progress};
+use crate::node::command::Executor;
+use crate::node::command::accounting::Accounting;
 use crate::node::observe::latency::RequestPath;
 use crate::node::peers::reply_memory::ReplyShare;
 use crate::node::router::Route;
@@ -180,7 +182,7 @@ impl Session {
 
     /// Sends unexecuted requests to the current primaries of their keys, and unanswered reads to
     /// other owners. Before the pause is over (`is_pause_over`), only retries `at_once` are sent.
-    pub(super) fn retry_pending(&mut self, pending: &mut PendingBatch, is_pause_over: bool) {
+    pub(super) fn retry_pending(&self, pending: &mut PendingBatch, is_pause_over: bool) {
         let now = self.now();
         let is_timed_out = pending.is_timed_out(now);
         for reply in &mut pending.replies {
@@ -234,9 +236,10 @@ impl Session {
     /// Sends one request again; returns none if no node can take it now. A read that
     /// `may_overtake` has no earlier write in its batch. Any other read must go to the primary,
     /// since a copy may not have that write yet.
-    fn retry_request(&mut self, retry: &Retry, may_overtake: bool) -> Option<ReplyState> {
+    fn retry_request(&self, retry: &Retry, may_overtake: bool) -> Option<ReplyState> {
         let Retry { protocol, ref bytes, kind, silent_primary, .. } = *retry;
-        let hash = self.hash_of_request(protocol, bytes)?;
+        let request = self.parse(bytes)?;
+        let hash = request.hash;
         let route = self.router.route(hash, false);
         let failed = self.immediate_error((route, hash), (protocol, kind), &[bytes]);
         if failed.is_some() {
@@ -245,9 +248,11 @@ impl Session {
         let primary = match route {
             Route::Local => {
                 let mut reply = Output::default();
-                let mut session = Self::of_batch(&self.router, ExecuteAs::Primary);
+                let executor =
+                    Executor::new(Accounting::deferred(&self.router), ExecuteAs::Primary);
                 // None if the key has moved to another node in the meantime.
-                let (calls, required_acks) = session.execute(protocol, bytes, &mut reply)?;
+                let (calls, required_acks) =
+                    executor.execute_as_primary(&request, &mut reply).ok()?;
                 let text = Some(trim_partial(reply.take(), kind));
                 self.router.batch().add_held_bytes(text.as_ref().map_or(0, Vec::len));
                 let failed = unacknowledged_quiet(protocol, bytes);

@@ -1,12 +1,11 @@
 //! The log of slow requests.
 
-use super::forwarded_request::{CountedRequest, RequestInfo};
-use super::request_key::{binary_name, line_of};
 use super::state::Session;
 use super::timing::LocalPart;
 use crate::item::{Timestamp, UriEncoded};
 use crate::memcache::binary::Head;
-use crate::memcache::{Protocol, Tokens};
+use crate::memcache::text::{self, Command};
+use crate::memcache::{ItemRequest, Protocol, Tokens, line_of};
 use crate::node::observe::latency::RequestCounts;
 use crate::node::peers::batch::SentBatch;
 use crate::node::router::timing::BatchStart;
@@ -102,18 +101,23 @@ impl<'a> WaitEnd<'a> {
 
 /// The command and the first key of a request, as the slow log shows them.
 fn describe(protocol: Protocol, request: &[u8]) -> (String, String) {
-    let info = RequestInfo::of(CountedRequest::Nothing, protocol, &[request]);
-    let key = info.map_or_else(String::new, |info| UriEncoded(info.key()).to_string());
+    // The hash is not needed, so any seed will do.
+    let for_item = ItemRequest::parse(protocol, request, 0);
+    let key = match (&for_item, text::parse(line_of(request))) {
+        (Some(request), _) => request.key().bytes(),
+        (None, Ok(Command::Read(mut read))) => read.keys.next().unwrap_or_default(),
+        (None, _) => b"",
+    };
     let command = match protocol {
         Protocol::Text => Tokens::new(line_of(request)).next().unwrap_or_default(),
         Protocol::Binary => match Head::find(request) {
-            Head::Complete(request) => binary_name(&request).as_bytes(),
+            Head::Complete(request) => request.name().as_bytes(),
             _ => b"",
         },
     };
     // A client may send anything.
     let command = &command[..command.len().min(COMMAND_BYTES_MAX)];
-    (UriEncoded(command).to_string(), key)
+    (UriEncoded(command).to_string(), UriEncoded(key).to_string())
 }
 
 #[cfg(test)]
@@ -121,6 +125,7 @@ mod tests {
     use super::*;
     use crate::item::Key;
     use crate::net::{ConnectionHandler, Next, Output, Progress};
+    use crate::node::command::accounting::CountedRequest;
     use crate::node::peers::batch::OutgoingBatch;
     use crate::node::peers::completion::{CallOutcome, Completion};
     use crate::node::router::{Route, Router};
@@ -152,7 +157,7 @@ mod tests {
         let shared = node_of(&[ME], &clock_ms);
         let mut session = Session::new(&shared, 0);
         for request in ["set k 0 0 1\r\n1\r\n", "get k\r\n"].map(str::as_bytes) {
-            let counted = CountedRequest::of(Protocol::Text, request);
+            let counted = CountedRequest::of(&session.parse(request).unwrap().command);
             let kind = RequestKind { counted, ..RequestKind::WRITE };
             let retry = Retry::new(Protocol::Text, request.to_vec(), kind);
             let reply = PendingReply::new(0, 0, ReplyState::Retry(Box::new(retry)));

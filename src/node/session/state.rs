@@ -4,9 +4,11 @@ use super::item_dump::ItemDump;
 use super::login::{Login, PendingLogin, RequestChecks};
 use super::pending::PendingBatch;
 use crate::item::Timestamp;
-use crate::memcache::text::{self, Refusal, reply};
+use crate::memcache::text::{self, Refusal};
 use crate::memcache::{Protocol, Tokens};
 use crate::net::{ConnectionRecord, Output};
+use crate::node::command::accounting::Accounting;
+use crate::node::command::{Executor, answer};
 use crate::node::observe::counters::Counters;
 use crate::node::observe::watch::Watcher;
 use crate::node::router::Router;
@@ -20,10 +22,9 @@ use std::sync::Arc;
 /// Handles the requests of one connection. An idle session takes at most 64 bytes, for there may be
 /// ten thousand of them.
 #[derive(Debug)]
-#[allow(clippy::struct_excessive_bools, reason = "each is looked up by itself")]
 pub struct Session {
     pub(super) router: Rc<Router>,
-    /// The client's connection; none without a socket, or for another node.
+    /// The client's connection; none without a socket.
     pub(super) connection: Option<Arc<ConnectionRecord>>,
     pub(super) protocol: Option<Protocol>,
     /// Bytes of the first input line already searched for the line's end.
@@ -32,13 +33,8 @@ pub struct Session {
     pub(super) answered: u32,
     /// Bytes still to arrive that are skipped, such as a refused value.
     pub(super) skip_bytes: usize,
-    pub(super) role: ExecutionRole,
     /// Whether the cluster had other nodes when the current batch began.
     pub(super) is_clustered: bool,
-    /// Whether a request was not executed because only the primary of its key may execute it.
-    pub(super) not_primary: bool,
-    /// Whether the session executes the requests of another node.
-    pub(super) serves_peer: bool,
     /// The version of the rate limits that the session knows.
     pub(super) limits_version: u16,
     pub(super) unfinished: Option<Box<UnfinishedRequest>>,
@@ -46,17 +42,6 @@ pub struct Session {
     pub(super) pending_batch: Option<Box<PendingBatch>>,
     /// What requests are checked for before they are executed; none without limits and users.
     pub(super) checks: Option<Box<RequestChecks>>,
-}
-
-/// On whose behalf a session executes, and by which copy.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::node) enum ExecutionRole {
-    /// A client of this node; other nodes' keys are forwarded.
-    Client,
-    /// A client of this node, answered from this node's copy.
-    Replica,
-    /// Another node; requests that do not fit this role are refused.
-    Peer(ExecuteAs),
 }
 
 /// A request that takes more than one step.
@@ -101,15 +86,8 @@ impl Session {
         router: &Rc<Router>,
         connection: Option<&Arc<ConnectionRecord>>,
     ) -> Self {
-        let (shared, mut session) = (router.shared(), Self::with_router(router));
-        let login = shared.settings.users.as_ref().map(|users| Login::new(users, Vec::new()));
-        session.checks = login.map(|login| Box::new(RequestChecks::new(Some(login))));
-        session.connection = connection.cloned();
-        session
-    }
-
-    pub(super) fn with_router(router: &Rc<Router>) -> Self {
         let shared = router.shared();
+        let login = shared.settings.users.as_ref().map(|users| Login::new(users, Vec::new()));
         let protocol = match shared.settings.binding {
             Binding::Auto => None,
             Binding::Text => Some(Protocol::Text),
@@ -117,19 +95,16 @@ impl Session {
         };
         Self {
             router: Rc::clone(router),
-            connection: None,
+            connection: connection.cloned(),
             protocol,
             searched: 0,
             answered: 0,
             skip_bytes: 0,
-            role: ExecutionRole::Client,
             is_clustered: false,
-            not_primary: false,
-            serves_peer: false,
             limits_version: 0,
             unfinished: None,
             pending_batch: None,
-            checks: None,
+            checks: login.map(|login| Box::new(RequestChecks::new(Some(login)))),
         }
     }
 
@@ -176,21 +151,19 @@ impl Session {
         self.connection.as_ref()?.peer.socket_address()
     }
 
-    /// The counters for the current requests: those of clients, or those of other nodes.
-    #[inline]
     pub(super) fn counters(&self) -> &Counters {
-        match self.is_counted_by_reply() {
-            false => self.router.counters(),
-            true if self.serves_peer => self.router.counters_for_peers(),
-            true => &self.router.discarded_counts,
-        }
+        self.router.counters()
     }
 
-    /// Whether the current request is counted by its reply, and not while it is executed. That is
-    /// so if another node forwarded it, or if it had to wait.
     #[inline]
-    pub(super) fn is_counted_by_reply(&self) -> bool {
-        matches!(self.role, ExecutionRole::Peer(_))
+    pub(super) fn accounting(&self) -> Accounting<'_> {
+        Accounting::of_client(&self.router, self.connection_id())
+    }
+
+    /// Executes this client's requests on this node.
+    #[inline]
+    pub(super) fn executor(&self, role: ExecuteAs) -> Executor<'_> {
+        Executor::new(self.accounting(), role)
     }
 
     /// Refuses a line, and skips the value that it announces.
@@ -223,18 +196,6 @@ impl Drop for Session {
 /// forged requests.
 fn is_http(line: &[u8]) -> bool {
     Tokens::new(line).last().is_some_and(|token| token.starts_with(b"HTTP/"))
-}
-
-/// Writes a reply, unless the client wants none.
-pub(super) fn answer(noreply: bool, text: &[u8], out: &mut Output) {
-    if !noreply {
-        out.bytes().extend_from_slice(text);
-    }
-}
-
-/// Ends a line or a value.
-pub(super) fn end_line(out: &mut Output) {
-    out.bytes().extend_from_slice(reply::CRLF);
 }
 
 #[cfg(test)]

@@ -1,8 +1,7 @@
 //! `mg`, `ms`, `md`, `ma`, `me`.
 
-use super::state::{ExecutionRole, RequestStep, Session, end_line};
-use super::value::{StoredValue, without_line_end};
-use super::watching::WrittenItem;
+use super::accounting::WrittenItem;
+use super::{Executor, NotPrimary, StoredValue, end_line};
 use crate::item::{
     Count, Delete, Expiry, Get, HashedKey, Meta, Op, Outcome, RecacheTerms, StoreMode, StoreOp,
     Timestamp, reads_only,
@@ -31,14 +30,14 @@ enum MetaReadResult {
     Missed,
 }
 
-impl Session {
+impl Executor<'_> {
     #[inline]
     pub(super) fn meta_get(
-        &mut self,
+        &self,
         (request, key): (&MetaRequest<'_>, HashedKey<'_>),
         out: &mut Output,
-    ) {
-        let now = self.now();
+    ) -> Result<(), NotPrimary> {
+        let now = self.router.now();
         let flags = &request.flags;
         let expiry = |seconds: i32| Expiry::from_client(seconds.into(), now);
         let touch = flags.ttl.map(expiry);
@@ -48,33 +47,33 @@ impl Session {
             cas: flags.cas,
         };
         let get = Get { touch, recache: Some(lease), unseen: flags.has(b'u') };
-        let is_tracked = flags.has(b'A') && self.track_read(key.key);
+        let is_tracked = flags.has(b'A')
+            && self.role == ExecuteAs::Primary
+            && self.accounting.track_read(key.bytes());
         let result = match touch {
-            None => self.look_first(key, &get, request, is_tracked, out),
+            None => self.look_first(key, &get, request, is_tracked, out)?,
             Some(_) => {
                 let before = self.before_touch(key, flags);
                 self.execute_get(key, &get, before.as_ref(), request, out)
             }
         };
-        if self.not_primary {
-            return;
-        }
         // As in memcached, a new item counts as a hit, and a miss never counts as a touch.
         match result {
             MetaReadResult::Found(_) | MetaReadResult::Created => {
-                self.count_reads(1, 0, touch.is_some());
+                self.accounting.count_reads(1, 0, touch.is_some());
             }
-            MetaReadResult::Missed => self.count_reads(0, 1, false),
+            MetaReadResult::Missed => self.accounting.count_reads(0, 1, false),
         }
         let len = match result {
             MetaReadResult::Found(len) => Some(len),
             MetaReadResult::Created | MetaReadResult::Missed => None,
         };
-        self.report_read_if_watched(key.bytes(), len);
+        self.accounting.report_read_if_watched(key.bytes(), len);
+        Ok(())
     }
 
     /// The item's metadata before its expiry changes, if flag `t` asks for the expiry.
-    fn before_touch(&mut self, key: HashedKey<'_>, flags: &Flags<'_>) -> Option<Meta> {
+    fn before_touch(&self, key: HashedKey<'_>, flags: &Flags<'_>) -> Option<Meta> {
         let meta = |found: &StoredItem<'_>| found.meta();
         match flags.has(b't') {
             true => self.router.read(key, ReadMode::Uncounted, meta),
@@ -86,21 +85,19 @@ impl Session {
     /// operations.
     #[inline]
     fn look_first(
-        &mut self,
+        &self,
         key: HashedKey<'_>,
         get: &Get,
         request: &MetaRequest<'_>,
         is_tracked: bool,
         out: &mut Output,
-    ) -> MetaReadResult {
-        let now = self.now();
+    ) -> Result<MetaReadResult, NotPrimary> {
+        let now = self.router.now();
         let answer_or_change = |found: &StoredItem<'_>| {
             let meta = found.meta();
             // Only the primary grants the right to recache. An owner that answers in its place
             // grants none.
-            if !reads_only(get, Some(&meta), now)
-                && self.role != ExecutionRole::Peer(ExecuteAs::HedgedRead)
-            {
+            if !reads_only(get, Some(&meta), now) && self.role != ExecuteAs::HedgedRead {
                 return FirstLook::Change(meta);
             }
             let notes = ReaderNotes { is_tracked, ..lost(&meta) };
@@ -108,11 +105,10 @@ impl Session {
             FirstLook::Answered(found.value_len())
         };
         let mode = if request.flags.has(b'u') { ReadMode::Uncounted } else { ReadMode::Counted };
-        match self.router.read(key, mode, answer_or_change) {
+        Ok(match self.router.read(key, mode, answer_or_change) {
             Some(FirstLook::Answered(len)) => MetaReadResult::Found(len),
-            Some(FirstLook::Change(_)) if self.reads_replicas() => {
-                self.not_primary = true;
-                MetaReadResult::Missed
+            Some(FirstLook::Change(_)) if self.role != ExecuteAs::Primary => {
+                return Err(NotPrimary);
             }
             Some(FirstLook::Change(before)) => {
                 self.execute_get(key, get, Some(&before), request, out)
@@ -122,19 +118,19 @@ impl Session {
                 MetaReadResult::Missed
             }
             None => self.execute_get(key, get, None, request, out),
-        }
+        })
     }
 
     /// Executes a read that may grant the right to recache, touch the item or make one.
     fn execute_get(
-        &mut self,
+        &self,
         key: HashedKey<'_>,
         get: &Get,
         before: Option<&Meta>,
         request: &MetaRequest<'_>,
         out: &mut Output,
     ) -> MetaReadResult {
-        let now = self.now();
+        let now = self.router.now();
         self.router.apply(key, &Op::Get(*get), |outcome, found| match (outcome, found) {
             (Outcome::Found { won, lost }, Some(found)) => {
                 let mut meta = found.meta();
@@ -161,43 +157,18 @@ impl Session {
         })
     }
 
-    #[inline]
     pub(super) fn meta_set(
-        &mut self,
-        (head, key): (&SetHead<'_>, HashedKey<'_>),
-        input: &[u8],
-        used: usize,
-        out: &mut Output,
-    ) -> RequestStep {
-        let body_len = head.len + classic::CRLF.len();
-        if self.is_too_large(key.key, head.len) {
-            self.delete_outdated(key, out);
-            out.bytes().extend_from_slice(classic::TOO_LARGE);
-            self.skip_bytes = body_len;
-            return RequestStep::Done(used);
-        }
-        match self.value(input, used, body_len) {
-            Ok(body) => {
-                let value = without_line_end(body).map(StoredValue::in_input);
-                self.meta_set_with((head, key), value, out);
-                RequestStep::Done(used + body_len)
-            }
-            Err(step) => step,
-        }
-    }
-
-    pub(super) fn meta_set_with(
-        &mut self,
+        &self,
         (head, key): (&SetHead<'_>, HashedKey<'_>),
         value: Option<StoredValue<'_>>,
         out: &mut Output,
     ) {
         let (request, flags) = (&head.request, &head.request.flags);
         let Some(StoredValue { bytes: value, shared }) = value else {
-            self.count_bad_value();
+            self.accounting.count_bad_value();
             return out.bytes().extend_from_slice(classic::BAD_CHUNK);
         };
-        let expiry = |seconds: i32| Expiry::from_client(seconds.into(), self.now());
+        let expiry = |seconds: i32| Expiry::from_client(seconds.into(), self.router.now());
         let extends = matches!(head.mode, StoreMode::Append | StoreMode::Prepend);
         let store = StoreOp {
             mode: head.mode,
@@ -217,8 +188,8 @@ impl Session {
         self.note_write(key, &store, outcome, item);
     }
 
-    pub(in crate::node) fn meta_delete(
-        &mut self,
+    pub(super) fn meta_delete(
+        &self,
         (request, key): (&MetaRequest<'_>, HashedKey<'_>),
         out: &mut Output,
     ) {
@@ -229,14 +200,14 @@ impl Session {
             invalidate: flags.invalidate(),
             drop_value: flags.has(b'x'),
             flags: flags.client_flags,
-            expiry: flags.ttl.map(|seconds| Expiry::from_client(seconds.into(), self.now())),
+            expiry: flags.ttl.map(|seconds| Expiry::from_client(seconds.into(), self.router.now())),
         };
         let outcome = self.router.apply(key, &Op::Delete(delete), |outcome, _| outcome);
         match outcome {
             // An item marked stale is not deleted.
             Outcome::Deleted if flags.invalidate() => {}
-            Outcome::Exists => self.counters().delete_misses.add(1),
-            _ => self.note_delete(key.bytes(), outcome),
+            Outcome::Exists => self.accounting.counters.delete_misses.add(1),
+            _ => self.accounting.note_delete(key.bytes(), outcome),
         }
         let word = match outcome {
             Outcome::Deleted if flags.quiet() => return,
@@ -249,11 +220,11 @@ impl Session {
     }
 
     pub(super) fn meta_count(
-        &mut self,
+        &self,
         (head, key): (&CountHead<'_>, HashedKey<'_>),
         out: &mut Output,
     ) {
-        let now = self.now();
+        let now = self.router.now();
         let (request, flags) = (&head.request, &head.request.flags);
         let count = Count {
             kind: head.kind,
@@ -282,17 +253,14 @@ impl Session {
             }
             outcome
         });
-        self.note_count(head.kind, outcome);
+        self.accounting.note_count(head.kind, outcome);
     }
 
-    pub(in crate::node) fn meta_debug(
-        &mut self,
-        (raw_key, key): (&[u8], HashedKey<'_>),
-        out: &mut Output,
-    ) {
-        self.counters().cmd_meta.add(1);
+    pub(super) fn meta_debug(&self, (raw_key, key): (&[u8], HashedKey<'_>), out: &mut Output) {
+        self.accounting.counters.cmd_meta.add(1);
         let view = self.router.read(key, ReadMode::Uncounted, |found| {
-            let view = ItemView { meta: &found.meta(), len: found.value_len(), now: self.now() };
+            let view =
+                ItemView { meta: &found.meta(), len: found.value_len(), now: self.router.now() };
             reply::debug_line(out.bytes(), raw_key, &view, found.memory());
         });
         if view.is_none() {

@@ -1,0 +1,73 @@
+//! Executes complete requests that were routed earlier: by another node, or before their batch had
+//! to wait. Their route may have changed since, so it is checked again.
+
+use super::accounting::CountedRequest;
+use super::{Executor, NotPrimary, refuse};
+use crate::item::Version;
+use crate::memcache::ItemRequest;
+use crate::memcache::binary::Status;
+use crate::memcache::text::reply;
+use crate::net::Output;
+use crate::node::peers::completion::CallSet;
+use crate::node::router::Route;
+use crate::store::ReadMode;
+
+/// The version information that an owner adds to the reply to a read.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::node) struct OwnerAnswer {
+    /// The version of the item read, or an older one.
+    pub(in crate::node) version: Version,
+    /// As in [`Reply::Versioned`](crate::wire::Reply::Versioned).
+    pub(in crate::node) owners: u8,
+}
+
+impl Executor<'_> {
+    /// Executes a request as the primary of its key. Returns the calls that copy its writes to
+    /// other nodes, and how many of them must be acknowledged.
+    pub(in crate::node) fn execute_as_primary(
+        &self,
+        request: &ItemRequest<'_>,
+        out: &mut Output,
+    ) -> Result<(CallSet, u8), NotPrimary> {
+        if !request.reads() && self.router.refuses_writes() {
+            self.accounting.counters.writes_refused.add(1);
+            self.accounting.count_errors(CountedRequest::of(&request.command), 1);
+            refuse(request, (reply::TOO_FEW_NODES, Status::Temporary), out);
+        } else if self.router.route(request.hash, request.never_writes()) != Route::Local {
+            return Err(NotPrimary);
+        } else if self.is_too_large(request) {
+            // The other node may allow larger items than this one.
+            if request.outdates_item() {
+                self.delete_outdated(request.key());
+            }
+            self.refuse_too_large(request, out);
+        } else {
+            self.execute(request, request.body().unwrap_or_default(), out)?;
+        }
+        Ok(self.router.end_request())
+    }
+
+    /// Executes a read on this node's copy, although another node may be the primary.
+    pub(in crate::node) fn read_copy(
+        &self,
+        request: &ItemRequest<'_>,
+        out: &mut Output,
+    ) -> Result<OwnerAnswer, NotPrimary> {
+        let (router, key) = (self.router, request.key());
+        if !request.reads() || !router.answers(key.hash) {
+            return Err(NotPrimary);
+        }
+        let version = router.shared.store.version(key, router.now());
+        self.execute(request, b"", out)?;
+        Ok(OwnerAnswer { version, owners: router.possible_owners(key.hash) })
+    }
+
+    /// The length of the value that the reply to a request would hold now.
+    pub(in crate::node) fn value_bytes(&self, request: &ItemRequest<'_>) -> usize {
+        if !request.returns_value() {
+            return 0;
+        }
+        #[allow(clippy::redundant_closure_for_method_calls, reason = "the method has one lifetime")]
+        self.router.read(request.key(), ReadMode::Uncounted, |found| found.value_len()).unwrap_or(0)
+    }
+}
