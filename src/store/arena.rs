@@ -5,6 +5,7 @@
 
 use crate::item::Expiry;
 use crate::lock::Locked;
+use prefetch_index::prefetch_index;
 use std::ops::Deref;
 use std::sync::atomic::{AtomicU8, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, RwLockReadGuard};
@@ -291,10 +292,9 @@ impl Arena {
     #[inline]
     pub(super) fn prefetch(&self, place: Place) {
         let Some(segment) = self.segment(place.segment) else { return };
-        let Some(words) = segment.words.get(place.word as usize..) else { return };
-        let lines = words.iter().step_by(LINE_WORDS);
-        for word in lines.take(LINES_PREFETCHED) {
-            std::hint::black_box(word.load(Ordering::Relaxed));
+        // An ordinary load would have to finish before the segment is unlocked.
+        for line in 0..LINES_PREFETCHED {
+            prefetch_index(&segment.words, place.word as usize + line * LINE_WORDS);
         }
     }
 

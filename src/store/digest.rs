@@ -3,6 +3,7 @@
 
 use crate::item::{RecacheState, Version};
 use crate::ring::KeyHash;
+use prefetch_index::prefetch_index;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The state of an item that enters the digest, beside its hash: its version, and in the top bit
@@ -43,6 +44,12 @@ impl Digests {
     #[inline]
     pub(super) fn slot(&self, hash: KeyHash) -> usize {
         hash.slot(self.shift)
+    }
+
+    /// Starts to load the digest that a write of this key is about to change.
+    #[inline]
+    pub(super) fn prefetch(&self, hash: KeyHash) {
+        prefetch_index(&self.slots, self.slot(hash));
     }
 
     /// Adds an item to the digest of its slot, or removes it.

@@ -287,6 +287,7 @@ impl Store {
     /// one took beyond the limit.
     #[inline]
     fn write<R>(&self, request: StoreRequest<'_>, write: impl FnOnce(&mut Stripe) -> R) -> R {
+        self.shared.digests.prefetch(request.key.hash);
         let mut stripe = self.stripe(request.key.hash);
         let result = write(&mut stripe);
         let (number, over_limit_bytes) = (stripe.number, mem::take(&mut stripe.over_limit_bytes));
