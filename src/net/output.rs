@@ -107,14 +107,19 @@ impl Output {
         (self.bytes_sent, self.first_sent, self.shared_len) = (0, 0, 0);
     }
 
-    /// Replaces byte ranges by texts. The ranges have to be in order and must not overlap. Large
-    /// values inside a range are removed. Nothing may have been sent yet.
-    pub fn replace<'t>(&mut self, texts: impl Iterator<Item = (Range<usize>, &'t [u8])> + Clone) {
-        debug_assert_eq!((self.bytes_sent, self.first_sent), (0, 0), "nothing is sent yet");
-        let old = std::mem::take(&mut self.bytes);
-        let mut shared = std::mem::take(&mut self.shared).into_iter().peekable();
+    /// Appends `other`, with byte ranges of it replaced by texts. The ranges have to be in order and
+    /// must not overlap. Large values inside a range are left out. Nothing of `other` may have been
+    /// sent yet.
+    pub fn append_replacing<'t>(
+        &mut self,
+        other: Self,
+        texts: impl Iterator<Item = (Range<usize>, &'t [u8])> + Clone,
+    ) {
+        debug_assert_eq!((other.bytes_sent, other.first_sent), (0, 0), "nothing is sent yet");
+        let (old, mut shared) = (other.bytes, other.shared.into_iter().peekable());
         let more: usize = texts.clone().map(|(_, text)| text.len()).sum();
         self.bytes.reserve(old.len() + more);
+        self.shared_len += other.shared_len;
         let mut from = 0;
         for (range, text) in texts {
             while let Some((at, value)) = shared.next_if(|(at, _)| *at <= range.start) {
@@ -267,15 +272,15 @@ mod tests {
     #[test]
     fn replacing_a_range_removes_its_values() {
         // The bytes are `abcd`. One value stands after the `a`, and two after the `c`.
-        let (mut out, text) = mixed();
-        out.replace([(1..1, &b"-"[..])].into_iter());
+        let (mut out, (old, text)) = (Output::default(), mixed());
+        out.append_replacing(old, [(1..1, &b"-"[..])].into_iter());
         assert_eq!(out.pieces().collect::<Vec<_>>().concat(), {
             let mut expected = text.clone();
             expected.insert(200_001, b'-');
             expected
         });
-        let (mut out, text) = mixed();
-        out.replace([(2..4, &b"ERROR"[..])].into_iter());
+        let (mut out, (old, text)) = (Output::default(), mixed());
+        out.append_replacing(old, [(2..4, &b"ERROR"[..])].into_iter());
         let left = [&text[..200_002], b"ERROR"].concat();
         assert_eq!(out.pieces().collect::<Vec<_>>().concat(), left);
         assert_eq!(out.len(), left.len());

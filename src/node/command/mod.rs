@@ -119,7 +119,7 @@ impl<'a> Executor<'a> {
     ) {
         match (command, value) {
             (ItemCommand::Text(Command::Store(head)), _) => {
-                self.text_store((head, key), value, out)
+                self.text_store((head, key), value, out);
             }
             (ItemCommand::Text(Command::Meta(MetaCommand::Set(head))), _) => {
                 self.meta_set((head, key), value, out);

@@ -114,12 +114,14 @@ struct ExecutedRequest {
     required_acks: u8,
 }
 
-impl ExecutedRequest {
-    /// Whether too few copies of the write were accepted.
-    fn is_refused(&self, sent: &SentBatch) -> bool {
+impl Job {
+    fn send_replies(&self) {
         // Most requests are reads, which have no copies to check.
-        !self.calls.is_empty()
-            && sent.completion.is_met(self.calls, self.required_acks) == Some(false)
+        let is_refused = |request: &ExecutedRequest| {
+            !request.calls.is_empty()
+                && self.sent.completion.is_met(request.calls, request.required_acks) == Some(false)
+        };
+        send_replies((&self.link, self.call), &self.executed, &self.replies, is_refused);
     }
 }
 
@@ -287,7 +289,7 @@ impl PeerExecutor {
             let waker = self.waker(number);
             if job.sent.completion.is_over(&waker) {
                 self.jobs_bytes -= job.replies.len();
-                send_replies(&job);
+                job.send_replies();
             } else {
                 self.jobs.insert(number, job);
             }
@@ -362,12 +364,16 @@ impl PeerExecutor {
         }
         drop(parsed);
         let batch = std::mem::take(&mut *self.router.batch());
-        let sent = self.router.send(batch, now);
-        let (link, replies) = (Arc::clone(link), out.take());
+        let replies = out.take();
+        if batch.is_empty() {
+            send_replies((link, message.call), &executed, &replies, |_| false);
+            return self.recycle_buffer(replies);
+        }
+        let (link, sent) = (Arc::clone(link), self.router.send(batch, now));
         let job = Job { link, call: message.call, executed, replies, sent };
         let number = self.next_job;
         if job.sent.completion.is_complete() || job.sent.completion.is_over(&self.waker(number)) {
-            send_replies(&job);
+            job.send_replies();
             return self.recycle_buffer(job.replies);
         }
         self.next_job += 1;
@@ -540,14 +546,19 @@ fn refuse_unknown(request: &wire::Request<'_>, out: &mut Output) {
     binary::reply::status(out.bytes(), &header, Status::Unknown);
 }
 
-/// Sends the replies of a job.
-fn send_replies(job: &Job) {
-    let replies = job.executed.iter().map(|executed| match executed.reply.clone() {
+/// Answers a call. A request `is_refused` if too few copies of its write were accepted.
+fn send_replies(
+    (link, call): (&Link, u32),
+    executed: &[ExecutedRequest],
+    bytes: &[u8],
+    is_refused: impl Fn(&ExecutedRequest) -> bool,
+) {
+    let replies = executed.iter().map(|executed| match executed.reply.clone() {
         None if executed.is_skipped => Reply::ReplyLimitReached,
         None => Reply::NotPrimary,
-        Some(_) if executed.is_refused(&job.sent) => Reply::Unacknowledged,
+        Some(_) if is_refused(executed) => Reply::Unacknowledged,
         Some(reply) => {
-            let reply = &job.replies[reply];
+            let reply = &bytes[reply];
             match executed.owner_answer {
                 None => Reply::Done(reply),
                 Some(OwnerAnswer { version, owners }) => {
@@ -556,6 +567,5 @@ fn send_replies(job: &Job) {
             }
         }
     });
-    let executed = Executed { call: job.call, replies: replies.collect() };
-    respond(&job.link, &Message::Executed(executed));
+    respond(link, &Message::Executed(Executed { call, replies: replies.collect() }));
 }

@@ -5,7 +5,7 @@
 
 use super::backlog::Backlog;
 use super::failure_replies::FailureReason;
-use super::pending_reply::{PendingReply, ReplyState};
+use super::pending_reply::{PendingReply, ReplyState, Rounds};
 use super::timing::LocalPart;
 use crate::item::Timestamp;
 use crate::limits::OUTPUT_BYTES_HIGH;
@@ -34,7 +34,7 @@ pub(super) struct PendingBatch {
     pub(super) then: Next,
     pub(super) replies: Vec<PendingReply>,
     /// What was sent to other nodes: one entry for the batch, and one for each retry.
-    pub(super) rounds: Vec<SentBatch>,
+    pub(super) rounds: Rounds,
     /// The start of the retry timeout.
     pub(super) since: Timestamp,
     /// When the batch began, or went on after its client had taken some replies. None until then.
@@ -61,7 +61,7 @@ impl PendingBatch {
             out: Output::default(),
             then: Next::Read,
             replies: Vec::new(),
-            rounds: Vec::new(),
+            rounds: Rounds::new(),
             since: now,
             began: None,
             requests: RequestCounts::default(),
@@ -151,25 +151,27 @@ impl PendingBatch {
         }
     }
 
-    /// All replies, in the order of the requests.
-    pub(super) fn finish(&mut self) -> Output {
-        put_in(std::mem::take(&mut self.out), &self.replies)
+    /// Writes all replies, in the order of the requests.
+    pub(super) fn finish(&mut self, out: &mut Output) {
+        put_in(std::mem::take(&mut self.out), &self.replies, out);
     }
 
-    /// The replies before the first gap, if they are long enough to be worth sending now. They need
-    /// not be held in memory until the gap is filled.
-    pub(super) fn take_ready(&mut self) -> Option<Output> {
-        let first = self.replies.iter().position(|reply| !reply.is_settled())?;
+    /// Writes the replies before the first gap, if they are long enough to be worth sending now. They
+    /// need not be held in memory until the gap is filled. Returns whether they were.
+    pub(super) fn write_ready(&mut self, out: &mut Output) -> bool {
+        let Some(first) = self.replies.iter().position(|reply| !reply.is_settled()) else {
+            return false;
+        };
         let has_permit = self.backlog.permit.as_ref().is_some_and(Permit::is_granted);
         // All answers fetched under a permit go out before the next batch gets it. A batch that
         // waits for the permit must not hold memory that others need.
         if has_permit && !self.retryable_replies().iter().all(PendingReply::is_settled) {
-            return None;
+            return false;
         }
         let from = self.replies[first].from;
         let texts = self.replies[..first].iter().map(|reply| reply.text().len());
         if from + texts.sum::<usize>() < OUTPUT_BYTES_HIGH {
-            return None;
+            return false;
         }
         if has_permit {
             self.backlog.permit = None;
@@ -182,14 +184,17 @@ impl PendingBatch {
         for reply in &mut self.replies {
             (reply.from, reply.to) = (reply.from - from, reply.to - from);
         }
-        Some(put_in(std::mem::replace(&mut self.out, rest), &ready))
+        put_in(std::mem::replace(&mut self.out, rest), &ready, out);
+        true
     }
 }
 
-/// Puts finished replies into their places in the output.
-fn put_in(mut out: Output, replies: &[PendingReply]) -> Output {
-    out.replace(replies.iter().map(|reply| (reply.from..reply.to, reply.text())));
-    out
+/// Writes the replies that were there at once, with the finished pending ones in their places.
+fn put_in(immediate: Output, replies: &[PendingReply], out: &mut Output) {
+    out.append_replacing(
+        immediate,
+        replies.iter().map(|reply| (reply.from..reply.to, reply.text())),
+    );
 }
 
 /// The calls of a round, and what has become of them since the batch was last resumed.

@@ -15,7 +15,11 @@ use crate::node::peers::completion::{CallOutcome, CallSet, Completion};
 use crate::node::router::Router;
 use crate::ring::NodeId;
 use crate::wire::Reply;
+use smallvec::SmallVec;
 use std::sync::Arc;
+
+/// What a batch has sent to other nodes. Most batches send once.
+pub(super) type Rounds = SmallVec<[SentBatch; 1]>;
 
 /// A reply that is not there yet, or must not go out yet.
 #[derive(Debug)]
@@ -185,7 +189,7 @@ impl PendingReply {
     }
 
     /// Adds the round that a flush waits for. Its calls are not part of the batch's messages.
-    pub(super) fn add_flush_round(&mut self, rounds: &mut Vec<SentBatch>, now: Timestamp) {
+    pub(super) fn add_flush_round(&mut self, rounds: &mut Rounds, now: Timestamp) {
         if let ReplyState::Flush(flush) = &self.state {
             self.round = rounds.len();
             rounds.push(SentBatch::waits_for(Arc::clone(&flush.completion), now));

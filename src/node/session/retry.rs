@@ -40,7 +40,7 @@ impl Session {
         if pending.replies.iter().any(PendingReply::may_be_hedged) {
             router.wake_for_hedge(&sent);
         }
-        pending.rounds = vec![sent];
+        pending.rounds.push(sent);
         for reply in &mut pending.replies {
             reply.add_flush_round(&mut pending.rounds, now);
         }
@@ -84,7 +84,7 @@ impl Session {
         pending.requests = pending.requests.and(self.router.take_request_counts());
         if pending.replies.iter().all(PendingReply::is_settled) {
             self.record_remote_latency(&mut pending);
-            *out = pending.finish();
+            pending.finish(out);
             let next = match pending.then {
                 // Requests that have already arrived are handled once these replies are out.
                 Next::Read if !input.is_empty() => Next::Write,
@@ -93,8 +93,7 @@ impl Session {
             return Some(Progress { used: 0, next });
         }
         pending.drop_finished_rounds();
-        if let Some(ready) = pending.take_ready() {
-            *out = ready;
+        if pending.write_ready(out) {
             // The time that the client takes to read these replies does not count.
             self.record_remote_latency(&mut pending);
             // The time that the client takes to read these replies must not count towards the
