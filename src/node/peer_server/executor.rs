@@ -569,3 +569,68 @@ fn send_replies(
     });
     respond(link, &Message::Executed(Executed { call, replies: replies.collect() }));
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::node::shared::Shared;
+    use crate::node::test_nodes::{START_MS, node_of};
+    use crate::wire::{ClientProtocol, ExecuteAs, FRAME_PREFIX_BYTES, Request};
+    use std::sync::atomic::AtomicU64;
+
+    fn only_primary() -> Arc<Shared> {
+        let shared = node_of(&[NodeId(1)], &Arc::new(AtomicU64::new(START_MS)));
+        shared.cluster.tick(shared.now());
+        shared
+    }
+
+    /// The replies to text requests that another node forwards in one call.
+    fn replies(shared: &Arc<Shared>, requests: &[&str]) -> Vec<String> {
+        let mut executor = PeerExecutor::new(Rc::new(Router::new(shared, 0)), || {});
+        let link = Arc::new(Link::detached(NodeId(1), 1, 1 << 20, || {}));
+        let requests = requests.iter().map(|request| request.as_bytes());
+        let requests = requests.map(|bytes| Request { protocol: ClientProtocol::Text, bytes });
+        let call = Execute { call: 1, executor: ExecuteAs::Primary, requests: requests.collect() };
+        let mut frame = Vec::new();
+        Message::Execute(call).encode(&mut frame);
+        assert!(executor.frame(&link, &frame[FRAME_PREFIX_BYTES..]).is_ok());
+        let answer = link.take_outgoing();
+        let Ok(Message::Executed(executed)) = Message::decode(&answer[FRAME_PREFIX_BYTES..]) else {
+            panic!("the call is not answered");
+        };
+        let text = |reply: &Reply<'_>| match reply {
+            Reply::Done(bytes) => String::from_utf8_lossy(bytes).into_owned(),
+            other => panic!("{other:?}"),
+        };
+        executed.replies.iter().map(text).collect()
+    }
+
+    #[test]
+    fn only_complete_requests_for_one_item_are_executed() {
+        let others = ["flush_all\r\n", "get k l\r\n", "set k 0 0 2\r\nb", "later k\r\n", ""];
+        let requests = [&["set k 0 0 1\r\na\r\n"][..], &others, &["get k\r\n"]].concat();
+        let expected = [&["STORED\r\n"][..], &["ERROR\r\n"; 5], &["VALUE k 0 1\r\na\r\nEND\r\n"]];
+        assert_eq!(replies(&only_primary(), &requests), expected.concat());
+    }
+
+    #[test]
+    fn a_value_that_is_too_large_here_deletes_the_old_one() {
+        let large = format!("set k 0 0 {}\r\n{}\r\n", 1 << 20, "x".repeat(1 << 20));
+        assert_eq!(
+            replies(&only_primary(), &["set k 0 0 1\r\na\r\n", &large, "get k\r\n"]),
+            ["STORED\r\n", "SERVER_ERROR object too large for cache\r\n", "END\r\n"]
+        );
+    }
+
+    #[test]
+    fn a_primary_among_too_few_nodes_only_reads() {
+        let shared = only_primary();
+        shared.cluster.lacks_write_quorum.store(true, Ordering::Relaxed);
+        assert_eq!(
+            replies(&shared, &["set k 0 0 1\r\na\r\n", "delete k noreply\r\n", "get k\r\n"]),
+            ["SERVER_ERROR not enough live nodes for writes\r\n", "", "END\r\n"]
+        );
+        let sums = shared.sums_for_peers();
+        assert_eq!((sums.writes_refused, sums.errors(), shared.sums().requests()), (2, 2, 0));
+    }
+}
