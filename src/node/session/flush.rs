@@ -78,7 +78,7 @@ impl Session {
             }
         }
         let floor = self.shared().store.flush(at.max(now), now);
-        floor.filter(|_| self.router.is_clustered())
+        floor.filter(|_| self.is_clustered)
     }
 }
 
