@@ -4,6 +4,7 @@ use super::forwarded_request::Retry;
 use super::pending_reply::ReplyState;
 use super::quorum_read::{MultiOwnerRead, ReadQuorum};
 use super::state::Session;
+use crate::memcache::ItemRequest;
 use crate::net::Output;
 use crate::node::command::Executor;
 use crate::node::command::accounting::Accounting;
@@ -88,7 +89,8 @@ impl Session {
             }
             let mut reply = Output::default();
             let executor = Executor::new(Accounting::deferred(&self.router), role);
-            match self.parse(bytes).and_then(|it| executor.read_copy(&it, &mut reply).ok()) {
+            let request = ItemRequest::parse(protocol, bytes, self.router.seed());
+            match request.and_then(|it| executor.read_copy(&it, &mut reply).ok()) {
                 Some(answer) => {
                     let reply = reply.take();
                     self.router.batch().add_held_bytes(reply.len());

@@ -107,18 +107,14 @@ impl Session {
         else {
             return Vec::new();
         };
-        if let Some(request) = self.parse(&head) {
+        let protocol = self.protocol.unwrap_or(Protocol::Text);
+        if let Some(request) = ItemRequest::parse(protocol, &head, self.router.seed()) {
             match self.is_clustered && self.try_forward(&request, &body, out) {
                 true => self.shared().store.recycle_buffer(body),
                 false => self.executor(ExecuteAs::Primary).store_large_value(&request, body, out),
             }
         }
         head
-    }
-
-    /// Parses a request of this connection again, after it had to wait.
-    pub(super) fn parse<'a>(&self, request: &'a [u8]) -> Option<ItemRequest<'a>> {
-        ItemRequest::parse(self.protocol.unwrap_or(Protocol::Text), request, self.router.seed())
     }
 
     #[cold]

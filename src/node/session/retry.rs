@@ -7,7 +7,7 @@ use super::pending::PendingBatch;
 use super::pending_reply::{AwaitedAcks, PendingReply, ReplyState};
 use super::state::Session;
 use crate::limits::{REPLIES_AT_ONCE, REPLY_QUEUE_MS};
-use crate::memcache::Protocol;
+use crate::memcache::{ItemRequest, Protocol};
 use crate::net::{Next, Output, Progress};
 use crate::node::command::Executor;
 use crate::node::command::accounting::Accounting;
@@ -237,7 +237,7 @@ impl Session {
     /// since a copy may not have that write yet.
     fn retry_request(&self, retry: &Retry, may_overtake: bool) -> Option<ReplyState> {
         let Retry { protocol, ref bytes, kind, silent_primary, .. } = *retry;
-        let request = self.parse(bytes)?;
+        let request = ItemRequest::parse(protocol, bytes, self.router.seed())?;
         let hash = request.hash;
         let route = self.router.route(hash, false);
         let failed = self.immediate_error((route, hash), (protocol, kind), &[bytes]);
@@ -249,7 +249,7 @@ impl Session {
                 let mut reply = Output::default();
                 let executor =
                     Executor::new(Accounting::deferred(&self.router), ExecuteAs::Primary);
-                // None if the key has moved to another node in the meantime.
+                // The lease may have ended since the request was routed.
                 let (calls, required_acks) =
                     executor.execute_as_primary(&request, &mut reply).ok()?;
                 let text = Some(trim_partial(reply.take(), kind));

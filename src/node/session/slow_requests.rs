@@ -157,7 +157,7 @@ mod tests {
         let shared = node_of(&[ME], &clock_ms);
         let mut session = Session::new(&shared, 0);
         for request in ["set k 0 0 1\r\n1\r\n", "get k\r\n"].map(str::as_bytes) {
-            let counted = CountedRequest::of(&session.parse(request).unwrap().command);
+            let counted = CountedRequest::of_command(&text::parse(line_of(request)).unwrap());
             let kind = RequestKind { counted, ..RequestKind::WRITE };
             let retry = Retry::new(Protocol::Text, request.to_vec(), kind);
             let reply = PendingReply::new(0, 0, ReplyState::Retry(Box::new(retry)));
@@ -168,6 +168,22 @@ mod tests {
         let sums = shared.sums();
         assert_eq!((sums.requests(), sums.requests_forwarded), (2, 0));
         assert_eq!(shared.sums_for_peers().requests(), 0);
+    }
+
+    /// The delete after a refused value is a text request, whatever the protocol of the client.
+    #[test]
+    fn a_delete_that_had_to_wait_is_executed_for_a_binary_client() {
+        let clock_ms = Arc::new(AtomicU64::new(START_MS));
+        let shared = node_of(&[ME], &clock_ms);
+        let mut reader = Session::new(&shared, 0);
+        assert_eq!(answer_after(&mut reader, Duration::ZERO, "ms k 1\r\n1\r\n").1, "HD\r\n");
+        let mut session = Session::new(&shared, 0);
+        session.protocol = Some(Protocol::Binary);
+        let retry = Retry::new(Protocol::Text, b"md k q\r\n".to_vec(), RequestKind::SILENT_WRITE);
+        session.pending().push(PendingReply::new(0, 0, ReplyState::Retry(Box::new(retry))));
+        session.end_batch(Next::Read, &mut Output::default());
+        assert_eq!(finish(&mut session, &clock_ms), "");
+        assert_eq!(answer_after(&mut reader, Duration::ZERO, "mg k\r\n").1, "EN\r\n");
     }
 
     /// Lets time pass until a waiting batch has its replies.
