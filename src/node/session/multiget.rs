@@ -30,7 +30,10 @@ impl Session {
         };
         let mut keys = hashed_keys(keys, self.router.seed());
         // An earlier read of one of these keys in the batch has to finish first.
-        if read.touch.is_some() && keys.clone().any(|(key, _)| self.must_wait_for_reads(key.hash)) {
+        if read.touch.is_some()
+            && self.pending_batch.is_some()
+            && keys.clone().any(|(key, _)| self.must_wait_for_reads(key.hash))
+        {
             return RequestStep::FlushReplies(0);
         }
         let mut chunk = SmallVec::<[_; PREFETCH_MAX]>::new();

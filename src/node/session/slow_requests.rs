@@ -3,6 +3,7 @@
 use super::state::Session;
 use super::timing::LocalPart;
 use crate::item::{Timestamp, UriEncoded};
+use crate::limits::KEY_BYTES_MAX;
 use crate::memcache::binary::Head;
 use crate::memcache::text::{self, Command};
 use crate::memcache::{ItemRequest, Protocol, Tokens, line_of};
@@ -105,7 +106,9 @@ fn describe(protocol: Protocol, request: &[u8]) -> (String, String) {
     let for_item = ItemRequest::parse(protocol, request, 0);
     let key = match (&for_item, text::parse(line_of(request))) {
         (Some(request), _) => request.key().bytes(),
-        (None, Ok(Command::Read(mut read))) => read.keys.next().unwrap_or_default(),
+        (None, Ok(Command::Read(mut read))) => {
+            read.keys.find(|key| key.len() <= KEY_BYTES_MAX).unwrap_or_default()
+        }
         (None, _) => b"",
     };
     let command = match protocol {
@@ -310,9 +313,11 @@ mod tests {
 
     #[test]
     fn requests_are_described_in_both_protocols() {
-        let text = |request| describe(Protocol::Text, request);
+        let text = |request: &[u8]| describe(Protocol::Text, request);
         assert_eq!(text(b"ms a 1 T0\r\n"), ("ms".to_owned(), "a".to_owned()));
         assert_eq!(text(b"\x1b[2J junk\r\n"), ("%1B%5B2J".to_owned(), String::new()));
+        let too_long = format!("get {}\r\n", "k".repeat(KEY_BYTES_MAX + 1));
+        assert_eq!(text(too_long.as_bytes()), ("get".to_owned(), String::new()));
         let mut get = vec![0x80, 0, 0, 3, 0, 0, 0, 0, 0, 0, 0, 3];
         get.resize(24, 0);
         get.extend(b"k 1");
