@@ -104,6 +104,13 @@ impl Client {
         self.clock_ms.fetch_add(seconds * 1000, Ordering::Relaxed);
     }
 
+    /// Sends a request whose reply goes out in parts, and discards the first part.
+    pub(crate) fn begin_long_reply(&mut self, request: &str) {
+        self.input.extend_from_slice(request.as_bytes());
+        let progress = self.session.answer(&self.input, &mut Output::default());
+        assert_eq!((progress.used, progress.next), (0, Next::Write));
+    }
+
     /// Sends bytes and returns all replies.
     pub(crate) fn send(&mut self, bytes: &[u8]) -> Vec<u8> {
         let mut answers = Vec::new();

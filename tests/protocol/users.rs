@@ -245,6 +245,20 @@ fn connections_follow_the_users() {
 }
 
 #[test]
+fn rights_count_after_a_logout_within_a_multiget() {
+    let guest = || restricted("guest", &[CommandGroup::Read], &["a"]);
+    let (mut client, users) = client_of([user("app", "secret"), guest()]);
+    log_in(&mut client, "app");
+    let set = format!("set b 0 0 300000\r\n{}\r\n", "x".repeat(300_000));
+    assert_eq!(client.ask(&set), "STORED\r\n");
+    client.begin_long_reply("get b b\r\n");
+    users.replace([guest()]);
+    assert_eq!(client.ask(""), "CLIENT_ERROR unauthenticated\r\n");
+    log_in(&mut client, "guest");
+    assert_eq!(client.ask("mg b\r\n"), format!("{DENIED}no right to this key\r\n"));
+}
+
+#[test]
 fn users_have_rate_limits() {
     let limited = |name, rate| User { rate_limit: NonZeroU32::new(rate), ..user(name, "secret") };
     let (mut one, _) = client_of([limited("app", 3), limited("other", 1)]);

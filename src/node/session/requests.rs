@@ -144,6 +144,10 @@ impl Session {
         };
         let parsed = text::parse(line);
         let checked = self.check_line((parsed.as_ref().ok(), None), input, used, out);
+        if checked.is_some() {
+            // A multiget may be refused between two of its parts.
+            self.answered = 0;
+        }
         let step = checked.unwrap_or_else(|| match &parsed {
             _ if used < LINE_BYTES_MIN => self.reply_error(Refusal::BadLine, line, used, out),
             Ok(Command::Read(read)) => self.multiget(read, line, used, out),
