@@ -4,6 +4,7 @@
 use super::accounting::CountedRequest;
 use super::{Executor, NotPrimary, refuse};
 use crate::item::Version;
+use crate::limits::WAITED_BODY_BYTES_MAX;
 use crate::memcache::ItemRequest;
 use crate::memcache::binary::Status;
 use crate::memcache::text::reply;
@@ -29,6 +30,7 @@ impl Executor<'_> {
         request: &ItemRequest<'_>,
         out: &mut Output,
     ) -> Result<(CallSet, u8), NotPrimary> {
+        let body = request.body().unwrap_or_default();
         if !request.reads() && self.router.refuses_writes() {
             self.accounting.counters.writes_refused.add(1);
             self.accounting.count_errors(CountedRequest::of(&request.command), 1);
@@ -41,8 +43,13 @@ impl Executor<'_> {
                 self.delete_outdated(request.key());
             }
             self.refuse_too_large(request, out);
+        } else if body.len() > WAITED_BODY_BYTES_MAX {
+            // The store would copy the value under its lock.
+            let mut buffer = self.router.shared.store.value_buffer(body.len());
+            buffer.copy_from_slice(body);
+            self.store_large_value(request, buffer, out);
         } else {
-            self.execute(request, request.body().unwrap_or_default(), out)?;
+            self.execute(request, body, out)?;
         }
         Ok(self.router.end_request())
     }
