@@ -43,7 +43,8 @@ enum RequestKey<'a> {
 impl<'a> ItemRequest<'a> {
     /// Parses the start of the input, and hashes the key with the cluster's seed. Returns none
     /// unless the input starts with the complete head of a valid request for exactly one item.
-    #[inline]
+    #[expect(clippy::inline_always, reason = "a request is large, and each return copies it")]
+    #[inline(always)]
     #[must_use]
     pub fn parse(protocol: Protocol, input: &'a [u8], seed: u64) -> Option<Self> {
         let (command, head_len) = match protocol {

@@ -357,8 +357,7 @@ impl PeerExecutor {
         for sent in message.requests.chunks(PREFETCH_MAX) {
             parsed.clear();
             parsed.extend(sent.iter().map(|request| parse(request, seed)));
-            self.router
-                .prefetch(parsed.iter().map(|it| it.as_ref().map_or(KeyHash(0), |it| it.hash)));
+            self.router.prefetch(parsed.iter().flatten().map(|request| request.hash));
             executed
                 .extend(sent.iter().zip(&parsed).map(|(sent, it)| execute_one(sent, it.as_ref())));
         }

@@ -198,11 +198,13 @@ impl Router {
 
     /// Prefetches the items of the keys whose primary is this node, up to `PREFETCH_MAX`. A single
     /// key gains nothing from that.
-    pub(in crate::node) fn prefetch(&self, keys: impl ExactSizeIterator<Item = KeyHash>) {
-        let count = keys.len().min(PREFETCH_MAX);
+    pub(in crate::node) fn prefetch(&self, keys: impl Iterator<Item = KeyHash>) {
+        let mut hashes = [KeyHash(0); PREFETCH_MAX];
+        let mut count = 0;
+        for (place, hash) in hashes.iter_mut().zip(keys) {
+            (*place, count) = (hash, count + 1);
+        }
         if count > 1 {
-            let mut hashes = [KeyHash(0); PREFETCH_MAX];
-            hashes.iter_mut().zip(keys).for_each(|(place, hash)| *place = hash);
             let local = self.partition_local(&mut hashes[..count]);
             self.shared.store.prefetch(&hashes[..local]);
         }

@@ -61,8 +61,7 @@ impl Session {
         }
     }
 
-    /// Forwards the read of one of many keys on a line. Returns false if the key is to
-    /// be read here.
+    /// Forwards the read of one of many keys on a line. Returns false if it is to be read here.
     pub(super) fn try_forward_read(
         &mut self,
         key: HashedKey<'_>,
@@ -176,8 +175,7 @@ impl Session {
         self.pending().push(PendingReply { counted, info, ..PendingReply::new(from, from, state) });
     }
 
-    /// The end of a request for a key that no node will answer for. The first piece of `bytes` has the
-    /// whole head, unless the reply is partial.
+    /// The end of a request for a key that no node will answer for.
     pub(super) fn immediate_error(
         &self,
         (route, hash): (Route, KeyHash),
@@ -194,9 +192,8 @@ impl Session {
             }
             _ => return None,
         };
-        // The reply depends on the head alone, and a value may be large.
-        let request = if kind.partial_reply { &[] } else { bytes[0] };
-        Some(ReplyState::failed(reason, (protocol, request), kind))
+        // A reply depends at most on the head, which is the first piece. A value may be large.
+        Some(ReplyState::failed(reason, (protocol, bytes[0]), kind))
     }
 
     /// Sends a read to the other owners because the primary did not answer the last reads. Returns

@@ -18,6 +18,8 @@ const LINE_BYTES_MIN: usize = 4;
 pub(super) struct ParsedRequests<'a> {
     requests: SmallVec<[ItemRequest<'a>; PREFETCH_MAX]>,
     taken: usize,
+    /// The bytes of input that were left where something else stood.
+    other_at: Option<usize>,
 }
 
 impl<'a> ParsedRequests<'a> {
@@ -28,6 +30,9 @@ impl<'a> ParsedRequests<'a> {
         (protocol, input): (Protocol, &'a [u8]),
         session: &Session,
     ) -> Option<&ItemRequest<'a>> {
+        if self.other_at == Some(input.len()) {
+            return None;
+        }
         if self.requests.get(self.taken).is_none_or(|next| next.input().len() != input.len()) {
             self.parse(protocol, input, session.router.seed());
             session.router.prefetch(self.requests.iter().map(|request| request.hash));
@@ -36,11 +41,15 @@ impl<'a> ParsedRequests<'a> {
         self.requests.get(self.taken - 1)
     }
 
+    #[inline(never)]
     fn parse(&mut self, protocol: Protocol, mut input: &'a [u8], seed: u64) {
         self.requests.clear();
         self.taken = 0;
         while !input.is_empty() && self.requests.len() < PREFETCH_MAX {
-            let Some(request) = ItemRequest::parse(protocol, input, seed) else { break };
+            let Some(request) = ItemRequest::parse(protocol, input, seed) else {
+                self.other_at = Some(input.len());
+                break;
+            };
             input = input.get(request.head_len + request.body_len()..).unwrap_or_default();
             self.requests.push(request);
         }
