@@ -4,6 +4,7 @@ use super::arena::Place;
 use crate::ring::KeyHash;
 use dashmap::DashMap;
 use dashmap::mapref::one::{Ref, RefMut};
+use prefetch_index::prefetch_index;
 use std::hash::{BuildHasher, Hash, Hasher};
 
 /// Least bytes that the index takes for one item, on average over the fill of its tables.
@@ -92,6 +93,17 @@ impl Index {
         self.hold(hash).map(|guard| guard.place())
     }
 
+    /// Starts to load the control byte and the entry at which the search for a hash begins. The
+    /// table keeps its control bytes after `data_end`, and its entries before it, backwards.
+    #[inline]
+    pub(super) fn prefetch(&self, hash: KeyHash) {
+        let hash = self.0.hash_usize(&IndexKey::from(hash));
+        let table = self.0.shards()[self.0.determine_shard(hash)].read();
+        let (end, bucket) = (table.data_end().as_ptr(), hash & (table.buckets() - 1));
+        prefetch_address(end.addr() + bucket);
+        prefetch_address(end.wrapping_sub(bucket + 1).addr());
+    }
+
     /// Maps a hash to a place, and returns its previous place.
     pub(super) fn put(&self, hash: KeyHash, place: Place) -> Option<Place> {
         self.0.insert(hash.into(), place.to_bytes()).map(Place::from_bytes)
@@ -140,6 +152,13 @@ impl Index {
         }
         if from + tables < shards.len() { from + tables } else { 0 }
     }
+}
+
+/// Starts to load memory that no slice covers. A prefetch reads nothing, so any address is safe.
+#[inline]
+fn prefetch_address(address: usize) {
+    let origin: &[u8] = &[];
+    prefetch_index(origin, address.wrapping_sub(origin.as_ptr().addr()));
 }
 
 /// Most tables rebuilt in one call. Each takes a tenth of a millisecond.

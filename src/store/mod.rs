@@ -203,6 +203,9 @@ impl Store {
         const NOWHERE: Place = Place { segment: u32::MAX, word: 0 };
         let mut places = [NOWHERE; PREFETCH_MAX];
         for hashes in hashes.chunks(PREFETCH_MAX) {
+            for hash in hashes {
+                self.shared.index.prefetch(*hash);
+            }
             for (place, hash) in places.iter_mut().zip(hashes) {
                 *place = self.shared.index.place(*hash).unwrap_or(NOWHERE);
             }
