@@ -1,11 +1,12 @@
-//! A token bucket: it gains tokens at a steady rate, holds those of one second, and each request
-//! takes one. The caller passes the time in.
+//! A token bucket, for the requests of clients and for the bytes of slot transfers. Tokens are
+//! counted as the time in which the bucket gains them. The caller passes the time in.
 
 use std::num::NonZeroU32;
 
-/// The time in which an empty bucket becomes full.
+/// The time in which an empty bucket for requests becomes full.
 const FULL_NS: u64 = 1_000_000_000;
 
+/// The rate of a bucket that holds the requests of one second. Each request takes one token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct FillRate {
     /// The time in which one token is gained.
@@ -16,6 +17,18 @@ pub(super) struct FillRate {
 /// so nothing has to refill it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::node) struct FullAt(pub(in crate::node) u64);
+
+impl FullAt {
+    /// The time until the bucket is full.
+    pub(in crate::node) fn lacks_ns(self, now_ns: u64) -> u64 {
+        self.0.saturating_sub(now_ns)
+    }
+
+    /// The bucket without the tokens that it gains in `cost_ns`. Its level may fall below empty.
+    pub(in crate::node) fn spend(self, cost_ns: u64, now_ns: u64) -> Self {
+        Self(self.0.max(now_ns).saturating_add(cost_ns))
+    }
+}
 
 impl FillRate {
     pub(super) fn per_s(requests: NonZeroU32) -> Self {
@@ -33,9 +46,8 @@ impl FillRate {
         now_ns: u64,
     ) -> Option<FullAt> {
         let cost_ns = self.one_ns * u64::from(requests);
-        let lacks_ns = bucket.0.saturating_sub(now_ns);
-        let fits = lacks_ns + cost_ns.min(FULL_NS) <= FULL_NS;
-        fits.then(|| FullAt(now_ns + lacks_ns + cost_ns))
+        let fits = bucket.lacks_ns(now_ns) + cost_ns.min(FULL_NS) <= FULL_NS;
+        fits.then(|| bucket.spend(cost_ns, now_ns))
     }
 
     /// The bucket with the tokens of these requests returned.

@@ -6,6 +6,7 @@ use crate::limits::{
     SLOT_TRANSFER_BYTES_PER_S_MIN,
 };
 use crate::node::peers::wait_times::{WaitHistogram, WaitTimes};
+use crate::node::rate_limit::bucket::FullAt;
 use crate::node::settings::transfer_limit::TransferLimit;
 use std::time::Duration;
 
@@ -32,8 +33,8 @@ const AT_LEAST: Duration = Duration::from_secs(10);
 pub(in crate::node) struct TransferRate {
     limit: TransferLimit,
     bytes_per_s: u64,
-    /// The time at which all sent bytes fit the rate.
-    caught_up_at: Duration,
+    /// Each sent byte takes one token.
+    bucket: FullAt,
     /// A batch that waits for longer than this counts as slow.
     slow_us: u64,
     adapted_at: Duration,
@@ -54,7 +55,7 @@ impl TransferRate {
         Self {
             limit,
             bytes_per_s,
-            caught_up_at: Duration::ZERO,
+            bucket: FullAt::default(),
             slow_us: SLOW_US,
             adapted_at: Duration::ZERO,
             counts: WaitHistogram::NONE,
@@ -134,19 +135,19 @@ impl TransferRate {
 
     /// Counts bytes that are sent now.
     pub(in crate::node) fn take(&mut self, bytes: usize, at: Duration) {
-        self.caught_up_at = self.caught_up_at.max(at) + self.time_of(bytes as u64);
+        self.bucket = self.bucket.spend(self.cost_ns(bytes as u64), at.as_nanos() as u64);
     }
 
     /// How long to wait before more may be sent.
     pub(in crate::node) fn wait(&self, at: Duration) -> Duration {
-        // These bytes may be sent at once after a pause. They make up for a timer that fires some
-        // milliseconds late.
+        // The bucket holds these bytes. They make up for a timer that fires some milliseconds late.
         let burst = (self.bytes_per_s / 200).clamp(16 << 10, 2 * BATCH_BYTES_HIGH as u64);
-        self.caught_up_at.saturating_sub(at + self.time_of(burst))
+        let lacks_ns = self.bucket.lacks_ns(at.as_nanos() as u64);
+        Duration::from_nanos(lacks_ns.saturating_sub(self.cost_ns(burst)))
     }
 
-    fn time_of(&self, bytes: u64) -> Duration {
-        Duration::from_secs_f64(bytes as f64 / self.bytes_per_s as f64)
+    fn cost_ns(&self, bytes: u64) -> u64 {
+        Duration::from_secs_f64(bytes as f64 / self.bytes_per_s as f64).as_nanos() as u64
     }
 }
 
