@@ -4,6 +4,7 @@
 //! whole batch, because that is how long its client waits.
 
 use super::counters::{Counter, Counters};
+use super::histogram::{BucketCounts, Histogram};
 use crate::report::{LATENCY_BOUNDS_US, latency_quantile};
 use std::array;
 use std::time::Duration;
@@ -77,11 +78,12 @@ impl RequestPath {
 /// The latencies of one worker.
 #[derive(Debug, Default)]
 #[repr(align(128))]
-pub(in crate::node) struct Latencies([[Histogram; COMMANDS.len()]; RequestPath::ALL.len()]);
+pub(in crate::node) struct Latencies([[GroupLatencies; COMMANDS.len()]; RequestPath::ALL.len()]);
 
+/// The latencies of one group of commands on one path.
 #[derive(Debug, Default)]
-struct Histogram {
-    buckets: [Counter; BUCKETS],
+struct GroupLatencies {
+    histogram: Histogram<BUCKETS>,
     sum_ns: Counter,
 }
 
@@ -96,10 +98,10 @@ impl Latencies {
     ) {
         let us = took.as_nanos().div_ceil(1000) as u64;
         let bucket = LATENCY_BOUNDS_US.partition_point(|&bound| bound < us);
-        for (histogram, &count) in self.0[path as usize].iter().zip(&requests.0) {
+        for (group, &count) in self.0[path as usize].iter().zip(&requests.0) {
             if count > 0 {
-                histogram.buckets[bucket].add(count);
-                histogram.sum_ns.add(count * took.as_nanos() as u64);
+                group.histogram.bucket(bucket).add(count);
+                group.sum_ns.add(count * took.as_nanos() as u64);
             }
         }
     }
@@ -109,7 +111,7 @@ impl Latencies {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(in crate::node) struct LatencySum {
     /// Requests in each bucket: one more than there are bounds.
-    pub(in crate::node) buckets: [u64; BUCKETS],
+    pub(in crate::node) buckets: BucketCounts<BUCKETS>,
     /// The sum of all latencies.
     pub(in crate::node) total: Duration,
 }
@@ -123,29 +125,27 @@ impl LatencySum {
     ) -> Self {
         let mut sum = Self::default();
         for Latencies(worker) in workers {
-            let histogram = &worker[path as usize][command];
-            for (all, bucket) in sum.buckets.iter_mut().zip(&histogram.buckets) {
-                *all += bucket.count();
-            }
-            sum.total += Duration::from_nanos(histogram.sum_ns.count());
+            let group = &worker[path as usize][command];
+            sum.buckets = sum.buckets.and(&group.histogram.counts());
+            sum.total += Duration::from_nanos(group.sum_ns.count());
         }
         sum
     }
 
     /// The requests since an earlier sum.
     pub(in crate::node) fn since(&self, earlier: &Self) -> Self {
-        let buckets = array::from_fn(|at| self.buckets[at].saturating_sub(earlier.buckets[at]));
+        let buckets = self.buckets.since(&earlier.buckets);
         Self { buckets, total: self.total.saturating_sub(earlier.total) }
     }
 
     /// The latency that this share of the requests did not exceed; zero without requests.
     pub(in crate::node) fn quantile(&self, share: f64) -> Duration {
-        Duration::from_secs_f64(latency_quantile(&self.buckets, share).unwrap_or_default())
+        Duration::from_secs_f64(latency_quantile(&self.buckets.0, share).unwrap_or_default())
     }
 
     /// The number of requests.
     pub(in crate::node) fn count(&self) -> u64 {
-        self.buckets.iter().sum()
+        self.buckets.total()
     }
 }
 
@@ -181,9 +181,9 @@ mod tests {
         latencies[0].record(RequestPath::Remote, requests.and(requests), Duration::from_secs(60));
         let sum = |path, command| LatencySum::of(&latencies, path, command);
         let gets = sum(RequestPath::Local, 0);
-        assert_eq!((gets.buckets[1], gets.count()), (3, 3), "up to 2 microseconds");
+        assert_eq!((gets.buckets.0[1], gets.count()), (3, 3), "up to 2 microseconds");
         assert_eq!(gets.total, Duration::from_nanos(4500));
-        assert_eq!(sum(RequestPath::Remote, 4).buckets[BUCKETS - 1], 2);
+        assert_eq!(sum(RequestPath::Remote, 4).buckets.0[BUCKETS - 1], 2);
         assert_eq!(sum(RequestPath::Local, 1), LatencySum::default());
     }
 
@@ -195,6 +195,9 @@ mod tests {
             latencies[0].record(RequestPath::Local, requests, Duration::from_micros(us));
         }
         let sum = LatencySum::of(&latencies, RequestPath::Local, 0);
-        assert!(sum.buckets[..LATENCY_BOUNDS_US.len()].iter().all(|&count| count == 1), "{sum:?}");
+        assert!(
+            sum.buckets.0[..LATENCY_BOUNDS_US.len()].iter().all(|&count| count == 1),
+            "{sum:?}"
+        );
     }
 }

@@ -2,14 +2,15 @@
 //! these times grow.
 
 use crate::lock::Locked;
+use crate::node::observe::histogram::{BucketCounts, Histogram};
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 /// The waiting times of all batches since the start.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(in crate::node) struct WaitTimes {
-    counts: [AtomicU32; CLASSES],
+    histogram: Histogram<CLASSES>,
     /// The counts at the start of the previous period and of the current one.
     snapshots: Mutex<[WaitHistogram; 2]>,
     period: AtomicU64,
@@ -21,36 +22,20 @@ const CLASSES: usize = 4 * 19 + 1;
 const PERIOD_S: u64 = 16;
 
 /// The number of batches in each bucket of waiting time.
-#[derive(Clone, Copy, Debug)]
-pub(in crate::node) struct WaitHistogram([u32; CLASSES]);
+pub(in crate::node) type WaitHistogram = BucketCounts<CLASSES>;
 
 impl WaitHistogram {
-    pub(in crate::node) const NONE: Self = Self([0; CLASSES]);
-
-    /// The batches that were added after `before`.
-    pub(in crate::node) fn since(&self, before: &Self) -> Self {
-        let mut counts = *self;
-        for (count, before) in counts.0.iter_mut().zip(&before.0) {
-            *count = count.wrapping_sub(*before);
-        }
-        counts
-    }
-
-    pub(in crate::node) fn all(&self) -> u64 {
-        self.0.iter().copied().map(u64::from).sum()
-    }
-
     /// The number of batches that certainly waited longer than `us` microseconds.
     pub(in crate::node) fn longer_than(&self, us: u64) -> u64 {
-        self.0.iter().skip(class_of(us) + 1).copied().map(u64::from).sum()
+        self.0.iter().skip(class_of(us) + 1).sum()
     }
 
     /// The 99th percentile in microseconds.
     pub(in crate::node) fn p99_us(&self) -> u64 {
-        let rest = self.all() / 100;
+        let rest = self.total() / 100;
         let mut longer = 0;
         for (class, &count) in self.0.iter().enumerate().rev() {
-            longer += u64::from(count);
+            longer += count;
             if longer > rest {
                 return upper_us(class);
             }
@@ -72,13 +57,6 @@ fn upper_us(class: usize) -> u64 {
     ((5 + quarter) << (doublings - 2)) - 1
 }
 
-impl Default for WaitTimes {
-    fn default() -> Self {
-        let counts = [const { AtomicU32::new(0) }; CLASSES];
-        Self { counts, snapshots: Mutex::new([WaitHistogram::NONE; 2]), period: AtomicU64::new(0) }
-    }
-}
-
 impl WaitTimes {
     /// Records the waiting time of a batch that goes on at `at`, the time since the start.
     pub(in crate::node) fn note(&self, took: Duration, at: Duration) {
@@ -89,11 +67,11 @@ impl WaitTimes {
             let counts = self.counts();
             *snapshots = if period == before + 1 { [snapshots[1], counts] } else { [counts; 2] };
         }
-        self.counts[class_of(took.as_micros() as u64)].fetch_add(1, Ordering::Relaxed);
+        self.histogram.bucket(class_of(took.as_micros() as u64)).add_from_any_thread(1);
     }
 
     pub(in crate::node) fn counts(&self) -> WaitHistogram {
-        WaitHistogram(std::array::from_fn(|class| self.counts[class].load(Ordering::Relaxed)))
+        self.histogram.counts()
     }
 
     /// The batches of the last active seconds: at least one period, and at most two.
@@ -136,21 +114,21 @@ mod tests {
         assert_eq!(wait_times.counts().longer_than(9000), 0, "they may not have waited longer");
         wait_times.note(us(9000), s(1));
         assert_eq!(wait_times.counts().p99_us(), upper_us(class_of(9000)));
-        assert_eq!(WaitHistogram::NONE.p99_us(), 0);
+        assert_eq!(WaitHistogram::default().p99_us(), 0);
     }
 
     #[test]
     fn old_waiting_times_no_longer_count() {
         let wait_times = WaitTimes::default();
         wait_times.note(us(100), s(0));
-        assert_eq!(wait_times.lately().all(), 1);
+        assert_eq!(wait_times.lately().total(), 1);
         wait_times.note(us(100), s(PERIOD_S));
         wait_times.note(us(100), s(2 * PERIOD_S - 1));
-        assert_eq!(wait_times.lately().all(), 3);
+        assert_eq!(wait_times.lately().total(), 3);
         wait_times.note(us(100), s(2 * PERIOD_S));
-        assert_eq!(wait_times.lately().all(), 3);
+        assert_eq!(wait_times.lately().total(), 3);
         wait_times.note(us(100), s(9 * PERIOD_S));
-        assert_eq!(wait_times.lately().all(), 1);
-        assert_eq!(wait_times.counts().all(), 5);
+        assert_eq!(wait_times.lately().total(), 1);
+        assert_eq!(wait_times.counts().total(), 5);
     }
 }

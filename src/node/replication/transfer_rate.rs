@@ -58,7 +58,7 @@ impl TransferRate {
             bucket: FullAt::default(),
             slow_us: SLOW_US,
             adapted_at: Duration::ZERO,
-            counts: WaitHistogram::NONE,
+            counts: WaitHistogram::default(),
             last_active: None,
             at_least: None,
         }
@@ -87,7 +87,7 @@ impl TransferRate {
         }
         let counts = wait_times.counts();
         let recent = counts.since(&self.counts);
-        let (batches, slow) = (recent.all(), recent.longer_than(self.slow_us));
+        let (batches, slow) = (recent.total(), recent.longer_than(self.slow_us));
         if (1..BATCHES_MIN).contains(&batches)
             && elapsed < Duration::from_millis(SLOT_TRANSFER_ADJUST_MS_MAX)
         {
@@ -154,7 +154,7 @@ impl TransferRate {
 /// The waiting time that counts as slow: 1.5 times the 99th percentile. `None` if there are too few
 /// batches.
 fn slow_us(usual: &WaitHistogram) -> Option<u64> {
-    (usual.all() >= USUAL_BATCHES_MIN).then(|| (usual.p99_us() * 3 / 2).max(SLOW_US_LEAST))
+    (usual.total() >= USUAL_BATCHES_MIN).then(|| (usual.p99_us() * 3 / 2).max(SLOW_US_LEAST))
 }
 
 #[cfg(test)]

@@ -229,7 +229,7 @@ fn latencies(shared: &Shared, text: &mut String) {
             let (command, path) = (sanitize_label_value(command), path.name());
             let labels = format!("command=\"{command}\",path=\"{path}\"");
             let mut below = 0;
-            for (bound_us, requests) in LATENCY_BOUNDS_US.iter().zip(&sum.buckets) {
+            for (bound_us, requests) in LATENCY_BOUNDS_US.iter().zip(&sum.buckets.0) {
                 below += requests;
                 let bound = *bound_us as f64 / 1e6;
                 // Writing to memory does not fail.

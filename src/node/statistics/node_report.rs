@@ -168,7 +168,7 @@ impl Recent {
     fn latencies(&self) -> Vec<Latency> {
         let used = self.latencies.iter().filter(|group| group.sum.count() > 0);
         let latencies = used.map(|CommandLatencies { command, path, sum }| {
-            Latency::new(command, path.name(), self.rate(sum.count()), sum.buckets.to_vec())
+            Latency::new(command, path.name(), self.rate(sum.count()), sum.buckets.0.to_vec())
         });
         latencies.collect()
     }
