@@ -4,7 +4,7 @@
 //! the control thread, which also renews leases and handles events. So a build is a value that any
 //! thread can work on.
 
-use super::{AppliedRings, PlanFlaw, RingPhase, RingState, TransferPlan};
+use super::{AppliedRings, PlanFlaw, RingPhase, RingState};
 use crate::ring::{Layout, NodeId, RingError};
 
 /// The input of one build.
@@ -18,8 +18,6 @@ pub struct RingBuild {
     pub known: Option<AppliedRings>,
     /// The rings to build.
     pub rings: RingState,
-    /// How a change of owners is planned.
-    pub plan: fn(&AppliedRings) -> Result<TransferPlan, PlanFlaw>,
 }
 
 /// The result of one build.
@@ -52,7 +50,7 @@ impl RingBuild {
         let applied = AppliedRings::after(self.known.as_ref(), &self.layout, self.rings);
         let transfers = match &applied {
             Ok(applied) if rings.phase == RingPhase::Fill => {
-                let checked = (self.plan)(applied).and_then(|plan| applied.check(plan));
+                let checked = applied.plan().and_then(|plan| applied.check(plan));
                 checked.map(|checked| checked.transfers_from(self.me))
             }
             _ => Ok(Vec::new()),
@@ -64,7 +62,7 @@ impl RingBuild {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::{ClusterId, Participant};
+    use crate::cluster::{ClusterId, Participant, TransferPlan};
     use crate::ring::Node;
 
     const ME: NodeId = NodeId(1);
@@ -88,7 +86,7 @@ mod tests {
         let (old, new) = (nodes(old), nodes(new));
         let rings = RingState { phase, old, new, participants: participants.into(), ..rings };
         let layout = Layout { slot_bits: 8, ..Layout::default() };
-        RingBuild { me: ME, layout, known, rings, plan: AppliedRings::plan }
+        RingBuild { me: ME, layout, known, rings }
     }
 
     fn is_quick(build: &RingBuild) -> bool {
@@ -129,9 +127,8 @@ mod tests {
 
     #[test]
     fn an_invalid_plan_is_refused() {
-        let mut input = ring_build(None, RingPhase::Fill, &[1, 2], &[1, 2, 3]);
-        input.plan = |_| Ok(TransferPlan::default());
-        let built = input.build();
-        assert!(built.applied.is_ok() && matches!(built.transfers, Err(PlanFlaw::NoSource { .. })));
+        let built = ring_build(None, RingPhase::Fill, &[1, 2], &[1, 2, 3]).build();
+        let checked = built.applied.unwrap().check(TransferPlan::default());
+        assert!(matches!(checked, Err(PlanFlaw::NoSource { .. })));
     }
 }

@@ -3,18 +3,21 @@
 use crate::client::Client;
 use crate::run::{Plan, advance, ask, wait_until_settled};
 use crate::world::{World, id};
-use ringcached::cluster::{AppliedRings, PlanFlaw, RingPhase, TransferPlan as ChangePlan};
+use ringcached::cluster::{BuiltRings, PlanFlaw, RingPhase};
 use ringcached::limits::PHASE_WAIT_LOG_MS;
 use ringcached::node::ControlEffect;
 use ringcached::ring::NodeId;
 
 const KEYS: usize = 50;
 
-/// The correct plan with one transfer missing.
-fn spoilt(agreed: &AppliedRings) -> Result<ChangePlan, PlanFlaw> {
-    let mut plan = agreed.plan()?;
-    plan.moves.pop();
-    Ok(plan)
+/// Replaces the transfers of a node by the outcome of a plan with one transfer missing.
+pub(crate) fn spoil_plan(built: &mut BuiltRings, me: NodeId) {
+    if built.rings.phase == RingPhase::Fill {
+        let applied = built.applied.as_ref().unwrap();
+        let mut plan = applied.plan().unwrap();
+        plan.moves.pop();
+        built.transfers = applied.check(plan).map(|checked| checked.transfers_from(me));
+    }
 }
 
 fn stat(world: &mut World, node: usize, name: &str) -> String {
@@ -42,11 +45,11 @@ fn check_refused(seed: u64, from: usize) {
     }
     for node in from..3 {
         world.kill(node);
-        world.plan = spoilt;
+        world.flawed_plans.insert(node);
         world.start(node, true);
         wait_until_settled(&mut world, seed, "when it is back");
     }
-    world.plan = spoilt;
+    world.flawed_plans.insert(3);
     world.add_node();
     let joined = world.now_ms();
     while world.now_ms() < joined + 12_000 {

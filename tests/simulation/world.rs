@@ -3,11 +3,11 @@
 use crate::faults::GRACE_MS;
 use crate::leaving::Leaving;
 use crate::memory::Memory;
+use crate::plans::spoil_plan;
 use crate::run::Plan;
 use crate::strangers::Incompatibility;
 use ringcached::cluster::{
-    AppliedRings, BuiltRings, ClusterView, NodeInfo, NodeState, PlanFlaw, ReadFrom, RingPhase,
-    Seeds, TransferPlan as ChangePlan,
+    BuiltRings, ClusterView, NodeInfo, NodeState, ReadFrom, RingPhase, Seeds,
 };
 use ringcached::item::{Timestamp, Version};
 use ringcached::lab::Random;
@@ -77,8 +77,8 @@ pub(crate) struct World {
     pub(crate) gossip_delayed: BTreeSet<usize>,
     /// Frames sent over links that are cut. They are sent again until they arrive or the link ends.
     pub(crate) held: Vec<Delivery>,
-    /// How nodes compute transfer plans, if they are started from now on.
-    pub(crate) plan: fn(&AppliedRings) -> Result<ChangePlan, PlanFlaw>,
+    /// Nodes whose transfer plans lack a transfer.
+    pub(crate) flawed_plans: BTreeSet<usize>,
     /// What nodes told operators about clocks, writes and stuck ring changes, and when.
     pub(crate) reports: Vec<(u64, usize, ControlEffect)>,
     /// The last arrival over each link: frames sent later arrive later.
@@ -234,7 +234,7 @@ impl World {
             stalls: BTreeSet::new(),
             gossip_delayed: BTreeSet::new(),
             held: Vec::new(),
-            plan: AppliedRings::plan,
+            flawed_plans: BTreeSet::new(),
             reports: Vec::new(),
             arrivals: BTreeMap::new(),
         };
@@ -349,7 +349,6 @@ impl World {
             transfers_slots: true,
             rediscovery_period: self.gossip.search_alone_period,
             detection_time: self.gossip.detection_time(),
-            plan: self.plan,
         };
         let mut agent =
             Agent::new(self.gossip.clone(), info.clone(), self.random.word(), self.since_start());
@@ -623,7 +622,10 @@ impl World {
         }
     }
 
-    fn finish_rings(&mut self, at: usize, shared: &Arc<Shared>, made: BuiltRings) {
+    fn finish_rings(&mut self, at: usize, shared: &Arc<Shared>, mut made: BuiltRings) {
+        if self.flawed_plans.contains(&at) {
+            spoil_plan(&mut made, id(at));
+        }
         let up = self.nodes[at].up.as_mut();
         let Some(up) = up.filter(|up| Arc::ptr_eq(&up.shared, shared)) else { return };
         up.controller.handle_built_rings(made).unwrap();

@@ -26,7 +26,7 @@ pub(in crate::node) fn start_build(build: RingBuild, events: &Arc<EventQueue>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::{AppliedRings, ClusterId, RingPhase, RingState};
+    use crate::cluster::{ClusterId, RingPhase, RingState};
     use crate::node::test_nodes::node_of;
     use crate::ring::{Layout, Node, NodeId};
 
@@ -37,8 +37,7 @@ mod tests {
             RingState::bootstrap(ClusterId { generation: 1, founder: me }, vec![Node::new(me)]);
         let rings = RingState { phase: RingPhase::Fill, ..rings };
         let events = Arc::new(EventQueue::new(&node_of(&[me], &Arc::default())));
-        let plan = AppliedRings::plan;
-        start_build(RingBuild { me, layout, known: None, rings, plan }, &events);
+        start_build(RingBuild { me, layout, known: None, rings }, &events);
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         runtime.block_on(events.wait());
         let Some(ControlEvent::RingsBuilt(built)) = events.take().pop_front() else {

@@ -107,7 +107,6 @@ impl Controller {
             layout: self.config.layout,
             known: known.cloned(),
             rings: pending.rings.clone(),
-            plan: self.config.plan,
         };
         // Requests wait during a hand-over, so the next ring is built right here.
         let hands_over =

@@ -4,10 +4,7 @@ use super::coordinator::{Coordinator, PhaseWait};
 use super::lifecycle::Lifecycle;
 use super::reachability::UnlinkedPeers;
 use super::ring_follower::RingFollower;
-use crate::cluster::{
-    AppliedRings, MemberChange, Members, NodeInfo, PartitionClaim, PlanFlaw, RingPhase, Seeds,
-    TransferPlan,
-};
+use crate::cluster::{MemberChange, Members, NodeInfo, PartitionClaim, PlanFlaw, RingPhase, Seeds};
 use crate::item::Timestamp;
 use crate::net::peers::Link;
 use crate::node::control::rediscovery::Rediscovery;
@@ -53,9 +50,6 @@ pub struct ControllerConfig {
     pub rediscovery_period: Duration,
     /// How long the failure detector usually takes to report a dead node as down.
     pub detection_time: Duration,
-    /// Plans the slot transfers of a ring change, as [`AppliedRings::plan`] does. The plan is
-    /// checked before it is carried out.
-    pub plan: fn(&AppliedRings) -> Result<TransferPlan, PlanFlaw>,
 }
 
 /// An action that the controller's caller has to carry out.

@@ -115,7 +115,7 @@ impl Controller {
 pub(super) mod tests {
     use super::super::state::ControllerConfig;
     use super::*;
-    use crate::cluster::{AppliedRings, MemberEvent, Seeds};
+    use crate::cluster::{MemberEvent, Seeds};
     use crate::item::{Timestamp, Version};
     use crate::memcache::Protocol;
     use crate::net::peers::Link;
@@ -176,7 +176,6 @@ pub(super) mod tests {
             transfers_slots: true,
             rediscovery_period: Duration::from_secs(1),
             detection_time: Duration::from_secs(1),
-            plan: AppliedRings::plan,
         };
         Controller::new(config, NodeInfo { state, ..info(ME) }, shared, 0)
     }

@@ -10,7 +10,7 @@ use super::controller::{ControlEffect, Controller, ControllerConfig};
 use super::events::{ControlEvent, EventQueue};
 use super::seeds::SeedSearch;
 use super::{ring_builder, transfer_thread};
-use crate::cluster::{AppliedRings, Incompatibility, NodeInfo, NodeState};
+use crate::cluster::{Incompatibility, NodeInfo, NodeState};
 use crate::item::Version;
 use crate::limits::{LANES_MAX, PEER_CLOSE_MS};
 use crate::net::gossip::{ClusterTime, Gossip, GossipReport, GossipStart, Seal, SeedsFound};
@@ -599,6 +599,5 @@ fn controller_config(config: &ClusterConfig, seed_search: &SeedSearch) -> Contro
         transfers_slots: false,
         rediscovery_period: config.gossip.search_alone_period,
         detection_time: config.gossip.detection_time(),
-        plan: AppliedRings::plan,
     }
 }
