@@ -33,6 +33,7 @@ pub use crate::node::observe::watch::{Topic, Topics, WatchCount, Watcher, Watche
 pub use crate::node::peers::draining::{DrainHandle, DrainOutcome, HandOverScope};
 pub use crate::node::peers::transfers::{TransferProgress, Transfers};
 pub use crate::node::rate_limit::RequestsPerS;
+pub use crate::node::replication::transfer::{NextStep, SlotTransfer};
 pub use crate::node::server::panel::{NoDrain, NodeStatus, NotReady};
 pub use crate::node::server::{
     GRACE, ListenAt, ListenerTls, Running, ServerConfig, Serving, StartError, TakenPort,

@@ -14,7 +14,8 @@ use ringcached::lab::Random;
 use ringcached::net::gossip::{Agent, ClusterTime, GossipConfig};
 use ringcached::net::peers::Link;
 use ringcached::node::{
-    ControlEffect, Controller, ControllerConfig, Session, Settings, Shared, SharedView, WriteAck,
+    ControlEffect, Controller, ControllerConfig, Session, Settings, Shared, SharedView,
+    SlotTransfer, WriteAck,
 };
 use ringcached::ring::{Layout, NodeId, Ring};
 use ringcached::store::{Store, StoreConfig};
@@ -25,6 +26,7 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::Waker;
 use std::time::Duration;
 
 /// 15 January 2027.
@@ -123,6 +125,8 @@ impl Node {
 
 pub(crate) struct Up {
     pub(crate) controller: Controller,
+    /// The work of the transfer thread.
+    transfer: SlotTransfer,
     pub(crate) agent: Agent,
     pub(crate) shared: Arc<Shared>,
     pub(crate) links: BTreeMap<usize, Wire>,
@@ -346,7 +350,6 @@ impl World {
             },
             bootstrap_wait_all_met: Duration::from_secs(2),
             bootstrap_wait_most_met: Duration::from_secs(2),
-            transfers_slots: true,
             rediscovery_period: self.gossip.search_alone_period,
             detection_time: self.gossip.detection_time(),
         };
@@ -354,7 +357,9 @@ impl World {
             Agent::new(self.gossip.clone(), info.clone(), self.random.word(), self.since_start());
         agent.set_seeds(&seeds, self.since_start());
         let controller = Controller::new(config, info, &shared, 0);
-        self.nodes[number].up = Some(Up { controller, agent, shared, links: BTreeMap::new() });
+        let transfer = SlotTransfer::new(&shared, None);
+        self.nodes[number].up =
+            Some(Up { controller, transfer, agent, shared, links: BTreeMap::new() });
         self.process_effects(number);
     }
 
@@ -508,6 +513,8 @@ impl World {
             let Some(up) = &mut self.nodes[number].up else { continue };
             if is_there && (now_ms + number as u64).is_multiple_of(TICK_MS) {
                 up.controller.handle_tick(now).unwrap();
+                // The next tick continues the transfer.
+                up.transfer.step(now, Waker::noop());
             }
             self.process_effects(number);
             self.continue_leaving(number);

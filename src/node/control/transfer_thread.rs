@@ -6,10 +6,8 @@ use crate::net::peers::{Lane, LaneLinks};
 use crate::node::clock::now;
 use crate::node::peer_server::lane;
 use crate::node::replication::transfer::{NextStep, SlotTransfer};
-use crate::node::router::Router;
 use crate::node::shared::{Shared, StopOnPanic};
 use std::io;
-use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Wake, Waker};
 use std::thread::{self, JoinHandle};
@@ -52,8 +50,7 @@ async fn serve(lane: Lane, peers: Arc<LaneLinks>, shared: Arc<Shared>) {
 async fn transfer_slots(peers: Arc<LaneLinks>, shared: &Arc<Shared>) {
     let cluster = &shared.cluster;
     let waker = Waker::from(Arc::new(TransferWaker(Arc::clone(shared))));
-    let router = Rc::new(Router::new(shared, shared.transfer_worker()));
-    let mut transfer = SlotTransfer::new(router, Some(peers), shared.settings.move_limit);
+    let mut transfer = SlotTransfer::new(shared, Some(peers));
     loop {
         match transfer.step(now(), &waker) {
             NextStep::AtOnce => yield_now().await,

@@ -20,19 +20,18 @@ use crate::node::peers::batch::OutgoingBatch;
 use crate::node::peers::transfer_scope::{RecordKind, TransferScope};
 use crate::node::peers::transfers::{TransferOutcome, TransferProgress};
 use crate::node::router::Router;
-use crate::node::settings::transfer_limit::TransferLimit;
+use crate::node::shared::Shared;
 use crate::ring::NodeId;
 use crate::store::FullWalk;
 use crate::wire::BULK_LANE;
 use std::collections::BTreeMap;
-use std::rc::Rc;
 use std::sync::Arc;
 use std::task::Waker;
 use std::time::Duration;
 
 /// When to call [`SlotTransfer::step`] again. Earlier times are less.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::node) enum NextStep {
+pub enum NextStep {
     /// At once, after other tasks have run.
     AtOnce,
     /// After this time, or when the waker is woken.
@@ -45,8 +44,8 @@ pub(in crate::node) enum NextStep {
 const LINK_CHECK: Duration = Duration::from_millis(100);
 
 /// Sends other nodes the items that they lack. Belongs to the transfer thread.
-pub(in crate::node) struct SlotTransfer {
-    router: Rc<Router>,
+pub struct SlotTransfer {
+    router: Router,
     /// The links for slot transfers. Without them, all messages use the first link to a node.
     links: Option<Arc<LaneLinks>>,
     rate: TransferRate,
@@ -72,15 +71,14 @@ struct TransferPass {
 }
 
 impl SlotTransfer {
-    pub(in crate::node) fn new(
-        router: Rc<Router>,
-        links: Option<Arc<LaneLinks>>,
-        limit: TransferLimit,
-    ) -> Self {
+    /// Creates the sender of a node's slot transfers. Without `links` it uses those of the
+    /// controller.
+    #[must_use]
+    pub fn new(shared: &Arc<Shared>, links: Option<Arc<LaneLinks>>) -> Self {
         Self {
-            router,
+            router: Router::new(shared, shared.transfer_worker()),
             links,
-            rate: TransferRate::new(limit),
+            rate: TransferRate::new(shared.settings.move_limit),
             waiting: BTreeMap::new(),
             passes: Vec::new(),
             open_links: BTreeMap::new(),
@@ -88,7 +86,7 @@ impl SlotTransfer {
     }
 
     /// Continues all transfers. Returns when to call it again.
-    pub(in crate::node) fn step(&mut self, now: Timestamp, waker: &Waker) -> NextStep {
+    pub fn step(&mut self, now: Timestamp, waker: &Waker) -> NextStep {
         self.update_links(now);
         self.begin(now);
         let has_links = !self.waiting.is_empty() || !self.open_links.is_empty();

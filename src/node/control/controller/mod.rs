@@ -43,7 +43,6 @@ use crate::node::replication::failover_recovery::FailoverRecovery;
 use crate::node::replication::recent_reads;
 use crate::node::replication::stale_notices::StaleNotices;
 use crate::node::replication::sync::SlotSync;
-use crate::node::replication::transfer::SlotTransfer;
 use crate::node::router::Router;
 use crate::node::session::Session;
 use crate::node::shared::Shared;
@@ -57,7 +56,6 @@ use state::{ClockWatch, FallbackSlots};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
-use std::task::Waker;
 
 impl Controller {
     /// Creates the controller of the node that `info` describes. `worker` is the number of a worker
@@ -76,9 +74,6 @@ impl Controller {
         let sync = SlotSync::new(Rc::clone(&router));
         let (shared, started) = (Arc::clone(shared), shared.now());
         let stale_notices = StaleNotices::new(Rc::clone(&router), started);
-        let limit = shared.settings.move_limit;
-        let transfer =
-            config.transfers_slots.then(|| SlotTransfer::new(Rc::clone(&router), None, limit));
         let anti_entropy = AntiEntropy::new(Rc::clone(&router), started);
         let recovery = FailoverRecovery::new(Rc::clone(&router), config.detection_time);
         let leases = PrimaryLeases::new(&cluster, config.detection_time);
@@ -92,7 +87,6 @@ impl Controller {
             sync,
             stale_notices,
             anti_entropy,
-            transfer,
             recovery,
             leases,
             rediscovery: Rediscovery::new(config.rediscovery_period),
@@ -407,10 +401,6 @@ impl Controller {
         }
         self.record_in_sync(&others, now);
         self.anti_entropy.step(self.is_settled(), now);
-        if let Some(transfer) = &mut self.transfer {
-            // The next tick continues the transfer.
-            transfer.step(now, Waker::noop());
-        }
         let addresses = self.rediscovery.due(self.info.node, others.len(), now);
         self.effects.extend(addresses.into_iter().map(ControlEffect::Greet));
         self.announce_flush_floor(now);

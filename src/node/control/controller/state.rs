@@ -18,7 +18,6 @@ use crate::node::replication::failover_recovery::FailoverRecovery;
 use crate::node::replication::open_since::OpenSince;
 use crate::node::replication::stale_notices::StaleNotices;
 use crate::node::replication::sync::SlotSync;
-use crate::node::replication::transfer::SlotTransfer;
 use crate::node::router::Router;
 use crate::node::shared::Shared;
 use crate::ring::{Layout, NodeId};
@@ -44,8 +43,6 @@ pub struct ControllerConfig {
     pub bootstrap_wait_all_met: Duration,
     /// How long a node waits before it bootstraps a cluster, if it has met only most of its seeds.
     pub bootstrap_wait_most_met: Duration,
-    /// The controller transfers slots itself, because there is no transfer thread.
-    pub transfers_slots: bool,
     /// How often nodes that went down are contacted again.
     pub rediscovery_period: Duration,
     /// How long the failure detector usually takes to report a dead node as down.
@@ -104,7 +101,6 @@ pub struct Controller {
     pub(super) sync: SlotSync,
     pub(super) stale_notices: StaleNotices,
     pub(super) anti_entropy: AntiEntropy,
-    pub(super) transfer: Option<SlotTransfer>,
     pub(super) recovery: FailoverRecovery,
     pub(super) leases: PrimaryLeases,
     pub(super) rediscovery: Rediscovery,

@@ -173,7 +173,6 @@ pub(super) mod tests {
             seeds: Seeds::default(),
             bootstrap_wait_all_met: Duration::ZERO,
             bootstrap_wait_most_met: Duration::ZERO,
-            transfers_slots: true,
             rediscovery_period: Duration::from_secs(1),
             detection_time: Duration::from_secs(1),
         };

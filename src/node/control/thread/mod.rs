@@ -596,7 +596,6 @@ fn controller_config(config: &ClusterConfig, seed_search: &SeedSearch) -> Contro
         seeds: seed_search.expected(&SeedsFound::default()),
         bootstrap_wait_all_met: seed_search.wait_all_met,
         bootstrap_wait_most_met: seed_search.wait_most_met,
-        transfers_slots: false,
         rediscovery_period: config.gossip.search_alone_period,
         detection_time: config.gossip.detection_time(),
     }
