@@ -18,8 +18,9 @@ pub struct StopRisk {
 }
 
 impl StopRisk {
-    /// Assesses the stop of the node with this ID, which must be the node that `shared` belongs to.
-    pub(in crate::node) fn of(shared: &Shared, id: NodeId) -> Self {
+    /// Assesses the stop of this node.
+    pub(in crate::node) fn of(shared: &Shared) -> Self {
+        let id = shared.cluster.me;
         let mut reader = shared.view.reader();
         let view = reader.view();
         let items = shared.store.stats().items;

@@ -34,7 +34,7 @@ impl NodeStatus {
 
     /// A node that cannot be part of a cluster.
     fn of_single_node(&self, own: NodeAnswer) -> ClusterReport {
-        let node_id = self.id.to_string();
+        let node_id = self.id().to_string();
         let member = MemberReport {
             node_id: node_id.clone(),
             health: "alive".to_owned(),
@@ -136,7 +136,7 @@ impl NodeStatus {
         drop(reader);
         let own = || node_report::of_item(&self.shared, key, now);
         let mut copies: Vec<CopyReport> = match self.shared.joinable_cluster() {
-            None => vec![copy(self.id.to_string(), true, Ok(own()))],
+            None => vec![copy(self.id().to_string(), true, Ok(own()))],
             Some(cluster) => {
                 let overview = cluster.overview();
                 let nodes: Vec<NodeId> = owners.iter().map(|&(owner, _)| owner).collect();

@@ -29,17 +29,13 @@ const ROUNDS_PER_S: u32 = 10;
 const ROUNDS_PER_SEARCH: u32 = 10 * ROUNDS_PER_S;
 
 impl CrawlerThread {
-    /// Starts the crawler. `now` returns the time.
-    pub(in crate::node) fn start(
-        shared: Arc<Shared>,
-        now: impl Fn() -> Timestamp + Send + 'static,
-    ) -> io::Result<Self> {
+    pub(in crate::node) fn start(shared: Arc<Shared>) -> io::Result<Self> {
         let (stop, stop_signal) = mpsc::channel();
         let run = move || {
             let (pause, mut rounds) = (Duration::from_secs(1) / ROUNDS_PER_S, 0);
             let mut announced = Version::default();
             while let Err(RecvTimeoutError::Timeout) = stop_signal.recv_timeout(pause) {
-                let now = now();
+                let now = shared.now();
                 // The panic was already reported. The thread must go on, or expired items would
                 // stay.
                 let outcome = catch_unwind(AssertUnwindSafe(|| {

@@ -201,9 +201,7 @@ const STOP_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// A running node, which serves or joins a cluster.
 #[derive(Debug)]
 pub struct Running {
-    id: NodeId,
     bound: BoundListeners,
-    slots: u32,
     server: ServerHandle,
     tls: Option<Arc<Tls>>,
     clients: Clients,
@@ -253,7 +251,7 @@ impl Running {
         let node = (&bound, cluster);
         let shared =
             sessions::shared(store, view, settings, &server, certificates, node, config.log);
-        let crawler = CrawlerThread::start(Arc::clone(&shared), now).map_err(StartError::Thread)?;
+        let crawler = CrawlerThread::start(Arc::clone(&shared)).map_err(StartError::Thread)?;
         let (mut control, lanes) = match config.cluster.zip(peers) {
             None => (None, Vec::new()),
             Some((cluster, socket)) => {
@@ -281,14 +279,13 @@ impl Running {
         let warm = read.map(|read| discard_warm_file(read, &server.stopper)).transpose()?;
         control.iter_mut().for_each(ControlThread::start_search);
         drop(start_guard);
-        let (id, slots) = (config.node.id, layout.slots());
-        Ok(Self { id, bound, slots, server, tls, clients, crawler, control, shared, warm })
+        Ok(Self { bound, server, tls, clients, crawler, control, shared, warm })
     }
 
     /// The node's ID.
     #[must_use]
     pub fn id(&self) -> NodeId {
-        self.id
+        self.shared.cluster.me
     }
 
     /// The client addresses, with the ports in use.
@@ -306,7 +303,7 @@ impl Running {
     /// The number of slots of the ring.
     #[must_use]
     pub fn slots(&self) -> u32 {
-        self.slots
+        self.shared.settings.layout.slots()
     }
 
     /// The gossip address, if the node belongs to a cluster.
@@ -369,7 +366,7 @@ impl Running {
     /// The interface for operators. They can drain the node only if `draining` is given.
     #[must_use]
     pub fn panel(&self, draining: Option<DrainHandle>) -> NodeStatus {
-        NodeStatus::new(self.id, &self.shared, self.stopper(), draining)
+        NodeStatus::new(&self.shared, self.stopper(), draining)
     }
 
     /// Reads items of this node without a connection.
@@ -396,7 +393,7 @@ impl Running {
     /// If a worker failed.
     pub fn wait(self) -> io::Result<()> {
         self.clients.wait_for_connections();
-        let warm_stop = WarmStop::of(&self.shared, self.id);
+        let warm_stop = WarmStop::of(&self.shared);
         // The node leaves the cluster while the workers' lanes still answer other nodes.
         drop(self.control);
         let mut ended = self.clients.wait();

@@ -21,7 +21,6 @@ use tracing::info;
 /// transfers.
 #[derive(Clone, Debug)]
 pub struct NodeStatus {
-    pub(super) id: NodeId,
     pub(super) shared: Arc<Shared>,
     stopper: Stopper,
     draining: Option<DrainHandle>,
@@ -59,18 +58,17 @@ impl fmt::Display for NoDrain {
 
 impl NodeStatus {
     pub(in crate::node) fn new(
-        id: NodeId,
         shared: &Arc<Shared>,
         stopper: Stopper,
         draining: Option<DrainHandle>,
     ) -> Self {
-        Self { id, shared: Arc::clone(shared), stopper, draining }
+        Self { shared: Arc::clone(shared), stopper, draining }
     }
 
     /// The node's ID.
     #[must_use]
     pub fn id(&self) -> NodeId {
-        self.id
+        self.shared.cluster.me
     }
 
     /// Why no clients should be sent to the node. Empty while it serves.
@@ -108,7 +106,7 @@ impl NodeStatus {
     /// What would be lost if the node stopped now, without handing anything over.
     #[must_use]
     pub fn stop_risk(&self) -> StopRisk {
-        StopRisk::of(&self.shared, self.id)
+        StopRisk::of(&self.shared)
     }
 
     /// The lowest memory limit, in bytes.

@@ -103,8 +103,8 @@ pub(in crate::node) struct WarmStop {
 impl WarmStop {
     /// Records the state. Call this before other nodes learn of the stop, because the node misses
     /// all deletes after that.
-    pub(in crate::node) fn of(shared: &Shared, node: NodeId) -> Self {
-        let now = shared.now();
+    pub(in crate::node) fn of(shared: &Shared) -> Self {
+        let (now, node) = (shared.now(), shared.cluster.me);
         let mut view = shared.view.reader();
         view.pin();
         let has_all = shared.joinable_cluster().is_none_or(|cluster| {

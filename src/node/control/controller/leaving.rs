@@ -69,7 +69,7 @@ impl Controller {
         if !is_known || rings.phase.moves_primaries() {
             return None;
         }
-        let StopRisk { impact, items, .. } = StopRisk::of(&self.shared, self.info.node);
+        let StopRisk { impact, items, .. } = StopRisk::of(&self.shared);
         let is_alone = !self.live_others().into_iter().any(|node| self.stays(node));
         if items == 0 && is_alone {
             return Some(DrainOutcome::Empty);
