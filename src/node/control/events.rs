@@ -7,7 +7,7 @@ use crate::lock::Locked;
 use crate::net::gossip::IdInUse;
 use crate::net::peers::{Link, LinkRefusal, PeerHandler};
 use crate::node::clock::now;
-use crate::node::observe::refusals::REFUSED_CONNECTION;
+use crate::node::observe::repeated_lines::REFUSED_CONNECTION;
 use crate::node::shared::Shared;
 use crate::ring::NodeId;
 use crate::wire::NodeGeneration;

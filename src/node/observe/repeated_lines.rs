@@ -1,14 +1,96 @@
-//! Finds log lines that another machine causes again and again, so that it cannot fill the log.
+//! Log lines that another machine causes: refused nodes, and clients that change this node. Repeated
+//! lines are counted and left out, so that no machine can fill the log.
 
 use crate::item::Timestamp;
 use crate::limits::REPEATED_LINES_MAX;
+use crate::lock::Locked;
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::fmt;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicU64, Ordering};
+use tracing::warn;
+
+/// How log lines about refused connections begin.
+pub(in crate::node) const REFUSED_CONNECTION: &str = "refused a connection from";
+
+/// How log lines about gossip from strangers begin.
+pub(in crate::node) const IGNORED_GOSSIP: &str = "ignored gossip from";
+
+/// Milliseconds between two lines about the same machine and reason.
+const REFUSAL_PAUSE_MS: u64 = 60_000;
+
+/// Logs refusals between nodes. A repeated refusal is logged once a minute, with its number.
+#[derive(Debug, Default)]
+pub(in crate::node) struct RefusalLog {
+    lines: Mutex<RepeatedLines<REFUSAL_PAUSE_MS>>,
+    refused: AtomicU64,
+}
+
+impl RefusalLog {
+    /// Logs what went wrong with another machine, unless the log said so lately.
+    pub(in crate::node) fn warn(&self, what: &str, with: SocketAddr, why: &str, now: Timestamp) {
+        self.refused.fetch_add(1, Ordering::Relaxed);
+        let mut refusals = self.lines.locked();
+        if let Some(before) = refusals.count(Some(with.ip()), format!("{what} {why}"), now) {
+            warn!(before = (before > 0).then_some(before), "{what} {}: {why}", with.ip());
+        }
+    }
+
+    /// The number of refusals, logged or not.
+    pub(in crate::node) fn count(&self) -> u64 {
+        self.refused.load(Ordering::Relaxed)
+    }
+}
+
+/// Milliseconds between two lines about the same machine and command.
+const REQUESTER_PAUSE_MS: u64 = 10_000;
+
+/// The clients that changed the node lately.
+#[derive(Debug, Default)]
+pub(in crate::node) struct RecentRequesters(Mutex<RepeatedLines<REQUESTER_PAUSE_MS>>);
+
+/// The client that sent a command, as log lines name it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::node) struct Requester {
+    address: Option<SocketAddr>,
+    /// How often a line about the same command was left out before.
+    left_out: u64,
+}
+
+impl RecentRequesters {
+    /// The client with this address, for a log line about its command. None if the log named the
+    /// same machine and command a moment ago.
+    pub(in crate::node) fn find(
+        &self,
+        command: &str,
+        address: Option<SocketAddr>,
+        now: Timestamp,
+    ) -> Option<Requester> {
+        let machine = address.map(|address| address.ip().to_canonical());
+        let mut lines = self.0.locked();
+        let left_out = lines.count(machine, command.to_owned(), now)?;
+        Some(Requester { address, left_out })
+    }
+}
+
+impl fmt::Display for Requester {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.address {
+            Some(address) => address.fmt(f)?,
+            None => f.write_str("a client of the Unix socket")?,
+        }
+        match self.left_out {
+            0 => Ok(()),
+            count => write!(f, " ({count} more since the last such line)"),
+        }
+    }
+}
 
 /// The lines of the last `PAUSE_MS` milliseconds, by the machine that caused them. It is none for a
 /// program on this machine that has no address.
 #[derive(Debug, Default)]
-pub(super) struct RepeatedLines<const PAUSE_MS: u64> {
+struct RepeatedLines<const PAUSE_MS: u64> {
     known: BTreeMap<(Option<IpAddr>, String), KnownLine>,
 }
 
@@ -22,12 +104,7 @@ struct KnownLine {
 impl<const PAUSE_MS: u64> RepeatedLines<PAUSE_MS> {
     /// Counts a line. Returns how often it was left out since it was logged, or none if that was a
     /// moment ago: then the line is to be left out again.
-    pub(super) fn count(
-        &mut self,
-        from: Option<IpAddr>,
-        line: String,
-        now: Timestamp,
-    ) -> Option<u64> {
+    fn count(&mut self, from: Option<IpAddr>, line: String, now: Timestamp) -> Option<u64> {
         let now_ms = now.unix_ms();
         let key = (from, line);
         if let Some(known) = self.known.get_mut(&key) {
@@ -83,5 +160,26 @@ mod tests {
         assert_eq!(logged.count(), REPEATED_LINES_MAX);
         assert!(count(9, PAUSE_MS).is_some());
         assert!(lines.known.len() <= REPEATED_LINES_MAX);
+    }
+
+    #[test]
+    fn a_client_is_named_once_in_ten_seconds_for_each_command() {
+        let requesters = RecentRequesters::default();
+        // Port 0 stands for a Unix socket.
+        let find = |command, port: u16, ms| {
+            let now = Timestamp::from_unix_ms(1_000_000 + ms);
+            let address = (port > 0).then(|| SocketAddr::from(([10, 0, 0, 7], port)));
+            let found = requesters.find(command, address, now);
+            found.map(|requester| requester.to_string())
+        };
+        assert_eq!(find("flush_all", 1, 0).unwrap(), "10.0.0.7:1");
+        for ms in 1..10 {
+            assert_eq!(find("flush_all", 1, ms), None);
+        }
+        assert_eq!(find("flush_all", 2, 10), None, "a new connection of the same machine");
+        assert_eq!(find("shutdown", 2, 10).unwrap(), "10.0.0.7:2");
+        assert_eq!(find("flush_all", 0, 10).unwrap(), "a client of the Unix socket");
+        let next = find("flush_all", 2, REQUESTER_PAUSE_MS).unwrap();
+        assert_eq!(next, "10.0.0.7:2 (10 more since the last such line)");
     }
 }

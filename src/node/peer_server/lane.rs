@@ -4,7 +4,7 @@
 use super::executor::{InvalidMessage, PeerExecutor};
 use crate::net::peers::{Lane, Link, LinkRefusal, PeerHandler};
 use crate::node::clock::now;
-use crate::node::observe::refusals::REFUSED_CONNECTION;
+use crate::node::observe::repeated_lines::REFUSED_CONNECTION;
 use crate::node::router::Router;
 use crate::node::shared::{Shared, StopOnPanic};
 use crate::ring::NodeId;

@@ -7,7 +7,7 @@ use crate::limits::{MEMORY_BYTES_MAX, MEMORY_BYTES_MIN};
 use crate::memcache::text::{AdminCommand, reply};
 use crate::net::Output;
 use crate::node::command::answer;
-use crate::node::observe::requesters::Requester;
+use crate::node::observe::repeated_lines::Requester;
 use crate::node::settings::VERSION;
 use crate::node::shared::ShutdownMode;
 use std::fmt;

@@ -16,7 +16,7 @@ use crate::limits::{LANES_MAX, PEER_CLOSE_MS};
 use crate::net::gossip::{ClusterTime, Gossip, GossipReport, GossipStart, Seal, SeedsFound};
 use crate::net::peers::{Lane, LaneLinks, Link, PeerCertificates, ProcessWatch};
 use crate::node::clock::now;
-use crate::node::observe::refusals::IGNORED_GOSSIP;
+use crate::node::observe::repeated_lines::IGNORED_GOSSIP;
 use crate::node::settings::{BUILD, random_id};
 use crate::node::shared::{Shared, ShutdownMode, StopOnPanic};
 use crate::ring::{Node, NodeId};
