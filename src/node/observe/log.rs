@@ -3,26 +3,28 @@
 //! Logging never blocks: a thread of its own writes the lines. Lines that come faster than stderr
 //! takes them are dropped. The last events are also kept in memory, for operators.
 
-use super::events::RecentEvents;
-use crate::limits::LOG_LINES_MAX;
+use crate::limits::{EVENT_CHARS_MAX, EVENTS_KEPT, LOG_LINES_MAX};
 use crate::lock::Locked;
-use crate::report;
+use crate::node::clock::wall_ms;
+use crate::report::{self, EventLevel};
 use clap::ValueEnum;
 use rustix::fs::fstat;
+use std::collections::VecDeque;
 use std::env;
 use std::fmt;
 use std::io;
 use std::os::fd::AsFd;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 use std::time::SystemTime;
 use time::OffsetDateTime;
+use tracing::field::{Field, Visit};
 use tracing::{Event, Level, Subscriber};
 use tracing_appender::non_blocking::{NonBlockingBuilder, WorkerGuard};
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::fmt::format::{self, Writer};
 use tracing_subscriber::fmt::time::FormatTime;
 use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
-use tracing_subscriber::layer::SubscriberExt;
+use tracing_subscriber::layer::{Context, SubscriberExt};
 use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{Layer, Registry, reload};
@@ -104,6 +106,64 @@ impl Log {
     }
 }
 
+/// The last events of this process, oldest first. Clones share them.
+#[derive(Clone, Debug, Default)]
+struct RecentEvents(Arc<Mutex<VecDeque<report::Event>>>);
+
+impl RecentEvents {
+    /// Adds an event and numbers it. The numbers follow the clock, so they also grow when the
+    /// process restarts.
+    fn add(&self, event: report::Event) {
+        let mut events = self.0.locked();
+        let next = events.back().map_or(0, |last| last.number + 1);
+        if events.len() == EVENTS_KEPT {
+            events.pop_front();
+        }
+        events.push_back(report::Event { number: next.max(event.time_ms), ..event });
+    }
+
+    /// The last `count` events, latest first.
+    fn latest(&self, count: usize) -> Vec<report::Event> {
+        self.0.locked().iter().rev().take(count).cloned().collect()
+    }
+}
+
+/// The node that an event is about, read from its fields.
+#[derive(Default)]
+struct AboutNode(Option<String>);
+
+impl Visit for AboutNode {
+    fn record_str(&mut self, field: &Field, value: &str) {
+        if field.name() == "node" {
+            self.0 = Some(value.to_owned());
+        }
+    }
+
+    fn record_debug(&mut self, _: &Field, _: &dyn fmt::Debug) {}
+}
+
+impl<S: Subscriber> Layer<S> for RecentEvents {
+    fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
+        let mut text = String::new();
+        // Writing to memory does not fail.
+        let _ = format::debug_fn(field).format_fields(Writer::new(&mut text), event);
+        let level = match *event.metadata().level() {
+            Level::ERROR => EventLevel::Error,
+            Level::WARN => EventLevel::Warning,
+            _ => EventLevel::Info,
+        };
+        let mut about = AboutNode::default();
+        event.record(&mut about);
+        self.add(report::Event {
+            time_ms: wall_ms(),
+            level,
+            about: about.0,
+            message: text.chars().take(EVENT_CHARS_MAX).collect(),
+            ..report::Event::default()
+        });
+    }
+}
+
 fn of_verbosity(verbosity: u8) -> Targets {
     let level = match verbosity {
         0 => Level::INFO,
@@ -114,11 +174,7 @@ fn of_verbosity(verbosity: u8) -> Targets {
 }
 
 /// Writes the fields of an event. The message already names the node.
-pub(super) fn field(
-    writer: &mut Writer<'_>,
-    field: &tracing::field::Field,
-    value: &dyn fmt::Debug,
-) -> fmt::Result {
+fn field(writer: &mut Writer<'_>, field: &Field, value: &dyn fmt::Debug) -> fmt::Result {
     match field.name() {
         "message" => write_escaped(writer, &format!("{value:?}")),
         "node" => Ok(()),
@@ -195,6 +251,8 @@ fn written(at: SystemTime) -> String {
 mod tests {
     use super::*;
     use std::time::Duration;
+    use tracing::subscriber::with_default;
+    use tracing::{error, info, warn};
 
     #[test]
     fn times_are_written_as_all_tools_read_them() {
@@ -202,5 +260,41 @@ mod tests {
         assert_eq!(written(0), "1970-01-01T00:00:00.000Z");
         assert_eq!(written(951_782_400_007), "2000-02-29T00:00:00.007Z");
         assert_eq!(written(1_798_761_599_999), "2026-12-31T23:59:59.999Z");
+    }
+
+    #[test]
+    fn events_read_as_in_the_log() {
+        let events = RecentEvents::default();
+        with_default(Registry::default().with(events.clone()), || {
+            info!("one\nline\u{1b}");
+            warn!(node = "b", before = 2, "refused");
+            error!("{}", "ä".repeat(EVENT_CHARS_MAX + 1));
+        });
+        let kept = events.latest(3);
+        let texts: Vec<_> = kept.iter().map(|event| (event.level, &event.message[..])).collect();
+        let long = "ä".repeat(EVENT_CHARS_MAX);
+        assert_eq!(
+            texts,
+            [
+                (EventLevel::Error, &long[..]),
+                (EventLevel::Warning, "refused before=2"),
+                (EventLevel::Info, r"one\nline\u{1b}"),
+            ]
+        );
+        assert_eq!((kept[0].about.as_deref(), kept[1].about.as_deref()), (None, Some("b")));
+        assert!(kept[2].time_ms > 1_700_000_000_000);
+    }
+
+    #[test]
+    fn the_last_events_are_kept_and_numbers_only_grow() {
+        let events = RecentEvents::default();
+        // The clock is set back after the first event.
+        for time_ms in [1000, 10].into_iter().chain([20; EVENTS_KEPT]) {
+            events.add(report::Event { time_ms, ..report::Event::default() });
+        }
+        events.add(report::Event { time_ms: 5000, ..report::Event::default() });
+        let numbers: Vec<u64> = events.latest(usize::MAX).iter().map(|it| it.number).collect();
+        let last = 1001 + EVENTS_KEPT as u64;
+        assert_eq!((numbers.len(), &numbers[..2]), (EVENTS_KEPT, &[5000, last][..]));
     }
 }

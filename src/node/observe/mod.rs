@@ -2,7 +2,6 @@
 
 pub(in crate::node) mod connections;
 pub(in crate::node) mod counters;
-pub(in crate::node) mod events;
 pub(in crate::node) mod histogram;
 pub(in crate::node) mod hot_keys;
 pub(in crate::node) mod latency;
