@@ -23,7 +23,6 @@ pub(in crate::node) mod reply_memory;
 pub(in crate::node) mod slots;
 pub(in crate::node) mod stale_slots;
 pub(in crate::node) mod timers;
-pub(in crate::node) mod transfer_scope;
 pub(in crate::node) mod transfers;
 pub(in crate::node) mod wait_times;
 pub(in crate::node) mod wall_clocks;

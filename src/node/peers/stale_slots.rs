@@ -2,8 +2,7 @@
 //! node, and store no items.
 
 use super::slots::SlotSet;
-use super::transfer_scope::{RecordKind, TransferScope};
-use super::transfers::TransferOutcome;
+use super::transfers::{RecordKind, TransferOutcome, TransferScope};
 use crate::item::Timestamp;
 use crate::limits::{REPAIR_PAUSE_MS, REPAIR_TRIES};
 use crate::lock::Locked;

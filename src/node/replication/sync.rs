@@ -5,8 +5,7 @@
 use crate::item::Timestamp;
 use crate::node::peers::digests::{ComparisonState, DigestComparison};
 use crate::node::peers::overview::InfoVersion;
-use crate::node::peers::transfer_scope::TransferScope;
-use crate::node::peers::transfers::TransferOutcome;
+use crate::node::peers::transfers::{TransferOutcome, TransferScope};
 use crate::node::router::Router;
 use crate::ring::NodeId;
 use std::collections::BTreeMap;
@@ -135,7 +134,7 @@ mod tests {
     use crate::net::peers::Link;
     use crate::node::peers::completion::CallOutcome;
     use crate::node::peers::replies::PeerDigests;
-    use crate::node::peers::transfer_scope::RecordKind;
+    use crate::node::peers::transfers::RecordKind;
     use crate::node::test_nodes::{START_MS, node_of};
     use crate::wire::{CompareDigests, Frames, Message};
     use std::sync::Arc;

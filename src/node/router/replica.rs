@@ -4,7 +4,7 @@ use super::Router;
 use crate::cluster::AfterFailure;
 use crate::item::{HashedKey, ReplicatedItem, Timestamp};
 use crate::node::peers::batch::OutgoingBatch;
-use crate::node::peers::transfer_scope::{RecordKind, TransferScope};
+use crate::node::peers::transfers::{RecordKind, TransferScope};
 use crate::ring::{KeyHash, NodeId};
 use crate::store::{FullWalk, MergeOutcome};
 use std::collections::{BTreeMap, BTreeSet};
