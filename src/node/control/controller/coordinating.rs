@@ -9,15 +9,10 @@ use crate::cluster::{
     RingState, choose_coordinator,
 };
 use crate::item::Timestamp;
-use crate::limits::{
-    HAND_OVER_DOUBLINGS, HAND_OVER_MS, HAND_OVER_TRIES, PHASE_ANNOUNCE_DOUBLINGS,
-    PHASE_ANNOUNCE_MS, PHASE_ANNOUNCE_SOON_MS, PHASE_WAIT_LOG_MS,
-};
-use crate::node::peers::completion::CallOutcome;
+use crate::limits::{HAND_OVER_DOUBLINGS, HAND_OVER_MS, HAND_OVER_TRIES, PHASE_WAIT_LOG_MS};
 use crate::ring::{Node, NodeId};
 use crate::wire::{self, ApplyPhase, Message};
 use std::collections::{BTreeMap, BTreeSet};
-use std::task::Waker;
 use std::time::Duration;
 
 /// A phase that waits longer is logged: a node has trouble, or much data to transfer.
@@ -240,42 +235,9 @@ impl Controller {
         for (&node, &(generation, _)) in live.iter().filter(|&(&node, _)| node != me) {
             let sent = self.coordinator.sent.get_mut(&node);
             let sent = sent.filter(|it| (it.generation, it.version) == (generation, version));
-            let (mut tries, mut has_applied) = (0, false);
-            let must_send = match sent {
-                None => true,
-                Some(SentPhase { state: SendState::Acknowledged, .. }) => false,
-                Some(SentPhase {
-                    state: SendState::RetryAt(until),
-                    tries: tries_before,
-                    has_applied: applied_before,
-                    ..
-                }) => {
-                    (tries, has_applied) = (*tries_before, *applied_before);
-                    now >= *until
-                }
-                Some(SentPhase { state, tries, has_applied, .. }) => {
-                    if let SendState::Sent(waiting) = state
-                        && waiting.is_over(Waker::noop())
-                    {
-                        *state = match waiting.take(0) {
-                            Some(CallOutcome::Accepted) => {
-                                *has_applied = true;
-                                SendState::Acknowledged
-                            }
-                            // A transfer takes as long as there is data, so the pauses grow.
-                            _ => {
-                                let pause_ms = match rings.phase {
-                                    RingPhase::Fill if *has_applied => {
-                                        PHASE_ANNOUNCE_MS << (*tries).min(PHASE_ANNOUNCE_DOUBLINGS)
-                                    }
-                                    _ => PHASE_ANNOUNCE_SOON_MS,
-                                };
-                                SendState::RetryAt(now.after_ms(pause_ms))
-                            }
-                        };
-                    }
-                    false
-                }
+            let (must_send, tries, has_applied) = match sent {
+                Some(sent) => (sent.poll_resend(rings.phase, now), sent.tries, sent.has_applied),
+                None => (true, 0, false),
             };
             if must_send && self.cluster.is_linked(node) {
                 let rings = &*bytes.get_or_insert_with(|| wire::encode_rings(rings));

@@ -2,7 +2,8 @@
 
 use crate::cluster::{RingPhase, RingVersion};
 use crate::item::Timestamp;
-use crate::node::peers::completion::Completion;
+use crate::limits::{PHASE_ANNOUNCE_DOUBLINGS, PHASE_ANNOUNCE_MS, PHASE_ANNOUNCE_SOON_MS};
+use crate::node::peers::completion::{CallOutcome, Completion};
 use crate::ring::NodeId;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -57,6 +58,33 @@ pub(super) enum SendState {
     /// The peer did not answer, or has not finished. The ring is sent again at this time.
     RetryAt(Timestamp),
     Acknowledged,
+}
+
+impl SentPhase {
+    /// Takes the peer's answer if it has arrived. Returns whether the ring must be sent again now.
+    pub(super) fn poll_resend(&mut self, phase: RingPhase, now: Timestamp) -> bool {
+        match &self.state {
+            SendState::RetryAt(at) => return now >= *at,
+            SendState::Sent(call) if call.is_over(Waker::noop()) => match call.take(0) {
+                Some(CallOutcome::Accepted) => {
+                    (self.state, self.has_applied) = (SendState::Acknowledged, true);
+                }
+                _ => self.state = SendState::RetryAt(now.after_ms(self.pause_ms(phase))),
+            },
+            SendState::Sent(_) | SendState::Acknowledged => {}
+        }
+        false
+    }
+
+    fn pause_ms(&self, phase: RingPhase) -> u64 {
+        match phase {
+            // A transfer takes as long as there is data, so the pauses grow.
+            RingPhase::Fill if self.has_applied => {
+                PHASE_ANNOUNCE_MS << self.tries.min(PHASE_ANNOUNCE_DOUBLINGS)
+            }
+            _ => PHASE_ANNOUNCE_SOON_MS,
+        }
+    }
 }
 
 impl Coordinator {
