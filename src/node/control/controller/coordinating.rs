@@ -57,10 +57,8 @@ impl Controller {
 
     /// The live nodes with their generations, and whether they have all data that they own.
     pub(super) fn living(&self) -> BTreeMap<NodeId, (u64, bool)> {
-        let infos = self.live_others().into_iter();
-        let infos = infos.filter_map(|node| self.members.current_info(node));
         let is_synced = |info: &NodeInfo| info.state != NodeState::Joining;
-        let others = infos.map(|info| (info.node, (info.generation, is_synced(info))));
+        let others = self.live_infos().map(|info| (info.node, (info.generation, is_synced(info))));
         let me = (self.info.generation, self.lifecycle.executes());
         others.chain([(self.info.node, me)]).collect()
     }
@@ -208,13 +206,11 @@ impl Controller {
 
     /// The coordinator, as far as this node knows.
     pub(super) fn current_coordinator(&self) -> Option<NodeId> {
-        let others = self.live_others().into_iter();
-        let others = others.filter_map(|node| self.members.current_info(node));
         // If all peers know that this node is about to serve, they may expect it to lead.
         let announced = self.answered_announcement().filter(|it| it.answers.all_met());
         let announced = announced.filter(|_| matches!(self.lifecycle, Lifecycle::Announcing(..)));
         let me = announced.map_or(&self.info, |it| &it.info);
-        choose_coordinator(others.chain([me]), |node| self.knows_rings(node))
+        choose_coordinator(self.live_infos().chain([me]), |node| self.knows_rings(node))
     }
 
     /// Whether a node knows the ring. A peer does if it synced this node by one.

@@ -252,14 +252,16 @@ impl Controller {
         others.filter(|(_, member)| member.is_live()).map(|(node, _)| node)
     }
 
+    /// The infos of the other live nodes of this cluster, by node ID.
+    pub(super) fn live_infos(&self) -> impl Iterator<Item = &NodeInfo> {
+        let others = self.members.iter().filter(|&(node, _)| node != self.info.node);
+        let live = others.filter(|(_, member)| member.is_live() && member.is_compatible());
+        live.filter_map(|(_, member)| member.current_info())
+    }
+
     /// The other live nodes of this cluster whose info is known.
     pub(super) fn live_others(&self) -> Vec<NodeId> {
-        let live = self
-            .members
-            .iter()
-            .filter(|(_, member)| member.is_live() && member.is_compatible())
-            .filter(|(_, member)| member.current_info().is_some());
-        live.map(|(node, _)| node).filter(|&node| node != self.info.node).collect()
+        self.live_infos().map(|info| info.node).collect()
     }
 
     /// Whether another node serves or knows a ring.

@@ -72,11 +72,7 @@ impl Controller {
 
     /// The client addresses of the serving nodes, by node ID.
     pub(super) fn roster(&self) -> ClientRoster {
-        let infos = self.members.iter().filter(|(_, member)| member.is_live());
-        let infos = infos.filter(|(_, member)| member.is_compatible());
-        let infos = infos.filter_map(|(_, member)| member.current_info());
-        let mut infos: Vec<&NodeInfo> = infos.filter(|info| info.node != self.info.node).collect();
-        infos.push(&self.info);
+        let mut infos: Vec<&NodeInfo> = self.live_infos().chain([&self.info]).collect();
         infos.retain(|info| info.state == NodeState::Serving && self.owns(info.node));
         infos.sort_unstable_by_key(|info| info.node);
         let addresses: Vec<Box<str>> = infos.iter().map(|info| info.client.clone()).collect();
