@@ -234,7 +234,7 @@ pub(in crate::node) struct ControlLoop {
     lanes: Vec<LaneLinks>,
     /// The links for bulk transfers.
     bulk: Arc<LaneLinks>,
-    transfer_thread: Option<JoinHandle<()>>,
+    transfer_thread: JoinHandle<()>,
     process_watch: ProcessWatch,
     inbox: Arc<EventQueue>,
     generation: u64,
@@ -307,7 +307,7 @@ impl ControlLoop {
             control_links,
             lanes,
             bulk,
-            transfer_thread: Some(transfers),
+            transfer_thread: transfers,
             process_watch,
             inbox,
             generation,
@@ -373,7 +373,7 @@ impl ControlLoop {
             let _ = lane.await;
         }
         // The transfer thread ends with its lane.
-        let _ = transfer_thread.map(JoinHandle::join);
+        let _ = transfer_thread.join();
     }
 
     /// Stops executing, so that other nodes can take over as soon as they learn that this one
@@ -392,8 +392,7 @@ impl ControlLoop {
     fn tick(&mut self) {
         let began = Instant::now();
         self.check_seeds();
-        let ticked = self.controller.handle_tick(now());
-        log_failure(ticked);
+        log_failure(self.controller.handle_tick(now()));
         let rest_max = if self.controller.is_handing_over() { TICK } else { TICK_IDLE };
         self.rest_until = Instant::now() + (began.elapsed() * TICK_REST).min(rest_max);
     }
@@ -426,14 +425,10 @@ impl ControlLoop {
         for event in events {
             match event {
                 ControlEvent::Linked(link) => {
-                    let linked = self.controller.handle_linked(&link);
-                    log_failure(linked);
+                    log_failure(self.controller.handle_linked(&link));
                     self.link_lanes(&link);
                 }
-                ControlEvent::Unlinked(link) => {
-                    let unlinked = self.controller.handle_unlinked(&link);
-                    log_failure(unlinked);
-                }
+                ControlEvent::Unlinked(link) => log_failure(self.controller.handle_unlinked(&link)),
                 ControlEvent::Ended(instance) => {
                     self.controller.handle_process_exit(instance, now);
                 }
@@ -450,12 +445,10 @@ impl ControlLoop {
                 }
                 ControlEvent::Rejected(by) => self.seed_search.rejected(by, self.started.elapsed()),
                 ControlEvent::RingsBuilt(built) => {
-                    let applied = self.controller.handle_built_rings(*built);
-                    log_failure(applied);
+                    log_failure(self.controller.handle_built_rings(*built));
                 }
                 ControlEvent::Member(event) => {
-                    let applied = self.controller.handle_event(&event, now);
-                    log_failure(applied);
+                    log_failure(self.controller.handle_event(&event, now));
                 }
                 ControlEvent::Frame(link, frame) => {
                     match self.controller.handle_frame(&link, &frame, now) {
@@ -465,8 +458,7 @@ impl ControlLoop {
                 }
             }
         }
-        let idle = self.controller.handle_idle();
-        log_failure(idle);
+        log_failure(self.controller.handle_idle());
     }
 
     /// Stops this process if another one with the same node ID has taken its place, as when it
