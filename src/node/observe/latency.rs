@@ -149,6 +149,27 @@ impl LatencySum {
     }
 }
 
+/// A [`LatencySum`] with its group of commands and its path.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::node) struct CommandLatencies {
+    pub(in crate::node) command: &'static str,
+    pub(in crate::node) path: RequestPath,
+    pub(in crate::node) sum: LatencySum,
+}
+
+impl CommandLatencies {
+    /// Adds up the workers' histograms of every group, local requests first.
+    pub(in crate::node) fn all(workers: &[Latencies]) -> impl Iterator<Item = Self> {
+        RequestPath::ALL.into_iter().flat_map(move |path| {
+            COMMANDS.into_iter().enumerate().map(move |(number, command)| Self {
+                command,
+                path,
+                sum: LatencySum::of(workers, path, number),
+            })
+        })
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::super::counters::Sums;

@@ -1,7 +1,7 @@
 //! Keeps the counters of the last seconds, for rates.
 
 use super::counters::Sums;
-use super::latency::{COMMANDS, Latencies, LatencySum, RequestPath};
+use super::latency::CommandLatencies;
 use crate::lock::Locked;
 use crate::store::StoreStats;
 use std::collections::VecDeque;
@@ -17,14 +17,6 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// The least time that a rate covers. A shorter one would say little.
 const COVERED_MIN: Duration = Duration::from_millis(100);
 
-/// The latencies of one group of commands on one path.
-#[derive(Clone, Copy, Debug)]
-pub(in crate::node) struct CommandLatencies {
-    pub(in crate::node) command: &'static str,
-    pub(in crate::node) path: RequestPath,
-    pub(in crate::node) sum: LatencySum,
-}
-
 /// All counters of a node at one moment.
 #[derive(Clone, Debug)]
 pub(in crate::node) struct CounterSample {
@@ -39,24 +31,6 @@ pub(in crate::node) struct CounterSample {
 /// The counters of the last seconds.
 #[derive(Debug, Default)]
 pub(in crate::node) struct RecentCounters(Mutex<VecDeque<CounterSample>>);
-
-impl CounterSample {
-    pub(in crate::node) fn new(
-        at: Duration,
-        clients: &Sums,
-        store: StoreStats,
-        workers: &[Latencies],
-    ) -> Self {
-        let groups = RequestPath::ALL.into_iter().flat_map(|path| {
-            COMMANDS.iter().enumerate().map(move |(number, &command)| (path, number, command))
-        });
-        let latencies = groups.map(|(path, number, command)| {
-            let sum = LatencySum::of(workers, path, number);
-            CommandLatencies { command, path, sum }
-        });
-        Self { at, clients: *clients, store, latencies: latencies.collect() }
-    }
-}
 
 impl RecentCounters {
     /// Whether it is time for another sample.
@@ -90,7 +64,12 @@ mod tests {
         for second in 0..=60 {
             let at = Duration::from_secs(second);
             assert!(recent.is_due(at));
-            recent.add(CounterSample::new(at, &Sums::default(), StoreStats::default(), &[]));
+            recent.add(CounterSample {
+                at,
+                clients: Sums::default(),
+                store: StoreStats::default(),
+                latencies: Vec::new(),
+            });
             assert!(!recent.is_due(at + SAMPLE_INTERVAL / 2));
         }
         assert_eq!(recent.before(Duration::from_secs(60)).unwrap().at, Duration::from_secs(50));

@@ -9,7 +9,7 @@ use crate::item::Timestamp;
 use crate::node::observe::connections::ConnectionCount;
 use crate::node::observe::counters::Sums;
 use crate::node::observe::hot_keys::heaviest;
-use crate::node::observe::latency::{COMMANDS, LatencySum, RequestPath};
+use crate::node::observe::latency::CommandLatencies;
 use crate::node::settings::{BUILD, VERSION};
 use crate::node::shared::Shared;
 use crate::report::LATENCY_BOUNDS_US;
@@ -223,22 +223,19 @@ fn latencies(shared: &Shared, text: &mut String) {
                 whether other nodes took part";
     write_help_line(text, name, None, None, help);
     write_type_line(text, name, None, None, "histogram");
-    for path in RequestPath::ALL {
-        for (number, command) in COMMANDS.iter().enumerate() {
-            let sum = LatencySum::of(&shared.latencies, path, number);
-            let (command, path) = (sanitize_label_value(command), path.name());
-            let labels = format!("command=\"{command}\",path=\"{path}\"");
-            let mut below = 0;
-            for (bound_us, requests) in LATENCY_BOUNDS_US.iter().zip(&sum.buckets.0) {
-                below += requests;
-                let bound = *bound_us as f64 / 1e6;
-                // Writing to memory does not fail.
-                let _ = writeln!(text, "{name}_bucket{{{labels},le=\"{bound}\"}} {below}");
-            }
-            let (all, total) = (sum.count(), sum.total.as_secs_f64());
-            let _ = writeln!(text, "{name}_bucket{{{labels},le=\"+Inf\"}} {all}");
-            let _ = writeln!(text, "{name}_sum{{{labels}}} {total}");
-            let _ = writeln!(text, "{name}_count{{{labels}}} {all}");
+    for CommandLatencies { command, path, sum } in CommandLatencies::all(&shared.latencies) {
+        let (command, path) = (sanitize_label_value(command), path.name());
+        let labels = format!("command=\"{command}\",path=\"{path}\"");
+        let mut below = 0;
+        for (bound_us, requests) in LATENCY_BOUNDS_US.iter().zip(&sum.buckets.0) {
+            below += requests;
+            let bound = *bound_us as f64 / 1e6;
+            // Writing to memory does not fail.
+            let _ = writeln!(text, "{name}_bucket{{{labels},le=\"{bound}\"}} {below}");
         }
+        let (all, total) = (sum.count(), sum.total.as_secs_f64());
+        let _ = writeln!(text, "{name}_bucket{{{labels},le=\"+Inf\"}} {all}");
+        let _ = writeln!(text, "{name}_sum{{{labels}}} {total}");
+        let _ = writeln!(text, "{name}_count{{{labels}}} {all}");
     }
 }

@@ -5,7 +5,8 @@ use crate::item::{HashedKey, Key, Timestamp, UriEncoded};
 use crate::lock::Locked;
 use crate::node::observe::counters::Sums;
 use crate::node::observe::hot_keys::heaviest;
-use crate::node::observe::recent::{CommandLatencies, CounterSample};
+use crate::node::observe::latency::CommandLatencies;
+use crate::node::observe::recent::CounterSample;
 use crate::node::peers::ClusterPeers;
 use crate::node::peers::transfers::TransferProgress;
 use crate::node::shared::Shared;
@@ -37,7 +38,8 @@ pub(in crate::node) fn sample_counters(shared: &Shared) {
 
 fn sample(shared: &Shared, store: StoreStats, at: Duration) -> CounterSample {
     let [clients, _] = shared.totals();
-    CounterSample::new(at, &clients, store, &shared.latencies)
+    let latencies = CommandLatencies::all(&shared.latencies).collect();
+    CounterSample { at, clients, store, latencies }
 }
 
 /// Finds the largest values again, which may take a while.
