@@ -3,6 +3,7 @@
 use crate::limits::PREFIXES_MAX;
 use crate::lock::Locked;
 use std::collections::BTreeMap;
+use std::io::Write;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -72,9 +73,14 @@ impl Prefixes {
         }
     }
 
-    /// Calls `show` for each prefix.
-    pub fn each(&self, mut show: impl FnMut(&[u8], &Counts)) {
-        self.counts.locked().iter().for_each(|(prefix, counts)| show(prefix, counts));
+    /// Writes a line for each prefix, as `stats detail dump` shows it.
+    pub fn dump(&self, out: &mut Vec<u8>) {
+        for (prefix, Counts { gets, hits, sets, deletes }) in self.counts.locked().iter() {
+            out.extend_from_slice(b"PREFIX ");
+            out.extend_from_slice(prefix);
+            // Writing to memory does not fail.
+            let _ = write!(out, " get {gets} hit {hits} set {sets} del {deletes}\r\n");
+        }
     }
 }
 
@@ -83,9 +89,8 @@ mod tests {
     use super::*;
 
     fn shown(prefixes: &Prefixes) -> Vec<(Vec<u8>, u64)> {
-        let mut all = Vec::new();
-        prefixes.each(|prefix, counts| all.push((prefix.to_vec(), counts.gets)));
-        all
+        let all = prefixes.counts.locked();
+        all.iter().map(|(prefix, counts)| (prefix.to_vec(), counts.gets)).collect()
     }
 
     #[test]

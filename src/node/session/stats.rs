@@ -46,7 +46,7 @@ impl Session {
             Some(b"on") => prefixes.enable(true),
             Some(b"off") => prefixes.enable(false),
             Some(b"dump") => {
-                statistics::prefixes::prefixes(prefixes, out.bytes());
+                prefixes.dump(out.bytes());
                 return reply::END;
             }
             _ => return Refusal::StatsDetail.reply(),
@@ -93,7 +93,7 @@ impl Session {
             Some(b"detail") => match args.next() {
                 Some(b"dump") => {
                     let mut text = Vec::new();
-                    statistics::prefixes::prefixes(&self.shared().prefixes, &mut text);
+                    self.shared().prefixes.dump(&mut text);
                     text.extend_from_slice(reply::END);
                     binary::reply::statistic(out.bytes(), header, b"detailed", &text);
                     true

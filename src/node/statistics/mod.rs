@@ -7,7 +7,6 @@ pub(in crate::node) mod cluster_metrics;
 pub(in crate::node) mod general;
 pub(in crate::node) mod metrics;
 pub(in crate::node) mod node_report;
-pub(in crate::node) mod prefixes;
 pub(in crate::node) mod report;
 pub(in crate::node) mod ring;
 pub(in crate::node) mod settings;
