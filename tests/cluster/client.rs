@@ -160,7 +160,7 @@ fn a_node_that_stalls_delays_no_read_for_long() {
         for key in &keys {
             cache.set(key, "v", None).await?;
         }
-        nodes[1].signal("STOP");
+        nodes[1].stall();
         let found = cache.get_many(&keys).await;
         nodes[1].signal("CONT");
         assert_eq!(found?.len(), keys.len());
@@ -220,7 +220,7 @@ fn a_short_stall_delays_no_computation_for_long() {
     run(async {
         let cache = Client::connect(nodes.iter().map(|node| node.address().to_string())).await?;
         let fetch = async || Ok::<_, ClientError>("v");
-        nodes[1].signal("STOP");
+        nodes[1].stall();
         let keys: Vec<String> = (0..30).map(|number| format!("key-{number}")).collect();
         let all = keys.iter().map(|key| cache.get_or_fetch(key, Duration::from_secs(60), fetch));
         let all = futures_util::future::join_all(all);

@@ -88,11 +88,7 @@ fn a_stall_ends_no_wait_for_a_lock() {
     let node = Node::start("client-lock-stall", "--peer-listen off --admin-listen off");
     run(async {
         let cache = Client::connect([node.address().to_string()]).await?;
-        node.signal("STOP");
-        wait_until("it has stopped", || {
-            let status = fs::read_to_string(format!("/proc/{}/status", node.child.id()));
-            status.unwrap().contains("State:\tT")
-        });
+        node.stall();
         let resume = async {
             for _ in 0..2 {
                 assert!(cache.get("k").await.is_err());

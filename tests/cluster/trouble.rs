@@ -3,7 +3,6 @@
 use super::crowd::{LoadReport, has_all, run_under_load};
 use super::nodes::{all_serve, listed, nodes, start_another};
 use crate::node::{Node, wait_until};
-use std::fs;
 use std::io::{BufRead, Write};
 use std::net::SocketAddr;
 use std::thread;
@@ -165,12 +164,7 @@ fn writes_that_waited_for_a_stalled_node_replace_no_newer_ones() {
     const KEYS: usize = 20;
     let nodes = nodes("old-writes", 3, "--profile local");
     let mut waiting: Vec<_> = (0..KEYS).map(|_| nodes[2].connect()).collect();
-    nodes[2].signal("STOP");
-    let threads = format!("/proc/{}/task", nodes[2].child.id());
-    wait_until("all its threads have stopped", || {
-        let stats = fs::read_dir(&threads).unwrap().map(|it| it.unwrap().path().join("stat"));
-        stats.map(|it| fs::read_to_string(it).unwrap()).all(|stat| stat.contains(") T "))
-    });
+    nodes[2].stall();
     for (key, client) in waiting.iter_mut().enumerate() {
         let request = format!("set key-{key} 0 0 3\r\nold\r\n");
         client.0.get_mut().write_all(request.as_bytes()).unwrap();

@@ -152,6 +152,18 @@ impl Node {
         assert!(Command::new("kill").args(["-s", name, &pid]).status().unwrap().success());
     }
 
+    /// Stalls the node until it gets `CONT`, and waits until all its threads have stopped.
+    #[allow(dead_code, reason = "only where a node stalls")]
+    pub(crate) fn stall(&self) {
+        self.signal("STOP");
+        let threads = format!("/proc/{}/task", self.child.id());
+        wait_until("all its threads have stopped", || {
+            let mut stats =
+                fs::read_dir(&threads).unwrap().map(|it| it.unwrap().path().join("stat"));
+            stats.all(|file| fs::read_to_string(file).is_ok_and(|stat| stat.contains(") T ")))
+        });
+    }
+
     /// Waits for the end of the node, and returns its exit status and log.
     pub(crate) fn end(mut self) -> (ExitStatus, String) {
         let started = Instant::now();
