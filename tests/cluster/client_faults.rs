@@ -5,39 +5,51 @@ use crate::node::{Node, PATIENCE, path, program, stable_port, wait_until};
 use crate::nodes::{listed, nodes};
 use ringcached::client::{Client, ClientError, LocalNode};
 use std::fs::{self, File};
+use std::io::{BufRead, BufReader, Write};
+use std::net::{TcpListener, TcpStream};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::thread;
 use std::time::Duration;
-use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
-use tokio::net::TcpListener;
 
 const MINUTE: Duration = Duration::from_secs(60);
 
-/// Starts a server with one reply for `stats`. It misses all items, after a delay.
-async fn fake_server(statistics: &'static str, delay: Duration) -> String {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+/// Starts a server that answers each command line by a script. Returns its address.
+fn scripted_server(script: impl Fn(&str) -> String + Clone + Send + 'static) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
-    tokio::spawn(async move {
-        while let Ok((stream, _)) = listener.accept().await {
-            tokio::spawn(async move {
-                let mut lines = BufReader::new(stream).lines();
-                while let Ok(Some(line)) = lines.next_line().await {
-                    let mut reply = statistics;
-                    if !line.starts_with("stats") {
-                        tokio::time::sleep(delay).await;
-                        reply = "EN\r\n";
-                    }
-                    let _ = lines.get_mut().write_all(reply.as_bytes()).await;
-                }
-            });
+    let serve = move |stream: TcpStream| {
+        let mut lines = BufReader::new(&stream).lines().map_while(Result::ok);
+        while let Some(line) = lines.next() {
+            if line.starts_with("ms ") {
+                lines.next();
+            }
+            let _ = (&stream).write_all(script(&line).as_bytes());
+        }
+    };
+    thread::spawn(move || {
+        for stream in listener.incoming().map_while(Result::ok) {
+            let serve = serve.clone();
+            thread::spawn(move || serve(stream));
         }
     });
     address
+}
+
+/// Starts a server that knows only meta commands, and answers these by a script.
+fn plain_server(script: impl Fn(&str) -> &'static str + Clone + Send + 'static) -> String {
+    scripted_server(move |line| {
+        if line.starts_with('m') { script(line) } else { "ERROR\r\n" }.into()
+    })
 }
 
 #[test]
 fn slow_servers_get_the_whole_timeout() {
     run(async {
         let timeout = Duration::from_secs(4);
-        let server = fake_server("ERROR\r\n", timeout / 3).await;
+        let server = plain_server(move |_| {
+            thread::sleep(timeout / 3);
+            "EN\r\n"
+        });
         let cache = Client::builder().nodes([server]).timeout(timeout).connect().await?;
         assert_eq!(cache.get("k").await, Ok(None));
         assert_eq!(cache.delete("k").await, Ok(false));
@@ -49,9 +61,67 @@ fn slow_servers_get_the_whole_timeout() {
 fn a_refusing_seed_is_passed_over() {
     let nodes = nodes("client-seed", 1, FLAGS);
     run(async {
-        let full = fake_server("ERROR Too many open connections\r\n", Duration::ZERO).await;
+        let full = scripted_server(|_| "ERROR Too many open connections\r\n".into());
         assert!(matches!(Client::connect([&full]).await, Err(ClientError::Refused(_))));
         Client::connect([full, nodes[0].address().to_string()]).await?.set("k", "v", None).await
+    });
+}
+
+#[test]
+fn a_write_passes_two_silent_nodes() {
+    let silence = |_: &str| -> &'static str {
+        loop {
+            thread::park();
+        }
+    };
+    let owner = plain_server(silence);
+    let ring = format!(
+        "cluster yes,view 0,seed 7,slot_bits 12,vnodes 64,bound_permille 50,copies 1,\
+         1:client {owner},1:weight 1,1:able executes"
+    );
+    let ring = format!("STAT {}\r\nEND\r\n", ring.replace(',', "\r\nSTAT "));
+    // The client asks the seeds after the nodes of the ring.
+    let second = scripted_server(move |line| match line {
+        "stats ring" => ring.clone(),
+        _ => silence(line).into(),
+    });
+    let seeds = [second, plain_server(|_| "HD\r\n")];
+    run(async {
+        let cache = Client::builder().nodes(seeds).timeout(PATIENCE / 2).connect().await?;
+        cache.set("k", "v", None).await
+    });
+}
+
+#[test]
+fn a_refused_lease_ends_at_once() {
+    static REFUSALS: AtomicUsize = AtomicUsize::new(0);
+    let server = plain_server(|line| {
+        if !line.contains(" N") {
+            return "EN\r\n";
+        }
+        REFUSALS.fetch_add(1, Ordering::Relaxed);
+        "SERVER_ERROR not enough live nodes for writes\r\n"
+    });
+    run(async {
+        let cache = Client::builder().nodes([server]).timeout(PATIENCE).connect().await?;
+        let fetch = async || Ok::<_, ClientError>("computed");
+        assert_eq!(cache.get_or_fetch("k", MINUTE, fetch).await?, "computed");
+        Ok(())
+    });
+    assert_eq!(REFUSALS.load(Ordering::Relaxed), 1);
+}
+
+#[test]
+fn a_failed_read_loses_no_lock() {
+    let server = plain_server(|line| match line {
+        "mg job v" => "EN\r\n",
+        _ if line.starts_with("mg") => "SERVER_ERROR out of memory\r\n",
+        _ => "HD c7\r\n",
+    });
+    run(async {
+        let cache = Client::builder().nodes([server]).timeout(PATIENCE).connect().await?;
+        assert_eq!(cache.try_lock("job", MINUTE).await?.map(|lock| lock.token()), Some(7));
+        Ok(())
     });
 }
 
