@@ -1,10 +1,10 @@
 //! The commands of the client.
 
 use super::near::NearCache;
-use super::node::RequestFailure;
+use super::node::{RequestFailure, ServerNode};
 use super::reply::{MetaReply, ReplyStatus};
 use super::request::{WireKey, ttl_s};
-use super::topology::Topology;
+use super::topology::{RoutedNodes, Topology};
 use super::{ClientBuilder, ClientError};
 #[cfg(feature = "server")]
 use crate::node::LocalReads;
@@ -177,7 +177,7 @@ impl Client {
         &self,
         keys: impl IntoIterator<Item = K>,
     ) -> Result<BTreeMap<K, Bytes>, ClientError> {
-        let nodes = self.topology.nodes();
+        let nodes = &*self.topology.nodes();
         let mut shares: Vec<Vec<K>> = (0..nodes.owners()).map(|_| Vec::new()).collect();
         let mut found = BTreeMap::new();
         for key in keys {
@@ -198,7 +198,8 @@ impl Client {
             let begin =
                 |near| keys.iter().map(move |key| NearCache::begin_read(near, key.as_ref()));
             let kept: Vec<_> = self.near().into_iter().flat_map(begin).collect();
-            let replies = self.send_to(owner, keys.len() as u32, Repeat::Hedged, write).await?;
+            let count = keys.len() as u32;
+            let replies = self.send_to(nodes, owner, count, Repeat::Hedged, write).await?;
             replies.iter().zip(kept).for_each(|(reply, read)| read.keep(reply));
             Ok::<_, ClientError>(keys.into_iter().zip(replies))
         });
@@ -332,14 +333,15 @@ impl Client {
         repeat: Repeat,
         write: impl Fn(&mut Vec<u8>),
     ) -> Result<MetaReply, ClientError> {
-        let owner = self.topology.nodes().owner(key.key);
-        let reply = self.send_to(owner, 1, repeat, write).await?.pop();
+        let nodes = self.topology.nodes();
+        let reply = self.send_to(&nodes, nodes.owner(key.key), 1, repeat, write).await?.pop();
         reply.ok_or_else(|| ClientError::InvalidReply(String::new()))?.accepted()
     }
 
-    /// Sends requests to a node, and to others if that fails.
+    /// Sends requests to the node that has the index `owner` in `routed`, and to others if that fails.
     async fn send_to(
         &self,
+        routed: &RoutedNodes,
         owner: usize,
         count: u32,
         repeat: Repeat,
@@ -347,10 +349,10 @@ impl Client {
     ) -> Result<Vec<MetaReply>, ClientError> {
         let timeout = self.topology.options.timeout;
         let until = Instant::now() + timeout;
-        let mut first = pin!(self.attempt(owner, 0, count, &write).fuse());
-        let mut attempts = 0;
+        let mut first = pin!(attempt(routed.server(owner, 0), 0, count, &write).fuse());
+        let (mut attempts, mut latest) = (0, None::<Arc<RoutedNodes>>);
         loop {
-            let (nodes, now) = (self.topology.nodes(), Instant::now());
+            let (nodes, now) = (latest.as_deref().unwrap_or(routed), Instant::now());
             let patience = match repeat {
                 Repeat::Hedged => timeout / TRIES,
                 // The last attempt of a write gets half of the time, in case all nodes are slow.
@@ -363,9 +365,10 @@ impl Client {
                 if attempts == 0 {
                     return first.as_mut().await;
                 }
+                let server = nodes.server(owner, attempts);
                 tokio::select! {
                     Ok(replies) = &mut first, if repeat == Repeat::Hedged => Ok(replies),
-                    outcome = Box::pin(self.attempt(owner, attempts, count, &write)) => outcome,
+                    outcome = Box::pin(attempt(server, attempts, count, &write)) => outcome,
                 }
             };
             let limit = (now + patience).min(until);
@@ -389,23 +392,23 @@ impl Client {
             if Instant::now() >= until {
                 return Err(failure.why);
             }
+            // In a newer ring the index may be that of another node. Only a cluster forwards from there.
+            latest = routed.is_cluster.then(|| self.topology.nodes());
         }
     }
+}
 
-    /// Sends requests to the node whose turn it is after `failed` attempts.
-    async fn attempt(
-        &self,
-        owner: usize,
-        failed: usize,
-        count: u32,
-        write: impl FnOnce(&mut Vec<u8>),
-    ) -> Result<Vec<MetaReply>, RequestFailure> {
-        let nodes = self.topology.nodes();
-        let replies = nodes.server(owner, failed).request(count, failed > 0, write).await?;
-        match replies.iter().find_map(MetaReply::transient_refusal) {
-            None => Ok(replies),
-            Some(why) => Err(RequestFailure { was_sent: !why.is_write_quorum_missing(), why }),
-        }
+/// Sends requests to a node, after `failed` attempts.
+async fn attempt(
+    server: &Arc<ServerNode>,
+    failed: usize,
+    count: u32,
+    write: impl FnOnce(&mut Vec<u8>),
+) -> Result<Vec<MetaReply>, RequestFailure> {
+    let replies = server.request(count, failed > 0, write).await?;
+    match replies.iter().find_map(MetaReply::transient_refusal) {
+        None => Ok(replies),
+        Some(why) => Err(RequestFailure { was_sent: !why.is_write_quorum_missing(), why }),
     }
 }
 
