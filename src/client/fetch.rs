@@ -126,9 +126,15 @@ impl Client {
         // A request for a lease is a write. A plain read also succeeds while writes wait or fail.
         let flags = if self.near().is_some() { " v c" } else { " v c t" };
         let mut reply = self.read(key, flags).await?;
-        let mut asks = !reply.won
-            && !reply.is_pending
+        let is_plain = !reply.won && !reply.is_pending;
+        let mut asks = is_plain
             && (reply.value.is_none() || reply.left_s.is_some_and(|left_s| left_s < renewed_s));
+        if is_plain
+            && !asks
+            && let Some(found) = reply.value.as_ref().and_then(read)
+        {
+            return Ok(FetchPlan::Found(found));
+        }
         // By this version the client knows its lease again if the first reply was lost. Plain
         // memcacheds may not know the flag.
         let own = if self.is_cluster() { random() } else { 0 };
