@@ -2,6 +2,7 @@
 
 use super::near::NearCache;
 use super::node::{ClientTls, Options, Redacted};
+use super::request::RELATIVE_S_MAX;
 use super::topology::Topology;
 use super::{Client, ClientError};
 use std::sync::Arc;
@@ -54,7 +55,8 @@ impl ClientBuilder {
     /// default.
     #[must_use]
     pub fn timeout(mut self, timeout: Duration) -> Self {
-        self.options.timeout = timeout;
+        // A longer time may overflow a deadline.
+        self.options.timeout = timeout.min(Duration::from_secs(RELATIVE_S_MAX));
         self
     }
 

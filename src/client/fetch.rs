@@ -1,7 +1,7 @@
 //! Reads through the cache: one client computes a missing value, and the others wait for it.
 
 use super::commands::Repeat;
-use super::request::{WireKey, random, ttl_s};
+use super::request::{RELATIVE_S_MAX, WireKey, random, ttl_s};
 use super::{Client, ClientError};
 use bytes::Bytes;
 use std::ops::ControlFlow;
@@ -183,9 +183,10 @@ impl Client {
 }
 
 /// How many seconds before its end an item is renewed: long enough for a slow query, but a small part
-/// of a long time.
+/// of a long time. An item may get less than a very long `ttl`, which therefore counts as 30 days.
 fn renewed_s(ttl: Duration) -> u64 {
-    (ttl.as_secs() / 4).min(10).max(ttl.as_secs() / 8)
+    let ttl_s = ttl.as_secs().min(RELATIVE_S_MAX);
+    (ttl_s / 4).min(10).max(ttl_s / 8)
 }
 
 impl FetchLease<'_> {

@@ -63,7 +63,7 @@ pub(super) fn random() -> u64 {
 
 /// A time in whole seconds, rounded up.
 pub(super) fn whole_s(time: Duration) -> u64 {
-    time.as_secs() + u64::from(time.subsec_nanos() > 0)
+    time.as_secs().saturating_add(u64::from(time.subsec_nanos() > 0))
 }
 
 /// A time to live as the protocol has it: whole seconds, zero for none.
@@ -99,5 +99,6 @@ mod tests {
         assert_eq!((ttl_s(None), of(0), of(1), of(1000), of(1001)), (0, 1, 1, 1, 2));
         assert!(of(31 * 24 * 3_600_000) > 1_700_000_000);
         assert_eq!(of(100 * 365 * 24 * 3_600_000), UNIX_S_MAX);
+        assert_eq!(ttl_s(Some(Duration::MAX)), UNIX_S_MAX);
     }
 }

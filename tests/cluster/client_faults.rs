@@ -170,6 +170,21 @@ fn a_stall_ends_no_wait_for_a_lock() {
 }
 
 #[test]
+fn the_longest_duration_means_forever() {
+    let node = Node::start("client-forever", "--peer-listen off --admin-listen off");
+    run(async {
+        let builder = Client::builder().nodes([node.address().to_string()]);
+        let cache = builder.timeout(Duration::MAX).connect().await?;
+        let century = MINUTE * 60 * 24 * 36_500;
+        for (value, ttl) in [("first", Duration::MAX), ("second", century)] {
+            let fetch = async || Ok::<_, ClientError>(value);
+            assert_eq!(cache.get_or_fetch("k", ttl, fetch).await?, "first");
+        }
+        Ok(())
+    });
+}
+
+#[test]
 fn debug_output_shows_no_secrets() {
     let builders =
         (Client::builder().user("shop", "s3cret"), LocalNode::builder().secret("s3cret"));
