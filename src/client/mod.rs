@@ -14,7 +14,7 @@
 //!
 //! One node of a cluster is enough to find the others, but name several: one may be down. The client
 //! notices nodes that join or leave. It also works with several memcacheds, among which it divides
-//! the keys by the same ring.
+//! the keys by the same ring. An endpoint may list them by `config get cluster`.
 //!
 //! All requests to a node share few connections. A client is cheap to clone, and its clones share
 //! everything.

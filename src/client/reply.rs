@@ -106,10 +106,10 @@ impl MetaReply {
                 input.advance(CRLF.len());
                 return Ok(Some(Self { value: Some(value), ..reply }));
             }
-            Some(b"STAT" | b"END") if input.len() > STATISTICS_BYTES_MAX => {
+            Some(b"STAT" | b"CONFIG" | b"END") if input.len() > STATISTICS_BYTES_MAX => {
                 return Err(invalid(line));
             }
-            Some(b"STAT" | b"END") => return Ok(Self::statistics(input)),
+            Some(b"STAT" | b"CONFIG" | b"END") => return Ok(Self::statistics(input)),
             Some(b"HD" | b"MN" | b"OK" | b"STORED") => ReplyStatus::Done,
             Some(b"EN" | b"NF") => ReplyStatus::NotFound,
             Some(b"NS") => ReplyStatus::NotStored,
@@ -124,7 +124,7 @@ impl MetaReply {
         Ok(Some(reply))
     }
 
-    /// Takes lines of statistics, up to `END`.
+    /// Takes lines of statistics or of a configuration, up to `END`.
     fn statistics(input: &mut BytesMut) -> Option<Self> {
         const END: &[u8] = b"END\r\n";
         let is_last = |end: &usize| *end == 0 || input[*end - 1] == b'\n';

@@ -1,4 +1,5 @@
-//! Reads `stats ring` and rebuilds the cluster's ring with the server's own code.
+//! Reads `stats ring` and rebuilds the cluster's ring with the server's own code. Also reads the
+//! list of `config get cluster`.
 
 use crate::cluster::{Capability, ClusterView};
 use crate::ring::{Bound, Layout, Node, NodeId, Ring, RingError, ZoneId};
@@ -74,6 +75,18 @@ impl ClusterRing {
         let primary = self.view.primary(self.view.hash(key))?;
         self.nodes.iter().position(|&(node, _)| node == primary)
     }
+}
+
+/// The addresses in an answer to `config get cluster`, whose third line has `host|ip|port` for each
+/// server. Returns none unless there is a valid list.
+pub(super) fn listed_servers(answer: &str) -> Option<Vec<String>> {
+    let address = |entry: &str| {
+        let (names, port) = entry.rsplit_once('|')?;
+        let host = names.split('|').find(|name| !name.is_empty())?;
+        let port: u16 = port.parse().ok()?;
+        Some(if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") })
+    };
+    answer.lines().nth(2)?.trim().split(' ').map(address).collect()
 }
 
 type StatWords<'a> = BTreeMap<&'a str, &'a str>;
@@ -176,6 +189,16 @@ mod tests {
             let key = key.to_le_bytes();
             let server = seen.primary(&key).unwrap();
             assert_eq!(Some([NodeId(2), NodeId(1)][server]), view.primary(view.hash(&key)));
+        }
+    }
+
+    #[test]
+    fn listed_servers_have_addresses() {
+        let of = |list| listed_servers(&format!("CONFIG cluster 0 9\r\n1\n{list}\n\r\nEND\r\n"));
+        let listed = of("a|10.0.0.1|1 b||2 |10.0.0.3|3 ::1|::1|4").unwrap();
+        assert_eq!(listed, ["a:1", "b:2", "10.0.0.3:3", "[::1]:4"]);
+        for list in ["", "a", "||1", "a||1 b||65536"] {
+            assert_eq!(of(list), None, "{list}");
         }
     }
 

@@ -2,8 +2,8 @@
 
 use super::ClientError;
 use super::node::{Options, ServerNode};
-use super::reply::ReplyStatus;
-use super::ring::ClusterRing;
+use super::reply::{MetaReply, ReplyStatus};
+use super::ring::{ClusterRing, listed_servers};
 use std::net::IpAddr;
 use std::sync::{Arc, PoisonError, RwLock, Weak};
 use std::time::{Duration, Instant};
@@ -50,7 +50,7 @@ impl Topology {
             seeds.into_iter().map(|seed| ServerNode::new(seed, None, &options)).collect();
         let first = read(&seeds, &seeds, &options, false).await?;
         if options.near.is_some() && !first.is_cluster {
-            for server in &seeds {
+            for server in &first.servers {
                 if let Err(ClientError::Refused(why)) = server.watch_changes().await {
                     let why = format!(
                         "{} cannot announce changes for a near cache: {why}",
@@ -125,9 +125,9 @@ impl RoutedNodes {
     }
 }
 
-/// Reads the ring from the first node that answers.
+/// Learns the nodes from the first one that answers. Outside a cluster only seeds can tell them.
 async fn read(
-    nodes: &[Arc<ServerNode>],
+    known: &[Arc<ServerNode>],
     seeds: &[Arc<ServerNode>],
     options: &Arc<Options>,
     is_cluster: bool,
@@ -135,15 +135,11 @@ async fn read(
     let mut failure = ClientError::TimedOut;
     let until = Instant::now() + options.timeout;
     while Instant::now() < until {
-        for node in nodes {
-            match statistics(node, options.timeout).await.map(|answer| ClusterRing::read(&answer)) {
-                Ok(Ok(ring)) if ring.servers().next().is_some() => {
-                    return Ok(of_cluster(ring, nodes, seeds, options));
-                }
-                // These servers form no cluster: the client divides the keys among them.
-                Ok(Err(_)) if !is_cluster => return of_servers(seeds),
+        for node in if is_cluster { known } else { seeds } {
+            match read_from(node, known, seeds, options, is_cluster).await {
+                Ok(Some(nodes)) => return Ok(nodes),
                 Err(why) if !failure.is_lasting() => failure = why,
-                Ok(_) | Err(_) => {}
+                Ok(None) | Err(_) => {}
             }
         }
         if failure.is_lasting() {
@@ -152,6 +148,44 @@ async fn read(
         sleep(REFRESH_PAUSE).await;
     }
     Err(failure)
+}
+
+/// Learns the nodes from one of them. Returns none if it is in a cluster, but has no ring yet.
+async fn read_from(
+    node: &Arc<ServerNode>,
+    known: &[Arc<ServerNode>],
+    seeds: &[Arc<ServerNode>],
+    options: &Arc<Options>,
+    is_cluster: bool,
+) -> Result<Option<RoutedNodes>, ClientError> {
+    let answer = statistics(node, options.timeout).await?;
+    match ClusterRing::read(&answer) {
+        Ok(ring) if ring.servers().next().is_some() => {
+            Ok(Some(of_cluster(ring, known, seeds, options)))
+        }
+        // These servers form no cluster: the client divides the keys among them.
+        Err(_) if !is_cluster && answer.is_empty() => {
+            of_endpoint(node, known, options).await.map(Some)
+        }
+        // A single node of ringcached would list only itself.
+        Err(_) if !is_cluster => of_servers(known).map(Some),
+        _ => Ok(None),
+    }
+}
+
+/// The servers that a seed lists by `config get cluster`, or the known ones if it lists none.
+async fn of_endpoint(
+    seed: &Arc<ServerNode>,
+    known: &[Arc<ServerNode>],
+    options: &Arc<Options>,
+) -> Result<RoutedNodes, ClientError> {
+    let answer = ask(seed, b"config get cluster\r\n", options.timeout).await?;
+    let Some(addresses) = listed_servers(&text(answer)) else { return of_servers(known) };
+    let server = |address: String| {
+        let known = known.iter().find(|node| node.address == address);
+        known.cloned().unwrap_or_else(|| ServerNode::new(address, None, options))
+    };
+    of_servers(&addresses.into_iter().map(server).collect::<Vec<_>>())
 }
 
 /// Servers that know of no ring.
@@ -182,19 +216,27 @@ fn of_cluster(
     RoutedNodes { ring, servers, is_cluster: true }
 }
 
-/// The answer of a node to `stats ring`.
+/// The answer of a node to `stats ring`. It is empty if the node does not know these statistics.
 async fn statistics(node: &Arc<ServerNode>, limit: Duration) -> Result<String, ClientError> {
-    let replies = node.request(1, false, |out| out.extend_from_slice(b"stats ring\r\n"));
-    let replies = timeout(limit, replies).await.map_err(|_| ClientError::TimedOut)?;
-    let reply = replies.map_err(|failure| failure.why)?.pop().unwrap_or_default();
-    // memcached does not know these statistics, and says `ERROR`.
-    if let ReplyStatus::Refused(why) = reply.status
-        && why != "ERROR"
-    {
-        return Err(ClientError::Refused(why));
+    let reply = ask(node, b"stats ring\r\n", limit).await?;
+    match reply.status {
+        ReplyStatus::Refused(why) if why != "ERROR" => Err(ClientError::Refused(why)),
+        _ => Ok(text(reply)),
     }
-    let text = reply.value.unwrap_or_default();
-    Ok(String::from_utf8_lossy(&text).into_owned())
+}
+
+async fn ask(
+    node: &Arc<ServerNode>,
+    command: &[u8],
+    limit: Duration,
+) -> Result<MetaReply, ClientError> {
+    let replies = node.request(1, false, |out| out.extend_from_slice(command));
+    let replies = timeout(limit, replies).await.map_err(|_| ClientError::TimedOut)?;
+    Ok(replies.map_err(|failure| failure.why)?.pop().unwrap_or_default())
+}
+
+fn text(reply: MetaReply) -> String {
+    String::from_utf8_lossy(&reply.value.unwrap_or_default()).into_owned()
 }
 
 /// Refreshes a topology until its client is dropped.

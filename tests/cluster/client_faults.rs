@@ -4,6 +4,7 @@ use crate::client::{FLAGS, run};
 use crate::node::{Node, PATIENCE, path, program, stable_port, wait_until};
 use crate::nodes::{listed, nodes};
 use ringcached::client::{Client, ClientError, LocalNode};
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Write};
 use std::net::{TcpListener, TcpStream};
@@ -64,6 +65,35 @@ fn a_refusing_seed_is_passed_over() {
         let full = scripted_server(|_| "ERROR Too many open connections\r\n".into());
         assert!(matches!(Client::connect([&full]).await, Err(ClientError::Refused(_))));
         Client::connect([full, nodes[0].address().to_string()]).await?.set("k", "v", None).await
+    });
+}
+
+#[test]
+fn an_endpoint_lists_the_servers() {
+    static ASKED: AtomicUsize = AtomicUsize::new(0);
+    let [a, b, c] = ["VA 1\r\na\r\n", "VA 1\r\nb\r\n", "VA 1\r\nc\r\n"]
+        .map(|reply| plain_server(move |_| reply).replace(':', "||"));
+    let endpoint = scripted_server(move |line| {
+        let asked = (line == "config get cluster").then(|| ASKED.fetch_add(1, Ordering::Relaxed));
+        let list = match asked {
+            Some(0) => format!("1\n{a} {b}\n"),
+            // Without a new list, the old one stays.
+            None | Some(1) => return "ERROR\r\n".into(),
+            Some(_) => format!("2\n{b} {c}\n"),
+        };
+        format!("CONFIG cluster 0 {}\r\n{list}\r\nEND\r\n", list.len())
+    });
+    run(async {
+        let cache = Client::builder().nodes([endpoint]).timeout(PATIENCE).connect().await?;
+        loop {
+            let found = cache.get_many((0..100).map(|number| format!("key-{number}"))).await?;
+            let servers: BTreeSet<_> = found.values().map(|value| value[0]).collect();
+            if servers == BTreeSet::from(*b"bc") {
+                return Ok(());
+            }
+            assert_eq!(servers, BTreeSet::from(*b"ab"));
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
     });
 }
 
