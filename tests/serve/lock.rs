@@ -2,6 +2,9 @@
 
 use crate::node::{Node, path, program, wait_until};
 use std::fs;
+use std::io::{BufRead, BufReader};
+use std::os::unix::process::CommandExt;
+use std::process::{Command, Stdio};
 
 #[test]
 fn a_taken_lock_has_an_exit_code_of_its_own() {
@@ -33,4 +36,22 @@ fn a_command_does_not_outlive_its_lock() {
     // A process that has ended but was not waited for has no command line either.
     let command_line = format!("/proc/{}/cmdline", pid());
     wait_until("it is killed", || fs::read(&command_line).unwrap_or_default().is_empty());
+}
+
+#[test]
+fn an_unkillable_process_keeps_no_lock() {
+    let node = Node::start("lock-unkillable", "");
+    let mut lock = program(&format!("lock job --server {} -- sh -c", node.address()));
+    lock.arg("echo $$; read line; exit 7").stdin(Stdio::piped());
+    let mut lock = lock.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    let group = BufReader::new(lock.stdout.take().unwrap()).lines().next().unwrap().unwrap();
+    // No signal removes a zombie from the group, as none removes a process of another user.
+    let mut zombie = Command::new("true").process_group(group.parse().unwrap()).spawn().unwrap();
+    drop(lock.stdin.take());
+    wait_until("it gives up", || lock.try_wait().unwrap().is_some());
+    zombie.wait().unwrap();
+    let output = lock.wait_with_output().unwrap();
+    assert_eq!(output.status.code(), Some(7));
+    assert!(String::from_utf8_lossy(&output.stderr).contains("cannot be killed"), "{output:?}");
+    node.connect().ask("get job\r\n", "END\r\n");
 }

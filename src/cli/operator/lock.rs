@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 use tokio::process::{Child, Command};
 use tokio::runtime::Builder;
 use tokio::signal::unix::{Signal as SignalStream, SignalKind, signal};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 /// The options of `lock` and `lead`.
 #[derive(Clone, Debug, Args)]
@@ -69,6 +69,9 @@ const STOP_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Time for the processes that a command leaves behind to end, while the lock is still held.
 const ORPHAN_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Time for killed processes to end. Those of another user, or in a system call that hangs, never do.
+const KILL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How often the processes of a command that is ending are checked.
 const CHECK_PERIOD: Duration = Duration::from_millis(20);
@@ -203,7 +206,8 @@ async fn watch(
             ended = child.wait() => return ended.map(|status| Some(exit_code(status))),
             () = held.lost() => {
                 send(STOP_SIGNAL);
-                child.wait().await?;
+                // This takes longer only if `run-locked` stalls.
+                let _ = timeout(STOP_TIMEOUT + 2 * KILL_TIMEOUT, child.wait()).await;
                 return Ok(None);
             }
             signal = signals.next() => send(signal),
@@ -265,11 +269,11 @@ async fn supervise(args: &RunLockedArgs) -> Result<i32, CliError> {
             false => kill_process_group(id, signal),
         };
     };
-    let terminate = |kill_at: Option<Instant>, timeout| {
+    let terminate = |kill_at: Option<Instant>, grace| {
         send(Signal::TERM);
-        kill_at.into_iter().chain([Instant::now() + timeout]).min()
+        kill_at.into_iter().chain([Instant::now() + grace]).min()
     };
-    let (mut code, mut kill_at) = (None, None);
+    let (mut code, mut kill_at, mut killed) = (None, None, None);
     loop {
         while let Ok(Some((ended, status))) = wait(WaitOptions::NOHANG) {
             if ended == id {
@@ -286,6 +290,13 @@ async fn supervise(args: &RunLockedArgs) -> Result<i32, CliError> {
         }
         if kill_at.is_some_and(|at| at <= Instant::now()) {
             send(Signal::KILL);
+            if killed.get_or_insert_with(Instant::now).elapsed() >= KILL_TIMEOUT {
+                output::note(format_args!(
+                    "warning: process {} or its group cannot be killed, and runs on without the lock",
+                    child.id()
+                ));
+                return Ok(code.unwrap_or(SIGNALLED + Signal::KILL.as_raw()));
+            }
         }
         tokio::select! {
             _ = child_ended.recv() => {}
