@@ -71,11 +71,11 @@ struct WatchState {
 }
 
 impl ProcessWatch {
-    /// Starts to listen at an address, so that other nodes can watch this process. Calls `on_end`
+    /// Lets other nodes watch this process through a listener, if there is one. Calls `on_end`
     /// with each watched generation whose process has ended. Spawns tasks on the current thread.
     pub fn start(
         me: NodeGeneration,
-        address: SocketAddr,
+        listener: Option<TcpListener>,
         secret: &Secret,
         cluster: &str,
         on_end: impl Fn(NodeGeneration) + 'static,
@@ -85,19 +85,13 @@ impl ProcessWatch {
             cluster: cluster.to_owned(),
             me: me.node,
             generation: Cell::new(me.generation),
-            listener: listen(address).ok(),
+            listener,
             watchers: RefCell::default(),
             unproven: Cell::new(0),
             on_end: Box::new(on_end),
         });
         spawn_local(accept(Rc::clone(&shared)));
         Self { shared, watched: BTreeMap::new() }
-    }
-
-    /// Whether other nodes can watch this process.
-    #[must_use]
-    pub fn is_open(&self) -> bool {
-        self.shared.listener.is_some()
     }
 
     /// Watches the process of a node that listens at this address.
@@ -142,12 +136,6 @@ impl fmt::Debug for ProcessWatch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("ProcessWatch").field("watched", &self.watched.len()).finish_non_exhaustive()
     }
-}
-
-fn listen(address: SocketAddr) -> io::Result<TcpListener> {
-    let listener = std::net::TcpListener::bind(address)?;
-    listener.set_nonblocking(true)?;
-    TcpListener::from_std(listener)
 }
 
 impl WatchState {
@@ -306,9 +294,10 @@ mod tests {
         builder.unwrap().block_on(test);
     }
 
-    fn start(node: NodeId) -> (ProcessWatch, mpsc::UnboundedReceiver<NodeGeneration>) {
+    async fn start(node: NodeId) -> (ProcessWatch, mpsc::UnboundedReceiver<NodeGeneration>) {
         let (sender, ends) = mpsc::unbounded_channel();
-        let (me, any) = (NodeGeneration { node, generation: 7 }, (Ipv4Addr::LOCALHOST, 0).into());
+        let me = NodeGeneration { node, generation: 7 };
+        let any = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.ok();
         let liveness = ProcessWatch::start(me, any, &Secret::of_machine(), "test", move |peer| {
             let _ = sender.send(peer);
         });
@@ -326,7 +315,7 @@ mod tests {
     #[test]
     fn a_process_has_ended_if_its_port_refuses_or_has_a_later_generation() {
         run(async {
-            let (mut liveness, mut ends) = start(NodeId(1));
+            let (mut liveness, mut ends) = start(NodeId(1)).await;
             let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
             liveness.watch(OTHER, listener.local_addr().unwrap(), 1);
             for _ in 0..10 {
@@ -345,7 +334,7 @@ mod tests {
     #[test]
     fn a_port_without_a_node_reports_nothing() {
         run(async {
-            let (mut liveness, mut ends) = start(NodeId(1));
+            let (mut liveness, mut ends) = start(NodeId(1)).await;
             let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
             let address = listener.local_addr().unwrap();
             // The process at that port is no node.
@@ -361,7 +350,8 @@ mod tests {
     #[test]
     fn a_running_process_is_watched_in_each_generation() {
         run(async {
-            let ((mut liveness, mut ends), (other, _ends)) = (start(NodeId(1)), start(OTHER));
+            let ((mut liveness, mut ends), (other, _ends)) =
+                (start(NodeId(1)).await, start(OTHER).await);
             let address = other.shared.listener.as_ref().unwrap().local_addr().unwrap();
             for generation in [7, 9] {
                 other.set_generation(generation);

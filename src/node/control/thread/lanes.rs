@@ -7,14 +7,18 @@ use crate::node::control::config::ClusterConfig;
 use crate::node::settings::Settings;
 use crate::wire::{BULK_LANE, Hello};
 use std::io;
-use std::net::{IpAddr, SocketAddr, TcpListener};
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
+use tokio::net::TcpListener;
+use tracing::warn;
 
 /// The bound QUIC endpoints of the control thread, of the transfer thread and of the workers, each with
 /// the lane to run.
 pub(super) struct BoundLanes {
     pub(super) control_links: LaneLinks,
     pub(super) control_lane: Lane,
+    /// The TCP port for the process watch, with the number of the control lane's. None if it is taken.
+    pub(super) watch_listener: Option<TcpListener>,
     pub(super) bulk: (Arc<LaneLinks>, Lane),
     pub(super) lanes: Vec<LaneLinks>,
     pub(super) workers: Vec<Lane>,
@@ -57,35 +61,47 @@ pub(super) fn bind_lanes(
         bind(Hello { lane: BULK_LANE, ..hello.clone() }, after_gossip(lanes.len() as u16 + 2))?;
     hello.bulk = bulk.local_addr().port();
     // The process watch needs the same port of TCP. Near a random port, connections often have it.
-    let control_port = match config.listen.port() {
-        0 => free_tcp_port(gossip.ip(), after_gossip(1)),
-        _ => after_gossip(1),
-    };
-    let (control_links, control_lane) = bind(hello, control_port)?;
+    let any = (config.listen.port() == 0).then_some(0);
+    let (port, listener) = listen_tcp(gossip.ip(), after_gossip(1).into_iter().chain(any)).unzip();
+    let (control_links, control_lane) = bind(hello, port.or(after_gossip(1)))?;
+    let address = control_links.local_addr();
+    // The lane has another port if that of UDP is taken.
+    let watch_listener = listener
+        .filter(|_| port == Some(address.port()))
+        .or_else(|| Some(listen_tcp(address.ip(), [address.port()])?.1));
+    if watch_listener.is_none() {
+        warn!(
+            "other nodes cannot watch this process, because TCP port {address} is taken: if it is \
+             killed, writes of its keys wait longer"
+        );
+    }
     Ok(BoundLanes {
         control_links,
         control_lane,
+        watch_listener,
         bulk: (Arc::new(bulk), bulk_lane),
         lanes,
         workers,
     })
 }
 
-/// The wanted port if TCP can listen there, or else any such port.
-fn free_tcp_port(ip: IpAddr, wanted: Option<u16>) -> Option<u16> {
+/// Listens at the first of these ports that is free, and returns its number too.
+fn listen_tcp(ip: IpAddr, ports: impl IntoIterator<Item = u16>) -> Option<(u16, TcpListener)> {
     let listener =
-        wanted.into_iter().chain([0]).find_map(|port| TcpListener::bind((ip, port)).ok());
-    Some(listener?.local_addr().ok()?.port())
+        ports.into_iter().find_map(|port| std::net::TcpListener::bind((ip, port)).ok())?;
+    listener.set_nonblocking(true).ok()?;
+    Some((listener.local_addr().ok()?.port(), TcpListener::from_std(listener).ok()?))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    #[test]
-    fn a_taken_port_is_avoided() {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let taken = listener.local_addr().unwrap();
-        assert_ne!(free_tcp_port(taken.ip(), Some(taken.port())).unwrap(), taken.port());
+    #[tokio::test]
+    async fn a_taken_port_is_avoided() {
+        let ip = IpAddr::from([127, 0, 0, 1]);
+        let (taken, _listener) = listen_tcp(ip, [0]).unwrap();
+        assert!(listen_tcp(ip, [taken]).is_none());
+        assert_ne!(listen_tcp(ip, [taken, 0]).unwrap().0, taken);
     }
 }

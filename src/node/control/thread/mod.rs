@@ -19,7 +19,7 @@ use crate::node::clock::now;
 use crate::node::observe::repeated_lines::IGNORED_GOSSIP;
 use crate::node::settings::{BUILD, random_id};
 use crate::node::shared::{Shared, ShutdownMode, StopOnPanic};
-use crate::ring::{Node, NodeId};
+use crate::ring::Node;
 use crate::wire::{Hello, NodeGeneration, Versions, layout_fingerprint};
 use lanes::{BoundLanes, bind_lanes};
 use log_lines::{NodeLog, log_clock, log_lost_keys, log_unlinked, waits_line};
@@ -274,7 +274,7 @@ impl ControlLoop {
             lanes: Box::default(),
             bulk: 0,
         };
-        let BoundLanes { control_links, control_lane, bulk: (bulk, bulk_lane), lanes, workers } =
+        let BoundLanes { control_links, control_lane, watch_listener, bulk, lanes, workers } =
             bind_lanes(&config, hello, socket.local_addr()?, &shared.settings)?;
         for (worker, lane) in start.workers.drain(..).zip(workers) {
             // A worker that has ended needs no lane.
@@ -287,8 +287,10 @@ impl ControlLoop {
         let state = if serves { NodeState::Serving } else { NodeState::Joining };
         let info = start.info(&config, state, address, control_links.local_addr().port());
         let log = NodeLog::new(&info);
+        let (me, events) = (NodeGeneration { node: start.node.id, generation }, Arc::clone(&inbox));
+        let on_end = move |ended| events.put(ControlEvent::Ended(ended));
         let process_watch =
-            watch_peers(&config, start.node.id, generation, control_links.local_addr(), &inbox);
+            ProcessWatch::start(me, watch_listener, &config.secret, &config.name, on_end);
         let controller = controller_config(&config, &seed_search);
         let start = GossipStart {
             config: config.gossip,
@@ -300,6 +302,7 @@ impl ControlLoop {
         };
         let gossip = Gossip::start(start, socket, reporter(Arc::clone(&inbox), shared))?;
         let controller = Controller::new(controller, info, shared, shared.control_worker());
+        let (bulk, bulk_lane) = bulk;
         let transfers = transfer_thread::start(bulk_lane, Arc::clone(&bulk), Arc::clone(shared))?;
         Ok(Self {
             controller,
@@ -557,28 +560,6 @@ fn log_failure<E: fmt::Display>(result: Result<(), E>) {
     if let Err(why) = result {
         error!("cannot update the cluster view: {why}");
     }
-}
-
-/// Lets other nodes watch this process, and watches theirs.
-fn watch_peers(
-    config: &ClusterConfig,
-    node: NodeId,
-    generation: u64,
-    address: SocketAddr,
-    inbox: &Arc<EventQueue>,
-) -> ProcessWatch {
-    let (me, events) = (NodeGeneration { node, generation }, Arc::clone(inbox));
-    let process_watch =
-        ProcessWatch::start(me, address, &config.secret, &config.name, move |ended| {
-            events.put(ControlEvent::Ended(ended));
-        });
-    if !process_watch.is_open() {
-        warn!(
-            "other nodes cannot watch this process, because TCP port {address} is taken: if it is \
-             killed, writes of its keys wait longer"
-        );
-    }
-    process_watch
 }
 
 fn controller_config(config: &ClusterConfig, seed_search: &SeedSearch) -> ControllerConfig {
