@@ -8,6 +8,7 @@ with tabs between them. Fails if a client does.
 
 import os
 import re
+import select
 import signal
 import subprocess
 import sys
@@ -185,7 +186,11 @@ def main():
         number = re.search(r"(\d+:)?([\d.]*\d)", version.stdout)[2]
         programs.append((client, number, place, start(client, place, nodes)))
     ready = [wait_until_ready(program) for *_, program in programs]
+    node = os.pidfd_open(pid)
     os.kill(pid, signal.Signals[f"SIG{name}"])
+    # As the page says, memjs never ends a request that the node reads just before it dies.
+    if not stalls and not select.select([node], [], [], PROGRAM_S_MAX)[0]:
+        sys.exit("the node does not die")
     for (*_, program), is_ready in zip(programs, ready):
         if is_ready:
             program.stdin.write("\n")
