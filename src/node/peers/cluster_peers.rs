@@ -451,9 +451,14 @@ impl ClusterPeers {
         !self.stepped_down.load(Ordering::SeqCst)
     }
 
-    /// Whether no calls are in flight and no timers are set.
-    pub(in crate::node) fn is_idle(&self) -> bool {
-        self.timers.is_empty() && self.peers().iter().all(|peer| peer.calls() == 0)
+    /// Whether no call and no timer needs a tick before this time. Calls for clients need none: their
+    /// workers take the answers. Only copies that no client waits for are sent by a tick.
+    pub(in crate::node) fn is_idle_until(&self, until: Timestamp) -> bool {
+        let calls = |peer: &Peer| match self.write_ack {
+            WriteAck::One => peer.calls(),
+            WriteAck::Quorum | WriteAck::All => peer.calls_of_no_worker(),
+        };
+        self.timers.is_quiet_until(until) && self.peers().iter().all(|peer| calls(peer) == 0)
     }
 
     /// Ends all calls past their deadline, and wakes tasks whose timer has expired.

@@ -331,6 +331,12 @@ impl Peer {
         self.lock_all().map(|state| state.calls.len()).sum()
     }
 
+    /// The number of calls in flight on the first link and on that for slot transfers.
+    pub(in crate::node) fn calls_of_no_worker(&self) -> usize {
+        let links = [self.links.first(), self.links.last()].into_iter().flatten();
+        links.map(|link| lock(link).calls.len()).sum()
+    }
+
     /// The calls of a link. `None` for a lane that only the other node has: it then runs more
     /// threads than this one, and only it sends calls there.
     fn lock_link(&self, link: &Link) -> Option<LockedCalls<'_>> {

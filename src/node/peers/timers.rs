@@ -3,6 +3,7 @@
 use super::completion::Completion;
 use crate::item::Timestamp;
 use crate::lock::Locked;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 
 /// How many timers a new one checks for completions that are gone.
@@ -11,12 +12,16 @@ const RECENT_TIMERS: usize = 8;
 /// Completions that wake up at a given time if they are still pending. Most are done long before,
 /// so the entries hold weak references.
 #[derive(Debug, Default)]
-pub(in crate::node) struct WakeTimers(Mutex<Vec<(Timestamp, Weak<Completion>)>>);
+pub(in crate::node) struct WakeTimers {
+    timers: Mutex<Vec<(Timestamp, Weak<Completion>)>>,
+    /// Whether the last tick woke a task. Such a task is likely to set another timer.
+    has_woken: AtomicBool,
+}
 
 impl WakeTimers {
     /// Wakes the task behind `completion` at this time if it is still pending.
     pub(in crate::node) fn wake_at(&self, completion: &Arc<Completion>, at: Timestamp) {
-        let mut timers = self.0.locked();
+        let mut timers = self.timers.locked();
         // A timer keeps the memory of its completion. Freeing it here, while it is in the processor's
         // cache, costs less than on the control thread.
         let recent = timers.len().saturating_sub(RECENT_TIMERS);
@@ -24,14 +29,15 @@ impl WakeTimers {
         timers.push((at, Arc::downgrade(completion)));
     }
 
-    /// Whether no timer is set.
-    pub(in crate::node) fn is_empty(&self) -> bool {
-        self.0.locked().is_empty()
+    /// Whether no task is to be woken before this time, as far as can be told.
+    pub(in crate::node) fn is_quiet_until(&self, until: Timestamp) -> bool {
+        let is_due = |(at, it): &(Timestamp, Weak<_>)| *at < until && it.strong_count() > 0;
+        !self.has_woken.load(Ordering::Relaxed) && !self.timers.locked().iter().any(is_due)
     }
 
     /// Wakes all tasks whose time has come.
     pub(in crate::node) fn wake_due(&self, now: Timestamp) {
-        wake(self.take(|at, _| at <= now));
+        self.has_woken.store(wake(self.take(|at, _| at <= now)), Ordering::Relaxed);
     }
 
     /// Ends all pauses early. A paused task only waits for a newer view, in which another node may
@@ -44,16 +50,14 @@ impl WakeTimers {
         &self,
         matches: impl Fn(Timestamp, &Weak<Completion>) -> bool,
     ) -> Vec<(Timestamp, Weak<Completion>)> {
-        self.0.locked().extract_if(.., |(at, completion)| matches(*at, completion)).collect()
+        self.timers.locked().extract_if(.., |(at, completion)| matches(*at, completion)).collect()
     }
 }
 
-fn wake(due: Vec<(Timestamp, Weak<Completion>)>) {
-    for (at, completion) in due {
-        if let Some(completion) = completion.upgrade() {
-            completion.expire(at);
-        }
-    }
+/// Returns whether any of these completions was still there.
+fn wake(due: Vec<(Timestamp, Weak<Completion>)>) -> bool {
+    let due = due.into_iter().filter_map(|(at, completion)| Some((at, completion.upgrade()?)));
+    due.map(|(at, completion)| completion.expire(at)).count() > 0
 }
 
 #[cfg(test)]
@@ -76,9 +80,9 @@ mod tests {
     fn all_tasks_are_woken_when_their_time_has_come() {
         let (timers, pause, call) = new_timers();
         timers.wake_due(AT);
-        assert!(!pause.is_over(Waker::noop()) && !call.is_alarmed() && !timers.is_empty());
+        assert!(!pause.is_over(Waker::noop()) && !call.is_alarmed());
         timers.wake_due(LATER);
-        assert!(pause.is_over(Waker::noop()) && call.is_alarmed() && timers.is_empty());
+        assert!(pause.is_over(Waker::noop()) && call.is_alarmed());
     }
 
     #[test]
@@ -86,9 +90,21 @@ mod tests {
         let (timers, pause, call) = new_timers();
         timers.end_pauses();
         assert!(pause.is_over(Waker::noop()));
-        assert!(!call.is_alarmed() && !call.is_over(Waker::noop()) && !timers.is_empty());
+        assert!(!call.is_alarmed() && !call.is_over(Waker::noop()));
         timers.wake_due(LATER);
         assert!(call.is_alarmed());
+    }
+
+    #[test]
+    fn only_timers_of_waiting_tasks_need_a_tick() {
+        let (timers, pause, call) = new_timers();
+        assert!(timers.is_quiet_until(LATER) && !timers.is_quiet_until(LATER.after_ms(1)));
+        timers.wake_due(LATER);
+        assert!(!timers.is_quiet_until(LATER), "the woken tasks may pause again");
+        timers.wake_at(&call, LATER);
+        drop((pause, call));
+        timers.wake_due(AT);
+        assert!(timers.is_quiet_until(LATER.after_ms(1)));
     }
 
     #[test]
@@ -97,7 +113,7 @@ mod tests {
         for _ in 0..100 {
             timers.wake_at(&Arc::new(Completion::for_all(1)), LATER);
         }
-        assert_eq!(timers.0.locked().len(), 3);
+        assert_eq!(timers.timers.locked().len(), 3);
         timers.wake_due(LATER);
         assert!(call.is_alarmed());
     }

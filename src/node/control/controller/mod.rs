@@ -422,9 +422,9 @@ impl Controller {
         self.lifecycle == Lifecycle::Serving && self.ring.is_idle() && self.is_coordinator_idle()
     }
 
-    /// Whether no work is pending that the next ticks would advance.
+    /// Whether no work is pending that ticks before this time would advance.
     #[must_use]
-    pub fn is_idle(&self) -> bool {
+    pub fn is_idle_until(&self, until: Timestamp) -> bool {
         self.lifecycle == Lifecycle::Serving
             && self.pending_announces.is_empty()
             && self.failure_barriers.is_empty()
@@ -434,7 +434,7 @@ impl Controller {
             && self.sync.is_idle()
             && self.anti_entropy.is_idle()
             && self.recovery.is_idle()
-            && self.cluster.is_idle()
+            && self.cluster.is_idle_until(until)
     }
 
     /// Takes the next action for the caller to carry out.

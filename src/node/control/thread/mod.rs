@@ -41,8 +41,9 @@ use tracing::{error, info, warn};
 /// this.
 const TICK: Duration = Duration::from_millis(5);
 
-/// How often the controller ticks when idle, so that an idle node uses almost no CPU. The first
-/// hedged read after that may be late by as much.
+/// How often the controller ticks without work of its own, however busy the workers are. A read
+/// waits at least as long before it is hedged, so a tick sees its timer in time. The first pause of a
+/// retry may be late by as much.
 const TICK_IDLE: Duration = Duration::from_millis(25);
 
 /// How often the controller ticks during a hand-over, because requests wait for it.
@@ -357,9 +358,11 @@ impl ControlLoop {
                 () = stop.notified() => break,
             }
             self.run_effects();
+            // A timer may be late by one short tick.
+            let until = now().after_ms(TICK_IDLE.saturating_sub(TICK).as_millis() as u64);
             let pause = match self.controller.is_handing_over() {
                 true => TICK_IN_HAND_OVER,
-                false if self.controller.is_idle() => TICK_IDLE,
+                false if self.controller.is_idle_until(until) => TICK_IDLE,
                 false => TICK,
             };
             tick_at = tick_at.min(Instant::now() + pause).max(self.rest_until);
