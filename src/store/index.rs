@@ -93,15 +93,19 @@ impl Index {
         self.hold(hash).map(|guard| guard.place())
     }
 
-    /// Starts to load the control byte and the entry at which the search for a hash begins. The
-    /// table keeps its control bytes after `data_end`, and its entries before it, backwards.
+    /// Starts to load the control byte and the entry at which the search for a hash begins.
     #[inline]
     pub(super) fn prefetch(&self, hash: KeyHash) {
+        self.first_addresses(hash).into_iter().for_each(prefetch_address);
+    }
+
+    /// A table keeps its control bytes after `data_end`, and its entries before it, backwards.
+    #[inline]
+    fn first_addresses(&self, hash: KeyHash) -> [usize; 2] {
         let hash = self.0.hash_usize(&IndexKey::from(hash));
         let table = self.0.shards()[self.0.determine_shard(hash)].read();
         let (end, bucket) = (table.data_end().as_ptr(), hash & (table.buckets() - 1));
-        prefetch_address(end.addr() + bucket);
-        prefetch_address(end.wrapping_sub(bucket + 1).addr());
+        [end.addr() + bucket, end.wrapping_sub(bucket + 1).addr()]
     }
 
     /// Maps a hash to a place, and returns its previous place.
@@ -254,6 +258,20 @@ fn skewed(uniform: u64) -> u64 {
 mod tests {
     use super::*;
     use std::collections::BTreeMap;
+
+    /// Another layout of the tables would break nothing else, and only make requests slower.
+    #[test]
+    fn a_prefetch_loads_the_entry() {
+        let index = Index::new(0);
+        for hash in (0..100u8).map(|key| KeyHash::new(0, &[key])) {
+            // An entry without a collision lies in its first bucket.
+            index.put(hash, Place::new(1, 2));
+            let [_, first] = index.first_addresses(hash);
+            let place = std::ptr::from_ref(index.hold(hash).unwrap().0.value()).addr();
+            assert!((first..first + size_of::<(IndexKey, [u8; 5])>()).contains(&place));
+            index.remove(hash);
+        }
+    }
 
     #[test]
     fn skewed_shards_fill_one_to_two() {

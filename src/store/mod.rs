@@ -198,11 +198,11 @@ impl Store {
     /// Loads the memory that requests for these keys will need into the processor's cache.
     ///
     /// Each request waits for memory three times in a row. Here many keys wait at once, and a
-    /// hundred reads after this call take less than half the time.
+    /// hundred reads after this call take less than half the time. A single key gains nothing.
     pub fn prefetch(&self, hashes: &[KeyHash]) {
         const NOWHERE: Place = Place { segment: u32::MAX, word: 0 };
         let mut places = [NOWHERE; PREFETCH_MAX];
-        for hashes in hashes.chunks(PREFETCH_MAX) {
+        for hashes in hashes.chunks(PREFETCH_MAX).filter(|hashes| hashes.len() > 1) {
             for hash in hashes {
                 self.shared.index.prefetch(*hash);
             }

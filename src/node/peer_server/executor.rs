@@ -391,9 +391,7 @@ impl PeerExecutor {
             for items in message.items.chunks(PREFETCH_MAX) {
                 hashes.clear();
                 hashes.extend(items.iter().map(|item| KeyHash::new(seed, item.key)));
-                if hashes.len() > 1 {
-                    self.router.shared().store.prefetch(&hashes);
-                }
+                self.router.shared().store.prefetch(&hashes);
                 for (item, &hash) in items.iter().zip(&hashes) {
                     accepted &= self.store_copy(hash, sender_catching_up, item, now);
                 }
