@@ -196,8 +196,8 @@ impl Router {
         self.view.borrow_mut().view().read_table().seed()
     }
 
-    /// Prefetches the items of the keys whose primary is this node, up to `PREFETCH_MAX`. A single
-    /// key gains nothing from that.
+    /// Prefetches the items of the keys whose first owner is this node, up to `PREFETCH_MAX`. A
+    /// single key is not looked up in the ring for that.
     pub(in crate::node) fn prefetch(&self, keys: impl Iterator<Item = KeyHash>) {
         let mut hashes = [KeyHash(0); PREFETCH_MAX];
         let mut count = 0;
@@ -210,20 +210,24 @@ impl Router {
         }
     }
 
-    /// Moves the hashes whose primary is this node to the front, and returns their number. The ring
-    /// is looked up for one hash right after the other, so that the waits for memory overlap. The
-    /// next lookup finds these entries in the processor's cache.
+    /// Moves the hashes whose first owner is this node to the front, and returns their number. The
+    /// loop is short, so that its waits for memory overlap. The next lookup finds these entries of
+    /// the ring in the processor's cache.
     fn partition_local(&self, hashes: &mut [KeyHash]) -> usize {
         let mut reader = self.view.borrow_mut();
-        let (view, me) = (reader.view(), self.me());
+        let view = reader.view();
         if view.is_alone() {
             return hashes.len();
         }
+        let (table, me) = (view.read_table(), view.index_of(self.me()));
+        let mut is_local = [false; PREFETCH_MAX];
+        for (is_local, &hash) in is_local.iter_mut().zip(&*hashes) {
+            *is_local = Some(table.owners(hash).primary()) == me;
+        }
         let mut local = 0;
         for at in 0..hashes.len() {
-            let hash = hashes[at];
-            hashes[local] = hash;
-            local += usize::from(view.primary(hash) == Some(me));
+            hashes[local] = hashes[at];
+            local += usize::from(is_local[at]);
         }
         local
     }
