@@ -95,12 +95,16 @@ impl Replies {
         self.ranges.get(usize::from(request)) == Some(&ReplyRange::Dropped)
     }
 
-    /// The text of the reply for the client; empty if there is none.
-    pub(in crate::node) fn client_bytes(&self, request: u16) -> &[u8] {
-        match self.get(request) {
-            Some(Reply::Done(bytes) | Reply::Versioned { bytes, .. }) => bytes,
-            _ => b"",
+    /// The place of the reply for the client in [`Replies::bytes`]; empty if there is none.
+    pub(in crate::node) fn range(&self, request: u16) -> Range<usize> {
+        match self.ranges.get(usize::from(request)) {
+            Some(ReplyRange::Done(bytes) | ReplyRange::Versioned { bytes, .. }) => bytes.clone(),
+            _ => 0..0,
         }
+    }
+
+    pub(in crate::node) fn bytes(&self, range: &Range<usize>) -> &[u8] {
+        &self.bytes[range.clone()]
     }
 }
 
@@ -129,7 +133,7 @@ mod tests {
         assert_eq!(replies.get(2), Some(owned));
         assert_eq!(replies.get(3), Some(Reply::ReplyLimitReached));
         assert_eq!(replies.get(4), None, "there were only four requests");
-        let texts = [0, 1, 2, 3, 4].map(|request| replies.client_bytes(request));
+        let texts = [0, 1, 2, 3, 4].map(|request| replies.bytes(&replies.range(request)));
         assert_eq!(texts, [&b"STORED\r\n"[..], b"", b"VALUE", b"", b""]);
         assert_eq!(replies.answered_before_limit, Some(2));
     }
@@ -144,10 +148,10 @@ mod tests {
             Replies::of(&Executed { call: 1, replies }, frame_bytes, budget.reserve(frame_bytes, 0))
         };
         let first = make();
-        assert_eq!(first.client_bytes(1), large);
+        assert_eq!(first.bytes(&first.range(1)), large);
         let second = make();
         assert_eq!(
-            (second.client_bytes(0), second.get(1)),
+            (second.bytes(&second.range(0)), second.get(1)),
             (&b"small"[..], Some(Reply::ReplyLimitReached))
         );
         assert!(second.is_dropped(1) && !second.is_dropped(0));

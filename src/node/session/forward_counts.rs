@@ -48,7 +48,7 @@ impl ReplyOutcome {
             let found = all.into_iter().find(|(status, _)| status.code() == code);
             return found.map_or(Self::Failed, |(_, result)| result);
         }
-        match Tokens::new(line_of(reply)).next().unwrap_or_default() {
+        match reply.split(u8::is_ascii_whitespace).next().unwrap_or_default() {
             b"VALUE"
             | b"VA"
             | b"HD"

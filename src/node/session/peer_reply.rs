@@ -5,26 +5,29 @@ use super::forwarded_request::RequestKind;
 use crate::memcache::text::reply;
 use crate::node::peers::batch::RequestRef;
 use crate::node::peers::replies::Replies;
+use std::ops::Range;
 use std::sync::Arc;
 
 /// One reply in another node's message.
 #[derive(Debug)]
 pub(super) struct PeerReply {
     replies: Arc<Replies>,
-    request: u16,
-    partial_reply: bool,
+    /// The place of the reply in the bytes of the message.
+    text: Range<usize>,
 }
 
 impl PeerReply {
     /// The reply to a request in another node's message.
     pub(super) fn new(replies: &Arc<Replies>, at: RequestRef, kind: RequestKind) -> Self {
-        let replies = Arc::clone(replies);
-        Self { replies, request: at.request, partial_reply: kind.partial_reply }
+        let mut text = replies.range(at.request);
+        if kind.partial_reply {
+            text.end = text.start + without_end(replies.bytes(&text)).len();
+        }
+        Self { replies: Arc::clone(replies), text }
     }
 
     pub(super) fn text(&self) -> &[u8] {
-        let reply = self.replies.client_bytes(self.request);
-        if self.partial_reply { without_end(reply) } else { reply }
+        self.replies.bytes(&self.text)
     }
 }
 
