@@ -31,7 +31,7 @@ impl Session {
         let mut keys = hashed_keys(keys, self.router.seed());
         // An earlier read of one of these keys in the batch has to finish first.
         if read.touch.is_some()
-            && self.pending_batch.is_some()
+            && self.pending_batch.as_ref().is_some_and(|it| !it.read_from_copies.is_empty())
             && keys.clone().any(|(key, _)| self.must_wait_for_reads(key.hash))
         {
             return RequestStep::FlushReplies(0);
