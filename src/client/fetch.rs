@@ -7,7 +7,8 @@ use bytes::Bytes;
 use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
-use tokio::time::sleep;
+use tokio::sync::Notify;
+use tokio::time::{sleep, timeout};
 
 /// Seconds after which another client may compute a value, if the first one has failed without a
 /// word. A client that still computes keeps its lease.
@@ -99,13 +100,7 @@ impl Client {
             FetchPlan::Compute(lease) => lease,
             FetchPlan::ComputeAlone => return Ok((form.write)(fetch().await?)?.0),
         };
-        let (mut fetch, began) = (std::pin::pin!(fetch()), Instant::now());
-        let fetched = loop {
-            tokio::select! {
-                fetched = &mut fetch => break fetched,
-                () = sleep(LEASE_PAUSE), if began.elapsed() < FETCH_MAX => lease.extend().await,
-            }
-        };
+        let fetched = lease.hold_during(fetch()).await;
         match fetched {
             Ok(value) => {
                 let (value, bytes) = (form.write)(value)?;
@@ -190,6 +185,25 @@ fn renewed_s(ttl: Duration) -> u64 {
 }
 
 impl FetchLease<'_> {
+    /// Extends the lease while a computation runs. An extension under way is finished: it might
+    /// otherwise arrive after the value, and replace its time to live.
+    async fn hold_during<T>(&self, computation: impl Future<Output = T>) -> T {
+        let (ended, began) = (Notify::new(), Instant::now());
+        let extend = async {
+            while timeout(LEASE_PAUSE, ended.notified()).await.is_err()
+                && began.elapsed() < FETCH_MAX
+            {
+                self.extend().await;
+            }
+        };
+        let compute = async {
+            let result = computation.await;
+            ended.notify_one();
+            result
+        };
+        tokio::join!(compute, extend).0
+    }
+
     /// Keeps other clients waiting. A value that is renewed has a time of its own, and so has one that
     /// another client has stored meanwhile.
     async fn extend(&self) {

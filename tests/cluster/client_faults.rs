@@ -8,9 +8,11 @@ use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Write};
 use std::net::{TcpListener, TcpStream};
+use std::sync::Barrier;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 use std::time::Duration;
+use tokio::sync::Notify;
 
 const MINUTE: Duration = Duration::from_secs(60);
 
@@ -139,6 +141,40 @@ fn a_refused_lease_ends_at_once() {
         Ok(())
     });
     assert_eq!(REFUSALS.load(Ordering::Relaxed), 1);
+}
+
+#[test]
+fn a_query_goes_on_while_its_lease_is_extended() {
+    static EXTENDING: Notify = Notify::const_new();
+    static WENT_ON: Barrier = Barrier::new(2);
+    static EXTENSIONS: AtomicUsize = AtomicUsize::new(0);
+    let server = plain_server(|line| match line {
+        "mg k v c t" => "EN\r\n",
+        "mg k c" => {
+            EXTENDING.notify_one();
+            WENT_ON.wait();
+            "HD c7\r\n"
+        }
+        _ if line.contains(" N") => "VA 0 c7 W\r\n\r\n",
+        _ => {
+            EXTENSIONS.fetch_add((line == "mg k T5").into(), Ordering::Relaxed);
+            "HD\r\n"
+        }
+    });
+    run(async {
+        let cache = Client::builder().nodes([server]).timeout(PATIENCE / 2).connect().await?;
+        let fetch = async || {
+            EXTENDING.notified().await;
+            WENT_ON.wait();
+            Ok::<_, ClientError>("computed")
+        };
+        cache.get_or_fetch("k", MINUTE, fetch).await.map(drop)
+    });
+    assert_eq!(
+        EXTENSIONS.load(Ordering::Relaxed),
+        1,
+        "the extension neither timed out nor was cut"
+    );
 }
 
 #[test]
