@@ -350,13 +350,16 @@ impl Client {
         let timeout = self.topology.options.timeout;
         let until = Instant::now() + timeout;
         let mut first = pin!(attempt(routed.server(owner, 0), 0, count, &write).fuse());
-        let (mut attempts, mut latest) = (0, None::<Arc<RoutedNodes>>);
+        let (mut attempts, mut silent, mut latest) = (0, 0, None::<Arc<RoutedNodes>>);
         loop {
             let (nodes, now) = (latest.as_deref().unwrap_or(routed), Instant::now());
             let patience = match repeat {
                 Repeat::Hedged => timeout / TRIES,
-                // The last attempt of a write gets half of the time, in case all nodes are slow.
-                Repeat::Always if !nodes.were_all_asked(1) && now + timeout / 2 < until => {
+                // The last attempt of a write gets at least half of the time, in case all nodes are
+                // slow. So does one at the only node that has not been silent.
+                Repeat::Always
+                    if !nodes.were_all_asked(silent + 1) && now + timeout / 2 < until =>
+                {
                     timeout / TRIES
                 }
                 Repeat::Always | Repeat::IfNotSent => timeout,
@@ -375,7 +378,10 @@ impl Client {
             let failure = match timeout_at(limit.into(), request).await {
                 Ok(Ok(replies)) => return Ok(replies),
                 Ok(Err(failure)) => failure,
-                Err(_) => RequestFailure { why: ClientError::TimedOut, was_sent: true },
+                Err(_) => {
+                    silent += 1;
+                    RequestFailure { why: ClientError::TimedOut, was_sent: true }
+                }
             };
             self.topology.note_failure();
             if repeat == Repeat::IfNotSent && failure.was_sent {

@@ -99,28 +99,59 @@ fn an_endpoint_lists_the_servers() {
     });
 }
 
-#[test]
-fn a_write_passes_two_silent_nodes() {
-    let silence = |_: &str| -> &'static str {
-        loop {
-            thread::park();
-        }
-    };
-    let owner = plain_server(silence);
+fn silence(_: &str) -> &'static str {
+    loop {
+        thread::park();
+    }
+}
+
+/// Starts a seed whose ring has only this node. The client asks the seeds after that node.
+fn seed_of(owner: &str, script: impl Fn(&str) -> &'static str + Clone + Send + 'static) -> String {
     let ring = format!(
         "cluster yes,view 0,seed 7,slot_bits 12,vnodes 64,bound_permille 50,copies 1,\
          1:client {owner},1:weight 1,1:able executes"
     );
     let ring = format!("STAT {}\r\nEND\r\n", ring.replace(',', "\r\nSTAT "));
-    // The client asks the seeds after the nodes of the ring.
-    let second = scripted_server(move |line| match line {
+    scripted_server(move |line| match line {
         "stats ring" => ring.clone(),
-        _ => silence(line).into(),
-    });
-    let seeds = [second, plain_server(|_| "HD\r\n")];
+        _ => script(line).into(),
+    })
+}
+
+#[test]
+fn a_write_passes_two_silent_nodes() {
+    let seeds = [seed_of(&plain_server(silence), silence), plain_server(|_| "HD\r\n")];
     run(async {
         let cache = Client::builder().nodes(seeds).timeout(PATIENCE / 2).connect().await?;
         cache.set("k", "v", None).await
+    });
+}
+
+#[test]
+fn a_write_waits_for_the_last_node() {
+    let timeout = Duration::from_secs(6);
+    let slow = seed_of(&plain_server(silence), move |_| {
+        thread::sleep(timeout / 3);
+        "HD\r\n"
+    });
+    run(async {
+        let cache = Client::builder().nodes([slow]).timeout(timeout).connect().await?;
+        cache.set("k", "v", None).await
+    });
+}
+
+#[test]
+fn a_write_returns_to_a_node_that_refused_it() {
+    static WRITES: AtomicUsize = AtomicUsize::new(0);
+    let owner = plain_server(|line| {
+        match line.starts_with("ms ") && WRITES.fetch_add(1, Ordering::Relaxed) == 0 {
+            true => "SERVER_ERROR not enough live nodes for writes\r\n",
+            false => "HD\r\n",
+        }
+    });
+    run(async {
+        let builder = Client::builder().nodes([seed_of(&owner, silence)]);
+        builder.timeout(PATIENCE / 2).connect().await?.set("k", "v", None).await
     });
 }
 
