@@ -386,6 +386,10 @@ pub const CALLS_MAX: usize = 1 << 16;
 /// twice a round trip around the earth.
 pub const HEDGE_MS: std::ops::RangeInclusive<u64> = 25..=800;
 
+/// A node that checks for an answer this many milliseconds late was busy itself. The answer may
+/// have arrived already, and wait to be read.
+pub const LATE_CHECK_MS: u64 = 10;
+
 /// Number of unanswered reads in a row after which a node gets no more reads. Each of them has
 /// delayed a client until a hedged read was sent.
 pub const BREAKER_FAILURES: u32 = 4;
@@ -408,8 +412,8 @@ pub const REPEATED_LINES_MAX: usize = 256;
 /// of a node whose clock is ahead.
 pub const FLUSH_AHEAD_MS: u64 = 1000;
 
-/// Maximum reads that one message reports to another owner. It is sent every 5 milliseconds under
-/// load, so up to 800,000 items a second are reported.
+/// Maximum reads that one message reports to another owner. It is sent every 5 milliseconds while
+/// there are many, so up to 800,000 items a second are reported.
 pub const RECENT_READS_MAX: usize = 4096;
 
 /// Seconds that a tombstone is kept. That is longer than a failed node stays a member, plus the

@@ -436,6 +436,16 @@ mod tests {
     }
 
     #[test]
+    fn calls_on_a_lane_are_those_of_its_worker() {
+        let peer = Peer::new(NodeId(1), 2);
+        drop(peer.linked(&Arc::new(Link::detached(NodeId(1), 1, 1 << 20, || {}))));
+        begin_call(&peer, 0).unwrap();
+        assert_eq!(peer.calls_of_no_worker(), 1);
+        std::mem::swap(&mut lock(&peer.links[0]).calls, &mut lock(&peer.links[1]).calls);
+        assert_eq!((peer.calls(), peer.calls_of_no_worker()), (1, 0));
+    }
+
+    #[test]
     fn calls_sent_in_vain_are_counted() {
         let peer = Peer::new(NodeId(1), 1);
         let at = Timestamp::from_unix_ms;

@@ -3,8 +3,8 @@
 use super::completion::Completion;
 use crate::item::Timestamp;
 use crate::lock::Locked;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Weak};
+use tokio::sync::Notify;
 
 /// How many timers a new one checks for completions that are gone.
 const RECENT_TIMERS: usize = 8;
@@ -14,8 +14,8 @@ const RECENT_TIMERS: usize = 8;
 #[derive(Debug, Default)]
 pub(in crate::node) struct WakeTimers {
     timers: Mutex<Vec<(Timestamp, Weak<Completion>)>>,
-    /// Whether the last tick woke a task. Such a task is likely to set another timer.
-    has_woken: AtomicBool,
+    /// Tells the control thread of a new pause, which may end before its next tick.
+    pub(in crate::node) paused: Notify,
 }
 
 impl WakeTimers {
@@ -29,15 +29,15 @@ impl WakeTimers {
         timers.push((at, Arc::downgrade(completion)));
     }
 
-    /// Whether no task is to be woken before this time, as far as can be told.
+    /// Whether no task is to be woken before this time.
     pub(in crate::node) fn is_quiet_until(&self, until: Timestamp) -> bool {
         let is_due = |(at, it): &(Timestamp, Weak<_>)| *at < until && it.strong_count() > 0;
-        !self.has_woken.load(Ordering::Relaxed) && !self.timers.locked().iter().any(is_due)
+        !self.timers.locked().iter().any(is_due)
     }
 
     /// Wakes all tasks whose time has come.
     pub(in crate::node) fn wake_due(&self, now: Timestamp) {
-        self.has_woken.store(wake(self.take(|at, _| at <= now)), Ordering::Relaxed);
+        wake(self.take(|at, _| at <= now));
     }
 
     /// Ends all pauses early. A paused task only waits for a newer view, in which another node may
@@ -54,10 +54,12 @@ impl WakeTimers {
     }
 }
 
-/// Returns whether any of these completions was still there.
-fn wake(due: Vec<(Timestamp, Weak<Completion>)>) -> bool {
-    let due = due.into_iter().filter_map(|(at, completion)| Some((at, completion.upgrade()?)));
-    due.map(|(at, completion)| completion.expire(at)).count() > 0
+fn wake(due: Vec<(Timestamp, Weak<Completion>)>) {
+    for (at, completion) in due {
+        if let Some(completion) = completion.upgrade() {
+            completion.expire(at);
+        }
+    }
 }
 
 #[cfg(test)]
@@ -99,11 +101,7 @@ mod tests {
     fn only_timers_of_waiting_tasks_need_a_tick() {
         let (timers, pause, call) = new_timers();
         assert!(timers.is_quiet_until(LATER) && !timers.is_quiet_until(LATER.after_ms(1)));
-        timers.wake_due(LATER);
-        assert!(!timers.is_quiet_until(LATER), "the woken tasks may pause again");
-        timers.wake_at(&call, LATER);
         drop((pause, call));
-        timers.wake_due(AT);
         assert!(timers.is_quiet_until(LATER.after_ms(1)));
     }
 

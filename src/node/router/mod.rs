@@ -8,7 +8,7 @@ pub(in crate::node) mod timing;
 
 use crate::cluster::ClusterView;
 use crate::item::{HashedKey, Op, Outcome, StoreOp, Timestamp};
-use crate::limits::HEDGE_MS;
+use crate::limits::{HEDGE_MS, LATE_CHECK_MS};
 use crate::memcache::Protocol;
 use crate::node::observe::counters::Counters;
 use crate::node::observe::hot_keys::{REQUESTS_PER_SAMPLE, SampledOp};
@@ -30,10 +30,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::thread;
 use std::time::Instant;
-
-/// A node that checks for an answer this many milliseconds late was busy itself. The answer may
-/// have arrived already, and wait to be read.
-const LATE_CHECK_MS: u64 = 10;
 
 /// Routes requests by key, for all sessions of one worker. Every request for an item passes through
 /// the router. No other type knows the primary and the other owners of a key.
@@ -500,6 +496,7 @@ impl Router {
     pub(in crate::node) fn pause(&self, ms: u64) -> Arc<Completion> {
         let pause = Arc::new(Completion::pause());
         self.wake_after(&pause, ms);
+        self.cluster().timers.paused.notify_one();
         pause
     }
 
@@ -534,11 +531,22 @@ mod tests {
     use super::*;
     use crate::item::{Expiry, Key, StoreMode};
     use crate::node::test_nodes::{START_MS, node_of};
+    use futures_util::FutureExt;
     use std::panic::{AssertUnwindSafe, catch_unwind};
     use std::sync::atomic::AtomicU64;
 
     const ME: NodeId = NodeId(1);
     const OTHER: NodeId = NodeId(2);
+
+    #[test]
+    fn a_pause_calls_for_a_tick() {
+        let shared = node_of(&[ME], &Arc::new(AtomicU64::new(START_MS)));
+        let until = shared.now().after_ms(20);
+        assert!(shared.cluster.is_idle_until(until));
+        let _pause = Router::new(&shared, 0).pause(5);
+        assert!(shared.cluster.timers.paused.notified().now_or_never().is_some());
+        assert!(!shared.cluster.is_idle_until(until));
+    }
 
     #[test]
     fn a_panic_leaves_no_waits_to_the_next_batch() {

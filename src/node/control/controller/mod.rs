@@ -104,6 +104,7 @@ impl Controller {
             unlinked,
             clocks: ClockWatch::new(started),
             possible_exits: Vec::new(),
+            has_many_reads: false,
             shut_down: BTreeMap::new(),
             hand_over_since: None,
             accepts_unknown_peers: true,
@@ -386,7 +387,7 @@ impl Controller {
         // same peers.
         let replicated_until = self.advance_clocks(&others, now);
         self.stale_notices.step(&others, replicated_until);
-        recent_reads::send_to_owners(&self.shared);
+        self.has_many_reads = recent_reads::send_to_owners(&self.shared);
         let notified_until = self.stale_notices.notified_until();
         self.leases.step(&others, now, |cluster, node, term_ms| {
             let open_since_ms = notified_until.unix_ms();
@@ -428,6 +429,8 @@ impl Controller {
         self.lifecycle == Lifecycle::Serving
             && self.pending_announces.is_empty()
             && self.failure_barriers.is_empty()
+            && self.possible_exits.is_empty()
+            && !self.has_many_reads
             && self.ring.is_idle()
             && self.is_coordinator_idle()
             && self.may_take_over(self.ring.rings())

@@ -126,6 +126,8 @@ pub struct Controller {
     pub(super) unlinked: UnlinkedPeers,
     pub(super) clocks: ClockWatch,
     pub(super) possible_exits: Vec<PossibleExit>,
+    /// Whether the last tick reported so many reads to other owners that a long one would lose some.
+    pub(super) has_many_reads: bool,
     /// Nodes that announced their shutdown, with their generations.
     pub(super) shut_down: BTreeMap<NodeId, u64>,
     /// When this node was asked to stop or to leave.

@@ -12,7 +12,7 @@ use super::seeds::SeedSearch;
 use super::{ring_builder, transfer_thread};
 use crate::cluster::{Incompatibility, NodeInfo, NodeState};
 use crate::item::Version;
-use crate::limits::{LANES_MAX, PEER_CLOSE_MS};
+use crate::limits::{HEDGE_MS, LANES_MAX, LATE_CHECK_MS, PEER_CLOSE_MS};
 use crate::net::gossip::{ClusterTime, Gossip, GossipReport, GossipStart, Seal, SeedsFound};
 use crate::net::peers::{Lane, LaneLinks, Link, PeerCertificates, ProcessWatch};
 use crate::node::clock::now;
@@ -41,10 +41,12 @@ use tracing::{error, info, warn};
 /// this.
 const TICK: Duration = Duration::from_millis(5);
 
-/// How often the controller ticks without work of its own, however busy the workers are. A read
-/// waits at least as long before it is hedged, so a tick sees its timer in time. The first pause of a
-/// retry may be late by as much.
+/// How often the controller ticks without work of its own, even if the workers are busy.
 const TICK_IDLE: Duration = Duration::from_millis(25);
+
+// A tick sees the timer of a hedged read before it is due, and another one ends it in time.
+const _: () = assert!(TICK_IDLE.as_millis() as u64 <= *HEDGE_MS.start());
+const _: () = assert!((TICK.as_millis() as u64) < LATE_CHECK_MS);
 
 /// How often the controller ticks during a hand-over, because requests wait for it.
 const TICK_IN_HAND_OVER: Duration = Duration::from_millis(1);
@@ -352,6 +354,7 @@ impl ControlLoop {
                     self.tick();
                     tick_at = Instant::now() + TICK_IDLE;
                 }
+                () = inbox.shared.cluster.timers.paused.notified() => {}
                 identity = PeerCertificates::renewed(self.certificates.as_deref()) => {
                     self.all_lanes().for_each(|lane| lane.renew(&identity));
                 }
