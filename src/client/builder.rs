@@ -68,7 +68,8 @@ impl ClientBuilder {
         self
     }
 
-    /// Logs in with a name and a password.
+    /// Logs in with a name and a password. A server without users takes the login for a write, and
+    /// loses its item with the key `auth`.
     #[must_use]
     pub fn user(mut self, name: impl Into<String>, password: impl Into<String>) -> Self {
         self.options.user = Some((name.into(), Redacted(password.into())));
