@@ -56,10 +56,11 @@ fn look_up(case: &str, ring: &Ring, keys: &[&[u8]]) {
             });
         }
         "batch100" => batches(keys, ring),
+        "get1" => requests(keys, 1, |key, ask| ask.extend([b"get ", key, b"\r\n"].concat())),
         "get16" => requests(keys, 16, |key, ask| ask.extend([b"get ", key, b"\r\n"].concat())),
         "mg16" => requests(keys, 16, |key, ask| ask.extend([b"mg ", key, b" v\r\n"].concat())),
         "set16" => requests(keys, 16, |key, ask| ask.extend(set(key))),
-        "get100" => requests(keys, 1, |keys, ask| ask.extend([b"get", keys, b"\r\n"].concat())),
+        "get100" => requests(keys, BATCH, |keys, ask| ask.extend([b"get", keys, b"\r\n"].concat())),
         _ => refuse("no such case", case),
     }
 }
@@ -84,7 +85,7 @@ fn set(key: &[u8]) -> Vec<u8> {
 /// cache misses.
 const ITEMS: usize = 1000;
 
-/// Answers requests in batches of `depth` and discards the answers. A depth of 1 means multigets.
+/// Answers requests in batches of `depth` and discards the answers. A depth of [`BATCH`] means multigets.
 /// All requests are written beforehand.
 fn requests(keys: &[&[u8]], depth: usize, write: impl Fn(&[u8], &mut Vec<u8>)) {
     let names: Vec<Vec<u8>> =
@@ -100,14 +101,13 @@ fn requests(keys: &[&[u8]], depth: usize, write: impl Fn(&[u8], &mut Vec<u8>)) {
         .map(|names| {
             let mut text = Vec::new();
             match depth {
-                1 => write(&many, &mut text),
+                BATCH => write(&many, &mut text),
                 _ => names[..depth].iter().for_each(|name| write(name, &mut text)),
             }
             text
         })
         .collect();
-    let per_text = if depth == 1 { BATCH } else { depth };
-    for text in texts.iter().cycle().take(keys.len() / per_text) {
+    for text in texts.iter().cycle().take(keys.len() / depth) {
         answer(&mut session, black_box(text), &mut out);
     }
 }

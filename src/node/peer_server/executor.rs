@@ -353,15 +353,13 @@ impl PeerExecutor {
             executed
         };
         let mut executed = Vec::with_capacity(message.requests.len());
-        let (mut parsed, seed) = (SmallVec::<[_; PREFETCH_MAX]>::new(), self.router.seed());
+        let seed = self.router.seed();
         for sent in message.requests.chunks(PREFETCH_MAX) {
-            parsed.clear();
-            parsed.extend(sent.iter().map(|request| parse(request, seed)));
+            let parsed: Vec<_> = sent.iter().map(|request| parse(request, seed)).collect();
             self.router.prefetch(parsed.iter().flatten().map(|request| request.hash));
             executed
                 .extend(sent.iter().zip(&parsed).map(|(sent, it)| execute_one(sent, it.as_ref())));
         }
-        drop(parsed);
         let batch = std::mem::take(&mut *self.router.batch());
         let replies = out.take();
         if batch.is_empty() {

@@ -16,7 +16,8 @@ const LINE_BYTES_MIN: usize = 4;
 /// items are fetched from memory together.
 #[derive(Default)]
 pub(super) struct ParsedRequests<'a> {
-    requests: SmallVec<[ItemRequest<'a>; PREFETCH_MAX]>,
+    /// Room for all of them would take 6 KiB, which the compiler copies for each batch.
+    requests: SmallVec<[ItemRequest<'a>; 1]>,
     taken: usize,
     /// The bytes of input that were left where something else stood.
     other_at: Option<usize>,
@@ -51,6 +52,9 @@ impl<'a> ParsedRequests<'a> {
                 break;
             };
             input = input.get(request.head_len + request.body_len()..).unwrap_or_default();
+            if self.requests.len() == 1 {
+                self.requests.reserve(PREFETCH_MAX - 1);
+            }
             self.requests.push(request);
         }
     }
