@@ -78,13 +78,17 @@ mod tests {
         (timers, pause, call)
     }
 
+    fn is_empty(timers: &WakeTimers) -> bool {
+        timers.timers.locked().is_empty()
+    }
+
     #[test]
     fn all_tasks_are_woken_when_their_time_has_come() {
         let (timers, pause, call) = new_timers();
         timers.wake_due(AT);
-        assert!(!pause.is_over(Waker::noop()) && !call.is_alarmed());
+        assert!(!pause.is_over(Waker::noop()) && !call.is_alarmed() && !is_empty(&timers));
         timers.wake_due(LATER);
-        assert!(pause.is_over(Waker::noop()) && call.is_alarmed());
+        assert!(pause.is_over(Waker::noop()) && call.is_alarmed() && is_empty(&timers));
     }
 
     #[test]
@@ -92,7 +96,7 @@ mod tests {
         let (timers, pause, call) = new_timers();
         timers.end_pauses();
         assert!(pause.is_over(Waker::noop()));
-        assert!(!call.is_alarmed() && !call.is_over(Waker::noop()));
+        assert!(!call.is_alarmed() && !call.is_over(Waker::noop()) && !is_empty(&timers));
         timers.wake_due(LATER);
         assert!(call.is_alarmed());
     }
