@@ -4,7 +4,7 @@
 use crate::client::Client;
 use crate::run::{Plan, ask, wait_until_settled};
 use crate::world::{Delivery, World, id};
-use crate::{FIVE_BY_NEAREST, FIVE_BY_QUORUM, THREE};
+use crate::{FIVE, FIVE_BY_NEAREST, FIVE_BY_QUORUM, THREE};
 use ringcached::cluster::{NodeState, ReadFrom};
 use ringcached::net::gossip::GossipConfig;
 use ringcached::net::{ConnectionHandler, Next, Output};
@@ -265,7 +265,7 @@ enum Away {
 #[test]
 fn reads_wait_for_nobody_who_is_away() {
     for gossip in [GossipConfig::local(), GossipConfig::lan(), GossipConfig::wan()] {
-        for plan in [THREE, FIVE_BY_QUORUM] {
+        for plan in [THREE, FIVE, FIVE_BY_QUORUM] {
             for away in [Away::Stalled, Away::IsKilled, Away::IsCutFromOne] {
                 let mut world = world(&plan, gossip.clone());
                 let keys: Vec<String> = (0..40).map(|number| format!("key-{number}")).collect();

@@ -50,13 +50,16 @@ impl Session {
         Some(self.ask_some(hash, (&owners, answers, unreachable), retry))
     }
 
-    /// Reads this node's own copy while it is the primary without a valid lease.
+    /// Reads this node's own copy while it is the primary without a valid lease. Returns none if a
+    /// read needs the answers of several owners.
     ///
     /// The copy has every acknowledged write unless another owner has become primary. That can only
     /// happen unnoticed during a network partition.
     pub(super) fn ask_local_copy(&self, hash: KeyHash, retry: &Retry) -> Option<ReplyState> {
+        let others = usize::from(self.router.possible_owners(hash).saturating_sub(1));
+        let is_enough = self.router.write_ack().required_read_answers(others) == 1;
         let mut owners = self.router.readable_owners_except(hash, None).owners;
-        owners.retain(|&owner| self.router.is_me(owner));
+        owners.retain(|&owner| is_enough && self.router.is_me(owner));
         (!owners.is_empty()).then(|| self.ask_some(hash, (&owners, 1, 0), retry))
     }
 
