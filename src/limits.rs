@@ -296,6 +296,13 @@ pub const PEER_HANDSHAKES_BEFORE_RETRY: usize = 64;
 /// millisecond, and three round trips on the worst link take less than a second.
 pub const PEER_HELLO_MS: u64 = 2000;
 
+/// Milliseconds of silence after which a link ends, and its calls fail.
+///
+/// A stalled replica is declared down before that in a local network, so writes that wait for it
+/// succeed. It is less than [`CALL_MS`], so a primary that has lost a replica still answers the
+/// node that forwarded the write.
+pub const PEER_IDLE_MS: u64 = CALL_MS - 500;
+
 /// Shortest and longest pause in milliseconds between two dials of a node that does not answer. A
 /// restarted node is found soon, and a node that is down costs almost nothing.
 pub const PEER_REDIAL_MS: std::ops::RangeInclusive<u64> = 50..=2000;
@@ -376,6 +383,10 @@ pub const REPLICATE_ITEMS_MAX: usize = 4096;
 /// Maximum bytes of one frame between nodes: the largest item that a node can be configured to
 /// accept, and [`FRAME_HEADROOM_BYTES`].
 pub const FRAME_BYTES_MAX: usize = (1 << 30) + FRAME_HEADROOM_BYTES;
+
+/// The deadline of a call in milliseconds. It is longer than the detection of a failed primary, so a
+/// client that retries after it reaches the next primary.
+pub const CALL_MS: u64 = 5000;
 
 /// Maximum unfinished calls to one peer. Each belongs to one batch of a connection, and the low
 /// bits of a call number address this many places.

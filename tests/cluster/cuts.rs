@@ -5,6 +5,7 @@ use super::net::{Net, PEER_PORT};
 use crate::node::{Node, wait_until};
 use crate::nodes::all_serve;
 use crate::strange::all_is_written;
+use ringcached::limits::PEER_IDLE_MS;
 use std::net::SocketAddr;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -194,14 +195,14 @@ fn one_way_that_is_cut_is_gone_around() {
     let met = run_under_load(&addresses(&net.nodes), |crowd| {
         crowd.wait_for_writes(SOME_WRITES);
         net.cut(2, 0);
-        // The partition lasts this long; there is no event to wait for.
-        thread::sleep(Duration::from_secs(4));
+        // The partition outlasts the link; there is no event to wait for.
+        thread::sleep(Duration::from_millis(PEER_IDLE_MS + 1000));
         net.heal();
         net.wait_listed(&[0, 1, 2], 3);
         crowd.wait_for_writes(SOME_WRITES);
     });
     // Writes that need both nodes of the cut direction fail as long as it is cut.
-    hits("one way of six cut for 4 s", &met, 99.9);
+    hits("one way of six cut", &met, 99.9);
     for node in &net.nodes {
         has_all(node, &met);
     }

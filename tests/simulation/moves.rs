@@ -4,9 +4,10 @@ use crate::client::Client;
 use crate::digests;
 use crate::plans::coordinator;
 use crate::run::{Plan, ask, wait_until_settled};
-use crate::world::{LINK_IDLE_MS, World, id};
+use crate::world::{World, id};
 use ringcached::cluster::RingPhase;
 use ringcached::item::{HashedKey, Key};
+use ringcached::limits::PEER_IDLE_MS;
 use ringcached::ring::NodeId;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -45,7 +46,7 @@ fn stat(world: &mut World, name: &str) -> u64 {
 fn part(world: &mut World) {
     world.cut(0, 1);
     world.cut(1, 0);
-    let until = world.now_ms() + LINK_IDLE_MS + 10;
+    let until = world.now_ms() + PEER_IDLE_MS + 10;
     while world.now_ms() < until {
         world.step();
     }
@@ -68,7 +69,7 @@ fn a_move_that_is_broken_off_is_begun_again() {
             assert_eq!(writer.begin(&mut world, &set), None, "one copy is no quorum of two");
             writers.push(writer);
         }
-        let until = world.now_ms() + LINK_IDLE_MS + 10;
+        let until = world.now_ms() + PEER_IDLE_MS + 10;
         while world.now_ms() < until {
             world.step();
             for writer in &mut writers {
@@ -103,14 +104,14 @@ fn what_a_copy_missed_does_not_wait_for_a_node_that_is_filled() {
     let kept = keys(&world, [0, 1]);
     store(&mut world, &kept, &"x".repeat(VALUE_BYTES));
     world.cut_links(0, 2);
-    let until = world.now_ms() + LINK_IDLE_MS + 10;
-    while world.now_ms() < until {
-        world.step();
-    }
     let missed = keys(&world, [0, 2]);
     for key in &missed {
         let set = format!("set {key} 0 0 1\r\ny\r\n");
         assert_eq!(Client::new(0).begin(&mut world, &set), None, "one copy is no quorum of two");
+    }
+    let until = world.now_ms() + PEER_IDLE_MS + 10;
+    while world.now_ms() < until {
+        world.step();
     }
     world.kill(1);
     world.start(1, true);
@@ -225,7 +226,7 @@ fn a_move_that_is_paused_waits_and_goes_on() {
         let items_sent =
             || moves.progress().into_iter().find(|it| it.to == id(1)).map(|it| it.items);
         world.kill(1);
-        let until = world.now_ms() + LINK_IDLE_MS + 10;
+        let until = world.now_ms() + PEER_IDLE_MS + 10;
         while world.now_ms() < until {
             world.step();
         }

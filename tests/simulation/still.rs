@@ -111,6 +111,24 @@ fn a_flush_is_done_once_all_that_are_live_have_heard_of_it() {
     }
 }
 
+/// The write is stored, so an error would leave a lock taken that its client does not know of.
+#[test]
+fn a_write_outlasts_the_stall_of_a_replica() {
+    // The replica is declared down; or it continues before that.
+    for (gossip, stall_ms) in [(GossipConfig::lan(), 20_000), (GossipConfig::wan(), 4000)] {
+        for seed in 0..8 {
+            let mut world = World::at_distance(seed, &THREE, 0, gossip.clone());
+            wait_until_settled(&mut world, seed, "at the start");
+            let mut keys = (0..100).map(|number| format!("key-{number}"));
+            let key = keys.find(|key| owners(&world, key)[..2] == [1, 2]).unwrap();
+            world.pause(2, stall_ms);
+            let add = format!("add {key} 0 0 1\r\nx\r\n");
+            let answer = ask(&mut world, &mut Client::new(seed as usize % 2), &add);
+            assert_eq!(answer, "STORED\r\n", "seed {seed}, a stall of {stall_ms} ms");
+        }
+    }
+}
+
 /// Nodes that hear that it joins take over its slots, and accept no more copies from it.
 #[test]
 fn who_stood_still_joins_again_when_all_that_it_had_begun_has_ended() {

@@ -3,13 +3,14 @@
 use crate::FIVE;
 use crate::client::{BatchResult, Client};
 use crate::run::{Plan, advance, ask, wait_until_settled};
-use crate::world::{LINK_IDLE_MS, World, id};
+use crate::world::{World, id};
 use ringcached::cluster::NodeState;
+use ringcached::limits::PEER_IDLE_MS;
 use std::collections::BTreeSet;
 
 /// How long until a missing link counts, including the idle timeout of the last one: twice the time
 /// in which a death is noticed, and a little more.
-const UNTIL_MS: u64 = LINK_IDLE_MS + 6800 + 500;
+const UNTIL_MS: u64 = PEER_IDLE_MS + 6800 + 500;
 
 const UNREACHABLE: &str = "SERVER_ERROR no link to the node that keeps this key\r\n";
 

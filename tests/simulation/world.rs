@@ -11,6 +11,7 @@ use ringcached::cluster::{
 };
 use ringcached::item::{Timestamp, Version};
 use ringcached::lab::Random;
+use ringcached::limits::PEER_IDLE_MS;
 use ringcached::net::gossip::{Agent, ClusterTime, GossipConfig};
 use ringcached::net::peers::Link;
 use ringcached::node::{
@@ -34,9 +35,6 @@ const START_MS: u64 = 1_800_000_000_000;
 
 /// How often a node checks its clock by itself.
 const TICK_MS: u64 = 5;
-
-/// A link without traffic ends after this time.
-pub(crate) const LINK_IDLE_MS: u64 = 3000;
 
 /// A packet sealed longer ago than this is rejected.
 const SEALED_MS: u64 = 60_000;
@@ -416,7 +414,7 @@ impl World {
     pub(crate) fn pause(&mut self, number: usize, ms: u64) {
         self.trace(&format!("node-{number} stands still for {ms} ms"));
         self.nodes[number].paused_until = self.now_ms() + ms;
-        if ms > LINK_IDLE_MS {
+        if ms > PEER_IDLE_MS {
             for other in 0..self.nodes.len() {
                 self.end_link_later(other, number, false);
                 self.end_link_later(number, other, false);
@@ -429,7 +427,7 @@ impl World {
         let up = self.nodes[at].up.as_ref();
         if let Some(wire) = up.and_then(|up| up.links.get(&from)) {
             let number = wire.number;
-            let when = self.now_ms() + LINK_IDLE_MS;
+            let when = self.now_ms() + PEER_IDLE_MS;
             self.schedule(when, Delivery::Unlink { at, from, number, if_cut });
         }
     }
@@ -598,7 +596,7 @@ impl World {
                     return;
                 }
                 let (first, second) = generations;
-                if self.is_cut(one, other) {
+                if self.is_cut(one, other) || self.is_paused(other) {
                     let again = Delivery::Link { one, other, generations };
                     self.schedule(self.now_ms() + REDIAL_MS, again);
                 } else if !self.refuse_strangers(one, other) {

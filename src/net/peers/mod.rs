@@ -29,7 +29,7 @@ pub use liveness::ProcessWatch;
 pub use refusal::LinkRefusal;
 pub use renewal::PeerCertificates;
 
-use crate::limits::{FRAME_BYTES_MAX, PEER_CLOSE_MS};
+use crate::limits::{FRAME_BYTES_MAX, PEER_CLOSE_MS, PEER_IDLE_MS};
 use crate::ring::NodeId;
 use crate::wire::{BULK_LANE, Hello};
 use certificate::Proof;
@@ -143,7 +143,7 @@ impl LaneConfig {
             listen,
             outbox_bytes_max: 16 << 20,
             frame_bytes_max: 8 << 20,
-            idle_timeout: Duration::from_secs(3),
+            idle_timeout: Duration::from_millis(PEER_IDLE_MS),
             keep_alive: Duration::from_secs(1),
             segmentation_offload: true,
             socket_buffer_bytes: 4 << 20,

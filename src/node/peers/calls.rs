@@ -5,10 +5,6 @@ use crate::item::Timestamp;
 use crate::limits::CALLS_MAX;
 use std::sync::Arc;
 
-/// The deadline of a call. It is longer than the detection of a failed primary, so a client that
-/// retries after it reaches the next primary.
-pub(in crate::node) const CALL_MS: u64 = 5000;
-
 /// One call in flight.
 #[derive(Debug)]
 pub(in crate::node) struct Call {

@@ -3,7 +3,7 @@
 use super::active_batches::ActiveBatches;
 use super::batch::{CallBody, OutgoingBatch, OutgoingCall, SentBatch};
 use super::breaker::Breakers;
-use super::calls::{CALL_MS, Call};
+use super::calls::Call;
 use super::completion::{CallOutcome, Completion};
 use super::counters::{DigestCounters, FailoverCounters};
 use super::draining::DrainHandle;
@@ -20,7 +20,7 @@ use super::wait_times::WaitTimes;
 use super::wall_clocks::WallClocks;
 use crate::cluster::{ClusterView, NodeInfo};
 use crate::item::{HashedKey, Timestamp, Version};
-use crate::limits::{BREAKER_FAILURES, BUDGET_STEP_BYTES, TOMBSTONE_S};
+use crate::limits::{BREAKER_FAILURES, BUDGET_STEP_BYTES, CALL_MS, TOMBSTONE_S};
 use crate::lock::Locked;
 use crate::net::Reserved;
 use crate::net::peers::Link;

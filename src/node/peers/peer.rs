@@ -1,10 +1,11 @@
 //! One other node: the links to it and the calls in flight.
 
-use super::calls::{CALL_MS, Call, CallTable};
+use super::calls::{Call, CallTable};
 use super::completion::CallOutcome;
 use super::latency::PeerLatency;
 use super::reply_memory::ReplyShare;
 use crate::item::Timestamp;
+use crate::limits::CALL_MS;
 use crate::lock::Locked;
 use crate::net::peers::Link;
 use crate::ring::NodeId;

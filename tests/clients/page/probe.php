@@ -19,7 +19,7 @@ function probe(callable $read, callable $write): void
             }
             $failed++;
         }
-        fwrite(STDERR, json_encode([$arguments, $found, $expected]));
+        fwrite(STDERR, json_encode([$arguments, $found, $expected, error_get_last()['message'] ?? null]));
         exit(1);
     };
     for ($number = 0; $number < KEYS; $number++) {
