@@ -1,5 +1,6 @@
 //! Large values of other nodes: little of them is held in memory for a slow client.
 
+use crate::breaker::key_of;
 use crate::client::Client;
 use crate::run::{Plan, advance, ask, wait_until_settled};
 use crate::world::{World, id};
@@ -116,5 +117,29 @@ fn what_is_written_behind_large_reads_is_not_seen_by_them() {
             format!("{}STORED\r\nVALUE key 0 1\r\nz\r\nEND\r\nSTORED\r\n", old.repeat(20));
         let answer = ask(&mut world, &mut Client::new(node), &requests);
         assert!(answer == expected, "{} bytes instead of {}", answer.len(), expected.len());
+    }
+}
+
+/// Replies that did not fit are no sign that the primary has changed.
+#[test]
+fn reads_behind_large_ones_stay_with_the_primary_and_in_their_order() {
+    let (mut world, order) = world(&THREE);
+    let small = key_of(&world, order[0], order[1]);
+    let large = format!("VALUE key 0 {VALUE_BYTES}\r\n{}\r\nEND\r\n", "x".repeat(VALUE_BYTES));
+    for &node in &order {
+        for reads in 8..30 {
+            let mut client = Client::new(node);
+            ask(&mut world, &mut client, &format!("set {small} 0 0 3\r\nold\r\n"));
+            let before = values_read(&world);
+            let gets = "get key\r\n".repeat(reads);
+            let requests = format!("{gets}get {small}\r\nset {small} 0 0 3\r\nnew\r\n");
+            let answer = ask(&mut world, &mut client, &requests);
+            let rest = answer.strip_prefix(&large.repeat(reads)).expect("all large values");
+            let expected = format!("VALUE {small} 0 3\r\nold\r\nEND\r\nSTORED\r\n");
+            assert_eq!(rest, expected, "behind {reads} reads at {node}");
+            assert_eq!(values_read(&world) - before, reads as u64 + 1, "{reads} reads at {node}");
+        }
+        let stats = ask(&mut world, &mut Client::new(node), "stats cluster\r\n");
+        assert!(stats.contains("STAT reads_hedged 0\r\n"), "{stats}");
     }
 }
