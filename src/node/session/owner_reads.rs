@@ -19,8 +19,8 @@ impl Session {
         let Some(owners) = self.router.majority(hash) else {
             return ReplyState::Retry(Box::new(retry));
         };
-        let write_ack = self.router.write_ack();
-        let quorum = ReadQuorum { answers: owners.len() as u8, write_ack, unreachable: 0 };
+        let asked = owners.len() as u8;
+        let quorum = ReadQuorum::new(self.router.write_ack(), asked, asked, 0);
         let mut read = MultiOwnerRead::new(self.router.slot(hash), quorum, true, retry);
         // If this node is among the owners, it is the first, so a failure here means that no other
         // node has been asked.
@@ -44,10 +44,7 @@ impl Session {
         }
         // A joining owner answers no reads until its slots are transferred, which takes too long to
         // wait for.
-        let answers = required.saturating_sub(joining).max(1);
-        let unreachable = owners.iter().filter(|&&owner| self.router.is_unreachable(owner));
-        let unreachable = unreachable.count() as u8;
-        Some(self.ask_some(hash, (&owners, answers, unreachable), retry))
+        Some(self.ask_some(hash, &owners, required.saturating_sub(joining).max(1), retry))
     }
 
     /// Reads this node's own copy while it is the primary without a valid lease. Returns none if a
@@ -60,18 +57,14 @@ impl Session {
         let is_enough = self.router.write_ack().required_read_answers(others) == 1;
         let mut owners = self.router.readable_owners_except(hash, None).owners;
         owners.retain(|&owner| is_enough && self.router.is_me(owner));
-        (!owners.is_empty()).then(|| self.ask_some(hash, (&owners, 1, 0), retry))
+        (!owners.is_empty()).then(|| self.ask_some(hash, &owners, 1, retry))
     }
 
     /// Asks the given owners, of which `answers` have to answer.
-    fn ask_some(
-        &self,
-        hash: KeyHash,
-        (owners, answers, unreachable): (&[NodeId], u8, u8),
-        retry: &Retry,
-    ) -> ReplyState {
-        let write_ack = self.router.write_ack();
-        let quorum = ReadQuorum { answers, write_ack, unreachable };
+    fn ask_some(&self, hash: KeyHash, owners: &[NodeId], answers: u8, retry: &Retry) -> ReplyState {
+        let unreachable = owners.iter().filter(|&&owner| self.router.is_unreachable(owner));
+        let (asked, unreachable) = (owners.len() as u8, unreachable.count() as u8);
+        let quorum = ReadQuorum::new(self.router.write_ack(), answers, asked, unreachable);
         self.counters().reads_hedged.add(u64::from(!retry.too_few_answers));
         let slot = self.router.slot(hash);
         let mut read = MultiOwnerRead::new(slot, quorum, false, retry.clone());

@@ -36,13 +36,19 @@ pub(super) struct MultiOwnerRead {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ReadQuorum {
     /// The number of answers that are needed, as far as it is known. Each answer may raise it.
-    pub(super) answers: u8,
-    pub(super) write_ack: WriteAck,
+    answers: u8,
+    write_ack: WriteAck,
+    asked: u8,
     /// How many of the asked owners are unreachable. The read does not wait for them.
-    pub(super) unreachable: u8,
+    unreachable: u8,
 }
 
 impl ReadQuorum {
+    /// A quorum of `answers` among the `asked` owners, of which some may be `unreachable`.
+    pub(super) fn new(write_ack: WriteAck, answers: u8, asked: u8, unreachable: u8) -> Self {
+        Self { answers, write_ack, asked, unreachable }
+    }
+
     /// Raises the number if the answering owner knows of more owners. One of them may have died,
     /// and this node may have noticed earlier, or before its last writes were recovered.
     fn raise(&mut self, answer: OwnerAnswer) {
@@ -52,8 +58,9 @@ impl ReadQuorum {
 
     /// How many more answers are needed after this many.
     fn missing(self, answers: usize) -> usize {
-        let needed = usize::from(self.answers.saturating_sub(self.unreachable)).max(1);
-        needed.saturating_sub(answers)
+        // An unreachable owner is excused only if no other one can answer in its place.
+        let excused = self.unreachable.saturating_sub(self.asked.saturating_sub(self.answers));
+        usize::from(self.answers.saturating_sub(excused)).max(1).saturating_sub(answers)
     }
 }
 
@@ -174,13 +181,25 @@ mod tests {
     use std::task::Waker;
 
     #[test]
+    fn a_quorum_shrinks_only_if_too_few_owners_are_reachable() {
+        let needed = |answers, asked, unreachable| {
+            ReadQuorum::new(WriteAck::Quorum, answers, asked, unreachable).missing(0)
+        };
+        assert_eq!(needed(2, 3, 1), 2, "the two others can answer");
+        assert_eq!(needed(2, 2, 1), 1);
+        assert_eq!(needed(3, 4, 2), 2);
+        assert_eq!(needed(2, 2, 2), 1, "no answer is no read");
+        assert_eq!(needed(2, 1, 0), 2, "the last writes of a dead owner are still to come");
+    }
+
+    #[test]
     fn a_read_with_too_few_answers_sleeps_until_the_primary_answers() {
         let now = Timestamp::from_unix_ms(START_MS);
         let shared = node_of(&[NodeId(1)], &Arc::new(AtomicU64::new(START_MS)));
         let mut session = Session::new(&shared, 0);
         let kind = RequestKind { reads: true, ..RequestKind::WRITE };
         let retry = Retry::new(Protocol::Text, b"get k\r\n".to_vec(), kind);
-        let quorum = ReadQuorum { answers: 2, write_ack: WriteAck::Quorum, unreachable: 0 };
+        let quorum = ReadQuorum::new(WriteAck::Quorum, 2, 2, 0);
         let mut read = MultiOwnerRead::new(0, quorum, false, retry);
         read.add(NodeId(2), OwnerAnswer { version: Version(1), owners: 3 }, b"END\r\n".to_vec());
         // The first round is over: its other call has failed. The second one asks the primary.
