@@ -368,3 +368,19 @@ fn own_copies_that_wait_for_others_are_few() {
     let most = BATCH_BYTES_HIGH.div_ceil(value.len()) * "get key\r\n".len();
     assert!(progress.used > 0 && progress.used <= most, "{} bytes", progress.used);
 }
+
+/// The nearest copy cannot grant it, and passes the read on to the primary.
+#[test]
+fn a_recache_is_granted_through_every_node() {
+    let mut world = world(&Plan { zones: 3, ..FIVE_BY_NEAREST });
+    for (node, key) in (0..5).flat_map(|node| (0..20).map(move |key| (node, key))) {
+        let mut client = Client::new(node);
+        let mut read_stale = || {
+            ask(&mut world, &mut client, &format!("set k{key} 0 0 1\r\nx\r\nmd k{key} I\r\n"));
+            ask(&mut world, &mut client, &format!("mg k{key}\r\n"))
+        };
+        // The network delays some frames for so long that a read is hedged, and grants nothing.
+        let answers = [(); 3].map(|()| read_stale());
+        assert!(answers.contains(&"HD X W\r\n".into()), "k{key} at {node}: {answers:?}");
+    }
+}

@@ -300,7 +300,9 @@ impl PendingReply {
             CallProgress::Ended(outcome) => outcome.replies(),
         };
         let retry = |silent_primary, at_once| {
-            let not_primary = replies.and_then(|it| it.get(at.request)) == Some(Reply::NotPrimary);
+            // A replica says so too, of a read that only the primary may answer.
+            let reply = replies.and_then(|it| it.get(at.request));
+            let not_primary = primary.is_some() && reply == Some(Reply::NotPrimary);
             let request = Retry::new(protocol, bytes.to_vec(), kind);
             ReplyState::Retry(Box::new(Retry { silent_primary, at_once, not_primary, ..request }))
         };
