@@ -1,6 +1,7 @@
 //! Nodes that gossip reaches, but links do not.
 
 use crate::FIVE;
+use crate::breaker::key_of;
 use crate::client::{BatchResult, Client};
 use crate::run::{Plan, advance, ask, wait_until_settled};
 use crate::world::{World, id};
@@ -177,4 +178,19 @@ fn a_node_that_has_no_link_to_one_says_so_at_once() {
     world.heal();
     advance(&mut world, 1000);
     all_works_at(&mut world, &[0, 1, 2]);
+}
+
+/// The read goes to the replica, which is silent. The link to the primary returns for the write.
+#[test]
+fn a_write_that_is_sent_again_waits_for_an_earlier_read_of_its_key() {
+    let mut world = world(&Plan::USUAL);
+    let key = key_of(&world, 1, 2);
+    ask(&mut world, &mut Client::new(0), &format!("set {key} 0 0 3\r\nold\r\n"));
+    world.cut_links(0, 1);
+    advance(&mut world, PEER_IDLE_MS + 10);
+    world.pause(2, 20_000);
+    world.heal();
+    let requests = format!("get {key}\r\nset {key} 0 0 3\r\nnew\r\n");
+    let answer = ask(&mut world, &mut Client::new(0), &requests);
+    assert_eq!(answer, format!("VALUE {key} 0 3\r\nold\r\nEND\r\nSTORED\r\n"));
 }

@@ -172,7 +172,8 @@ impl Session {
             | Route::WritesRefused
             | Route::OwnersDown => ReplyState::Retry(Box::new(retry())),
         };
-        self.pending().push(PendingReply { counted, info, ..PendingReply::new(from, from, state) });
+        let reply = PendingReply::new(from, from, state);
+        self.pending().push(PendingReply { key: Some(hash), counted, info, ..reply });
     }
 
     /// The end of a request for a key that no node will answer for.

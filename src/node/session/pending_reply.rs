@@ -13,7 +13,7 @@ use crate::node::command::accounting::CountedRequest;
 use crate::node::peers::batch::{RequestRef, SentBatch};
 use crate::node::peers::completion::{CallOutcome, CallSet, Completion};
 use crate::node::router::Router;
-use crate::ring::NodeId;
+use crate::ring::{KeyHash, NodeId};
 use crate::wire::Reply;
 use smallvec::SmallVec;
 use std::sync::Arc;
@@ -30,6 +30,8 @@ pub(super) struct PendingReply {
     /// The index of the round of its batch whose calls the reply waits for.
     pub(super) round: usize,
     pub(super) state: ReplyState,
+    /// The key of a request that may have to be sent again.
+    pub(super) key: Option<KeyHash>,
     /// The call to the primary, if other owners were asked since. The primary may only be slow, and
     /// its answer still counts.
     pub(super) primary_call: Option<(usize, RequestRef)>,
@@ -120,7 +122,17 @@ impl PendingReply {
     /// A pending reply of the first round that replaces these bytes of the output.
     pub(super) fn new(from: usize, to: usize, state: ReplyState) -> Self {
         let (counted, info, is_forwarded) = (CountedRequest::Nothing, None, state.asks_others());
-        Self { from, to, round: 0, state, primary_call: None, counted, is_forwarded, info }
+        Self {
+            from,
+            to,
+            round: 0,
+            state,
+            key: None,
+            primary_call: None,
+            counted,
+            is_forwarded,
+            info,
+        }
     }
 
     /// Whether the request is a write that has not finished.
@@ -133,6 +145,15 @@ impl PendingReply {
             | ReplyState::Failed { .. }
             | ReplyState::Finished(_)
             | ReplyState::FinishedByPeer(_) => false,
+        }
+    }
+
+    /// Whether a request that is sent to the primary in this round could execute before this one.
+    pub(super) fn can_be_overtaken_in(&self, round: usize) -> bool {
+        match self.state {
+            ReplyState::Retry(_) | ReplyState::Quorum(_) => true,
+            ReplyState::Forwarded(..) => self.round != round,
+            _ => false,
         }
     }
 

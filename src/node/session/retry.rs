@@ -14,7 +14,9 @@ use crate::node::command::accounting::Accounting;
 use crate::node::observe::latency::RequestPath;
 use crate::node::peers::reply_memory::ReplyShare;
 use crate::node::router::Route;
+use crate::ring::KeyHash;
 use crate::wire::ExecuteAs;
+use std::collections::BTreeSet;
 use std::task::Waker;
 
 /// Milliseconds between two attempts while the nodes do not agree on the primary.
@@ -27,6 +29,27 @@ const RING_CHANGE_PAUSE_MS: u64 = 1;
 /// Milliseconds between two attempts if too few owners have answered: the missing ones are slow or
 /// dead.
 const FEW_ANSWERS_PAUSE_MS: u64 = 25;
+
+/// The keys of a batch's earlier requests that have not executed yet, and are not in the messages
+/// that go out now.
+#[derive(Default)]
+struct EarlierRequests {
+    all: BTreeSet<KeyHash>,
+    writes: BTreeSet<KeyHash>,
+}
+
+impl EarlierRequests {
+    fn add(&mut self, reply: &PendingReply) {
+        self.all.extend(reply.key);
+        self.writes.extend(reply.key.filter(|_| reply.writes()));
+    }
+
+    /// Whether a request has to wait for one of them: they have one key, and either writes.
+    fn hold_back(&self, reply: &PendingReply) -> bool {
+        let conflicts = if reply.writes() { &self.all } else { &self.writes };
+        reply.key.is_some_and(|key| conflicts.contains(&key))
+    }
+}
 
 impl Session {
     /// Ends the batch: sends its messages to other nodes, and waits if any reply depends on them.
@@ -200,30 +223,34 @@ impl Session {
         };
         let limit = if share == ReplyShare::Single { 1 } else { pending.backlog.max_retries };
         let (mut wrote, mut sent, mut is_full) = (false, 0, false);
-        let blocked_from = pending.backlog.blocked_from;
+        let (blocked_from, mut earlier) =
+            (pending.backlog.blocked_from, EarlierRequests::default());
         for (index, reply) in pending.replies.iter_mut().enumerate().take(blocked_from) {
-            let ReplyState::Retry(retry) = &reply.state else {
-                wrote |= reply.writes();
-                continue;
-            };
-            wrote |= !retry.kind.reads;
-            pending.local_part.keep_request(&retry.bytes);
-            if !is_pause_over && !retry.at_once {
-                continue;
+            wrote |= reply.writes();
+            if let ReplyState::Retry(retry) = &reply.state {
+                pending.local_part.keep_request(&retry.bytes);
+                let is_due = is_pause_over || retry.at_once;
+                if is_due && is_timed_out {
+                    reply.state =
+                        ReplyState::failed(FailureReason::TimedOut, retry.request(), retry.kind);
+                } else if is_due && is_full {
+                    pending.backlog.blocked_from = index;
+                    break;
+                } else if is_due
+                    && !earlier.hold_back(reply)
+                    && let Some(state) = self.retry_request(retry, !wrote)
+                {
+                    sent += 1;
+                    is_full = state.requests_of_call() >= limit
+                        || sent >= limit.saturating_mul(REPLIES_AT_ONCE)
+                        || self.is_outgoing_full();
+                    reply.is_forwarded |= state.asks_others();
+                    (reply.state, reply.round) = (state, round);
+                }
             }
-            if is_timed_out {
-                reply.state =
-                    ReplyState::failed(FailureReason::TimedOut, retry.request(), retry.kind);
-            } else if is_full {
-                pending.backlog.blocked_from = index;
-                break;
-            } else if let Some(state) = self.retry_request(retry, !wrote) {
-                sent += 1;
-                is_full = state.requests_of_call() >= limit
-                    || sent >= limit.saturating_mul(REPLIES_AT_ONCE)
-                    || self.is_outgoing_full();
-                reply.is_forwarded |= state.asks_others();
-                (reply.state, reply.round) = (state, round);
+            // Reads alone may execute in any order.
+            if pending.wrote && reply.can_be_overtaken_in(round) {
+                earlier.add(reply);
             }
         }
         let mut batch = std::mem::take(&mut *self.router.batch());
@@ -286,5 +313,35 @@ impl Session {
             let at = self.router.ask_primary((primary, hash), protocol, kind.reads, &[bytes]);
             Some(ReplyState::Forwarded(at, kind))
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::node::session::forwarded_request::RequestKind;
+    use crate::node::test_nodes::{START_MS, node_of};
+    use crate::ring::NodeId;
+    use std::sync::Arc;
+    use std::sync::atomic::AtomicU64;
+
+    #[test]
+    fn a_retry_without_a_pause_overtakes_no_write_of_its_key() {
+        let shared = node_of(&[NodeId(1)], &Arc::new(AtomicU64::new(START_MS)));
+        let (session, mut pending) = (Session::new(&shared, 0), PendingBatch::new(shared.now()));
+        for (key, at_once) in [("k", false), ("k", true), ("other", true)] {
+            let request = format!("delete {key}\r\n").into_bytes();
+            let retry =
+                Retry { at_once, ..Retry::new(Protocol::Text, request, RequestKind::WRITE) };
+            let reply = PendingReply::new(0, 0, ReplyState::Retry(Box::new(retry)));
+            let key = Some(KeyHash::new(session.router.seed(), key.as_bytes()));
+            pending.push(PendingReply { key, ..reply });
+        }
+        let mut waiting_after = |is_pause_over| {
+            session.retry_pending(&mut pending, is_pause_over);
+            pending.replies.iter().map(PendingReply::must_be_retried).collect::<Vec<_>>()
+        };
+        assert_eq!(waiting_after(false), [true, true, false]);
+        assert_eq!(waiting_after(true), [false; 3]);
     }
 }
