@@ -5,7 +5,7 @@ use crate::client::Client;
 use crate::run::{Plan, advance, ask, wait_until_settled};
 use crate::world::{World, id};
 use crate::{FIVE_BY_QUORUM, THREE};
-use ringcached::limits::{BATCH_BYTES_HIGH, REPLY_BYTES_HIGH};
+use ringcached::limits::{BATCH_BYTES_HIGH, KEY_BYTES_MAX, REPLY_BYTES_HIGH};
 use ringcached::net::{ConnectionHandler, Next, Output};
 use ringcached::node::Session;
 
@@ -141,5 +141,21 @@ fn reads_behind_large_ones_stay_with_the_primary_and_in_their_order() {
         }
         let stats = ask(&mut world, &mut Client::new(node), "stats cluster\r\n");
         assert!(stats.contains("STAT reads_hedged 0\r\n"), "{stats}");
+    }
+}
+
+#[test]
+fn a_value_that_is_too_large_deletes_the_old_one_through_every_node() {
+    let (mut world, order) = world(&THREE);
+    let (key, large) = ("k".repeat(KEY_BYTES_MAX), "x".repeat(1 << 20));
+    for node in order {
+        let mut client = Client::new(node);
+        assert_eq!(
+            ask(&mut world, &mut client, &format!("set {key} 0 0 1\r\nx\r\n")),
+            "STORED\r\n"
+        );
+        let requests = format!("set {key} 0 0 {}\r\n{large}\r\nget {key}\r\n", large.len());
+        let answer = ask(&mut world, &mut client, &requests);
+        assert_eq!(answer, "SERVER_ERROR object too large for cache\r\nEND\r\n", "at {node}");
     }
 }

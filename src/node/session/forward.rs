@@ -11,14 +11,12 @@ use super::pending_reply::{AwaitedAcks, PendingReply, ReplyState};
 use super::state::Session;
 use crate::item::HashedKey;
 use crate::memcache::text::{Command, Read, reply};
-use crate::memcache::{ItemRequest, Protocol};
+use crate::memcache::{ItemRequest, Protocol, binary};
 use crate::net::Output;
 use crate::node::command::accounting::CountedRequest;
 use crate::node::router::Route;
 use crate::ring::{KeyHash, NodeId};
 use crate::wire::ExecuteAs;
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 
 impl Session {
     /// Routes a request. Returns false if this node is to execute it as the primary. Otherwise the
@@ -98,10 +96,9 @@ impl Session {
         if route == Route::Local {
             return false;
         }
-        // A binary key may hold bytes that a text line cannot.
-        let key = STANDARD.encode(key.bytes());
-        let line = [b"md ", key.as_bytes(), b" b q", reply::CRLF];
-        self.forward((route, hash), (Protocol::Text, RequestKind::SILENT_WRITE), &line, out);
+        // Only the binary protocol can name every key.
+        let request = [&binary::quiet_delete(key.key), key.bytes()];
+        self.forward((route, hash), (Protocol::Binary, RequestKind::SILENT_WRITE), &request, out);
         true
     }
 
