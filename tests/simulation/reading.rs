@@ -384,3 +384,17 @@ fn a_recache_is_granted_through_every_node() {
         assert!(answers.contains(&"HD X W\r\n".into()), "k{key} at {node}: {answers:?}");
     }
 }
+
+/// The first read goes to copies, which pass it on. The second follows a write, so it goes to the
+/// primary at once.
+#[test]
+fn the_first_read_of_a_pipeline_gets_the_recache() {
+    let mut world = world(&FIVE_BY_QUORUM);
+    for node in 0..5 {
+        let mut client = Client::new(node);
+        ask(&mut world, &mut client, "set k 0 0 1\r\nx\r\nmd k I\r\n");
+        advance(&mut world, 100);
+        let answer = ask(&mut world, &mut client, "mg k\r\nms other 1\r\nx\r\nmg k\r\n");
+        assert_eq!(answer, "HD X W\r\nHD\r\nHD Z X\r\n", "at {node}");
+    }
+}

@@ -95,7 +95,9 @@ impl Session {
     #[inline]
     fn serve(&mut self, request: &ItemRequest<'_>, out: &mut Output) -> RequestStep {
         let (used, len) = (request.head_len, request.body_len());
-        if self.must_wait_for_reads(request.hash) && !request.reads() {
+        // A read that may win a recache is a write too, once it goes straight to the primary.
+        let writes = || !request.reads() || !request.never_writes() && self.has_pending_write();
+        if self.must_wait_for_reads(request.hash) && writes() {
             return RequestStep::FlushReplies(0);
         }
         // Each node refuses values that are too large without asking the primary.
