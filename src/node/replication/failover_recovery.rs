@@ -255,6 +255,11 @@ impl FailoverRecovery {
         }
     }
 
+    /// Whether this node still searches its memory for writes that other nodes wait for.
+    pub(in crate::node) fn is_scanning(&self) -> bool {
+        self.pass.as_ref().is_some_and(|pass| !pass.is_scanned && !pass.sent.are_full())
+    }
+
     /// Whether no recovery is in progress and no slot is held back.
     pub(in crate::node) fn is_idle(&self) -> bool {
         self.due.is_empty()

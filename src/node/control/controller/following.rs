@@ -228,8 +228,7 @@ impl Controller {
     /// Whether requests wait for a ring change: some slots have no primary, or not all nodes know
     /// the new one yet. After the hand-over limit this is false, because faster ticks would not
     /// help.
-    #[must_use]
-    pub fn is_handing_over(&self) -> bool {
+    pub(super) fn is_handing_over(&self) -> bool {
         let follower = &self.ring;
         let pending = follower.pending.as_ref().map(|pending| &pending.rings);
         let mut rings = follower.rings().into_iter().chain(pending);

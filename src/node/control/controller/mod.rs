@@ -440,6 +440,12 @@ impl Controller {
             && self.cluster.is_idle_until(until)
     }
 
+    /// Whether requests wait for the next ticks: in a hand-over, or in a failover recovery.
+    #[must_use]
+    pub fn is_urgent(&self) -> bool {
+        self.is_handing_over() || self.recovery.is_scanning()
+    }
+
     /// Takes the next action for the caller to carry out.
     pub fn poll_effect(&mut self) -> Option<ControlEffect> {
         self.effects.pop_front()

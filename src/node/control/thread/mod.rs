@@ -48,8 +48,8 @@ const TICK_IDLE: Duration = Duration::from_millis(25);
 const _: () = assert!(TICK_IDLE.as_millis() as u64 <= *HEDGE_MS.start());
 const _: () = assert!((TICK.as_millis() as u64) < LATE_CHECK_MS);
 
-/// How often the controller ticks during a hand-over, because requests wait for it.
-const TICK_IN_HAND_OVER: Duration = Duration::from_millis(1);
+/// How often the controller ticks while requests wait for it.
+const TICK_URGENT: Duration = Duration::from_millis(1);
 
 /// After a tick, the next one waits for this many times as long, within limits. In a large cluster a
 /// tick takes long, and links to other nodes need the thread too.
@@ -346,7 +346,7 @@ impl ControlLoop {
             tokio::select! {
                 () = inbox.wait() => {
                     self.handle_events();
-                    if self.controller.is_handing_over() && Instant::now() >= self.rest_until {
+                    if self.controller.is_urgent() && Instant::now() >= self.rest_until {
                         self.tick();
                     }
                 }
@@ -363,8 +363,8 @@ impl ControlLoop {
             self.run_effects();
             // A timer may be late by one short tick.
             let until = now().after_ms(TICK_IDLE.saturating_sub(TICK).as_millis() as u64);
-            let pause = match self.controller.is_handing_over() {
-                true => TICK_IN_HAND_OVER,
+            let pause = match self.controller.is_urgent() {
+                true => TICK_URGENT,
                 false if self.controller.is_idle_until(until) => TICK_IDLE,
                 false => TICK,
             };
@@ -402,7 +402,7 @@ impl ControlLoop {
         let began = Instant::now();
         self.check_seeds();
         log_failure(self.controller.handle_tick(now()));
-        let rest_max = if self.controller.is_handing_over() { TICK } else { TICK_IDLE };
+        let rest_max = if self.controller.is_urgent() { TICK } else { TICK_IDLE };
         self.rest_until = Instant::now() + (began.elapsed() * TICK_REST).min(rest_max);
     }
 
