@@ -2,7 +2,7 @@
 //! meanwhile, and nothing that their own batch wrote only later.
 
 use crate::client::Client;
-use crate::run::{Plan, ask, wait_until_settled};
+use crate::run::{Plan, advance, ask, wait_until_settled};
 use crate::world::{Delivery, World, id};
 use crate::{FIVE, FIVE_BY_NEAREST, FIVE_BY_QUORUM, THREE};
 use ringcached::cluster::{NodeState, ReadFrom};
@@ -126,6 +126,23 @@ fn a_write_outlasts_the_stall_of_a_replica() {
             let answer = ask(&mut world, &mut Client::new(seed as usize % 2), &add);
             assert_eq!(answer, "STORED\r\n", "seed {seed}, a stall of {stall_ms} ms");
         }
+    }
+}
+
+/// Among many nodes, one stall in nine is detected only after the primary's lease has ended.
+#[test]
+fn writes_go_on_soon_after_a_stalled_primary_is_declared_down() {
+    for seed in 0..20 {
+        let mut world =
+            World::at_distance(seed, &Plan { nodes: 8, ..THREE }, 0, GossipConfig::lan());
+        wait_until_settled(&mut world, seed, "at the start");
+        advance(&mut world, 500 + seed * 37);
+        let mut keys = (0..1000).map(|number| format!("key-{number}"));
+        let key = keys.find(|key| owners(&world, key)[..2] == [2, 1]).unwrap();
+        world.pause(2, 30_000);
+        let (from, set) = (world.now_ms(), format!("set {key} 0 0 1\r\nx\r\n"));
+        while ask(&mut world, &mut Client::new(0), &set) != "STORED\r\n" {}
+        assert!(world.now_ms() < from + 4000, "seed {seed}: {} ms", world.now_ms() - from);
     }
 }
 

@@ -7,6 +7,10 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{PoisonError, RwLock, RwLockWriteGuard};
 
+/// A failure may be detected this fraction of a term after the end of a lease, and the next primary
+/// still takes over at once. The holder pauses that much longer, so it has a full term to learn of it.
+pub(super) const LATE_DETECTION: u32 = 4;
+
 /// The leases that other nodes have granted to this one. All workers read them.
 #[derive(Debug, Default)]
 pub(in crate::node) struct HeldLeases {
@@ -43,13 +47,14 @@ impl HeldLeases {
     fn owners_hold(&self, view: &ClusterView, hash: KeyHash, me: NodeId, now: Timestamp) -> bool {
         let leases = self.leases.read().unwrap_or_else(PoisonError::into_inner);
         let term_ms = self.term_ms.load(Ordering::Relaxed);
+        let pause_ms = term_ms + term_ms / u64::from(LATE_DETECTION);
         let in_minority = self.in_minority.load(Ordering::Relaxed);
         view.successors(hash, me).iter().all(|node| match leases.get(node) {
-            // The node granted nothing for a full term after its last lease. If it had taken over,
+            // The node granted nothing for over a term after its last lease. If it had taken over,
             // this node would know by now, as it sees the majority. So only the link between the
             // two is broken.
             Some(&PrimaryLease { until, .. }) => {
-                now < until || now >= until.after_ms(term_ms) && !in_minority
+                now < until || now >= until.after_ms(pause_ms) && !in_minority
             }
             None => false,
         })

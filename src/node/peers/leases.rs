@@ -4,15 +4,16 @@
 //! A primary with leases from all other owners of a key may answer for the key alone. No other node
 //! executes for the key yet, even if this node is already considered down and does not know it. The
 //! primary renews its leases long before they end. If a live owner grants no lease, the primary
-//! stops serving the slots that both of them own. It resumes one lease term later if it sees the
-//! majority, because then only the link between the two is broken.
+//! stops serving the slots that both of them own. It resumes a term and a quarter later if it sees
+//! the majority, because then only the link between the two is broken.
 //!
 //! A lease lasts as long as it takes to detect a failure. When another owner fails, the primary
 //! learns of it before the lease ends, and goes on alone. When the primary fails, the next primary
-//! learns of it shortly before it may take over.
+//! learns of it shortly before it may take over, or within that quarter.
 
 use super::ClusterPeers;
 use super::completion::{CallOutcome, Completion};
+use super::held_leases::LATE_DETECTION;
 use crate::item::Timestamp;
 use crate::ring::NodeId;
 use std::collections::BTreeMap;
@@ -34,11 +35,18 @@ const TERM_MAX: Duration = Duration::from_secs(60);
 pub(in crate::node) struct PrimaryLeases {
     cluster: Arc<ClusterPeers>,
     term: Duration,
-    /// The end of the last lease granted to each node.
-    granted: BTreeMap<NodeId, Timestamp>,
+    /// The last lease granted to each node.
+    granted: BTreeMap<NodeId, GrantedLease>,
     requested: BTreeMap<NodeId, RequestedLease>,
     /// Nodes that are down, and the time before which this node must not take over their slots.
     blocked: BTreeMap<NodeId, Timestamp>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct GrantedLease {
+    until: Timestamp,
+    /// If the holder is declared down before this time, it executes nothing for another term.
+    late_until: Timestamp,
 }
 
 /// The last lease request to one node.
@@ -59,17 +67,20 @@ impl PrimaryLeases {
 
     /// Grants a lease to a live node.
     pub(in crate::node) fn grant(&mut self, node: NodeId, term: Duration, now: Timestamp) {
-        let until = now + term.min(TERM_MAX);
-        let granted = self.granted.entry(node).or_insert(until);
-        *granted = until.max(*granted);
+        let term = term.min(TERM_MAX);
+        let until = now + term;
+        let lease = GrantedLease { until, late_until: until + term / LATE_DETECTION };
+        let granted = self.granted.entry(node).or_insert(lease);
+        *granted = lease.max(*granted);
     }
 
     /// Notes that a node is down. The node may still be alive and rely on a lease, from this node
     /// or from others. So its slots stay blocked until the lease has ended.
     pub(in crate::node) fn peer_down(&mut self, node: NodeId, now: Timestamp) {
-        // An expired lease proves nothing: the node may execute without one, see `owners_hold`.
-        let granted = self.granted.remove(&node).filter(|&until| until > now);
-        let until = granted.unwrap_or(now + self.term);
+        // A lease that has long expired proves nothing: the node may execute without one, see
+        // `owners_hold`.
+        let granted = self.granted.remove(&node).filter(|lease| lease.late_until > now);
+        let until = granted.map_or(now + self.term, |lease| lease.until);
         let blocked = self.blocked.entry(node).or_insert(until);
         *blocked = until.max(*blocked);
         self.requested.remove(&node);
@@ -215,7 +226,8 @@ mod tests {
         // The lease ends one term after its request.
         assert_eq!(holds(s(5.5)), [false, false]);
         // Only the link is broken: after a takeover this node would know of it.
-        assert_eq!(holds(s(9.5)), [true, true]);
+        assert_eq!(holds(s(10.4)), [false, false]);
+        assert_eq!(holds(s(10.5)), [true, true]);
     }
 
     #[test]
@@ -243,6 +255,16 @@ mod tests {
         leases.peer_down(OTHERS[1], s(10.0));
         assert!(!leases.may_take_over(s(13.9), |_| true));
         assert!(leases.may_take_over(s(14.0).after_ms(1), |_| true));
+    }
+
+    #[test]
+    fn a_failure_that_is_detected_a_little_late_costs_no_second_term() {
+        let (_, mut leases) = begin();
+        OTHERS.iter().for_each(|&node| leases.grant(node, TERM, s(1.0)));
+        leases.peer_down(OTHERS[0], s(5.9));
+        assert!(leases.may_take_over(s(5.9), |_| true));
+        leases.peer_down(OTHERS[1], s(6.0));
+        assert!(!leases.may_take_over(s(10.0), |_| true), "the node resumes within a term");
     }
 
     #[test]

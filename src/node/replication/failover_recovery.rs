@@ -115,7 +115,7 @@ impl FailoverRecovery {
         Self {
             newest_at_start_ms,
             router,
-            // As long as the primary respects a lease that was not renewed: see `HeldLeases`.
+            // About as long as the primary respects a lease that was not renewed: see `HeldLeases`.
             silence_max: 2 * detection_time,
             open_since: BTreeMap::new(),
             due: BTreeMap::new(),
