@@ -17,6 +17,7 @@ dead        All owners of some keys are killed.
 death       One of three nodes is killed, or stands still.
 replace     Nodes leave, and others come a moment later.
 restart     SIGTERM, and a start again.
+recovery    SIGTERM with three copies of many items, which the other owners search for the last writes.
 
 It takes root, `unshare`, `iptables` and libfaketime. Linux only.
 """
@@ -35,7 +36,7 @@ import soak
 from history import Connection
 from measure import Failed, note, table
 
-KEYS, LARGE = 300, 1_000_000
+KEYS, MANY, LARGE = 300, 3_000_000, 1_000_000
 HOUR_S = 3600
 
 
@@ -289,7 +290,25 @@ def restart(start):
     yield f"the same: moved by the other nodes, of {KEYS * 2 // 3 * 0.2:.0f} MB that it had", f"{(moved() - before) / 1e6:.0f} MB"
 
 
-PARTS = {part.__name__: part for part in (memory, partition, alone, full, clocks, dead, death, replace, restart)}
+def recovery(start):
+    cluster = start(nodes=3, copies=3)
+    first, *others = cluster.members
+    connection = Connection(first.client)
+    for base in range(0, MANY, 1000):
+        writes = b"".join(b"ms many-%d 1 q\r\nx\r\n" % key for key in range(base, base + 1000))
+        if connection.ask(writes + b"mn\r\n") != b"MN":
+            raise Failed("a value is refused while all is well")
+    connection.close()
+    # Writes of the last seconds would all be sent again.
+    time.sleep(12)
+    askers = [Asker(member, for_ever(write)) for member in others]
+    first.signal(signal.SIGTERM)
+    time.sleep(8)
+    askers = [asker.end() for asker in askers]
+    yield f"SIGTERM, three copies of {MANY:,} items: slowest write, failed writes", f"{slowest(askers)}, {share(askers)}"
+
+
+PARTS = {part.__name__: part for part in (memory, partition, alone, full, clocks, dead, death, replace, restart, recovery)}
 
 
 def measured(part, program):
