@@ -4,7 +4,7 @@ use super::state::Session;
 use super::timing::LocalPart;
 use crate::item::{Timestamp, UriEncoded};
 use crate::limits::KEY_BYTES_MAX;
-use crate::memcache::binary::Head;
+use crate::memcache::binary::{Head, REQUEST_MAGIC};
 use crate::memcache::text::{self, Command};
 use crate::memcache::{ItemRequest, Protocol, Tokens, line_of};
 use crate::node::observe::latency::RequestCounts;
@@ -63,7 +63,12 @@ impl Session {
     }
 
     fn log_slow(&self, times: SlowRequest, request: &[u8]) {
-        let (command, key) = describe(self.protocol.unwrap_or(Protocol::Text), request);
+        let protocol = match request.first() {
+            // Deletes that this node forwards by itself are binary, whatever the client speaks.
+            Some(&REQUEST_MAGIC) => Protocol::Binary,
+            _ => self.protocol.unwrap_or(Protocol::Text),
+        };
+        let (command, key) = describe(protocol, request);
         let address = self.client_address();
         let client = address.map_or_else(|| "unix".to_owned(), |address| address.to_string());
         self.shared().slow_log.add(SlowRequest { client, command, key, ..times });
