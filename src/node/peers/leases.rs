@@ -45,7 +45,7 @@ pub(in crate::node) struct PrimaryLeases {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct GrantedLease {
     until: Timestamp,
-    /// If the holder is declared down before this time, it executes nothing for another term.
+    /// Until this time, a holder that got the lease has at least a term of its pause left.
     late_until: Timestamp,
 }
 
