@@ -316,7 +316,7 @@ def measured(part, program):
     folder, clusters = Path(tempfile.mkdtemp(prefix="faults-")), []
 
     def start(nodes, copies=2, profile="local"):
-        options = argparse.Namespace(ringcached=program, seed=1, nodes=nodes, copies=copies, profile=profile)
+        options = argparse.Namespace(ringcached=program, seed=1, nodes=nodes, copies=copies, profile=profile, flags=[])
         for file in folder.iterdir():
             file.unlink()
         clusters.append(soak.Soak(options, folder))
