@@ -260,7 +260,8 @@ mod tests {
     #[test]
     fn a_failure_that_is_detected_a_little_late_costs_no_second_term() {
         let (_, mut leases) = begin();
-        OTHERS.iter().for_each(|&node| leases.grant(node, TERM, s(1.0)));
+        leases.grant(OTHERS[0], TERM, s(1.0));
+        leases.grant(OTHERS[1], TERM, s(1.0));
         leases.peer_down(OTHERS[0], s(5.9));
         assert!(leases.may_take_over(s(5.9), |_| true));
         leases.peer_down(OTHERS[1], s(6.0));
