@@ -12,6 +12,7 @@ import select
 import signal
 import subprocess
 import sys
+import time
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -160,6 +161,15 @@ def wait_until_ready(program):
     return any(line == "ready\n" for line in program.stdout)
 
 
+def wait_until_stopped(pid):
+    """Threads run on for a moment after the signal. A request that meets it may execute without a reply."""
+    deadline = time.monotonic() + PROGRAM_S_MAX
+    while any(stat.read_text().rsplit(") ", 1)[1][0] != "T" for stat in Path(f"/proc/{pid}/task").glob("*/stat")):
+        if time.monotonic() > deadline:
+            sys.exit("the node does not stop")
+        time.sleep(0.001)
+
+
 def result(client, program, slowest_ms_max):
     """Whether it worked, and what to say about it."""
     said = program.stdout.read().split()
@@ -188,8 +198,10 @@ def main():
     ready = [wait_until_ready(program) for *_, program in programs]
     node = os.pidfd_open(pid)
     os.kill(pid, signal.Signals[f"SIG{name}"])
+    if stalls:
+        wait_until_stopped(pid)
     # As the page says, memjs never ends a request that the node reads just before it dies.
-    if not stalls and not select.select([node], [], [], PROGRAM_S_MAX)[0]:
+    elif not select.select([node], [], [], PROGRAM_S_MAX)[0]:
         sys.exit("the node does not die")
     for (*_, program), is_ready in zip(programs, ready):
         if is_ready:
