@@ -1,6 +1,7 @@
 //! What clients read while a node is stalled, and after it continues: no value that was replaced
 //! meanwhile, and nothing that their own batch wrote only later.
 
+use crate::breaker::key_of;
 use crate::client::Client;
 use crate::run::{Plan, advance, ask, wait_until_settled};
 use crate::world::{Delivery, World, id};
@@ -119,8 +120,7 @@ fn a_write_outlasts_the_stall_of_a_replica() {
         for seed in 0..8 {
             let mut world = World::at_distance(seed, &THREE, 0, gossip.clone());
             wait_until_settled(&mut world, seed, "at the start");
-            let mut keys = (0..100).map(|number| format!("key-{number}"));
-            let key = keys.find(|key| owners(&world, key)[..2] == [1, 2]).unwrap();
+            let key = key_of(&world, 1, 2);
             world.pause(2, stall_ms);
             let add = format!("add {key} 0 0 1\r\nx\r\n");
             let answer = ask(&mut world, &mut Client::new(seed as usize % 2), &add);
@@ -137,11 +137,13 @@ fn writes_go_on_soon_after_a_stalled_primary_is_declared_down() {
             World::at_distance(seed, &Plan { nodes: 8, ..THREE }, 0, GossipConfig::lan());
         wait_until_settled(&mut world, seed, "at the start");
         advance(&mut world, 500 + seed * 37);
-        let mut keys = (0..1000).map(|number| format!("key-{number}"));
-        let key = keys.find(|key| owners(&world, key)[..2] == [2, 1]).unwrap();
+        let key = key_of(&world, 2, 1);
         world.pause(2, 30_000);
         let (from, set) = (world.now_ms(), format!("set {key} 0 0 1\r\nx\r\n"));
-        while ask(&mut world, &mut Client::new(0), &set) != "STORED\r\n" {}
+        while ask(&mut world, &mut Client::new(0), &set) != "STORED\r\n" {
+            world.step();
+            assert!(world.now_ms() < from + 4000, "seed {seed}: writes still fail");
+        }
         assert!(world.now_ms() < from + 4000, "seed {seed}: {} ms", world.now_ms() - from);
     }
 }
