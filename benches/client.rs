@@ -122,7 +122,8 @@ async fn read_by_ring(
     seed: u64,
     until: Instant,
 ) -> Result<u64, Failed> {
-    let (mut random, mut reads) = (Random::new(seed), 0);
+    let mut random = Random::new(seed);
+    let mut reads = 0;
     while Instant::now() < until {
         match batch {
             1 => drop(cache.get(key(&mut random)).await?.ok_or("a miss")?),
@@ -145,7 +146,8 @@ async fn read_from_any(
 ) -> Result<u64, Failed> {
     let mut stream = TcpStream::connect(node).await?;
     stream.set_nodelay(true)?;
-    let (mut random, mut reads) = (Random::new(seed), 0);
+    let mut random = Random::new(seed);
+    let mut reads = 0;
     let mut replies = vec![0; batch * REPLY_BYTES];
     while Instant::now() < until {
         let keys = (0..batch).map(|_| key(&mut random));
@@ -159,7 +161,8 @@ async fn read_from_any(
 
 /// Reads per second of CPU.
 async fn measure(cluster: &Cluster, cache: Option<&Client>, batch: usize) -> Result<f64, Failed> {
-    let (until, before) = (Instant::now() + ROUND, cluster.cpu());
+    let until = Instant::now() + ROUND;
+    let before = cluster.cpu();
     let mut tasks = JoinSet::new();
     for task in 0..TASKS {
         let seed = task as u64;
@@ -215,7 +218,8 @@ async fn count_near_reads() -> Result<(), Failed> {
         let before = cluster.reads()?;
         let mut tasks = JoinSet::new();
         for task in 0..TASKS {
-            let (cache, shares) = (cache.clone(), Arc::clone(&shares));
+            let cache = cache.clone();
+            let shares = Arc::clone(&shares);
             tasks.spawn(async move {
                 let mut random = Random::new((half * TASKS + task) as u64);
                 for _ in 0..READS / 2 / TASKS {
@@ -246,7 +250,8 @@ async fn compare() -> Result<(), Failed> {
     fill(&cache, 0..KEYS).await?;
     for (name, batch) in [("one key at a time", 1), ("16 keys at a time", 16)] {
         let mut ratios = Vec::new();
-        let (mut ours, mut plain) = (0.0, 0.0);
+        let mut ours = 0.0;
+        let mut plain = 0.0;
         for _ in 0..ROUNDS {
             ours = measure(&cluster, Some(&cache), batch).await?;
             plain = measure(&cluster, None, batch).await?;
@@ -265,7 +270,8 @@ async fn compare() -> Result<(), Failed> {
 
 /// The nanoseconds of a read, if one follows the other.
 async fn time_reads(cache: &Client, reads: u32) -> Result<f64, Failed> {
-    let (mut random, began) = (Random::new(1), Instant::now());
+    let mut random = Random::new(1);
+    let began = Instant::now();
     for _ in 0..reads {
         cache.get(key(&mut random)).await?.ok_or("a miss")?;
     }
@@ -278,7 +284,8 @@ async fn compare_local_node() -> Result<(), Failed> {
         node.set(format!("key-{number:08}"), VALUE, None).await?;
     }
     let client = Client::connect([node.address().to_string()]).await?;
-    let (mut in_place, mut by_connection) = (Vec::new(), Vec::new());
+    let mut in_place = Vec::new();
+    let mut by_connection = Vec::new();
     for _ in 0..ROUNDS {
         in_place.push(time_reads(&node, 1_000_000).await?);
         by_connection.push(time_reads(&client, 20_000).await?);

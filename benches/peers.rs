@@ -91,7 +91,8 @@ fn node(id: u64, segmentation_offload: bool) -> Node {
     let mut config = LaneConfig::new(identity, hello, "127.0.0.1:0".parse().unwrap());
     config.segmentation_offload = segmentation_offload;
     let (linked, links) = channel();
-    let (came, answered) = (AtomicU64::new(0), AtomicU64::new(0));
+    let came = AtomicU64::new(0);
+    let answered = AtomicU64::new(0);
     let echo = Arc::new(Echo { came, answered, links: Mutex::new(linked) });
     let (ready, started) = channel();
     let (end, ended) = oneshot::channel::<()>();
@@ -122,15 +123,20 @@ fn cpu_us() -> u64 {
 }
 
 fn measure(in_flight: u64, segmentation_offload: bool, time: Duration) {
-    let (one, two) = (node(1, segmentation_offload), node(2, segmentation_offload));
+    let one = node(1, segmentation_offload);
+    let two = node(2, segmentation_offload);
     one.peers.add_peer(NodeId(2), 0, two.peers.local_addr(), 1);
     let link = one.links.recv_timeout(Duration::from_secs(10)).unwrap();
     send(&link, in_flight);
     std::thread::sleep(time / 4);
     let done = || one.echo.came.load(Ordering::Relaxed);
-    let (before, cpu, began) = (done(), cpu_us(), Instant::now());
+    let before = done();
+    let cpu = cpu_us();
+    let began = Instant::now();
     std::thread::sleep(time);
-    let (requests, cpu, took) = (done() - before, cpu_us() - cpu, began.elapsed());
+    let requests = done() - before;
+    let cpu = cpu_us() - cpu;
+    let took = began.elapsed();
     assert!(requests > 0, "nothing came back");
     let each = cpu as f64 / requests as f64;
     let rate = requests as f64 / took.as_secs_f64();

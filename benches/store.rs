@@ -65,7 +65,8 @@ fn operations(c: &mut Criterion) {
     group.throughput(Throughput::Elements(1));
     let full = store(1 << 30);
     (0..ITEMS).for_each(|number| set(&full, number, &[b'x'; 100]));
-    let (mut at, mut out) = (0, Vec::new());
+    let mut at = 0;
+    let mut out = Vec::new();
     group.bench_function("get, hit", |b| {
         b.iter(|| assert!(get(&full, scattered(&mut at), &mut out)));
     });

@@ -118,7 +118,8 @@ fn main() -> Result<(), Failed> {
     for way in ways {
         let figures = measure(way, all_bytes(&args))?;
         all.insert(way.name().to_owned(), figures.json());
-        let (rate, sender) = (figures.bytes_per_s(), figures.cpu_us_per_gib(figures.sender));
+        let rate = figures.bytes_per_s();
+        let sender = figures.cpu_us_per_gib(figures.sender);
         let receiver = figures.cpu_us_per_gib(figures.receiver);
         if !is_json {
             println!(
@@ -177,7 +178,9 @@ async fn send_all(
     let chunk = record.repeat(WRITE_BYTES / RECORD_BYTES);
     let mut figures = Err("nothing was sent".into());
     for part in [bytes / 10, bytes] {
-        let (mut left, cpu_before, began) = (part, cpu(), Instant::now());
+        let mut left = part;
+        let cpu_before = cpu();
+        let began = Instant::now();
         stream.write_all(&part.to_le_bytes()).await?;
         while left > 0 {
             let now = left.min(chunk.len() as u64);
@@ -187,7 +190,8 @@ async fn send_all(
         stream.flush().await?;
         let mut receiver = [0; 8];
         stream.read_exact(&mut receiver).await?;
-        let (took, sender) = (began.elapsed(), cpu().saturating_sub(cpu_before));
+        let took = began.elapsed();
+        let sender = cpu().saturating_sub(cpu_before);
         let receiver = Duration::from_nanos(u64::from_le_bytes(receiver));
         figures = Ok(Figures { bytes: part, took, sender, receiver });
     }

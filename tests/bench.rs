@@ -55,7 +55,8 @@ struct Server {
 impl Server {
     fn start(manner: Behavior) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let (address, seen) = (listener.local_addr().unwrap(), Arc::new(Seen::default()));
+        let address = listener.local_addr().unwrap();
+        let seen = Arc::new(Seen::default());
         let server = Self { address, seen: Arc::clone(&seen) };
         thread::spawn(move || {
             for stream in listener.incoming().map_while(Result::ok) {
@@ -495,7 +496,8 @@ mod answers {
             let figures = server.figures(&format!("{extent} --threads 2 --connections 2"));
             // No client handles a request in less CPU time. Two threads, and the one that waits for
             // them, cannot use more.
-            let (each, share) = ("client_cpu_us_per_op", "client_cpu_share");
+            let each = "client_cpu_us_per_op";
+            let share = "client_cpu_share";
             assert!(number(&figures, each) > 0.5, "{extent}: {figures}");
             assert!((0.01..3.0).contains(&number(&figures, share)), "{extent}: {figures}");
         }

@@ -27,10 +27,12 @@ fn cluster(replicas: usize) -> [Primary; 2] {
     let mut number = 0;
     listeners.map(|listener| {
         let asked = Arc::new(Mutex::new(Vec::new()));
-        let (its, nodes) = (Arc::clone(&asked), nodes.clone());
+        let its = Arc::clone(&asked);
+        let nodes = nodes.clone();
         thread::spawn(move || {
             for stream in listener.incoming().map_while(Result::ok) {
-                let (its, nodes) = (Arc::clone(&its), nodes.clone());
+                let its = Arc::clone(&its);
+                let nodes = nodes.clone();
                 thread::spawn(move || serve(stream, &its, &nodes, replicas));
             }
         });

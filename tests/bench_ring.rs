@@ -234,9 +234,11 @@ fn a_node_that_dies_ends_the_run_and_is_named() {
 fn server(answer: impl Fn(&str, usize) -> Vec<u8> + Send + Sync + 'static) -> std::net::SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
-    let (answer, asked) = (Arc::new(answer), Arc::new(Mutex::new(BTreeMap::new())));
+    let answer = Arc::new(answer);
+    let asked = Arc::new(Mutex::new(BTreeMap::new()));
     let serve = move |stream: TcpStream| {
-        let (answer, asked) = (Arc::clone(&answer), Arc::clone(&asked));
+        let answer = Arc::clone(&answer);
+        let asked = Arc::clone(&asked);
         thread::spawn(move || {
             let mut output = stream.try_clone().unwrap();
             for line in BufReader::new(stream).lines().map_while(Result::ok) {

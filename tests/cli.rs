@@ -75,8 +75,10 @@ fn json(line: &str) -> Value {
 
 /// The records of a CSV text, including the header.
 fn csv(text: &str) -> Vec<Vec<String>> {
-    let (mut records, mut record) = (Vec::new(), Vec::new());
-    let (mut field, mut is_quoted) = (String::new(), false);
+    let mut records = Vec::new();
+    let mut record = Vec::new();
+    let mut field = String::new();
+    let mut is_quoted = false;
     let mut rest = text.chars().peekable();
     while let Some(next) = rest.next() {
         match next {
@@ -520,8 +522,10 @@ zone = "us"
 
     #[test]
     fn language_and_order_change_nothing() {
-        let (toml, json) = (file("same.toml", TOML), file("same.json", JSON));
-        let (toml, json) = (format!("--cluster-file {toml}"), format!("--cluster-file {json}"));
+        let toml = file("same.toml", TOML);
+        let json = file("same.json", JSON);
+        let toml = format!("--cluster-file {toml}");
+        let json = format!("--cluster-file {json}");
         assert_eq!(fingerprint(&toml), fingerprint(&json));
         assert_eq!(exported(&toml), exported(&json));
     }
@@ -727,7 +731,8 @@ mod plan {
     fn planned(plan: &Value) -> BTreeMap<(u64, String), String> {
         let mut moves = BTreeMap::new();
         for pair in plan["moves"].as_array().unwrap() {
-            let (source, target) = (words(&pair["source"]), words(&pair["target"]));
+            let source = words(&pair["source"]);
+            let target = words(&pair["target"]);
             let mut slots = 0;
             for range in pair["ranges"].as_array().unwrap() {
                 for slot in number(&range[0])..=number(&range[1]) {
@@ -744,7 +749,8 @@ mod plan {
     /// Checks a plan against the exports of both rings.
     fn assert_plan(old_options: &str, change: &str, new_options: &str) {
         let plan = json(&format!("ring plan -o json {old_options} {change}"));
-        let (old, new) = (exported(old_options), exported(new_options));
+        let old = exported(old_options);
+        let new = exported(new_options);
         let moves = planned(&plan);
         assert_eq!(moves.keys().cloned().collect::<BTreeSet<_>>(), fetched(&old, &new));
         for ((slot, _), source) in &moves {
@@ -1083,7 +1089,8 @@ fn the_example_of_a_file_with_options_is_up_to_date() {
 #[test]
 fn passwords_are_hashed_from_stdin() {
     let hash = |password| run_with_stdin("hash-password", password).answer();
-    let (one, other) = (hash("secret word\n"), hash("secret word"));
+    let one = hash("secret word\n");
+    let other = hash("secret word");
     assert!(one.starts_with("$argon2id$v=19$") && one.lines().count() == 1, "{one}");
     assert_ne!(one, other, "each hash has its own salt");
     assert!(run_with_stdin("hash-password", "\n").complaint(2).contains("empty"));

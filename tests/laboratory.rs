@@ -84,7 +84,8 @@ fn equal_seeds_give_equal_figures() {
 #[test]
 fn bound_shows_in_the_figures() {
     let rows = rows("--nodes 10 --bound 5%,none --repeat 5");
-    let (bounded, free) = (&rows[0], &rows[1]);
+    let bounded = &rows[0];
+    let free = &rows[1];
     assert!(number(bounded, "max_over_mean") <= 1.05);
     assert!(number(bounded, "copies_max_over_mean") <= 1.05);
     assert!(number(free, "max_over_mean") > 1.05);

@@ -253,9 +253,10 @@ impl Reader {
             }
             Wanted::Talk(bytes) => {
                 let answer = self.node()?.ask(&bytes)?;
-                match answer.contains("ERROR") {
-                    true => Err(format!("the node answers {answer:?}")),
-                    false => says_something(&answer),
+                if answer.contains("ERROR") {
+                    Err(format!("the node answers {answer:?}"))
+                } else {
+                    says_something(&answer)
                 }
             }
         }
@@ -343,7 +344,9 @@ impl Node {
             .spawn()
             .unwrap();
         let address = DEFAULT_ADDRESS.parse().unwrap();
-        let (peer, admin, told) = (String::new(), String::new(), String::new());
+        let peer = String::new();
+        let admin = String::new();
+        let told = String::new();
         let mut node = Self { child, folder, address, peer, admin, told };
         let started = Instant::now();
         while !ready.exists() {
@@ -458,9 +461,10 @@ fn run(arguments: &[String]) -> Result<String, String> {
     let status = child.wait().unwrap();
     let complaint = read(&complaints);
     fs::remove_dir_all(folder).unwrap();
-    match status.success() {
-        true => Ok(String::from_utf8_lossy(&stdout.unwrap()).into_owned()),
-        false => Err(format!("{status}: {}", complaint.trim())),
+    if status.success() {
+        Ok(String::from_utf8_lossy(&stdout.unwrap()).into_owned())
+    } else {
+        Err(format!("{status}: {}", complaint.trim()))
     }
 }
 

@@ -29,7 +29,8 @@ pub(crate) fn build(criterion: &mut Criterion) {
             let mut hash = hash_only();
             bencher.iter(|| (0..size.nodes).for_each(|_| each(points.next_run(), &mut hash)));
         });
-        let (layout, nodes) = (size.layout(), size.nodes());
+        let layout = size.layout();
+        let nodes = size.nodes();
         group.bench_function(BenchmarkId::new("ring", size), |bencher| {
             bencher.iter(|| Ring::new(black_box(&layout), black_box(&nodes)));
         });

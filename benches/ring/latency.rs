@@ -25,7 +25,8 @@ pub(crate) fn latency(criterion: &mut Criterion) {
 
 /// Times lookups in which the position of the next key depends on the last result.
 fn chain(bencher: &mut Bencher, look_up: impl Fn(&[u8]) -> u64) {
-    let (bytes, key_bytes) = (bytes(), black_box(KEY_BYTES));
+    let bytes = bytes();
+    let key_bytes = black_box(KEY_BYTES);
     // The mask is zero, so the result never changes the position. Neither the compiler nor the
     // processor knows the sum before the result is there.
     let nothing = black_box(0);

@@ -73,7 +73,8 @@ where
 {
     let together = &Barrier::new(threads);
     let work = move || {
-        let (mut look_up, mut keys) = (worker(), Runs::blocks());
+        let mut look_up = worker();
+        let mut keys = Runs::blocks();
         let look_up = black_box(&mut look_up);
         together.wait();
         let start = Instant::now();

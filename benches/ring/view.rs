@@ -13,7 +13,8 @@ pub(crate) fn view(criterion: &mut Criterion) {
     let size = Size::new(100, 16);
     let ring = size.ring();
     let moving = ClusterView::during_change(&ring, &size.grown()).expect("slots of one layout");
-    let (settled, moving) = (SharedView::new(ClusterView::settled(&ring)), SharedView::new(moving));
+    let settled = SharedView::new(ClusterView::settled(&ring));
+    let moving = SharedView::new(moving);
     group.bench_function("ring", |bencher| time(bencher, &mut keys, |key| ring.owners_of(key)));
     for (name, shared) in [("settled", &settled), ("moving", &moving)] {
         group.bench_function(format!("readers/{name}"), |bencher| {

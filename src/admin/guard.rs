@@ -54,7 +54,8 @@ pub(super) async fn guard(
 
 /// The response to a request that is not authorized.
 fn refusal(state: &AdminState, caller: Caller, request: &Request) -> Option<Response> {
-    let (path, headers) = (request.uri().path(), request.headers());
+    let path = request.uri().path();
+    let headers = request.headers();
     let reads = matches!(*request.method(), Method::GET | Method::HEAD);
     if reads && OPEN_PATHS.contains(&path) {
         return None;

@@ -86,7 +86,8 @@ impl Admin {
         drop(guard);
         let drain_report = watch::Sender::default();
         let drain_reports = drain_report.subscribe();
-        let (status, last_report) = (Arc::new(status), Arc::default());
+        let status = Arc::new(status);
+        let last_report = Arc::default();
         let state = AdminState { status, token, drain_report, last_report, reload };
         let routes = routes(state);
         let run = move || runtime.block_on(serve::serve(listener, routes, stopped, drain_reports));

@@ -61,7 +61,8 @@ mod tests {
 
     #[test]
     fn clusters_without_a_secret_have_tokens_by_their_names() {
-        let (one, other) = (Token::of_name("one"), Token::of_name("other"));
+        let one = Token::of_name("one");
+        let other = Token::of_name("other");
         assert!(one.is(one.text().as_bytes()) && one.text().len() == TEXT_BYTES);
         assert!(!one.is(other.text().as_bytes()));
         assert!(!one.is(b"") && !one.is(&one.text().as_bytes()[1..]));

@@ -105,7 +105,8 @@ impl Chart {
         let area = SVGBackend::with_string(text, SIZE).into_drawing_area();
         area.fill(&WHITE)?;
         let (plot, names) = area.split_horizontally(SIZE.0 - NAMES_WIDTH);
-        let (x, y) = (self.range(|point| point.0, &self.x), self.range(|point| point.1, &self.y));
+        let x = self.range(|point| point.0, &self.x);
+        let y = self.range(|point| point.1, &self.y);
         match (self.x.scale, self.y.scale) {
             (Scale::Linear, Scale::Linear) => self.draw_on(&plot, x, y)?,
             (Scale::Linear, Scale::Logarithmic) => self.draw_on(&plot, x, y.log_scale())?,

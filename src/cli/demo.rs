@@ -128,7 +128,8 @@ impl Demo<'_> {
     async fn start(&mut self, args: &DemoArgs, number: u16) -> Result<(), CliError> {
         let failed = |why: io::Error| CliError::failed(format!("cannot start a node: {why}"));
         let name = format!("node-{number}");
-        let (ready, said) = (self.folder.join(&name), self.folder.join(format!("{name}.log")));
+        let ready = self.folder.join(&name);
+        let said = self.folder.join(format!("{name}.log"));
         let log = fs::File::create(&said).map_err(failed)?;
         let mut command = Command::new(std::env::current_exe().map_err(failed)?);
         forget_options(&mut command);
@@ -150,7 +151,8 @@ impl Demo<'_> {
             }
             if node.child.try_wait().map_err(failed)?.is_some() {
                 let said = fs::read_to_string(&said).unwrap_or_default();
-                let (name, said) = (&node.name, said.trim());
+                let name = &node.name;
+                let said = said.trim();
                 return Err(CliError::failed(format!("{name} failed to start: {said}")));
             }
             if started.elapsed() > START_PATIENCE {
@@ -160,7 +162,8 @@ impl Demo<'_> {
         };
         let told: Value = serde_json::from_str(&told).unwrap_or_default();
         let address = |name: &str| told[name].as_str().unwrap_or_default().to_owned();
-        (node.client, node.peer) = (address("client"), address("peer"));
+        node.client = address("client");
+        node.peer = address("peer");
         self.nodes.push(node);
         Ok(())
     }
@@ -180,7 +183,8 @@ impl Demo<'_> {
         let (Some(first), Some(last)) = (self.nodes.first(), self.nodes.last()) else {
             return Ok(());
         };
-        let (set, get) = (ask(first, "set k 0 0 5\\r\\nhello\\r\\n"), ask(last, "get k\\r\\n"));
+        let set = ask(first, "set k 0 0 5\\r\\nhello\\r\\n");
+        let get = ask(last, "get k\\r\\n");
         let status = format!("ringcached status --server {}", first.client);
         output::note(format_args!(
             "try     {set}\n        {get}\n        {status}\nCtrl-C  stops all nodes"

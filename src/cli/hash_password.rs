@@ -11,16 +11,15 @@ use std::io::{self, BufRead, IsTerminal, Read, Stdin, Write};
 /// Prints the hash and nothing else.
 pub(super) fn run() -> Result<Exit, CliError> {
     let stdin = io::stdin();
-    let password = match stdin.is_terminal() {
-        false => read_line(&stdin)?,
-        true => {
-            let _hidden = HiddenInput::begin(&stdin)?;
-            let password = ask("Password", &stdin)?;
-            if ask("Repeat it", &stdin)? != password {
-                return Err(CliError::usage("the two passwords differ"));
-            }
-            password
+    let password = if stdin.is_terminal() {
+        let _hidden = HiddenInput::begin(&stdin)?;
+        let password = ask("Password", &stdin)?;
+        if ask("Repeat it", &stdin)? != password {
+            return Err(CliError::usage("the two passwords differ"));
         }
+        password
+    } else {
+        read_line(&stdin)?
     };
     match password.len() {
         0 => return Err(CliError::usage("the password is empty")),

@@ -141,7 +141,8 @@ pub(super) fn in_short(error: &clap::Error) -> String {
 /// Replaces the flag at the beginning of an error, such as `-t`, if this command line takes the option
 /// from a variable or a file: the error then names that place, and the option as it is written there.
 pub(super) fn locate(command_line: &[OsString], error: CliError) -> CliError {
-    let (command, text) = (Arguments::command(), error.to_string());
+    let command = Arguments::command();
+    let text = error.to_string();
     let end = text.find([':', ' ']).unwrap_or(text.len());
     let (flag, why) = text.split_at(end);
     let matches = command.clone().try_get_matches_from(command_line).ok();
@@ -324,7 +325,8 @@ impl OptionsFile {
     /// An error that shows the line of this option.
     fn fault(&self, option: &str, why: &str) -> CliError {
         let place = self.options.get_key_value(option).map_or(0..0, |(key, _)| key.span());
-        let (number, start) = (self.line(&place), self.text[..place.start].rfind('\n'));
+        let number = self.line(&place);
+        let start = self.text[..place.start].rfind('\n');
         let start = start.map_or(0, |end| end + 1);
         let line = self.text[start..].lines().next().unwrap_or_default();
         let margin = " ".repeat(number.to_string().len());

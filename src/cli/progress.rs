@@ -70,8 +70,8 @@ impl ProgressDisplay {
     fn draw(&self) {
         if self.is_terminal {
             let part = self.done as f64 / self.steps.unwrap_or(100) as f64;
-            let (bar, line) =
-                (numbers::bar(part, BAR_WIDTH), output::escape_invisible(&self.line()));
+            let bar = numbers::bar(part, BAR_WIDTH);
+            let line = output::escape_invisible(&self.line());
             let line = format!("{bar:<width$}  {line}", width = BAR_WIDTH.into());
             // Only the last row of a longer line could be erased.
             let width = terminal::size().map_or(80, |(columns, _)| usize::from(columns));

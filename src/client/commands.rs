@@ -350,9 +350,12 @@ impl Client {
         let timeout = self.topology.options.timeout;
         let until = Instant::now() + timeout;
         let mut first = pin!(attempt(routed.server(owner, 0), 0, count, &write).fuse());
-        let (mut attempts, mut silent, mut latest) = (0, 0, None::<Arc<RoutedNodes>>);
+        let mut attempts = 0;
+        let mut silent = 0;
+        let mut latest = None::<Arc<RoutedNodes>>;
         loop {
-            let (nodes, now) = (latest.as_deref().unwrap_or(routed), Instant::now());
+            let nodes = latest.as_deref().unwrap_or(routed);
+            let now = Instant::now();
             let patience = match repeat {
                 Repeat::Hedged => timeout / TRIES,
                 // The last attempt of a write gets at least half of the time, in case all nodes are

@@ -89,7 +89,8 @@ impl Client {
         fetch: impl AsyncFnOnce() -> Result<V, E>,
     ) -> Result<T, E> {
         let key = WireKey::new(key)?;
-        let (seconds, renewed_s) = (ttl_s(Some(ttl)), renewed_s(ttl));
+        let seconds = ttl_s(Some(ttl));
+        let renewed_s = renewed_s(ttl);
         if let ControlFlow::Break(Some(value)) = self.read_in_memory(key, Some(renewed_s))
             && let Some(value) = (form.read)(&value)
         {
@@ -138,7 +139,8 @@ impl Client {
         let mut lease = FetchLease { client: self, key, version: own, old: None };
         let mut pause_ms = *LOOK_PAUSES_MS.start();
         // The versions of a value that another client computes, and of one that is none for this program.
-        let (mut awaited, mut unfit) = (None, None);
+        let mut awaited = None;
+        let mut unfit = None;
         loop {
             if std::mem::replace(&mut asks, true) {
                 reply = match self.read(key, &flags).await {
@@ -150,11 +152,13 @@ impl Client {
                 };
             }
             let has_lease = reply.won || own != 0 && reply.version == own;
-            let (version, is_pending) = (reply.version, reply.is_pending);
+            let version = reply.version;
+            let is_pending = reply.is_pending;
             let value =
                 reply.value.take().filter(|value| !value.is_empty() || !has_lease && !is_pending);
             if has_lease {
-                (lease.version, lease.old) = (version, value);
+                lease.version = version;
+                lease.old = value;
                 return Ok(FetchPlan::Compute(lease));
             }
             if let Some(found) = value.as_ref().and_then(read) {
@@ -188,7 +192,8 @@ impl FetchLease<'_> {
     /// Extends the lease while a computation runs. An extension under way is finished: it might
     /// otherwise arrive after the value, and replace its time to live.
     async fn hold_during<T>(&self, computation: impl Future<Output = T>) -> T {
-        let (ended, began) = (Notify::new(), Instant::now());
+        let ended = Notify::new();
+        let began = Instant::now();
         let extend = async {
             while timeout(LEASE_PAUSE, ended.notified()).await.is_err()
                 && began.elapsed() < FETCH_MAX
@@ -237,7 +242,8 @@ impl Drop for FetchLease<'_> {
         // An old value stays, and the next client that reads it may renew it.
         let invalidates = if self.old.is_some() { " I" } else { "" };
         let flags = format!("{invalidates} C{}", self.version);
-        let (client, key) = (self.client.clone(), self.key.key.to_vec());
+        let client = self.client.clone();
+        let key = self.key.key.to_vec();
         runtime.spawn(async move {
             if let Ok(key) = WireKey::new(&key) {
                 let write = |out: &mut Vec<u8>| key.command("md", &flags, out);

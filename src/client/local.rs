@@ -170,7 +170,8 @@ impl LocalNodeBuilder {
     /// If an option is wrong, an address is taken, or the node cannot join in time.
     pub async fn start(self) -> Result<LocalNode, ClientError> {
         let (started_tx, started) = oneshot::channel();
-        let (timeout, config) = (self.timeout, self.config()?);
+        let timeout = self.timeout;
+        let config = self.config()?;
         thread::Builder::new()
             .name("local-node".to_owned())
             .spawn(move || run(config, timeout, started_tx))
@@ -184,7 +185,8 @@ impl LocalNodeBuilder {
         let (None, Some(join)) = (mistake, join) else {
             return Err(ClientError::InvalidOption(mistake.unwrap_or_default().to_owned()));
         };
-        let (listen, host) = (self.peer_listen, self.peer_listen.ip());
+        let listen = self.peer_listen;
+        let host = self.peer_listen.ip();
         let starts_alone = join.is_empty()
             && self.secret.is_none()
             && self.config.settings.min_nodes_for_writes <= 1;
@@ -216,7 +218,8 @@ impl LocalNodeBuilder {
     /// The first wrong option.
     fn mistake(&self, join: Option<&[Seed]>) -> Option<&'static str> {
         let settings = &self.config.settings;
-        let (host, memory_min) = (self.peer_listen.ip(), 2 * settings.item_bytes_max as u64);
+        let host = self.peer_listen.ip();
+        let memory_min = 2 * settings.item_bytes_max as u64;
         let is_far = |seed: &Seed| matches!(seed, Seed::At(at) if !at.ip().is_loopback());
         let joins_far = join.is_some_and(|seeds| seeds.iter().any(is_far));
         let name_len = self.name.as_ref().map_or(1, String::len);

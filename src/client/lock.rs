@@ -222,7 +222,8 @@ impl Drop for Lock {
     fn drop(&mut self) {
         self.renewal.abort();
         if let (false, Ok(runtime)) = (self.is_released, Handle::try_current()) {
-            let (client, held) = (self.client.clone(), self.held.clone());
+            let client = self.client.clone();
+            let held = self.held.clone();
             // If this fails, the lock expires.
             runtime.spawn(async move { held.release(&client).await });
         }

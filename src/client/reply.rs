@@ -159,9 +159,10 @@ fn number(digits: &[u8]) -> Option<u64> {
 
 /// The error for bytes that are no reply.
 pub(super) fn invalid(bytes: &[u8]) -> ClientError {
-    match bytes.starts_with(TLS_ALERT) {
-        true => ClientError::Tls("the node accepts only TLS".to_owned()),
-        false => ClientError::InvalidReply(bytes.escape_ascii().to_string()),
+    if bytes.starts_with(TLS_ALERT) {
+        ClientError::Tls("the node accepts only TLS".to_owned())
+    } else {
+        ClientError::InvalidReply(bytes.escape_ascii().to_string())
     }
 }
 

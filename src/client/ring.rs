@@ -28,7 +28,8 @@ impl ClusterRing {
         let layout = layout(&cluster_stats)?;
         let fingerprint: u64 = parsed(&cluster_stats, "view")?;
         let mut capabilities = BTreeMap::new();
-        let (mut members, mut executing) = (Vec::new(), Vec::new());
+        let mut members = Vec::new();
+        let mut executing = Vec::new();
         for (id, stats) in &nodes {
             let zone = ZoneId::from_name(stats.get("zone").copied().unwrap_or_default());
             members.push(Node { id: *id, zone, weight: parsed(stats, "weight")? });
@@ -93,7 +94,8 @@ type StatWords<'a> = BTreeMap<&'a str, &'a str>;
 
 /// Splits the answer into the statistics of the cluster and those of each node, in order.
 fn group_by_node(answer: &str) -> (StatWords<'_>, Vec<(NodeId, StatWords<'_>)>) {
-    let (mut cluster_stats, mut nodes) = (StatWords::new(), Vec::<(NodeId, StatWords<'_>)>::new());
+    let mut cluster_stats = StatWords::new();
+    let mut nodes = Vec::<(NodeId, StatWords<'_>)>::new();
     for statistic in answer.lines().filter_map(|line| line.strip_prefix("STAT ")) {
         let (name, value) = statistic.split_once(' ').unwrap_or((statistic, ""));
         let of_node = name.split_once(':');

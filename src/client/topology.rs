@@ -113,9 +113,10 @@ impl RoutedNodes {
 
     /// The node to ask at the n-th attempt, if `owner` owns the key.
     pub(super) fn server(&self, owner: usize, attempt: usize) -> &Arc<ServerNode> {
-        match self.is_cluster {
-            true => &self.servers[(owner + attempt) % self.servers.len()],
-            false => &self.servers[owner % self.servers.len()],
+        if self.is_cluster {
+            &self.servers[(owner + attempt) % self.servers.len()]
+        } else {
+            &self.servers[owner % self.servers.len()]
         }
     }
 

@@ -119,7 +119,8 @@ mod tests {
 
     /// A phase of one ring change. Node 3 is down, node 2 catches up, and node 4 joins.
     fn at(phase: RingPhase) -> AppliedRings {
-        let (old, new) = (nodes(&[1, 2, 3]), nodes(&[1, 2, 3, 4]));
+        let old = nodes(&[1, 2, 3]);
+        let new = nodes(&[1, 2, 3, 4]);
         let participants = [1, 2, 4].map(|id| Participant {
             node: NodeId(id),
             generation: 1,

@@ -286,7 +286,8 @@ impl PlannedChange<'_> {
         if self.before.rank(slot, target).is_some() {
             return Err(PlanFlaw::AlreadyOwner(slot, target));
         }
-        let (senders, sender) = (senders.get_mut(slot, to.0), 1 << from.0);
+        let senders = senders.get_mut(slot, to.0);
+        let sender = 1 << from.0;
         if *senders & sender != 0 {
             return Err(PlanFlaw::DuplicateTransfer { slot, source, target });
         }
@@ -350,7 +351,8 @@ impl PlannedChange<'_> {
         };
         let staying = self.after.owners(slot).filter(stays).count();
         let live = self.after.owners(slot).filter(|(_, source)| source.is_live()).count();
-        let (gained, after) = (gained as u32, (staying + gained) as u32);
+        let after = (staying + gained) as u32;
+        let gained = gained as u32;
         let phases = [
             // The old owners keep their data until the change is complete.
             (RingPhase::Write, before, before),
@@ -399,7 +401,8 @@ mod tests {
 
     /// Node C joins while one node is down and one catches up.
     fn case() -> Case {
-        let (before, after) = (ring(&[A, B, DOWN, NodeId(9)]), ring(&[A, B, C, DOWN, NodeId(9)]));
+        let before = ring(&[A, B, DOWN, NodeId(9)]);
+        let after = ring(&[A, B, C, DOWN, NodeId(9)]);
         let plan = TransferPlan::new(&before, &after, slot_source).unwrap();
         Case { before, after, plan }
     }
@@ -443,7 +446,8 @@ mod tests {
     #[test]
     fn each_flaw_is_reported() {
         let case = case();
-        let ((complete, slot), target) = (case.transfer_from(A), C);
+        let (complete, slot) = case.transfer_from(A);
+        let target = C;
         let flaw = case.flaw(|plan| _ = plan.moves.remove(complete));
         assert_eq!(flaw, PlanFlaw::NoSource { slot, target });
         let flaw = case.flaw(|plan| plan.moves.push(plan.moves[complete].clone()));
@@ -496,7 +500,8 @@ mod tests {
 
     #[test]
     fn a_slot_without_a_live_owner_must_be_listed_as_lost() {
-        let (before, after) = (ring(&[DOWN, A]), ring(&[A, C]));
+        let before = ring(&[DOWN, A]);
+        let after = ring(&[A, C]);
         let slot_source = |node| if node == C { SlotSource::Partial } else { SlotSource::Down };
         let mut plan = TransferPlan::new(&before, &after, slot_source).unwrap();
         assert!(plan.clone().check(&before, &after, slot_source).is_ok());

@@ -49,9 +49,12 @@ impl RingState {
         seen: Option<(u64, NodeId)>,
     ) -> Option<Self> {
         let is_new = self.coordinator != me || seen > Some((self.coordinator_epoch, me));
-        (coordinator == Some(me)).then(|| match is_new {
-            true => self.with_coordinator(me, seen.map_or(0, |(epoch, _)| epoch)),
-            false => self.clone(),
+        (coordinator == Some(me)).then(|| {
+            if is_new {
+                self.with_coordinator(me, seen.map_or(0, |(epoch, _)| epoch))
+            } else {
+                self.clone()
+            }
         })
     }
 

@@ -134,9 +134,10 @@ impl FollowerInput<'_> {
         // other cases for a coordinator that knows all others, that coordinator would wait for it.
         let is_safe =
             includes_all || rings.phase != RingPhase::Commit || self.me.state == NodeState::Joining;
-        match applies_at_once || self.has_recovered && is_safe {
-            true => PendingStep::Apply,
-            false => PendingStep::Wait,
+        if applies_at_once || self.has_recovered && is_safe {
+            PendingStep::Apply
+        } else {
+            PendingStep::Wait
         }
     }
 
@@ -164,9 +165,10 @@ impl RingState {
     pub fn are_participants_live(&self, me: &NodeInfo, members: &Members) -> bool {
         self.participants.iter().all(|participant| {
             let member = members.find(participant.node).filter(|member| member.is_live());
-            match participant.node == me.node {
-                true => me.generation == participant.generation,
-                false => member.is_some_and(|member| member.generation == participant.generation),
+            if participant.node == me.node {
+                me.generation == participant.generation
+            } else {
+                member.is_some_and(|member| member.generation == participant.generation)
             }
         })
     }
@@ -208,9 +210,11 @@ mod tests {
     /// The coordinator plans the change again once node C has applied it.
     #[test]
     fn a_returning_owner_keeps_no_node_from_a_change() {
-        let (me, mut members) = (info(3, 1, 0), Members::new());
+        let me = info(3, 1, 0);
+        let mut members = Members::new();
         members.apply(&MemberEvent::NodeInfo(info(2, 2, 0)), Duration::ZERO);
-        let (applied, write) = (settled(&[A, B]), write_phase(A, &[A, B]));
+        let applied = settled(&[A, B]);
+        let write = write_phase(A, &[A, B]);
         assert!(!write.includes_all_serving(C, &members), "B has restarted since");
         let input = FollowerInput {
             me: &me,
@@ -228,7 +232,8 @@ mod tests {
     /// Node A is down, and node B adds node C without a majority.
     #[test]
     fn a_node_that_lags_behind_does_not_end_a_change() {
-        let (before, split) = (settled(&[A, B]), write_phase(B, &[B]));
+        let before = settled(&[A, B]);
+        let split = write_phase(B, &[B]);
         assert!(split.cluster.is_split_of(before.cluster));
         let answer = |expected| RingAnswer::to(&split, Some(&before), None, Some(expected));
         assert_eq!(answer(A), RingAnswer::Refuse, "it does not know yet that A is down");

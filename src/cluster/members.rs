@@ -328,7 +328,8 @@ impl Members {
                 if generation <= member.generation {
                     return Some((member, Vec::new()));
                 }
-                let (info, incompatible) = (member.info.take(), member.incompatible);
+                let info = member.info.take();
+                let incompatible = member.incompatible;
                 *member = Member { info, incompatible, ..Member::new(generation) };
                 Some((member, change(MemberChangeKind::Returned)))
             }

@@ -62,11 +62,13 @@ impl TransferPlan {
         let all = |ring: &Ring| -> Vec<SlotSource> {
             ring.nodes().iter().map(|node| slot_source(node.id)).collect()
         };
-        let (sources, targets) = (all(before), all(after));
+        let sources = all(before);
+        let targets = all(after);
         // The index on the ring before the change, for each node of the ring after it.
         let old_indexes = after.nodes().iter().map(|node| before.index_of(node.id));
         let old_indexes: Vec<Option<u16>> = old_indexes.collect();
-        let (mut transfers, mut lost) = (Vec::new(), Vec::new());
+        let mut transfers = Vec::new();
+        let mut lost = Vec::new();
         for (slot, (old_owners, new_owners)) in (0..).zip(before.slots().zip(after.slots())) {
             let lacks_slot = |&target: &u16| {
                 let old_index = old_indexes[usize::from(target)];
@@ -122,7 +124,8 @@ fn moves(before: &Ring, after: &Ring, mut transfers: Vec<(u16, u16, u32)>) -> Ve
     transfers.sort_unstable();
     let pairs = transfers.chunk_by(|one, next| (one.0, one.1) == (next.0, next.1));
     let of_pair = |transfers: &[(u16, u16, u32)]| -> Vec<Move> {
-        let (source, target) = (before.node(transfers[0].0).id, after.node(transfers[0].1).id);
+        let source = before.node(transfers[0].0).id;
+        let target = after.node(transfers[0].1).id;
         let slots = transfers.iter().map(|transfer| transfer.2).collect();
         runs(slots).into_iter().map(|slots| Move { slots, source, target }).collect()
     };
@@ -160,7 +163,8 @@ mod tests {
 
     /// What each node can send, if some catch up and some are down.
     fn sources(partial: &[u64], down: &[u64]) -> impl Fn(NodeId) -> SlotSource {
-        let (partial, down) = (partial.to_vec(), down.to_vec());
+        let partial = partial.to_vec();
+        let down = down.to_vec();
         move |NodeId(id)| match id {
             id if down.contains(&id) => SlotSource::Down,
             id if partial.contains(&id) => SlotSource::Partial,
@@ -185,11 +189,13 @@ mod tests {
 
     #[test]
     fn a_new_owner_gets_a_slot_from_one_complete_owner() {
-        let (before, after) = (plain(&[1, 2, 3]), plain(&[1, 2, 3, 4]));
+        let before = plain(&[1, 2, 3]);
+        let after = plain(&[1, 2, 3, 4]);
         let senders = senders(&TransferPlan::new(&before, &after, sources(&[2, 4], &[])).unwrap());
         let mut gained = BTreeSet::new();
         for slot in 0..1 << SLOT_BITS {
-            let (old, new) = (owners(&before, slot), owners(&after, slot));
+            let old = owners(&before, slot);
+            let new = owners(&after, slot);
             for to in new.into_iter().filter(|to| !old.contains(to)) {
                 let first = old.iter().copied().find(|&id| id != 2).unwrap();
                 let partial = old.contains(&2).then_some(2);
@@ -203,14 +209,16 @@ mod tests {
 
     #[test]
     fn without_a_complete_owner_all_partial_ones_send() {
-        let (before, after) = (plain(&[1, 2]), plain(&[1, 2, 3]));
+        let before = plain(&[1, 2]);
+        let after = plain(&[1, 2, 3]);
         let plan = TransferPlan::new(&before, &after, sources(&[1, 2, 3], &[])).unwrap();
         assert!(senders(&plan).values().all(|by| by == &[1, 2]));
     }
 
     #[test]
     fn down_nodes_receive_nothing() {
-        let (before, after) = (plain(&[1, 2, 3]), plain(&[1, 2, 4]));
+        let before = plain(&[1, 2, 3]);
+        let after = plain(&[1, 2, 4]);
         let senders = senders(&TransferPlan::new(&before, &after, sources(&[], &[3])).unwrap());
         assert!(!senders.is_empty() && senders.keys().all(|&(to, _)| to != 3));
         assert!(senders.values().all(|by| by.len() == 1 && by[0] != 3));
@@ -221,7 +229,8 @@ mod tests {
 
     #[test]
     fn slots_without_a_live_owner_are_listed_as_lost() {
-        let (before, after) = (plain(&[1, 2, 3]), plain(&[3, 4]));
+        let before = plain(&[1, 2, 3]);
+        let after = plain(&[3, 4]);
         let plan = TransferPlan::new(&before, &after, sources(&[4], &[1, 2])).unwrap();
         let lost = plan.lost.iter().cloned().flatten();
         let expected = (0..1 << SLOT_BITS).filter(|&slot| !owners(&before, slot).contains(&3));
@@ -233,11 +242,13 @@ mod tests {
         let leaving = |NodeId(id)| {
             if id == 1 { SlotSource::CompleteButLeaving } else { SlotSource::Complete }
         };
-        let (before, after) = (plain(&[1, 2, 3]), plain(&[2, 3]));
+        let before = plain(&[1, 2, 3]);
+        let after = plain(&[2, 3]);
         let plan = TransferPlan::new(&before, &after, leaving).unwrap();
         assert!(!plan.moves.is_empty() && plan.moves.iter().all(|it| it.source != NodeId(1)));
         let one_copy = |ids: &[u64]| ring(1, ids.iter().map(|&id| Node::new(NodeId(id))));
-        let (before, after) = (one_copy(&[1, 2, 3]), one_copy(&[2, 3]));
+        let before = one_copy(&[1, 2, 3]);
+        let after = one_copy(&[2, 3]);
         let plan = TransferPlan::new(&before, &after, leaving).unwrap();
         let from_leaver = plan.moves.iter().filter(|it| it.source == NodeId(1));
         let moved = from_leaver.map(|it| it.slots.len()).sum::<usize>();

@@ -36,7 +36,8 @@ impl RingBuild {
     /// Whether a build needs almost no time, because the rings are known or trivial.
     #[must_use]
     pub fn is_quick(known: Option<&AppliedRings>, rings: &RingState) -> bool {
-        let (read, write_only) = (rings.read_nodes(), rings.write_only_nodes());
+        let read = rings.read_nodes();
+        let write_only = rings.write_only_nodes();
         let is_alone = read.len() <= 1 && write_only.len() <= 1;
         let has_both =
             |known: &AppliedRings| known.has_ring_of(read) && known.has_ring_of(write_only);
@@ -83,7 +84,8 @@ mod tests {
             is_complete: id < 3,
         });
         let rings = RingState::bootstrap(ClusterId { generation: 1, founder: ME }, Vec::new());
-        let (old, new) = (nodes(old), nodes(new));
+        let old = nodes(old);
+        let new = nodes(new);
         let rings = RingState { phase, old, new, participants: participants.into(), ..rings };
         let layout = Layout { slot_bits: 8, ..Layout::default() };
         RingBuild { me: ME, layout, known, rings }
@@ -117,7 +119,8 @@ mod tests {
     fn transfers_are_planned_only_in_the_fill_phase() {
         for phase in RingPhase::ALL {
             let built = ring_build(None, phase, &[1, 2], &[1, 2, 3]).build();
-            let (applied, transfers) = (built.applied.unwrap(), built.transfers.unwrap());
+            let applied = built.applied.unwrap();
+            let transfers = built.transfers.unwrap();
             assert_eq!(applied.rings(), &built.rings);
             let targets: Vec<NodeId> = transfers.iter().map(|&(target, _)| target).collect();
             let expected = if phase == RingPhase::Fill { vec![NodeId(3)] } else { Vec::new() };

@@ -72,7 +72,8 @@ mod tests {
     /// The result does not depend on earlier calls.
     #[test]
     fn tables_match_the_requested_rings_and_nodes() {
-        let (mut tables, all) = (RingTables::default(), [1, 2, 3, 4, 5]);
+        let mut tables = RingTables::default();
+        let all = [1, 2, 3, 4, 5];
         let phases = [
             RingPhase::Settled,
             RingPhase::Fill,

@@ -358,9 +358,10 @@ impl RingState {
     /// minority side joins the other one later, whatever ring epoch it has reached. So it becomes a
     /// younger cluster.
     fn on_side_of(self, input: &CoordinatorInput) -> Self {
-        match input.has_majority {
-            true => self,
-            false => Self { cluster: self.cluster.split(input.me), ..self },
+        if input.has_majority {
+            self
+        } else {
+            Self { cluster: self.cluster.split(input.me), ..self }
         }
     }
 

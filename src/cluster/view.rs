@@ -107,7 +107,8 @@ impl ClusterView {
         let zones: BTreeMap<NodeId, ZoneId> = all.map(|node| (node.id, node.zone)).collect();
         let nodes: Vec<NodeId> = zones.keys().copied().collect();
         let fingerprint = read.fingerprint() ^ write.fingerprint().rotate_left(32);
-        let (read, write) = (read.table_for(&nodes)?, write.table_for(&nodes)?);
+        let read = read.table_for(&nodes)?;
+        let write = write.table_for(&nodes)?;
         Ok(Self::with_all_live(zones, fingerprint, read, Some(write)))
     }
 
@@ -509,7 +510,8 @@ mod tests {
 
     #[test]
     fn during_a_change_writes_go_to_the_owners_on_both_rings() {
-        let (old, new) = (ring(1..5), ring(0..4));
+        let old = ring(1..5);
+        let new = ring(0..4);
         let view = ClusterView::during_change(&old, &new).unwrap();
         assert_eq!(view.nodes().len(), 5);
         for key in 0..2000_u32 {
@@ -574,9 +576,8 @@ mod tests {
     fn check_slots_after(view: &ClusterView, dead: &[NodeId], me: NodeId) {
         let dead: BTreeSet<NodeId> = dead.iter().copied().collect();
         let AfterFailure { new_primary_of, shared, other_owners } = view.after_failure(&dead, me);
-        let after = view.clone().with_capabilities(|node| match dead.contains(&node) {
-            true => Capability::Unavailable,
-            false => Capability::Executes,
+        let after = view.clone().with_capabilities(|node| {
+            if dead.contains(&node) { Capability::Unavailable } else { Capability::Executes }
         });
         let mut expected = BTreeSet::new();
         let mut after_all = 0;

@@ -88,7 +88,9 @@ impl<'a> StoreOp<'a> {
     /// Creates a write without client flags, and with no condition but its mode.
     #[must_use]
     pub fn new(mode: StoreMode, value: &'a [u8], expiry: Expiry) -> Self {
-        let (compare, cas, vivify) = (None, None, None);
+        let compare = None;
+        let cas = None;
+        let vivify = None;
         Self { mode, flags: 0, expiry, value, compare, cas, invalidate: false, vivify }
     }
 }

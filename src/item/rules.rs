@@ -322,9 +322,10 @@ fn count_item<'a>(count: &Count, old: Option<&ExistingItem>) -> Ruling<'a> {
     let expiry = count.touch.unwrap_or(draft.expiry);
     // A number that does not fit in the old item creates a new one, without a stale mark or a lease
     // winner.
-    let lease = match value.len(old.value_len) > old.value_len {
-        true => RecacheState::default(),
-        false => old.meta.recache,
+    let lease = if value.len(old.value_len) > old.value_len {
+        RecacheState::default()
+    } else {
+        old.meta.recache
     };
     let outcome = Outcome::Counted { number, created: false };
     Ruling::write(ItemDraft { expiry, lease, ..draft }, outcome)

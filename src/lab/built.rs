@@ -68,7 +68,8 @@ impl<'a> Built<'a> {
     /// Counts the load of every node, relative to its fair share.
     pub(super) fn spread(&self) -> Spread {
         let nodes = self.setup.nodes.len();
-        let (mut primaries, mut copies) = (vec![0_u32; nodes], vec![0_u32; nodes]);
+        let mut primaries = vec![0_u32; nodes];
+        let mut copies = vec![0_u32; nodes];
         let mut successors: BTreeMap<(u16, u16), u32> = BTreeMap::new();
         let mut buffer = [0; COPIES_MAX as usize];
         for place in 0..self.places() {
@@ -100,7 +101,8 @@ impl<'a> Built<'a> {
     pub(super) fn movement_to(&self, other: &Built) -> Movement {
         let mut tally =
             Tally::new((&self.setup.nodes, self.copies), (&other.setup.nodes, other.copies));
-        let (mut from, mut to) = ([0; COPIES_MAX as usize], [0; COPIES_MAX as usize]);
+        let mut from = [0; COPIES_MAX as usize];
+        let mut to = [0; COPIES_MAX as usize];
         for place in 0..self.places() {
             tally.compare(self.owners_at(place, &mut from), other.owners_at(place, &mut to));
         }

@@ -136,7 +136,8 @@ impl Measurements {
     }
 
     fn add_timing(&mut self, built: &Built, conditions: &Conditions) {
-        let (seed, copies) = (built.setup.layout.seed, built.copies as usize);
+        let seed = built.setup.layout.seed;
+        let copies = built.copies as usize;
         let watch = Stopwatch::new(&*built.placement, &conditions.keys, seed, copies);
         for round in (0..conditions.rounds).map(|_| watch.round()) {
             self.push(Figure::HashNs, round.hash);

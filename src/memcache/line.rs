@@ -52,9 +52,10 @@ pub fn line_of(request: &[u8]) -> &[u8] {
 #[cold]
 fn bytes_max(input: &[u8]) -> usize {
     let read_commands: [&[u8]; 4] = [b"get ", b"gets ", b"gat ", b"gats "];
-    match read_commands.iter().any(|command| input.starts_with(command)) {
-        true => KEYS_LINE_BYTES_MAX,
-        false => LINE_BYTES_MAX,
+    if read_commands.iter().any(|command| input.starts_with(command)) {
+        KEYS_LINE_BYTES_MAX
+    } else {
+        LINE_BYTES_MAX
     }
 }
 

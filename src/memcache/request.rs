@@ -202,10 +202,7 @@ impl<'a> RequestKey<'a> {
     /// The key of a meta command, as the client wrote it.
     #[inline]
     fn of(written: &'a [u8], is_base64: bool) -> Option<Self> {
-        match is_base64 {
-            false => Key::new(written).ok().map(Self::Plain),
-            true => Self::decode(written),
-        }
+        if is_base64 { Self::decode(written) } else { Key::new(written).ok().map(Self::Plain) }
     }
 
     #[cold]

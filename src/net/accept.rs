@@ -62,7 +62,8 @@ pub(super) fn accept(
     runtime.block_on(async {
         let acceptor = Rc::new(acceptor);
         let tasks = listeners.into_iter().map(|listener| {
-            let (acceptor, mut stop) = (Rc::clone(&acceptor), stop.clone());
+            let acceptor = Rc::clone(&acceptor);
+            let mut stop = stop.clone();
             tokio::task::spawn_local(async move {
                 tokio::select! {
                     _ = stop.stopped() => Ok(()),

@@ -98,7 +98,8 @@ impl PartialValue {
 
     /// Adds bytes that did not fit into the buffer, and enlarges it.
     fn add(&mut self, bytes: &[u8], handler: &mut impl ConnectionHandler) {
-        let (before, received) = (self.received, self.received + bytes.len());
+        let before = self.received;
+        let received = self.received + bytes.len();
         let mut buffer = handler.body_buffer(buffer_size(received, self.length));
         buffer[..before].copy_from_slice(&self.buffer[..before]);
         buffer[before..received].copy_from_slice(bytes);

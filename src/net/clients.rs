@@ -104,9 +104,12 @@ impl Clients {
             let work = move || worker::work(worker_config, factories(index));
             clients.spawn(format!("worker-{index}"), work)?;
         }
-        let (registry, stop) = (Arc::clone(&server.registry), server.stopper.listener());
-        let (connections_max, over_limit) = (config.connections_max, config.over_limit);
-        let (workers, next_worker) = (senders, Cell::new(0));
+        let registry = Arc::clone(&server.registry);
+        let stop = server.stopper.listener();
+        let connections_max = config.connections_max;
+        let over_limit = config.over_limit;
+        let workers = senders;
+        let next_worker = Cell::new(0);
         let acceptor = Acceptor { registry, connections_max, over_limit, workers, next_worker };
         clients.spawn("accept".to_owned(), move || accept::accept(acceptor, listeners, &stop))?;
         Ok(clients)

@@ -224,11 +224,13 @@ impl<S: Stream, A: ConnectionHandler> Connection<S, A> {
         let buffered = self.buffers.as_ref().map_or(&[][..], |buffers| &buffers.input);
         let joined = if buffered.len() > INPUT_JOINED_BYTES_MAX { &[] } else { buffered };
         input[..joined.len()].copy_from_slice(joined);
-        let (buffered, joined) = (buffered.len(), joined.len());
+        let buffered = buffered.len();
+        let joined = joined.len();
         let limit = if self.bulky { INPUT_BEFORE_BULK_BYTES } else { input.len() };
         let mut buf = ReadBuf::new(&mut input[joined..limit]);
         ready!(Pin::new(&mut self.stream).poll_read(cx, &mut buf))?;
-        let (received, is_full) = (buf.filled().len(), buf.remaining() == 0);
+        let received = buf.filled().len();
+        let is_full = buf.remaining() == 0;
         if received == 0 {
             self.step = ConnectionStep::Close;
             return Poll::Ready(Ok(BatchOutcome::Done));

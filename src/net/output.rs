@@ -68,7 +68,8 @@ impl Output {
 
     /// The unsent bytes in pieces, none of which is empty.
     pub(super) fn pieces(&self) -> impl Iterator<Item = &[u8]> {
-        let (mut bytes_from, mut shared_from) = (self.bytes_sent, self.first_sent);
+        let mut bytes_from = self.bytes_sent;
+        let mut shared_from = self.first_sent;
         let pairs = self.shared.iter().flat_map(move |(at, value)| {
             let bytes = &self.bytes[std::mem::replace(&mut bytes_from, *at)..*at];
             [bytes, &value.as_ref()[std::mem::take(&mut shared_from)..]]
@@ -104,7 +105,9 @@ impl Output {
         self.bytes.clear();
         self.bytes.shrink_to(OUTPUT_KEPT_BYTES_MAX);
         self.shared.clear();
-        (self.bytes_sent, self.first_sent, self.shared_len) = (0, 0, 0);
+        self.bytes_sent = 0;
+        self.first_sent = 0;
+        self.shared_len = 0;
     }
 
     /// Appends `other`, with byte ranges of it replaced by texts. The ranges have to be in order and
@@ -116,7 +119,8 @@ impl Output {
         texts: impl Iterator<Item = (Range<usize>, &'t [u8])> + Clone,
     ) {
         debug_assert_eq!((other.bytes_sent, other.first_sent), (0, 0), "nothing is sent yet");
-        let (old, mut shared) = (other.bytes, other.shared.into_iter().peekable());
+        let old = other.bytes;
+        let mut shared = other.shared.into_iter().peekable();
         let more: usize = texts.clone().map(|(_, text)| text.len()).sum();
         self.bytes.reserve(old.len() + more);
         self.shared_len += other.shared_len;
@@ -160,7 +164,8 @@ impl Output {
         if self.shared.is_empty() {
             return;
         }
-        let (tail, mut done) = (self.bytes.split_off(from), 0);
+        let tail = self.bytes.split_off(from);
+        let mut done = 0;
         for (at, value) in self.shared.drain(..) {
             self.bytes.extend_from_slice(&tail[done..at - from]);
             self.bytes.extend_from_slice(value.as_ref());
@@ -210,9 +215,11 @@ mod tests {
             evicts: true,
             seed: 0,
         };
-        let (store, mut out) = (Store::new(&config, NOW), Output::default());
+        let store = Store::new(&config, NOW);
+        let mut out = Output::default();
         let ring = Ring::new(&Layout::default(), &[Node::new(NodeId(1))]).unwrap();
-        let (hash, key) = (ring.hash(b"k"), Key::new(b"k").unwrap());
+        let hash = ring.hash(b"k");
+        let key = Key::new(b"k").unwrap();
         let value: Vec<u8> = (0..200_000_u32).map(|index| (index % 251) as u8).collect();
         let write = Op::Store(Write {
             mode: StoreMode::Set,
@@ -272,14 +279,16 @@ mod tests {
     #[test]
     fn replacing_a_range_removes_its_values() {
         // The bytes are `abcd`. One value stands after the `a`, and two after the `c`.
-        let (mut out, (old, text)) = (Output::default(), mixed());
+        let mut out = Output::default();
+        let (old, text) = mixed();
         out.append_replacing(old, [(1..1, &b"-"[..])].into_iter());
         assert_eq!(out.pieces().collect::<Vec<_>>().concat(), {
             let mut expected = text.clone();
             expected.insert(200_001, b'-');
             expected
         });
-        let (mut out, (old, text)) = (Output::default(), mixed());
+        let mut out = Output::default();
+        let (old, text) = mixed();
         out.append_replacing(old, [(2..4, &b"ERROR"[..])].into_iter());
         let left = [&text[..200_002], b"ERROR"].concat();
         assert_eq!(out.pieces().collect::<Vec<_>>().concat(), left);

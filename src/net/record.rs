@@ -245,7 +245,8 @@ impl ConnectionRecord {
     /// Notes that the connection holds no memory any more. Others that need memory have to choose
     /// another connection.
     pub(super) fn clear_memory_signal(&self) {
-        let (release, none) = (CloseSignal::ReleaseMemory as u8, CloseSignal::None as u8);
+        let release = CloseSignal::ReleaseMemory as u8;
+        let none = CloseSignal::None as u8;
         // A more urgent signal stays.
         let _ = self.signal.compare_exchange(release, none, Relaxed, Relaxed);
     }

@@ -221,7 +221,8 @@ impl ConnectionRegistry {
     /// the connection that holds most is told, provided that it holds more than `bytes`.
     pub(super) fn request_memory(&self, needed: usize, bytes: usize, writes: bool) -> usize {
         let now_s = self.clock_s();
-        let (mut releasing, mut others) = (0, Vec::new());
+        let mut releasing = 0;
+        let mut others = Vec::new();
         for worker in &self.workers {
             for record in worker.list().all() {
                 match (record.reserved(), record.close_signal()) {

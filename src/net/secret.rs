@@ -182,7 +182,8 @@ pub fn is_public(path: &Path, file: &Metadata) -> bool {
 /// such a folder. In it, the link `..data` leads to the current version of all files.
 fn is_mounted_by_kubernetes(path: &Path) -> bool {
     let Some(folder) = path.parent() else { return false };
-    let (file, current) = (fs::canonicalize(path), fs::canonicalize(folder.join("..data")));
+    let file = fs::canonicalize(path);
+    let current = fs::canonicalize(folder.join("..data"));
     matches!((file, current), (Ok(file), Ok(current)) if file.parent() == Some(&*current))
 }
 
@@ -251,7 +252,8 @@ mod tests {
 
     #[test]
     fn clusters_and_secrets_have_keys_of_their_own() {
-        let (one, other) = (Secret::new("one").unwrap(), Secret::new("other").unwrap());
+        let one = Secret::new("one").unwrap();
+        let other = Secret::new("other").unwrap();
         assert_ne!(one.ring_seed("shop"), one.ring_seed("shop2"));
         assert_ne!(one.gossip_key("shop"), one.gossip_key("shop2"));
         assert_ne!(one.gossip_key("shop"), other.gossip_key("shop"));
@@ -283,7 +285,8 @@ mod tests {
         let path = folder.join("secret");
         symlink("..data/secret", &path).unwrap();
         symlink("..2026_12_24", folder.join("..data")).unwrap();
-        let (secret, direct) = (Secret::from_file(&path), Secret::from_file(&mounted));
+        let secret = Secret::from_file(&path);
+        let direct = Secret::from_file(&mounted);
         // A file beside the mounted ones is an ordinary file.
         let beside = folder.join("beside");
         write(&beside, "correct horse").unwrap();
@@ -300,7 +303,8 @@ mod tests {
         let root = std::env::temp_dir().join(format!("ringcached-root-{}", std::process::id()));
         fs::create_dir_all(root.join("run/secrets")).unwrap();
         let root = fs::canonicalize(root).unwrap();
-        let (mounted, other) = (root.join("run/secrets/ringcached"), root.join("run/other"));
+        let mounted = root.join("run/secrets/ringcached");
+        let other = root.join("run/other");
         write(&mounted, "correct horse").unwrap();
         write(&other, "correct horse").unwrap();
         let on_host = is_container_secret(&mounted, &root);

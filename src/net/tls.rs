@@ -274,7 +274,8 @@ fn client_verifier(
     roots: &Arc<RootCertStore>,
     clients: ClientCertificates,
 ) -> Result<Arc<dyn ClientCertVerifier>, VerifierBuilderError> {
-    let (roots, provider) = (Arc::clone(roots), default_provider().into());
+    let roots = Arc::clone(roots);
+    let provider = default_provider().into();
     let builder = WebPkiClientVerifier::builder_with_provider(roots, provider);
     match clients {
         ClientCertificates::Ignored => Ok(WebPkiClientVerifier::no_client_auth()),

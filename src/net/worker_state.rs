@@ -149,7 +149,8 @@ impl ConnectionSlot {
     /// Fails if that is this connection, or if this connection was told to release memory itself.
     #[inline]
     pub(super) fn reserve(&mut self, bytes: usize, writes: bool) -> Result<(), OverBudget> {
-        let (reserved, bytes) = (self.record.reserved(), round_to_step(bytes));
+        let reserved = self.record.reserved();
+        let bytes = round_to_step(bytes);
         if reserved == bytes {
             return Ok(());
         }

@@ -34,7 +34,8 @@ impl LocalReads {
     /// The node is the primary before and after it looks at the item, by one and the same view. So
     /// no other node can have executed a write in between.
     pub fn get(&self, key: Key<'_>, recache_s: Option<i64>) -> ControlFlow<Option<Bytes>> {
-        let (shared, reader) = (self.shared.upgrade(), self.reader());
+        let shared = self.shared.upgrade();
+        let reader = self.reader();
         let (Some(shared), Some(view)) = (shared, reader.view_if_current()) else {
             return ControlFlow::Continue(());
         };
@@ -60,7 +61,8 @@ impl LocalReads {
         {
             return ControlFlow::Continue(());
         }
-        let (found, counters) = (found.flatten(), &shared.local_reads);
+        let found = found.flatten();
+        let counters = &shared.local_reads;
         let outcome = if found.is_some() { &counters.get_hits } else { &counters.get_misses };
         counters.cmd_get.add_from_any_thread(1);
         outcome.add_from_any_thread(1);
@@ -199,7 +201,9 @@ mod tests {
         };
         for change in [lease_ends, owner_changes] {
             let (mut shared, [own, _]) = node_with_keys();
-            let (start, calls, view) = (shared.now(), AtomicU64::new(0), shared.view.clone());
+            let start = shared.now();
+            let calls = AtomicU64::new(0);
+            let view = shared.view.clone();
             let clock = move || start + change(calls.fetch_add(1, Ordering::Relaxed), &view);
             Arc::get_mut(&mut shared).unwrap().ticks = Box::new(clock);
             lease(&shared, Duration::from_secs(60));

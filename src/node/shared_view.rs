@@ -44,7 +44,8 @@ impl SharedView {
     #[must_use]
     pub fn reader(&self) -> ViewReader {
         let number = self.0.number.load(Ordering::Acquire);
-        let (view, published) = (self.0.current(), Arc::clone(&self.0));
+        let view = self.0.current();
+        let published = Arc::clone(&self.0);
         ViewReader { view, number, is_held: false, published }
     }
 }
@@ -132,7 +133,8 @@ mod tests {
     #[test]
     fn readers_see_what_was_published() {
         let shared = SharedView::new(view(1));
-        let (mut early, mut other) = (shared.reader(), shared.reader());
+        let mut early = shared.reader();
+        let mut other = shared.reader();
         assert_eq!(early.view().nodes().len(), 1);
         shared.publish(view(3));
         assert_eq!(early.view().nodes().len(), 3);

@@ -90,7 +90,8 @@ impl ClusterReport {
         }
         let owners = self.members.iter().filter(|member| member.copies_share > Some(0.0));
         let zones: BTreeSet<_> = owners.clone().map(|member| member.zone.as_deref()).collect();
-        let (owners, copies) = (owners.count() as u64, self.copies);
+        let owners = owners.count() as u64;
+        let copies = self.copies;
         if owners >= copies && zones.len() < copies as usize && zones != BTreeSet::from([None]) {
             let many = if zones.len() == 1 { "" } else { "s" };
             problems.push(notice(format!(
@@ -113,7 +114,8 @@ impl ClusterReport {
     }
 
     fn traffic_problems(&self) -> Vec<Problem> {
-        let (traffic, misses) = (&self.traffic, &self.misses);
+        let traffic = &self.traffic;
+        let misses = &self.misses;
         let mut problems = Vec::new();
         if traffic.errors_per_s > 0.0 {
             let many_per_s = ERRORS_PER_S.max(ERROR_SHARE * traffic.requests_per_s);
@@ -456,7 +458,8 @@ mod tests {
             ring(it).slots_with_too_few_copies = 500;
         });
         expect(Health::Critical, "less than 1% of the keys have no live copy", |it| {
-            (ring(it).slots_with_too_few_copies, ring(it).slots_without_copy) = (500, 1);
+            ring(it).slots_with_too_few_copies = 500;
+            ring(it).slots_without_copy = 1;
         });
         expect(
             Health::Degraded,
@@ -469,7 +472,8 @@ mod tests {
         expect(Health::Degraded, "no report from b", |it| it.members[1].report = None);
         expect(Health::Degraded, "b has another --copies", |it| {
             it.members[1].incompatible = Some("b has another --copies".to_owned());
-            (it.members[1].report, it.members[1].unreachable) = (None, true);
+            it.members[1].report = None;
+            it.members[1].unreachable = true;
         });
         expect(Health::Healthy, "", |it| it.members[1].linked = false);
         expect(Health::Degraded, "a gets no timely answers from c", |it| {
@@ -510,7 +514,8 @@ mod tests {
     #[test]
     fn notices_leave_the_cluster_healthy() {
         expect(Health::Healthy, "this cluster has one node: to grow it", |it| {
-            (it.copies, it.members) = (1, vec![member("a", "alive", "serving")]);
+            it.copies = 1;
+            it.members = vec![member("a", "alive", "serving")];
         });
         expect(Health::Healthy, "each key has only 1 of 2 copies", |it| it.members.truncate(1));
         let zones = |copies, zones: [&'static str; 3]| {

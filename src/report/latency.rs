@@ -14,14 +14,16 @@ pub const LATENCY_BOUNDS_US: [u64; 22] = [
 pub fn latency_quantile(buckets: &[u64], share: f64) -> Option<f64> {
     let requests: u64 = buckets.iter().sum();
     let rank = share * requests as f64;
-    let (mut below, mut from_us) = (0.0, 0);
+    let mut below = 0.0;
+    let mut from_us = 0;
     for (&to_us, &count) in LATENCY_BOUNDS_US.iter().zip(buckets) {
         let count = count as f64;
         if count > 0.0 && below + count >= rank {
             let part = (rank - below) / count;
             return Some((from_us as f64 + part * (to_us - from_us) as f64) / 1e6);
         }
-        (below, from_us) = (below + count, to_us);
+        below = below + count;
+        from_us = to_us;
     }
     (requests > 0).then_some(from_us as f64 / 1e6)
 }
@@ -51,7 +53,8 @@ impl Traffic {
         for latency in latencies {
             add_buckets(&mut buckets, &latency.buckets);
         }
-        let (p50_s, p99_s) = (latency_quantile(&buckets, 0.5), latency_quantile(&buckets, 0.99));
+        let p50_s = latency_quantile(&buckets, 0.5);
+        let p99_s = latency_quantile(&buckets, 0.99);
         Self { p50_s, p99_s, ..self }
     }
 }
@@ -70,7 +73,8 @@ mod tests {
     fn quantiles_are_estimated_within_a_bucket() {
         let mut buckets = vec![0; LATENCY_BOUNDS_US.len() + 1];
         assert_eq!(latency_quantile(&buckets, 0.5), None);
-        (buckets[4], buckets[7]) = (50, 50);
+        buckets[4] = 50;
+        buckets[7] = 50;
         let us = |buckets: &[u64], share| latency_quantile(buckets, share).unwrap() * 1e6;
         assert_eq!(us(&buckets, 0.25).round() as u64, 15, "the middle of 10 to 20");
         assert_eq!(us(&buckets, 0.99).round() as u64, 198);

@@ -21,9 +21,10 @@ impl fmt::Display for ReloadReport {
         let restart = (!restart.is_empty()).then(|| format!("needs a restart: {restart}"));
         let done = self.changed.iter().chain(&self.renewed).cloned().chain(restart);
         let done: Vec<String> = done.collect();
-        match done.is_empty() {
-            true => f.write_str("nothing has changed"),
-            false => f.write_str(&done.join("; ")),
+        if done.is_empty() {
+            f.write_str("nothing has changed")
+        } else {
+            f.write_str(&done.join("; "))
         }
     }
 }

@@ -164,7 +164,9 @@ mod tests {
     /// A node with ten requests per second, most of them reads that miss.
     fn node(buckets: &[u64], misses: Misses) -> MemberReport {
         let latencies = vec![Latency::new("get", "local", 10.0, buckets.to_vec())];
-        let (requests_per_s, reads_per_s, hits_per_s) = (10.0, 8.0, 2.0);
+        let requests_per_s = 10.0;
+        let reads_per_s = 8.0;
+        let hits_per_s = 2.0;
         let traffic = Traffic { requests_per_s, reads_per_s, hits_per_s, ..Traffic::default() };
         let report = NodeReport { traffic, latencies, misses, ..NodeReport::default() };
         MemberReport { report: Some(report), ..MemberReport::default() }

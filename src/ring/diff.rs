@@ -69,7 +69,8 @@ fn changes(old: &Ring, new: &Ring) -> Vec<Change> {
     };
     let mut changes: Vec<Change> = Vec::new();
     for slot in 0..old.layout().slots() {
-        let (old, new) = (ids(old, slot), ids(new, slot));
+        let old = ids(old, slot);
+        let new = ids(new, slot);
         if old == new {
             continue;
         }

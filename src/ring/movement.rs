@@ -60,7 +60,8 @@ impl Movement {
             return Err(RingError::OtherSlots);
         }
         let mut tally = Tally::new((old.nodes(), old.copies()), (new.nodes(), new.copies()));
-        let (mut from, mut to) = (Vec::new(), Vec::new());
+        let mut from = Vec::new();
+        let mut to = Vec::new();
         for (old, new) in old.slots().zip(new.slots()) {
             from.clear();
             from.extend(old.iter());
@@ -91,7 +92,8 @@ impl Tally {
         let mut list: BTreeMap<NodeId, u16> = ids(old.0).into_iter().chain(ids(new.0)).collect();
         list.values_mut().zip(0..).for_each(|(place, number)| *place = number);
         let places = |nodes: &[Node]| nodes.iter().map(|node| list[&node.id]).collect::<Vec<_>>();
-        let (old_places, new_places) = (places(old.0), places(new.0));
+        let old_places = places(old.0);
+        let new_places = places(new.0);
         let mut stays = vec![0; list.len()];
         old_places.iter().chain(&new_places).for_each(|&place| stays[place as usize] += 1);
         let mut movement = Movement::default();
@@ -112,10 +114,12 @@ impl Tally {
     /// primary first.
     pub fn compare(&mut self, old: &[u16], new: &[u16]) {
         const MOST: usize = crate::limits::COPIES_MAX as usize;
-        let (mut from, mut to) = ([0; MOST], [0; MOST]);
+        let mut from = [0; MOST];
+        let mut to = [0; MOST];
         from.iter_mut().zip(old).for_each(|(place, &node)| *place = self.old[node as usize]);
         to.iter_mut().zip(new).for_each(|(place, &node)| *place = self.new[node as usize]);
-        let (from, to) = (&from[..old.len()], &to[..new.len()]);
+        let from = &from[..old.len()];
+        let to = &to[..new.len()];
         self.movement.compared += 1;
         if from != to {
             self.movement.primaries.count(&from[..1], &to[..1], &self.stays);

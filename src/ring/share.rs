@@ -70,10 +70,8 @@ impl Needed {
             u128::from(share) * u128::from(1000 + permille) >= u128::from(most) * 1000
         };
         let limits = zones.limits(copies).into_iter().zip(zones.shares(copies));
-        let zones = limits.map(|((_, most), share)| match whole(share, most) {
-            true => (most / WHOLE) as u8,
-            false => 0,
-        });
+        let zones = limits
+            .map(|((_, most), share)| if whole(share, most) { (most / WHOLE) as u8 } else { 0 });
         let nodes = shares.copies.iter().map(|&share| whole(share, WHOLE));
         Self { nodes: unless_all(nodes.collect(), false), zones: unless_all(zones.collect(), 0) }
     }
@@ -113,10 +111,7 @@ impl Needed {
 
 /// If all are needed, the restriction has no effect, so none is marked.
 fn unless_all<T: Copy + PartialEq>(needed: Vec<T>, none: T) -> Vec<T> {
-    match needed.contains(&none) {
-        true => needed,
-        false => vec![none; needed.len()],
-    }
+    if needed.contains(&none) { needed } else { vec![none; needed.len()] }
 }
 
 /// The zones of a ring, numbered from zero.
@@ -179,7 +174,8 @@ fn divide(total: u64, weights: &[u64], limits: &[(u64, u64)]) -> Vec<u64> {
         part.clamp(u128::from(least), u128::from(most)) as u64
     };
     let parts = |level: u128| weights.iter().zip(limits).map(move |(&w, &l)| part(level, w, l));
-    let (mut low, mut high) = (0, u128::from(total) << SCALE);
+    let mut low = 0;
+    let mut high = u128::from(total) << SCALE;
     while low < high {
         let middle = u128::midpoint(low, high);
         if parts(middle).sum::<u64>() < total {
@@ -200,7 +196,8 @@ fn divide(total: u64, weights: &[u64], limits: &[(u64, u64)]) -> Vec<u64> {
 /// If the bound leaves less than one slot of room, the cap is still the next whole slot above the
 /// fair share. Without any room the last slots would never find an owner.
 pub(super) fn caps(layout: &Layout, nodes: &[Node], shares: &[u64]) -> Vec<u32> {
-    let (slots, whole) = (u128::from(layout.slots()), u128::from(WHOLE));
+    let slots = u128::from(layout.slots());
+    let whole = u128::from(WHOLE);
     let Bound::Permille(permille) = layout.bound else {
         return vec![layout.slots(); nodes.len()];
     };

@@ -71,7 +71,7 @@ impl Store {
                 segment.expires_from_s.store(u32::MAX, Ordering::Relaxed);
             }
             let (checked, word) =
-                stripe.crawl(&self.shared, (number, segment), from.word, records_max, now);
+                stripe.crawl(&self.shared, number, segment, from.word, records_max, now);
             (checked, word.map(|word| WalkPosition { word, ..from }))
         });
         let (checked, from) = outcome.unwrap_or_default();
@@ -94,12 +94,14 @@ impl Stripe {
     pub(super) fn crawl(
         &mut self,
         shared: &StoreShared,
-        (number, segment): (u32, &Segment),
+        number: u32,
+        segment: &Segment,
         from: u32,
         records_max: u64,
         now: Timestamp,
     ) -> (u64, Option<u32>) {
-        let (mut word, mut checked) = (from, 0);
+        let mut word = from;
+        let mut checked = 0;
         while word < segment.filled() && checked < records_max {
             let record = Record::at(segment, word);
             checked += 1;

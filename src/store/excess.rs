@@ -56,7 +56,8 @@ impl Stripe {
         records_max: u64,
         now: Timestamp,
     ) -> u64 {
-        let (mut checked, mut words) = (0, 0);
+        let mut checked = 0;
+        let mut words = 0;
         while checked < records_max && words < SHED_WORDS && self.has_too_much(shared) {
             if self.give_back_spare(shared) {
                 self.kept_words = 0;

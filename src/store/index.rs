@@ -104,7 +104,8 @@ impl Index {
     fn first_addresses(&self, hash: KeyHash) -> [usize; 2] {
         let hash = self.0.hash_usize(&IndexKey::from(hash));
         let table = self.0.shards()[self.0.determine_shard(hash)].read();
-        let (end, bucket) = (table.data_end().as_ptr(), hash & (table.buckets() - 1));
+        let end = table.data_end().as_ptr();
+        let bucket = hash & (table.buckets() - 1);
         [end.addr() + bucket, end.wrapping_sub(bucket + 1).addr()]
     }
 
@@ -336,7 +337,8 @@ mod tests {
         let sizes = [50_000_u32, 60_000, 70_000, 80_000, 90_000];
         let mean =
             |rebuild| sizes.map(|items| bytes_each(items, rebuild)).iter().sum::<f64>() / 5.0;
-        let (with, without) = (mean(true), mean(false));
+        let with = mean(true);
+        let without = mean(false);
         println!("{with:.1} bytes an item, {without:.1} without rebuilds");
         assert!(
             with < 28.0 && without > 34.0,

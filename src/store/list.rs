@@ -31,7 +31,7 @@ impl Store {
             let listed = self.with_locked_segment(from.segment, |stripe, segment| {
                 let from = from.within(segment);
                 let place = Place::new(from.segment, from.word);
-                let word = stripe.list((&self.shared, segment), place, now, is_wanted, visit);
+                let word = stripe.list(&self.shared, segment, place, now, is_wanted, visit);
                 let reached = WalkPosition { word, ..from };
                 (reached, (word < segment.filled()).then_some(reached))
             });
@@ -44,7 +44,8 @@ impl Stripe {
     /// Shows some records of one segment, starting at `place`. Returns the word that it reached.
     fn list(
         &mut self,
-        (shared, segment): (&StoreShared, &Segment),
+        shared: &StoreShared,
+        segment: &Segment,
         mut place: Place,
         now: Timestamp,
         is_wanted: impl Fn(u32) -> bool,
@@ -57,13 +58,13 @@ impl Stripe {
             let record = Record::at(segment, place.word);
             if !record.is_dead() {
                 let hash = shared.hash(record);
-                match is_wanted(shared.digests.slot(hash) as u32) {
-                    true if shared.is_expired(record, now) => {
+                if is_wanted(shared.digests.slot(hash) as u32) {
+                    if shared.is_expired(record, now) {
                         self.counts.crawled += 1;
                         self.remove_expired(shared, hash, place, record);
+                    } else {
+                        visit(hash, &shared.stored_item(record));
                     }
-                    true => visit(hash, &shared.stored_item(record)),
-                    false => {}
                 }
             }
             place.word += record.words() as u32;

@@ -142,7 +142,8 @@ impl Stripe {
             lease: body.lease,
             value: NewValue::Bytes(body.value),
         };
-        let (present, version) = (present.as_ref(), copied.version);
+        let present = present.as_ref();
+        let version = copied.version;
         match self.write_value(shared, request, present, &draft, body.value, version) {
             Ok(_) => MergeOutcome::Stored,
             Err(_) => self.refuse_for_memory(shared),

@@ -99,9 +99,10 @@ impl MissTracker {
             return usize::from(entry) & ((1 << REASON_BITS) - 1);
         }
         let until_s = self.lost_until_s.get().and_then(|slots| slots.get(slot));
-        match until_s.is_some_and(|until_s| now.unix_s() < until_s.load(Ordering::Relaxed)) {
-            true => MissReason::Lost as usize,
-            false => MissReason::Absent as usize,
+        if until_s.is_some_and(|until_s| now.unix_s() < until_s.load(Ordering::Relaxed)) {
+            MissReason::Lost as usize
+        } else {
+            MissReason::Absent as usize
         }
     }
 

@@ -293,7 +293,8 @@ impl Store {
         self.shared.digests.prefetch(request.key.hash);
         let mut stripe = self.stripe(request.key.hash);
         let result = write(&mut stripe);
-        let (number, over_limit_bytes) = (stripe.number, mem::take(&mut stripe.over_limit_bytes));
+        let number = stripe.number;
+        let over_limit_bytes = mem::take(&mut stripe.over_limit_bytes);
         drop(stripe);
         if over_limit_bytes > 0 {
             self.evict_from_others(number, over_limit_bytes, request.now);

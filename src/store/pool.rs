@@ -97,7 +97,8 @@ impl Pool {
         }
         let idle = free.idle;
         let excess: Vec<_> = free.blocks.drain(..idle).collect();
-        (free.idle, free.checked_s) = (free.blocks.len(), now_s);
+        free.idle = free.blocks.len();
+        free.checked_s = now_s;
         self.subtract_bytes(&excess);
         drop(free);
         drop(excess);

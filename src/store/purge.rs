@@ -75,7 +75,8 @@ impl Stripe {
         from: Place,
         is_kept: impl Fn(u32) -> bool,
     ) -> (u32, usize) {
-        let (mut place, mut removed) = (from, 0);
+        let mut place = from;
+        let mut removed = 0;
         let large_bytes_min = self.large_bytes.saturating_sub(LARGE_BYTES_PER_STEP);
         for _ in 0..WALK_ITEMS {
             if place.word >= segment.filled() || self.large_bytes < large_bytes_min {

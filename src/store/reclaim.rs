@@ -239,10 +239,12 @@ impl Stripe {
         if !self.spare.is_empty() {
             return;
         }
-        let reason = match self.is_full(shared) {
-            true => ReclaimReason::Full,
-            false if self.has_many_dead() => ReclaimReason::Fragmented,
-            false => return,
+        let reason = if self.is_full(shared) {
+            ReclaimReason::Full
+        } else if self.has_many_dead() {
+            ReclaimReason::Fragmented
+        } else {
+            return;
         };
         let mut words_due = words * SCANNED_PER_WRITTEN_WORD;
         while words_due > 0 && self.spare.is_empty() {
@@ -262,7 +264,8 @@ impl Stripe {
         self.dead_words() > self.live_words.max(free)
     }
 
-    fn queue_up(&mut self, queue: QueueKind, (number, segment): NumberedSegment) {
+    fn queue_up(&mut self, queue: QueueKind, numbered: NumberedSegment) {
+        let (number, segment) = numbered;
         segment.set_queue(queue);
         self.queue(queue).extend((number, segment));
     }
@@ -291,7 +294,8 @@ impl Stripe {
     }
 
     /// Keeps an emptied segment for later writes, unless they need segments of the other size.
-    pub(super) fn emptied(&mut self, shared: &StoreShared, (number, segment): NumberedSegment) {
+    pub(super) fn emptied(&mut self, shared: &StoreShared, numbered: NumberedSegment) {
+        let (number, segment) = numbered;
         segment.clear();
         let small = segment.words.len() == SMALL_SEGMENT_WORDS;
         self.spare.push((number, segment));
@@ -356,9 +360,10 @@ impl Stripe {
         let all = self.queued_words();
         if !self.evicts {
             // Only tombstones make room: losing one is better than refusing a write.
-            return match self.queue(QueueKind::Tombstones).len() >= TOMBSTONE_SEGMENTS_MIN {
-                true => self.scan_queue(QueueKind::Tombstones, shared, now),
-                false => Step::Stuck,
+            return if self.queue(QueueKind::Tombstones).len() >= TOMBSTONE_SEGMENTS_MIN {
+                self.scan_queue(QueueKind::Tombstones, shared, now)
+            } else {
+                Step::Stuck
             };
         }
         let memory = all + self.large_bytes / 4;
@@ -371,9 +376,10 @@ impl Stripe {
         // If the search has kept too many words already, the small queue has to give room.
         let small_first = self.queue(QueueKind::Small).words() > all / SMALL_PART
             || self.kept_words >= KEPT_WORDS_MAX;
-        let order = match small_first {
-            true => [QueueKind::Small, QueueKind::Main, QueueKind::Tombstones],
-            false => [QueueKind::Main, QueueKind::Small, QueueKind::Tombstones],
+        let order = if small_first {
+            [QueueKind::Small, QueueKind::Main, QueueKind::Tombstones]
+        } else {
+            [QueueKind::Main, QueueKind::Small, QueueKind::Tombstones]
         };
         let steps = order.into_iter().map(|queue| self.scan_queue(queue, shared, now));
         steps.into_iter().find(|step| *step != Step::Stuck).unwrap_or(Step::Stuck)
@@ -422,7 +428,8 @@ impl Stripe {
             shared.note_memory_shortage();
             return self.remove(shared, hash, place);
         }
-        let (main, uses) = (queue == QueueKind::Main, record.uses());
+        let main = queue == QueueKind::Main;
+        let uses = record.uses();
         let wanted = if main { uses > 0 } else { uses >= USES_WANTED };
         if wanted && self.kept_words < KEPT_WORDS_MAX {
             self.kept_words += record.words();
@@ -438,7 +445,8 @@ impl Stripe {
         if shared.evictions.is_recording() {
             let item = shared.stored_item(record);
             let key = record.key(&mut KeyRoom::new()).bytes().into();
-            let (meta, memory) = (item.meta(), item.memory());
+            let meta = item.meta();
+            let memory = item.memory();
             shared.evictions.keep(Evicted { key, meta, memory });
         }
         shared.note_memory_shortage();

@@ -103,9 +103,10 @@ impl StoreShared {
         let found = place.and_then(|place| Some((self.arena.segment(place.segment)?, place)));
         let Some((segment, place)) = found else { return (Version::ZERO, false) };
         let record = Record::at(&segment, place.word);
-        match record.has_key(key.key) {
-            true => (record.version(), record.is_tombstone()),
-            false => (Version::ZERO, false),
+        if record.has_key(key.key) {
+            (record.version(), record.is_tombstone())
+        } else {
+            (Version::ZERO, false)
         }
     }
 

@@ -393,9 +393,10 @@ impl Stripe {
         &mut self,
         shared: &StoreShared,
         hash: KeyHash,
-        (number, segment): NumberedSegment,
+        numbered: NumberedSegment,
         new: &NewRecord<'_>,
     ) -> (Written, Option<Place>) {
+        let (number, segment) = numbered;
         let word = segment.filled();
         let words = new.words();
         new.write(&segment.words[word as usize..][..words]);
@@ -467,7 +468,8 @@ impl Stripe {
 
     /// Removes the item that a reader found expired or flushed, unless it has changed since.
     pub(super) fn clear_expired(&mut self, shared: &StoreShared, request: StoreRequest<'_>) {
-        let (expired, flushed) = (self.counts.expired, self.counts.flushed);
+        let expired = self.counts.expired;
+        let flushed = self.counts.flushed;
         self.find(shared, request, false);
         self.counts.reads_flushed += self.counts.flushed - flushed;
         self.counts.reads_expired +=

@@ -225,12 +225,15 @@ impl Hello {
     /// Returns the first reason why the two nodes do not match.
     pub fn negotiate(&self, other: &Self) -> Result<u16, HandshakeRefusal> {
         if self.cluster != other.cluster {
-            let (ours, theirs) = (self.cluster.clone(), other.cluster.clone());
+            let ours = self.cluster.clone();
+            let theirs = other.cluster.clone();
             return Err(HandshakeRefusal::Cluster { ours, theirs });
         }
         let peer = NodeGeneration { node: other.node, generation: other.generation };
         let Some(version) = self.versions.common(other.versions) else {
-            let (ours, theirs, name) = (self.versions, other.versions, other.name.clone());
+            let ours = self.versions;
+            let theirs = other.versions;
+            let name = other.name.clone();
             return Err(HandshakeRefusal::Version { ours, theirs, name, peer });
         };
         if self.slot_bits != other.slot_bits {

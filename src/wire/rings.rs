@@ -120,7 +120,8 @@ pub fn decode_rings(bytes: &[u8]) -> Result<RingState, RingDecodeError> {
         }
         Ok(nodes.into())
     };
-    let (old, new) = (nodes(head.old)?, nodes(head.new)?);
+    let old = nodes(head.old)?;
+    let new = nodes(head.new)?;
     let mut participants = Vec::new();
     for _ in 0..head.participants {
         let EncodedParticipant { node, generation, is_complete } = take(&mut rest)?;

@@ -76,7 +76,8 @@ fn who_is_known_is_let_in() {
 
 #[test]
 fn who_is_asked_for_a_certificate_shows_it() {
-    let ((cert, key), (mine, my_key)) = (certificate("asks"), certificate("shows"));
+    let (cert, key) = certificate("asks");
+    let (mine, my_key) = certificate("shows");
     let shared = secret("cluster-2", "shared", 0o600);
     let flags =
         format!("-Z --tls-cert {cert} --tls-key {key} --tls-ca {mine} --secret-file {shared}");

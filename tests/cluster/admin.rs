@@ -330,12 +330,14 @@ fn a_node_that_dies_while_it_is_drained_is_told_of() {
 fn cutting(node: &Node, mut answers: usize) -> (SocketAddr, Receiver<()>) {
     let (cut, cuts) = channel();
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let (at, node) = (listener.local_addr().unwrap(), address(node));
+    let at = listener.local_addr().unwrap();
+    let node = address(node);
     thread::spawn(move || {
         loop {
             let (operator, _) = listener.accept().unwrap();
             let Ok(mut node) = TcpStream::connect(node) else { return };
-            let (mut question, mut lines) = (String::new(), BufReader::new(&operator));
+            let mut question = String::new();
+            let mut lines = BufReader::new(&operator);
             while lines.read_line(&mut question).is_ok_and(|bytes| bytes > 2) {}
             if question.is_empty() {
                 continue;

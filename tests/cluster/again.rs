@@ -7,7 +7,8 @@ const KEYS: usize = 100;
 
 /// Returns a function that restarts the first node at its old address, without `--join`.
 pub(crate) fn again(name: &str, first: &Node) -> impl Fn() -> Node + use<> {
-    let (port, peer) = (first.address().port(), first.ready["peer"].as_str().unwrap());
+    let port = first.address().port();
+    let peer = first.ready["peer"].as_str().unwrap();
     let name = format!("cluster-{name}-0");
     let flags = format!("--profile local -t 2 -p {port} --peer-listen {peer} --node-id {name}");
     move || Node::start_as(&format!("{name}-again"), &flags)

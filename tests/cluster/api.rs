@@ -87,7 +87,8 @@ fn the_description_holds_for_every_answer() {
 fn events_arrive_once_and_in_order() {
     let nodes = nodes("events", 2, "--profile local");
     let ask = |last: &str| {
-        let (node, header) = (address(&nodes[0]), format!("Last-Event-ID: {last}\r\n"));
+        let node = address(&nodes[0]);
+        let header = format!("Last-Event-ID: {last}\r\n");
         let request = format!("GET /v1/events HTTP/1.1\r\nHost: {node}\r\n{header}\r\n");
         let answer = raw(node, request.as_bytes());
         let (head, events) = answer.split_once("\r\n\r\n").unwrap();
@@ -106,6 +107,7 @@ fn events_arrive_once_and_in_order() {
     while !all.iter().any(|event| event.contains("flush_all by 127.0.0.1")) {
         let (more, last) = ask(&seen);
         assert!(data(&more).is_disjoint(&all) && !data(&more).is_empty(), "{more} after {all:?}");
-        (all, seen) = (&all | &data(&more), last);
+        all = &all | &data(&more);
+        seen = last;
     }
 }

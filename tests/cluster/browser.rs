@@ -33,7 +33,8 @@ impl Browser {
         let mut script = Command::new("node");
         script.args([SCRIPT, &url]).stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut child = script.spawn().unwrap();
-        let (commands, answers) = (child.stdin.take().unwrap(), child.stdout.take().unwrap());
+        let commands = child.stdin.take().unwrap();
+        let answers = child.stdout.take().unwrap();
         Some(Self { child, commands, answers: BufReader::new(answers) })
     }
 

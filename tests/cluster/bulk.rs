@@ -60,10 +60,8 @@ fn what_a_newcomer_lacks_comes_by_a_link_for_that() {
     for node in &nodes[..2] {
         // The link stays open for some seconds after its last use.
         assert_eq!(said_of(node, "cluster-bulk-2", "bulk").unwrap(), "yes");
-        let (items, bytes) = (
-            count(node, "stats cluster", "moved_items"),
-            count(node, "stats cluster", "moved_bytes"),
-        );
+        let items = count(node, "stats cluster", "moved_items");
+        let bytes = count(node, "stats cluster", "moved_bytes");
         assert!((1..=2 * KEYS).contains(&items) && bytes >= items * VALUE_BYTES, "{items} {bytes}");
     }
     read_all(&nodes[2]);
@@ -79,7 +77,8 @@ fn a_port_for_bulk_that_is_closed_is_gone_around() {
     net.nodes[1].child.kill().unwrap();
     net.nodes[1].child.wait().unwrap();
     net.nodes[1] = net.start_node("bulk", 1, "--profile local -m 128");
-    let (first, again) = (&net.nodes[0], &net.nodes[1]);
+    let first = &net.nodes[0];
+    let again = &net.nodes[1];
     assert_eq!(count(again, "stats", "curr_items"), KEYS);
     assert_eq!(said_of(first, "net-bulk-1", "bulk").unwrap(), "no");
     wait_until("both serve", || super::nodes::listed(first) == 2);

@@ -78,7 +78,8 @@ fn stranger(nodes: &[Node], name: &str, flags: &str) -> Node {
 
 #[test]
 fn nodes_of_one_authority_link_and_others_are_refused() {
-    let (ours, theirs) = (Files::new("ours"), Files::new("theirs"));
+    let ours = Files::new("ours");
+    let theirs = Files::new("theirs");
     let nodes = nodes("authority", 2, &ours.flags());
     nodes[0].connect().ask("set k 0 0 1\r\nx\r\n", "STORED\r\n");
     nodes[1].connect().ask("get k\r\n", "VALUE k 0 1\r\nx\r\nEND\r\n");
@@ -119,7 +120,8 @@ fn certificates_of_links_are_read_again() {
 
 #[test]
 fn certificates_of_links_that_are_no_good_are_refused() {
-    let (files, others) = (Files::new("good"), Files::new("other"));
+    let files = Files::new("good");
+    let others = Files::new("other");
     let mut nodes = nodes("bad-files", 1, &files.flags());
     let node = &nodes[0];
     let key = fs::read_to_string(path("peers-good-key.pem")).unwrap();

@@ -106,17 +106,21 @@ fn a_node_that_dies_fails_no_request() {
         let addresses = nodes.iter().map(|node| node.address().to_string());
         // The other tests may keep all cores busy.
         let cache = Client::builder().nodes(addresses).timeout(PATIENCE / 4).connect().await?;
-        let (stop, written) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
+        let stop = Arc::new(AtomicBool::new(false));
+        let written = Arc::new(AtomicU64::new(0));
         let slowest = Arc::new(Mutex::new(Duration::ZERO));
         let tasks: Vec<_> = (0..TASKS)
             .map(|task| {
-                let (cache, stop, written, slowest) =
-                    (cache.clone(), stop.clone(), written.clone(), slowest.clone());
+                let cache = cache.clone();
+                let stop = stop.clone();
+                let written = written.clone();
+                let slowest = slowest.clone();
                 tokio::spawn(async move {
                     let mut number = 0_u64;
                     while !stop.load(Ordering::Relaxed) {
                         number += 1;
-                        let (key, value) = (format!("{task}-{}", number % 50), number.to_string());
+                        let key = format!("{task}-{}", number % 50);
+                        let value = number.to_string();
                         let began = Instant::now();
                         cache.set(&key, &value, None).await?;
                         let stored = Instant::now();
@@ -244,7 +248,8 @@ fn failed_computations_hold_nobody_up() {
     let node = Node::start("client-fetch-fails", "--admin-listen off");
     run(async {
         let cache = Client::connect([node.address().to_string()]).await?;
-        let (began, took) = (Instant::now(), Duration::from_millis(500));
+        let began = Instant::now();
+        let took = Duration::from_millis(500);
         let tasks = (0..TASKS).map(|_| {
             let cache = cache.clone();
             tokio::spawn(async move {
@@ -321,7 +326,8 @@ fn a_lock_has_one_holder_and_rising_tokens() {
         let ttl = Duration::from_secs(2);
         let connect =
             async |number: usize| Client::connect([nodes[number].address().to_string()]).await;
-        let (one, other) = (connect(0).await?, connect(1).await?);
+        let one = connect(0).await?;
+        let other = connect(1).await?;
         let lock = one.try_lock("job", ttl).await?.unwrap();
         assert!(other.try_lock("job", ttl).await?.is_none());
         // It is renewed: this is longer than it would live.
@@ -374,7 +380,8 @@ fn a_semaphore_has_several_holders() {
             let address = nodes[number].address().to_string();
             Client::builder().nodes([address]).timeout(PATIENCE / 4).near_cache(1 << 20).connect()
         };
-        let (one, other) = (connect(0).await?, connect(1).await?);
+        let one = connect(0).await?;
+        let other = connect(1).await?;
         let first = one.try_acquire("jobs", 2, ttl).await?.unwrap();
         let second = other.try_acquire("jobs", 2, ttl).await?.unwrap();
         assert_eq!((first.key(), second.key()), ("jobs", "jobs/2"));
@@ -433,9 +440,10 @@ fn values_have_types() {
 fn commands_run_while_they_hold_a_lock() {
     let nodes = nodes("client-commands-locked", 2, FLAGS);
     let run = |command: &str, arguments: &str, script: &str| {
-        let server = match arguments.contains("--server") {
-            true => String::new(),
-            false => format!("--server {}", nodes[0].address()),
+        let server = if arguments.contains("--server") {
+            String::new()
+        } else {
+            format!("--server {}", nodes[0].address())
         };
         let line = format!("{command} job {server} {arguments} -- sh -c");
         let output = program(&line).arg(script).output().unwrap();

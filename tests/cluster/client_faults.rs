@@ -144,9 +144,10 @@ fn a_write_waits_for_the_last_node() {
 fn a_write_returns_to_a_node_that_refused_it() {
     static WRITES: AtomicUsize = AtomicUsize::new(0);
     let owner = plain_server(|line| {
-        match line.starts_with("ms ") && WRITES.fetch_add(1, Ordering::Relaxed) == 0 {
-            true => "SERVER_ERROR not enough live nodes for writes\r\n",
-            false => "HD\r\n",
+        if line.starts_with("ms ") && WRITES.fetch_add(1, Ordering::Relaxed) == 0 {
+            "SERVER_ERROR not enough live nodes for writes\r\n"
+        } else {
+            "HD\r\n"
         }
     });
     run(async {
@@ -304,7 +305,8 @@ fn a_lock_outlasts_all_its_processes() {
 
 #[test]
 fn lead_waits_for_the_first_node() {
-    let (port, log) = (stable_port(), path("client-lead-early.log"));
+    let port = stable_port();
+    let log = path("client-lead-early.log");
     let mut lead = program(&format!("lead job --server 127.0.0.1:{port} -- true"));
     let mut lead = lead.stderr(File::create(&log).unwrap()).spawn().unwrap();
     wait_until("it finds no node", || fs::metadata(&log).unwrap().len() > 0);

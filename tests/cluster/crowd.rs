@@ -64,7 +64,8 @@ impl LoadReport {
         self.retried += other.retried;
         self.failed.extend(other.failed);
         if other.slowest > self.slowest {
-            (self.slowest, self.slowest_request) = (other.slowest, other.slowest_request);
+            self.slowest = other.slowest;
+            self.slowest_request = other.slowest_request;
         }
     }
 
@@ -109,7 +110,8 @@ pub(crate) fn run_under_load(
         let clients: Vec<ScopedJoinHandle<'_, ()>> = (0..nodes.len() * CLIENTS_EACH)
             .map(|number| {
                 let mut client = Client::new(number, nodes);
-                let (is_over, met) = (&is_over, &met);
+                let is_over = &is_over;
+                let met = &met;
                 scope.spawn(move || {
                     while !is_over.load(Ordering::Relaxed) {
                         client.write_and_read();

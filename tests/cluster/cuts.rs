@@ -40,7 +40,8 @@ fn read_all(node: &Node, name: &str, value: &str) {
 /// Waits until the node returns these lines. For some tenths of a second after a partition ends, a
 /// node may serve before it has received everything.
 fn come_to_read(node: &Node, keys: &[String], lines: &[String]) {
-    let (mut client, line) = (node.connect(), format!("get {}\r\n", keys.join(" ")));
+    let mut client = node.connect();
+    let line = format!("get {}\r\n", keys.join(" "));
     wait_until("the newer values are there", || client.lines(&line) == lines);
 }
 
@@ -212,7 +213,8 @@ fn one_way_that_is_cut_is_gone_around() {
 #[test]
 fn a_node_behind_nat_is_reached_at_its_advertised_address() {
     let Some(mut net) = Net::start("nat", 3, "--profile local") else { return };
-    let (name, place) = ("nat", net.nodes.pop().unwrap());
+    let name = "nat";
+    let place = net.nodes.pop().unwrap();
     let address = place.address().ip();
     place.stop();
     let node = net.start_behind_nat(name, 2, "--profile local");

@@ -73,7 +73,8 @@ fn a_flush_a_hot_key_and_a_slow_node_are_named() {
     wait_for_console(&mut browser, "flush", "flush_all by 127.0.0.1:");
     prometheus.wait_for_alert("RingcachedFlushed");
     client.ask("set celebrity 0 0 1\r\nx\r\n", "STORED\r\n");
-    let (gets, hits) = ("mg celebrity\r\n".repeat(1000), "HD\r\n".repeat(1000));
+    let gets = "mg celebrity\r\n".repeat(1000);
+    let hits = "HD\r\n".repeat(1000);
     // It counts as hot from 1000, and cools down when nobody asks for it.
     wait_until("the key stays hot for a while", || {
         client.ask(&gets, &hits);

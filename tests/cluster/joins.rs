@@ -39,7 +39,8 @@ fn a_node_alone_becomes_one_of_two_without_a_miss() {
 #[test]
 fn a_client_port_is_no_seed_and_the_node_says_which_is() {
     let first = Node::start("joins-told", "-t 1");
-    let (client, peer) = (first.address(), first.ready["peer"].as_str().unwrap());
+    let client = first.address();
+    let peer = first.ready["peer"].as_str().unwrap();
     let flags = format!("-p 0 -t 1 --admin-listen 127.0.0.1:0 --join {client}");
     let lost = Node::begin_as("joins-client-port", &flags);
     let said = lost.wait_for_log(&format!("join that node at {peer}"));

@@ -101,7 +101,8 @@ impl StatefulSet {
 
     /// Starts the program in the environment of a container.
     fn begin(&self, ordinal: usize) -> Node {
-        let (name, ip) = (format!("ringcached-{ordinal}"), self.addresses[ordinal]);
+        let name = format!("ringcached-{ordinal}");
+        let ip = self.addresses[ordinal];
         let zone = ["a", "b", "c"][ordinal % 3].to_owned();
         let mut command = program("");
         command.env_clear();

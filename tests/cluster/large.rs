@@ -34,7 +34,8 @@ fn longest_small_write(client: &mut Client, is_over: impl Fn() -> bool) -> Durat
 fn clients_that_ask_for_large_values_take_no_memory_of_others() {
     let nodes = nodes("greedy", 3, "-m 64");
     let value = "x".repeat(VALUE_BYTES);
-    let (mut line, mut reply) = ("get".to_owned(), String::new());
+    let mut line = "get".to_owned();
+    let mut reply = String::new();
     for number in 0..VALUES {
         let set = format!("set large{number} 0 0 {VALUE_BYTES}\r\n{value}\r\n");
         nodes[0].connect().ask(&set, "STORED\r\n");

@@ -117,7 +117,8 @@ fn each_worker_has_a_lane_to_each_node() {
 fn pipelines_are_answered_in_order() {
     let nodes = nodes("order", 3, "");
     let mut client = nodes[1].connect();
-    let (mut request, mut reply) = (String::new(), String::new());
+    let mut request = String::new();
+    let mut reply = String::new();
     for number in 0..500 {
         request += &format!("set k{number} 0 0 4\r\n{number:04}\r\nget k{number}\r\n");
         reply += &format!("STORED\r\nVALUE k{number} 0 4\r\n{number:04}\r\nEND\r\n");
@@ -131,7 +132,8 @@ fn pipelines_are_answered_in_order() {
 fn multigets_are_answered_in_the_order_asked() {
     let nodes = nodes("multiget", 3, "");
     let mut writer = nodes[0].connect();
-    let (mut line, mut reply) = ("get".to_owned(), String::new());
+    let mut line = "get".to_owned();
+    let mut reply = String::new();
     for number in 0..100 {
         if number % 3 > 0 {
             writer.ask(&format!("set m{number} 0 0 1\r\nx\r\n"), "STORED\r\n");
@@ -158,7 +160,8 @@ fn large_values_cross_nodes() {
 fn more_than_a_frame_is_told_piece_by_piece() {
     let nodes = nodes("pieces", 3, "");
     let value = "y".repeat(500_000);
-    let (mut line, mut reply) = ("get".to_owned(), String::new());
+    let mut line = "get".to_owned();
+    let mut reply = String::new();
     let mut client = nodes[0].connect();
     for number in 0..40 {
         client.ask(&format!("set p{number} 0 0 500000\r\n{value}\r\n"), "STORED\r\n");
@@ -297,12 +300,14 @@ fn a_flush_empties_all_nodes() {
             clients[key % 3].ask(&format!("set key-{key} 0 0 3\r\nold\r\n"), "STORED\r\n");
         }
         // Requests before the flush in the same packet are flushed; those after it stay.
-        let (mut request, mut reply) = (String::new(), String::new());
+        let mut request = String::new();
+        let mut reply = String::new();
         for key in 0..20 {
             request += &format!("set before-{key} 0 0 1\r\nx\r\n");
             reply += "STORED\r\n";
         }
-        (request, reply) = (request + "flush_all\r\n", reply + "OK\r\n");
+        request = request + "flush_all\r\n";
+        reply = reply + "OK\r\n";
         for key in 0..20 {
             request += &format!("get before-{key}\r\nset after-{key} 0 0 1\r\nx\r\n");
             reply += "END\r\nSTORED\r\n";

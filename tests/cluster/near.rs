@@ -137,7 +137,8 @@ fn answers_are_young_even_if_nodes_fail() {
         let judge = Arc::new(Judge::default());
         let addresses = nodes.iter().map(|node| node.address().to_string());
         let counter = Client::builder().nodes(addresses).timeout(PATIENCE / 4).connect().await?;
-        let (one, other) = (near(&nodes).await?, near(&nodes).await?);
+        let one = near(&nodes).await?;
+        let other = near(&nodes).await?;
         let mut tasks = JoinSet::new();
         for cache in [one, other] {
             let judge = judge.clone();
@@ -170,7 +171,8 @@ fn answers_are_young_even_if_nodes_fail() {
         sleep(AGE_MAX + second).await;
         judge.is_over.store(true, Ordering::Relaxed);
         tasks.join_all().await.into_iter().collect::<Result<(), _>>()?;
-        let (reads, oldest) = (judge.reads.load(Ordering::Relaxed), judge.oldest());
+        let reads = judge.reads.load(Ordering::Relaxed);
+        let oldest = judge.oldest();
         println!(
             "near cache: {reads} reads, outdated for at most {oldest:?}, and {without_faults:?} while \
              all nodes worked"

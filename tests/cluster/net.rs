@@ -52,7 +52,8 @@ impl Net {
     }
 
     fn lay(name: &str, count: usize) -> Result<Self, String> {
-        let (pid, made) = (std::process::id(), MADE.fetch_add(1, Ordering::Relaxed));
+        let pid = std::process::id();
+        let made = MADE.fetch_add(1, Ordering::Relaxed);
         let base = FIRST + (((pid * 8 + made) % NETS) << NET_BITS);
         let secret = secret_file(&format!("net-{name}"));
         let net = Self {
@@ -68,7 +69,8 @@ impl Net {
         run(&format!("ip addr add {}/28 dev {bridge}", Ipv4Addr::from(base + 1)))?;
         run(&format!("ip link set {bridge} up"))?;
         for number in 0..count {
-            let (space, address) = (net.space(number), net.address(number));
+            let space = net.space(number);
+            let address = net.address(number);
             net.will
                 .add(&format!("ip netns pids {space} | xargs -r kill -9; ip netns del {space}"));
             run(&format!("ip netns add {space}"))?;
@@ -100,7 +102,8 @@ impl Net {
     /// network are forwarded to it.
     pub(crate) fn start_behind_nat(&self, name: &str, number: usize, flags: &str) -> Node {
         const PRIVATE: &str = "10.77.0.2";
-        let (space, address) = (self.space(number), self.address(number));
+        let space = self.space(number);
+        let address = self.address(number);
         run(&format!("ip -n {space} addr add {PRIVATE}/32 dev lo")).unwrap();
         let rules = [
             format!("PREROUTING -d {address} -j DNAT --to-destination {PRIVATE}"),
@@ -155,7 +158,8 @@ impl Net {
     /// Drops everything that others send to a node, except gossip.
     pub(crate) fn cut_calls(&self, to: usize) {
         let peer: SocketAddr = self.nodes[to].ready["peer"].as_str().unwrap().parse().unwrap();
-        let (space, port) = (self.space(to), peer.port());
+        let space = self.space(to);
+        let port = peer.port();
         let rule = format!("-A INPUT -p udp ! --dport {port} -j DROP");
         run(&format!("ip netns exec {space} iptables -w {rule}")).unwrap();
     }
@@ -168,7 +172,8 @@ impl Net {
     }
 
     fn drop_at(&self, from: usize, to: usize, which: &str) {
-        let (space, from) = (self.space(to), self.address(from));
+        let space = self.space(to);
+        let from = self.address(from);
         run(&format!("ip netns exec {space} iptables -w -A INPUT -s {from} {which} -j DROP"))
             .unwrap();
     }
@@ -192,8 +197,9 @@ fn run(line: &str) -> Result<(), String> {
     let mut command = Command::new(words.next().expect("a program"));
     let run = command.args(words).stdin(Stdio::null()).output();
     let run = run.map_err(|why| format!("{line}: {why}"))?;
-    match run.status.success() {
-        true => Ok(()),
-        false => Err(format!("{line}: {}", String::from_utf8_lossy(&run.stderr).trim())),
+    if run.status.success() {
+        Ok(())
+    } else {
+        Err(format!("{line}: {}", String::from_utf8_lossy(&run.stderr).trim()))
     }
 }

@@ -35,10 +35,7 @@ pub(crate) fn start_another(nodes: &[Node], name: &str, number: usize, flags: &s
         .first()
         .map_or(String::new(), |first| format!("--join {}", first.ready["peer"].as_str().unwrap()));
     let name = format!("cluster-{name}-{number}");
-    let port = match flags.contains("-p ") {
-        true => String::new(),
-        false => format!("-p {}", stable_port()),
-    };
+    let port = if flags.contains("-p ") { String::new() } else { format!("-p {}", stable_port()) };
     let threads = if flags.contains("-t ") { "" } else { "-t 2" };
     let flags =
         format!("{port} {threads} --peer-listen 127.0.0.1:0 {join} --node-id {name} {flags}");

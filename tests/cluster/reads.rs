@@ -19,7 +19,8 @@ fn every_node_reads_from_whom_it_was_told() {
         let flags = format!("--read-from {who} --write-ack all --zone east");
         let nodes = nodes(&format!("read-{who}"), 3, &flags);
         let mut writer = nodes[0].connect();
-        let (mut line, mut values) = ("get".to_owned(), String::new());
+        let mut line = "get".to_owned();
+        let mut values = String::new();
         for number in 0..60 {
             writer.ask(&format!("set key-{number} 0 0 1\r\nx\r\n"), "STORED\r\n");
             line += &format!(" key-{number}");

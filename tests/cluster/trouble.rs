@@ -128,7 +128,8 @@ fn counts_that_were_acknowledged_survive_a_death() {
                 let mut client = nodes[number % 2].connect();
                 let dead = &nodes;
                 scope.spawn(move || {
-                    let (mut acknowledged, mut attempted) = (0, 0);
+                    let mut acknowledged = 0;
+                    let mut attempted = 0;
                     // Some more requests after all nodes know of the death.
                     let mut left = 20;
                     while left > 0 {

@@ -19,7 +19,8 @@ fn nodes_with_file(name: &str, count: usize, flags: &str) -> (Vec<Node>, String)
     let _ = fs::remove_file(&file);
     let flags = format!("--profile local {flags}");
     let mut nodes = nodes(name, count - 1, &flags);
-    let (last, first) = (count - 1, nodes[0].ready["peer"].as_str().unwrap());
+    let last = count - 1;
+    let first = nodes[0].ready["peer"].as_str().unwrap();
     let again = format!(
         "-p {} -t 2 --peer-listen 127.0.0.1:0 --join {first} --node-id cluster-{name}-{last} \
          --warm-file {} {flags}",
@@ -156,7 +157,8 @@ fn a_node_with_a_warm_file_is_brought_what_changed() {
 fn nobody_is_let_in_before_the_file_is_read() {
     let (mut nodes, again) = nodes_with_file("warm-door", 2, "-m 128");
     write(&nodes[0], 0..MANY, "old");
-    let (last, file) = (nodes.pop().unwrap(), warm_file("warm-door"));
+    let last = nodes.pop().unwrap();
+    let file = warm_file("warm-door");
     let client = last.ready["client"].as_str().unwrap().to_owned();
     let said = last.stop_by("INT");
     assert!(said.contains(" written: "), "{said}");
@@ -182,7 +184,8 @@ fn read_by(node: &Node) -> u64 {
 fn a_port_that_is_taken_meanwhile_leaves_the_file() {
     let (mut nodes, again) = nodes_with_file("warm-clash", 2, "-m 128");
     write(&nodes[0], 0..MANY, "old");
-    let (last, file) = (nodes.pop().unwrap(), warm_file("warm-clash"));
+    let last = nodes.pop().unwrap();
+    let file = warm_file("warm-clash");
     let mut stops = last;
     let thief = loop {
         let address = stops.address();

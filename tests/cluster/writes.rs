@@ -31,7 +31,8 @@ fn quiet_writes_that_are_not_acknowledged_say_so() {
     both.push(nodes::start_another(&both, "quiet", 1, "-I 2k"));
     nodes::all_serve(&both);
     let mut client = both[0].connect();
-    let (value, error) = ("v".repeat(5000), "SERVER_ERROR write not acknowledged\r\n");
+    let value = "v".repeat(5000);
+    let error = "SERVER_ERROR write not acknowledged\r\n";
     let mut seen = 0;
     for number in 0..40 {
         let key = format!("key-{number}");

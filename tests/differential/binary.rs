@@ -16,10 +16,7 @@ pub(crate) fn step(random: &mut Random) -> Step {
     header.extend((body.len() as u32).to_be_bytes());
     header.extend((random.below(1000) as u32).to_be_bytes());
     let compares = random.once_in(5);
-    let token = match compares {
-        true => Part::Word(random.below(3)),
-        false => Part::Bytes(vec![0; 8]),
-    };
+    let token = if compares { Part::Word(random.below(3)) } else { Part::Bytes(vec![0; 8]) };
     if random.once_in(40) {
         return broken(random, header, body);
     }

@@ -84,10 +84,12 @@ fn forwarded_requests_count_as_in_memcached() {
     let nodes = nodes::start_with_non_owner("counts", "");
     // Other nodes hold the items, so this node cannot count them, nor know whether a counter
     // created its item.
-    let (counts, made) = (&COUNTS[..COUNTS.len() - 1], "ma c:e N0");
+    let counts = &COUNTS[..COUNTS.len() - 1];
+    let made = "ma c:e N0";
     count_as_in_memcached(nodes[2].address(), |request| request != made, counts);
 
-    let (mut watcher, mut client) = (nodes[2].connect(), nodes[2].connect());
+    let mut watcher = nodes[2].connect();
+    let mut client = nodes[2].connect();
     watcher.ask("watch fetchers mutations deletions\r\n", "OK\r\n");
     client.ask("set w:a 0 0 3\r\nabc\r\nget w:a\r\n", "STORED\r\nVALUE w:a 0 3\r\nabc\r\nEND\r\n");
     client.ask("delete w:a\r\n", "DELETED\r\n");

@@ -45,7 +45,8 @@ pub(crate) const DIFFERENCES: &[Difference] = &[
         why: "1.6.18 says ERROR to a line of less than four bytes behind another, or behind a value",
         after: After::Alike,
         is: |case| {
-            let (theirs, ours) = (lines(case.theirs), lines(case.ours));
+            let theirs = lines(case.theirs);
+            let ours = lines(case.ours);
             let differ = |pair: &(&&[u8], &&[u8])| pair.0 != pair.1;
             let differing = || theirs.iter().zip(&ours).filter(differ);
             theirs.len() == ours.len()

@@ -74,7 +74,8 @@ impl Hunt {
             let mut fewer = steps.clone();
             fewer.remove(at);
             if let Some(found) = self.run(&fewer).filter(|found| found.at + 1 == fewer.len()) {
-                (steps, text) = (fewer, found.text);
+                steps = fewer;
+                text = found.text;
             }
         }
         Err(format!("seed {seed}, as short as it gets:\n{text}"))

@@ -57,12 +57,14 @@ impl Link {
             Protocol::Text => (&mut self.text, TEXT_MARK, TEXT_MARK_ANSWER),
             Protocol::Binary => (&mut self.binary, &BINARY_MARK[..], &BINARY_MARK_ANSWER),
         };
-        let (address, patience) = (self.address, self.patience);
+        let address = self.address;
+        let patience = self.patience;
         let stream = place.get_or_insert_with(|| connect(address, patience));
         // A server may close the connection before it has read everything.
-        let _ = match ends {
-            true => stream.write_all(request).and_then(|()| stream.shutdown(Shutdown::Write)),
-            false => stream.write_all(&[request, mark].concat()),
+        let _ = if ends {
+            stream.write_all(request).and_then(|()| stream.shutdown(Shutdown::Write))
+        } else {
+            stream.write_all(&[request, mark].concat())
         };
         let answer = read(stream, (!ends).then_some(mark_answer));
         if answer.end != End::Open {

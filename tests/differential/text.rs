@@ -46,10 +46,7 @@ pub(crate) fn mostly(
     good: &[&'static str],
     bad: &[&'static str],
 ) -> &'static str {
-    match random.once_in(20) {
-        true => random.pick(bad),
-        false => random.pick(good),
-    }
+    if random.once_in(20) { random.pick(bad) } else { random.pick(good) }
 }
 
 pub(crate) fn exptime(random: &mut Random) -> &'static str {
@@ -104,7 +101,8 @@ fn line(random: &mut Random, text: impl Fn(&mut Random) -> String) -> Step {
 
 fn store(random: &mut Random) -> Step {
     let verb = random.pick(&TEXT_STORES);
-    let (key, flags) = (key(random), mostly(random, &FLAGS, &BAD_FLAGS));
+    let key = key(random);
+    let flags = mostly(random, &FLAGS, &BAD_FLAGS);
     let head = format!("{verb} {key} {flags} {}", exptime(random));
     with_value(random, &head, Vec::new())
 }
@@ -232,8 +230,9 @@ fn odd(random: &mut Random) -> Step {
         format!("incr {name} 1 {}\r\n", "w ".repeat(40)),
     ];
     let text = texts[random.below(texts.len())].clone();
-    match random.once_in(12) {
-        true => Step::text([&random.bytes(20)[..], b"\r\n"].concat()),
-        false => Step::text(text),
+    if random.once_in(12) {
+        Step::text([&random.bytes(20)[..], b"\r\n"].concat())
+    } else {
+        Step::text(text)
     }
 }

@@ -37,7 +37,8 @@ fn fuzz(protocol: &str) {
         check(request, 0);
     }
     let time = Duration::from_secs(number("FUZZ_SECONDS", 3));
-    let (started, first) = (Instant::now(), number("FUZZ_SEED", 1));
+    let started = Instant::now();
+    let first = number("FUZZ_SEED", 1);
     let mut seed = first;
     while started.elapsed() < time {
         let bytes = Mutator::new(seed).mutated(&corpus);

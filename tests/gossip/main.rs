@@ -55,7 +55,8 @@ proptest! {
             (Just(told), Just(twice).prop_shuffle())
         })
     ) {
-        let (mut one, mut other) = (Members::new(), Members::new());
+        let mut one = Members::new();
+        let mut other = Members::new();
         for event in &first {
             one.apply(event, NOW);
         }

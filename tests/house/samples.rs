@@ -307,7 +307,8 @@ fn outside_crates_need_leave() {
 #[test]
 fn leave_is_given_by_room() {
     let hash = "use xxhash_rust::xxh3::Xxh3; fn f() { ::xxhash_rust::xxh3::xxh3_64(x) }";
-    let (bytes, bincode) = ("use bytes::Bytes;", "use bincode::Encode;");
+    let bytes = "use bytes::Bytes;";
+    let bincode = "use bincode::Encode;";
     for room in ["limits.rs", "ring/mod.rs", "item/mod.rs", "memcache/mod.rs", "cluster/mod.rs"] {
         all_pass(room, &[hash]);
         assert_eq!(faults(room, bincode), [(1, Rule::Outside)], "{room}");

@@ -40,11 +40,9 @@ fn lanes_are_links_of_their_own() {
 
 #[test]
 fn a_forgotten_node_loses_all_lanes_and_no_other_does() {
-    let (one, two, three) = (
-        NodeSpec { lane: 1, ..NodeSpec::of(1) }.start(),
-        NodeSpec { lane: 1, ..NodeSpec::of(2) }.start(),
-        NodeSpec { lane: 1, ..NodeSpec::of(3) }.start(),
-    );
+    let one = NodeSpec { lane: 1, ..NodeSpec::of(1) }.start();
+    let two = NodeSpec { lane: 1, ..NodeSpec::of(2) }.start();
+    let three = NodeSpec { lane: 1, ..NodeSpec::of(3) }.start();
     meet(&one, &two, &[1, 2]);
     meet(&one, &three, &[1]);
     one.ear.until("no links", |told| told.links.len() == 3);
@@ -66,8 +64,10 @@ fn who_is_linked_tells_where_its_lanes_are() {
 /// Messages about the cluster must arrive in order, which a second link would not guarantee.
 #[test]
 fn a_lane_takes_no_first_link() {
-    let (one, two) = (NodeSpec::of(1).start(), NodeSpec { lane: 1, ..NodeSpec::of(2) }.start());
-    let (three, four) = (NodeSpec::of(3).start(), NodeSpec::of(4).start());
+    let one = NodeSpec::of(1).start();
+    let two = NodeSpec { lane: 1, ..NodeSpec::of(2) }.start();
+    let three = NodeSpec::of(3).start();
+    let four = NodeSpec::of(4).start();
     meet(&one, &two, &[0]);
     meet(&three, &four, &[1]);
     for node in [&two, &four] {
@@ -102,10 +102,11 @@ fn each_end_has_a_link_of_its_own_for_bulk() {
 /// Slot transfers would delay requests on a shared link, and would wait behind them.
 #[test]
 fn bulk_has_a_port_of_its_own() {
-    let (one, two) = (NodeSpec::of(1).start(), NodeSpec { lane: 1, ..NodeSpec::of(2) }.start());
+    let one = NodeSpec::of(1).start();
+    let two = NodeSpec { lane: 1, ..NodeSpec::of(2) }.start();
     let bulk = NodeSpec { lane: BULK_LANE, ..NodeSpec::of(3) }.start();
-    let (four, five) =
-        (NodeSpec { lane: BULK_LANE, ..NodeSpec::of(4) }.start(), NodeSpec::of(5).start());
+    let four = NodeSpec { lane: BULK_LANE, ..NodeSpec::of(4) }.start();
+    let five = NodeSpec::of(5).start();
     meet(&four, &one, &[BULK_LANE]);
     meet(&four, &two, &[BULK_LANE]);
     meet(&one, &bulk, &[1]);
@@ -133,9 +134,10 @@ fn lanes_that_are_gone_are_given_up() {
 #[test]
 fn a_lane_that_moved_is_dialled_where_it_is() {
     let one = NodeSpec { lane: 1, ..NodeSpec::of(1) }.start();
-    let (two, moved) =
-        (NodeSpec { lane: 1, ..NodeSpec::of(2) }, NodeSpec { lane: 1, ..NodeSpec::of(2) });
-    let (two, moved) = (two.start(), moved.start());
+    let two = NodeSpec { lane: 1, ..NodeSpec::of(2) };
+    let moved = NodeSpec { lane: 1, ..NodeSpec::of(2) };
+    let two = two.start();
+    let moved = moved.start();
     meet(&one, &two, &[1]);
     // Wait until the first dial is done; otherwise it might dial again by itself.
     lanes_at(&one, &[1]);

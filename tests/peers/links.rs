@@ -10,7 +10,8 @@ use std::time::{Duration, Instant};
 #[test]
 fn two_nodes_link_and_talk_both_ways() {
     let (one, two) = pair();
-    let (to_two, to_one) = (one.link(&two), two.link(&one));
+    let to_two = one.link(&two);
+    let to_one = two.link(&one);
     assert_eq!((to_two.node(), to_two.name(), to_two.generation()), (NodeId(2), "node-2", 1));
     assert_eq!(
         (to_one.node(), to_one.name(), to_one.version()),
@@ -46,7 +47,8 @@ fn many_frames_and_large_ones_arrive_in_their_order() {
 #[test]
 fn nodes_that_start_together_have_one_link() {
     for round in 0..10 {
-        let (one, two) = (NodeSpec::of(1).start(), NodeSpec::of(2).start());
+        let one = NodeSpec::of(1).start();
+        let two = NodeSpec::of(2).start();
         let barrier = Barrier::new(2);
         std::thread::scope(|scope| {
             for (ours, theirs) in [(&one, &two), (&two, &one)] {
@@ -96,7 +98,8 @@ fn a_restarted_node_is_linked_again_at_once() {
 #[test]
 fn a_restart_is_noticed_without_gossip() {
     let patient = |id| NodeSpec { idle_timeout: Duration::from_secs(60), ..NodeSpec::of(id) };
-    let (one, two) = (patient(1).start(), patient(2).start());
+    let one = patient(1).start();
+    let two = patient(2).start();
     one.meet(&two);
     one.talk_to(&two, b"a");
     let (two, took) = relinked(&one, two, false);
@@ -134,7 +137,8 @@ fn a_node_may_live_on_with_another_generation() {
 #[test]
 fn an_idle_link_stays() {
     let brief = |id| NodeSpec { idle_timeout: Duration::from_secs(2), ..NodeSpec::of(id) };
-    let (one, two) = (brief(1).start(), brief(2).start());
+    let one = brief(1).start();
+    let two = brief(2).start();
     one.meet(&two);
     one.talk_to(&two, b"a");
     // The silence is the test: it lasts two idle timeouts.
@@ -171,17 +175,21 @@ fn a_node_that_stops_says_so() {
 fn a_full_outbox_refuses_and_does_not_grow() {
     const MOST: usize = 1 << 20;
     let small = |id| NodeSpec { outbox_bytes_max: MOST, ..NodeSpec::of(id) };
-    let (one, two) = (small(1).start(), small(2).start());
+    let one = small(1).start();
+    let two = small(2).start();
     one.meet(&two);
     let link = one.link(&two);
     two.ear.set_deaf(true);
     let words = vec![7; 64 << 10];
     let frame = |into: &mut Vec<u8>| append_frame(into, |into| into.extend_from_slice(&words));
-    let (mut sent, began, mut last) = (0, Instant::now(), Instant::now());
+    let mut sent = 0;
+    let began = Instant::now();
+    let mut last = Instant::now();
     // The outbox may be full for a moment while it is written out. Only a longer refusal counts.
     while last.elapsed() < Duration::from_millis(300) {
         if link.send(frame) == Ok(()) {
-            (sent, last) = (sent + 1, Instant::now());
+            sent = sent + 1;
+            last = Instant::now();
         }
         assert!(link.bytes_waiting() <= MOST);
         assert!(began.elapsed() < DEADLINE, "{sent} frames were taken");

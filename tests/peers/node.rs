@@ -171,7 +171,8 @@ impl NodeSpec {
         let ear = Arc::new(EventLog::default());
         let (ready, started) = std::sync::mpsc::channel();
         let (end, ended) = oneshot::channel();
-        let (config, handler) = (self.config(), Arc::clone(&ear));
+        let config = self.config();
+        let handler = Arc::clone(&ear);
         let thread = std::thread::spawn(move || {
             let options = LocalOptions::default();
             let runtime = Builder::new_current_thread().enable_all().build_local(options).unwrap();
@@ -225,7 +226,8 @@ impl Node {
 
     /// Waits for the link to another node.
     pub(crate) fn link(&self, other: &Self) -> Arc<Link> {
-        let (node, generation) = (NodeId(other.birth.id), other.birth.generation);
+        let node = NodeId(other.birth.id);
+        let generation = other.birth.generation;
         let is_it = |link: &&Arc<Link>| link.node() == node && link.generation() == generation;
         self.ear.until("no link", |told| told.links.iter().any(|link| is_it(&link)));
         Arc::clone(self.ear.told().links.iter().find(is_it).unwrap())
@@ -263,7 +265,8 @@ impl Node {
 
 /// Two nodes that know each other; the first one has the smaller ID.
 pub(crate) fn pair() -> (Node, Node) {
-    let (one, two) = (NodeSpec::of(1).start(), NodeSpec::of(2).start());
+    let one = NodeSpec::of(1).start();
+    let two = NodeSpec::of(2).start();
     one.meet(&two);
     two.meet(&one);
     (one, two)

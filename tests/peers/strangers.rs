@@ -11,7 +11,8 @@ use tokio::runtime::{Builder, Runtime};
 
 /// Checks that both nodes refuse the link, each with a reason that contains these words.
 fn both_refuse(one: &NodeSpec, two: &NodeSpec, by_one: &str, by_two: &str) {
-    let (one, two) = (one.start(), two.start());
+    let one = one.start();
+    let two = two.start();
     one.meet(&two);
     for (node, words) in [(&one, by_one), (&two, by_two)] {
         node.ear.until(words, |told| told.refused.iter().any(|why| why.contains(words)));
@@ -53,7 +54,8 @@ fn the_next_protocol_version_is_spoken_with() {
         versions: Versions { min: PROTOCOL_VERSION, max: PROTOCOL_VERSION + 1 },
         ..NodeSpec::of(2)
     };
-    let (one, two) = (NodeSpec::of(1).start(), newer.start());
+    let one = NodeSpec::of(1).start();
+    let two = newer.start();
     one.meet(&two);
     assert_eq!(
         (one.link(&two).version(), two.link(&one).version()),
@@ -63,7 +65,8 @@ fn the_next_protocol_version_is_spoken_with() {
 
 #[test]
 fn another_node_than_the_dialled_one_is_refused() {
-    let (one, two) = (NodeSpec::of(1).start(), NodeSpec::of(2).start());
+    let one = NodeSpec::of(1).start();
+    let two = NodeSpec::of(2).start();
     one.peers.add_peer(NodeId(3), 0, two.addr, 1);
     one.ear.until("not refused", |told| {
         told.refused.iter().any(|why| why == r#"another node answered: "node-2""#)
@@ -73,7 +76,8 @@ fn another_node_than_the_dialled_one_is_refused() {
 
 #[test]
 fn a_node_with_another_authority_is_refused() {
-    let (ours, theirs) = (Authority::new("ours"), Authority::new("theirs"));
+    let ours = Authority::new("ours");
+    let theirs = Authority::new("theirs");
     let with = |id, authority: &Authority| NodeSpec {
         identity: Some(authority.identity()),
         ..NodeSpec::of(id)
@@ -86,7 +90,8 @@ fn a_node_with_another_authority_is_refused() {
 fn an_expired_certificate_is_refused() {
     let authority = Authority::new("expired");
     let expired = Some(authority.expired_identity());
-    let (one, two) = (NodeSpec { identity: expired, ..NodeSpec::of(1) }, NodeSpec::of(2));
+    let one = NodeSpec { identity: expired, ..NodeSpec::of(1) };
+    let two = NodeSpec::of(2);
     let two = NodeSpec { identity: Some(authority.identity()), ..two };
     let words = "a certificate is out of date";
     both_refuse(&one, &two, words, words);
@@ -94,12 +99,14 @@ fn an_expired_certificate_is_refused() {
 
 #[test]
 fn certificates_are_renewed_while_links_live() {
-    let (old, new) = (Authority::new("old"), Authority::new("new"));
+    let old = Authority::new("old");
+    let new = Authority::new("new");
     let with = |id, authority: &Authority| NodeSpec {
         identity: Some(authority.identity()),
         ..NodeSpec::of(id)
     };
-    let (one, two) = (with(1, &old).start(), with(2, &old).start());
+    let one = with(1, &old).start();
+    let two = with(2, &old).start();
     one.meet(&two);
     one.talk_to(&two, b"before");
     two.peers.renew(&new.identity());
@@ -156,7 +163,8 @@ impl RawClient {
 fn linked_pair_and_client(name: &str) -> (Authority, Node, Node, RawClient) {
     let authority = Authority::new(name);
     let with = |id| NodeSpec { identity: Some(authority.identity()), ..NodeSpec::of(id) };
-    let (one, two) = (with(1).start(), with(2).start());
+    let one = with(1).start();
+    let two = with(2).start();
     one.meet(&two);
     one.talk_to(&two, b"before");
     let rude = RawClient::new(authority.client());

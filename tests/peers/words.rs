@@ -325,7 +325,8 @@ fn broken_messages_are_refused_or_read() {
     };
     let corpus: Vec<Vec<u8>> = all_golden().map(|(message, _)| body(&message)).collect();
     let time = Duration::from_secs(number("FUZZ_SECONDS", 2));
-    let (started, first) = (Instant::now(), number("FUZZ_SEED", 1));
+    let started = Instant::now();
+    let first = number("FUZZ_SEED", 1);
     let mut seed = first;
     while started.elapsed() < time {
         let bytes = Dice(seed).mutated(&corpus);
@@ -351,8 +352,11 @@ struct Parts {
 
 impl Parts {
     fn item((text, tag, number): &Text) -> ReplicaItem<'_> {
-        let (stale, won) = (*tag & 2 > 0, *tag & 4 > 0);
-        let (cas, flags, value) = (number / 3, *number as u32, &text[..]);
+        let stale = *tag & 2 > 0;
+        let won = *tag & 4 > 0;
+        let cas = number / 3;
+        let flags = *number as u32;
+        let value = &text[..];
         let body = (*tag & 1 > 0).then_some(ReplicaBody { cas, flags, stale, won, value });
         let key = &text[..text.len().min(KEY_BYTES_MAX)];
         ReplicaItem { key, version: *number, left_s: (*number >> 7) as u32, body }
@@ -404,7 +408,8 @@ impl Parts {
             9 => Message::TransferKeys(TransferKeys { node: call.into(), hashes: self.first() }),
             5 => Message::CompareDigests(CompareDigests { call, slots: self.first() }),
             6 => {
-                let (evicts, digests) = (self.flag, self.first());
+                let evicts = self.flag;
+                let digests = self.first();
                 Message::ComparedDigests(ComparedDigests {
                     call,
                     has_evicted_lately: evicts,
@@ -446,7 +451,9 @@ proptest! {
         for body in &bodies {
             append_frame(&mut stream, |into| into.extend_from_slice(body));
         }
-        let (mut frames, mut seen, mut rest) = (Frames::new(9000), Vec::new(), &stream[..]);
+        let mut frames = Frames::new(9000);
+        let mut seen = Vec::new();
+        let mut rest = &stream[..];
         for piece in pieces.iter().cycle() {
             let (now, later) = rest.split_at((*piece).min(rest.len()));
             frames.push(now);

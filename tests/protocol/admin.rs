@@ -84,7 +84,8 @@ fn shutdown_is_obeyed_if_allowed() {
 fn items_are_listed() {
     let mut client = Client::new();
     client.ask("ms a:1 1 F7 T100 E5\r\n1\r\nms YSBi 1 b E6\r\n1\r\n");
-    let (la, exp) = (START_S, START_S + 100);
+    let la = START_S;
+    let exp = START_S + 100;
     transcript(
         &mut client,
         &[

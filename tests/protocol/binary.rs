@@ -43,7 +43,8 @@ const IN_100_S: &[u8] = &[0, 0, 0, 100];
 const NOOP: u8 = 0x0a;
 
 fn counting(delta: u64, initial: u64, exptime: u32) -> Vec<u8> {
-    let (delta, initial) = (delta.to_be_bytes(), initial.to_be_bytes());
+    let delta = delta.to_be_bytes();
+    let initial = initial.to_be_bytes();
     [&delta[..], &initial, &exptime.to_be_bytes()].concat()
 }
 

@@ -60,7 +60,8 @@ fn answers(mut answer: &[u8], expected: &[u8]) -> bool {
         if digits == 0 {
             return false;
         }
-        (answer, rest) = (&after[digits..], &rest[at + 3..]);
+        answer = &after[digits..];
+        rest = &rest[at + 3..];
     }
     answer == rest
 }

@@ -103,7 +103,10 @@ fn who_wants_no_answer_gets_none() {
 
 #[test]
 fn binary_requests_are_refused_by_their_status() {
-    let (get, set, quiet_get, quiet_set) = (0x00, 0x01, 0x09, 0x11);
+    let get = 0x00;
+    let set = 0x01;
+    let quiet_get = 0x09;
+    let quiet_set = 0x11;
     let mut node = Limited::to(1);
     let mut ask = |opcode, extras: &[u8], value: &[u8]| {
         let answer = node.client.send(&request(opcode, extras, b"k", value));
@@ -124,7 +127,8 @@ fn binary_requests_are_refused_by_their_status() {
 #[test]
 fn a_request_in_pieces_is_one() {
     let mut node = Limited::to(2);
-    let (set, stored) = (b"set k 0 0 3\r\nabc\r\n", b"STORED\r\n");
+    let set = b"set k 0 0 3\r\nabc\r\n";
+    let stored = b"STORED\r\n";
     assert_eq!(node.client.send_split(set, 1), stored);
     assert_eq!(node.client.send_split(set, 5), stored);
     assert_eq!(node.client.send_split(set, 1), TOO_MANY.as_bytes());
@@ -156,7 +160,8 @@ fn introductions_count() {
     let users = Users::new([user("ann", "secret")]);
     let mut node = Limited::with(1, |settings| settings.users = Some(users));
     let failed = "CLIENT_ERROR authentication failure\r\n";
-    let (wrong, right) = ("set a 0 0 7\r\nann one\r\n", "set a 0 0 10\r\nann secret\r\n");
+    let wrong = "set a 0 0 7\r\nann one\r\n";
+    let right = "set a 0 0 10\r\nann secret\r\n";
     transcript(&mut node.client, &[(wrong, failed), (right, TOO_MANY)]);
     node.wait_ms(1000);
     transcript(&mut node.client, &[(right, "STORED\r\n")]);

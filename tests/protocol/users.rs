@@ -139,7 +139,12 @@ fn denied_values_are_passed_over() {
 
 #[test]
 fn binary_requests_are_denied_by_their_status() {
-    let (get, set, quiet_get, quiet_set, flush, stat) = (0x00, 0x01, 0x09, 0x11, 0x08, 0x10);
+    let get = 0x00;
+    let set = 0x01;
+    let quiet_get = 0x09;
+    let quiet_set = 0x11;
+    let flush = 0x08;
+    let stat = 0x10;
     let (mut client, _) = client_of([restricted("app", &[CommandGroup::Read], &["a"])]);
     let answer = client.send(&request(0x21, b"", b"PLAIN", b"\0app\0secret"));
     assert_eq!(status_of(&answer), 0);
@@ -262,7 +267,8 @@ fn rights_count_after_a_logout_within_a_multiget() {
 fn users_have_rate_limits() {
     let limited = |name, rate| User { rate_limit: NonZeroU32::new(rate), ..user(name, "secret") };
     let (mut one, _) = client_of([limited("app", 3), limited("other", 1)]);
-    let (mut same, mut other) = (one.another(), one.another());
+    let mut same = one.another();
+    let mut other = one.another();
     log_in(&mut one, "app");
     log_in(&mut same, "app");
     log_in(&mut other, "other");

@@ -37,7 +37,8 @@ fn hash_is_xxh3() {
 #[test]
 fn seeds_give_other_rings() {
     let of = |seed| ring(&Layout { seed, ..Layout::default() }, &plain(0..5));
-    let (one, other) = (of(1), of(2));
+    let one = of(1);
+    let other = of(2);
     let same = (0..1000_u32).filter(|n| {
         let key = n.to_le_bytes();
         one.slot(one.hash(&key)) == other.slot(other.hash(&key))

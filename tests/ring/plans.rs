@@ -53,7 +53,8 @@ prop_compose! {
             }
             ring(copies, &there)
         };
-        let (before, after) = (side(1, copies.0), side(2, copies.1));
+        let before = side(1, copies.0);
+        let after = side(2, copies.1);
         let brings = nodes.iter().map(|(&id, &(.., what))| (NodeId(id), match what {
             0 => SlotSource::Down,
             1 => SlotSource::Partial,

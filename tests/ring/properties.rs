@@ -92,7 +92,8 @@ proptest! {
             (Just(nodes.clone()), Just(nodes).prop_shuffle())
         }),
     ) {
-        let (one, other) = (ring(&layout, &nodes), ring(&layout, &shuffled));
+        let one = ring(&layout, &nodes);
+        let other = ring(&layout, &shuffled);
         prop_assert!(one.slots().eq(other.slots()));
         prop_assert_eq!(one.nodes(), other.nodes());
         prop_assert_eq!(one.fingerprint(), other.fingerprint());
@@ -139,7 +140,8 @@ proptest! {
         let layout = Layout { bound, slot_bits, copies: layout.copies.min(3), ..layout };
         let loads = ring(&layout, &nodes).loads();
         for (load, node) in loads.iter().zip(&nodes) {
-            let (primaries, copies) = (f64::from(load.primaries), f64::from(load.copies));
+            let primaries = f64::from(load.primaries);
+            let copies = f64::from(load.copies);
             prop_assert!(primaries <= most(layout.bound, load.primaries_fair), "{node:?} {load:?}");
             let most = most(layout.bound, load.copies_fair);
             prop_assert!(copies <= most, "{node:?} {load:?}");
@@ -179,7 +181,8 @@ proptest! {
         let after: BTreeMap<NodeId, Node> = before.iter().step_by(2).chain(&after)
             .map(|node| (node.id, *node)).collect();
         let after: Vec<Node> = after.into_values().collect();
-        let (old, new) = (ring(&layout, &before), ring(&layout, &after));
+        let old = ring(&layout, &before);
+        let new = ring(&layout, &after);
         let diff = Diff::new(&old, &new).unwrap();
         for (slot, held) in (0..).zip(carried_out(&old, &diff)) {
             let wanted = owner_ids(&new, slot);
@@ -199,7 +202,8 @@ proptest! {
     #[test]
     fn sources_stay_where_they_can(layout in layouts(), nodes in nodes()) {
         prop_assume!(nodes.len() > 1);
-        let (old, new) = (ring(&layout, &nodes), ring(&layout, &nodes[1..]));
+        let old = ring(&layout, &nodes);
+        let new = ring(&layout, &nodes[1..]);
         let gone = nodes[0].id;
         for one in Diff::new(&old, &new).unwrap().moves {
             let others = one.slots.clone().any(|slot| owner_ids(&old, slot).len() > 1);
@@ -237,7 +241,8 @@ proptest! {
     #[test]
     fn runs_are_as_long_as_can_be(layout in layouts(), nodes in nodes()) {
         prop_assume!(nodes.len() > 1);
-        let (old, new) = (ring(&layout, &nodes), ring(&layout, &nodes[1..]));
+        let old = ring(&layout, &nodes);
+        let new = ring(&layout, &nodes[1..]);
         let diff = Diff::new(&old, &new).unwrap();
         for pair in diff.changes.windows(2) {
             let alike = (&pair[0].old, &pair[0].new) == (&pair[1].old, &pair[1].new);
@@ -279,7 +284,8 @@ proptest! {
 #[test]
 fn joins_move_the_least() {
     const SEEDS: u64 = 8;
-    let (mut primaries, mut copies) = (0.0, 0.0);
+    let mut primaries = 0.0;
+    let mut copies = 0.0;
     for seed in 0..SEEDS {
         let layout = Layout { seed, copies: 3, ..Layout::default() };
         let nodes: Vec<Node> = (0..31).map(|id| Node::new(NodeId(seed << 32 | id))).collect();

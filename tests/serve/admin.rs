@@ -274,7 +274,8 @@ fn a_node_is_drained_as_the_docs_say_with_curl() {
     let paths = format!("{}:{}", programs.display(), env::var("PATH").unwrap());
     let output = Command::new("sh").arg("-c").arg(&line).env("PATH", paths).output().unwrap();
     let text = |bytes| String::from_utf8(bytes).unwrap();
-    let (answer, said) = (text(output.stdout), text(output.stderr));
+    let answer = text(output.stdout);
+    let said = text(output.stderr);
     assert!(output.status.success(), "{line}: {said}");
     let answer: Value = serde_json::from_str(&answer).unwrap();
     assert_eq!(answer["node_id"], node.ready["node_id"]);

@@ -27,7 +27,8 @@ fn lack_of_descriptors_passes() {
     // The wait grows from attempt to attempt; a busy loop would reach this count at once. If a
     // descriptor becomes free in between, one more client is accepted and the waits start again.
     loop {
-        let (let_in, started) = (count(&mut served, "total_connections"), Instant::now());
+        let let_in = count(&mut served, "total_connections");
+        let started = Instant::now();
         let before = count(&mut served, "listen_disabled_num");
         let tries = before + 5;
         wait_until("it has tried", || count(&mut served, "listen_disabled_num") >= tries);

@@ -158,7 +158,8 @@ fn watchers_see_how_long_evicted_items_had_left() {
     let node = Node::start("evicted", "-m 8");
     let mut watcher = node.connect();
     watcher.ask("watch evictions\r\n", "OK\r\n");
-    let (mut client, value) = (node.connect(), "v".repeat(100_000));
+    let mut client = node.connect();
+    let value = "v".repeat(100_000);
     let mut line = String::new();
     thread::scope(|scope| {
         let reader = scope.spawn(|| watcher.0.read_line(&mut line).unwrap());
@@ -187,7 +188,8 @@ fn watchers_see_who_comes_and_goes() {
         watcher.0.read_line(&mut line).unwrap();
         line
     };
-    let (came, went) = (next(), next());
+    let came = next();
+    let went = next();
     let who = format!("rip=127.0.0.1 rport={port} transport=tcp");
     assert!(came.contains(&format!("type=conn_new {who} cfd=")), "{came}");
     assert!(went.contains(&format!("type=conn_close {who} reason=normal cfd=")), "{went}");
@@ -206,7 +208,8 @@ fn settings_tell_what_was_set() {
 #[test]
 fn node_alone_is_a_cluster_of_one() {
     let node = Node::start("cluster", "");
-    let (ip, port) = (node.address().ip(), node.address().port());
+    let ip = node.address().ip();
+    let port = node.address().port();
     let mut client = node.connect();
     let lines = client.lines("config get cluster\r\n");
     let version: u32 = lines[1].parse().unwrap();

@@ -45,7 +45,8 @@ fn clients_store_and_read() {
 #[test]
 fn banner_says_where_and_what_next() {
     let node = Node::start("banner", "--node-id 00000000000000ff");
-    let (address, id) = (node.address(), node.ready["node_id"].clone());
+    let address = node.address();
+    let id = node.ready["node_id"].clone();
     assert_eq!(id, "00000000000000ff");
     assert_eq!(node.ready["pid"], node.child.id());
     let peer = node.ready["peer"].as_str().unwrap().to_owned();
@@ -91,7 +92,8 @@ fn a_guarded_node_has_no_peers_without_a_secret() {
 #[test]
 fn a_second_node_is_told_how_to_join_the_first() {
     // If another process has the default peer port, both nodes name that port.
-    let (one, two) = (Node::start_as("beside-1", ""), Node::start_as("beside-2", ""));
+    let one = Node::start_as("beside-1", "");
+    let two = Node::start_as("beside-2", "");
     assert_ne!(one.ready["peer"], two.ready["peer"]);
     two.wait_for_log("peers    not joined: restart with --join 127.0.0.1:7946 ");
     assert_eq!(one.connect().lines("config get cluster\r\n")[2].split(' ').count(), 1);
@@ -115,7 +117,8 @@ fn explicit_port_that_is_taken_is_an_error() {
 #[test]
 fn default_port_moves_on_when_taken() {
     // Whether or not another process has the default port, the second node cannot get it.
-    let (one, two) = (Node::start_as("default-1", ""), Node::start_as("default-2", ""));
+    let one = Node::start_as("default-1", "");
+    let two = Node::start_as("default-2", "");
     assert_ne!(one.address(), two.address());
     two.connect().ask("get k\r\n", "END\r\n");
     assert!(two.stop().contains("(port 11211 is taken)"));
@@ -240,7 +243,8 @@ fn passwords_are_asked_for() {
 #[test]
 fn connections_are_counted_and_listed() {
     let node = Node::start("conns", "-c 3");
-    let (mut one, mut two) = (node.connect(), node.connect());
+    let mut one = node.connect();
+    let mut two = node.connect();
     two.ask("version\r\n", "VERSION ");
     let lines = one.lines("stats conns\r\n");
     let peer = two.0.get_ref().local_addr().unwrap();
@@ -349,7 +353,8 @@ fn root_becomes_another_user() {
 #[test]
 fn what_a_killed_node_left_says_nothing_of_the_next() {
     let dead = Node::start("stale-dead", "");
-    let (left, pid) = (path("stale-left"), dead.child.id());
+    let left = path("stale-left");
+    let pid = dead.child.id();
     std::fs::copy(&dead.ready_file, &left).unwrap();
     let start = |name| {
         let mut command =

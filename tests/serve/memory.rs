@@ -15,7 +15,8 @@ fn page_faults(node: &Node) -> u64 {
 #[test]
 fn large_values_of_changing_sizes_stay_within_the_limit() {
     let node = Node::start("large-values", &format!("-m {LIMIT_MB} -t 2"));
-    let (mut client, empty) = (node.connect(), node.peak_kb());
+    let mut client = node.connect();
+    let empty = node.peak_kb();
     let mut write = |count: usize, least: usize, step: usize| {
         for number in 0..count {
             let value = "x".repeat(least + number * 7919 % step);

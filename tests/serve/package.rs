@@ -36,7 +36,8 @@ fn release(name: &str) -> Option<PathBuf> {
     output("dpkg-deb", &["--version"])?;
     output("python3", &["--version"])?;
     let script = Path::new(ROOT).join("bin/package");
-    let (stand_in, to) = (stand_in.to_str().unwrap(), folder.to_str().unwrap());
+    let stand_in = stand_in.to_str().unwrap();
+    let to = folder.to_str().unwrap();
     output(script, &["--program", stand_in, "--output", to])?;
     Some(folder)
 }
@@ -87,7 +88,8 @@ fn a_release_has_all_its_parts() {
 fn the_debian_package_can_be_configured_and_run() {
     let Some(folder) = release("debian") else { return };
     let package = folder.join(format!("ringcached_{}_amd64.deb", env!("CARGO_PKG_VERSION")));
-    let (package, root) = (package.to_str().unwrap(), folder.join("root"));
+    let package = package.to_str().unwrap();
+    let root = folder.join("root");
     output("dpkg-deb", &["--extract", package, root.to_str().unwrap()]);
     output("dpkg-deb", &["--control", package, folder.join("control").to_str().unwrap()]);
     assert!(!folder.join("control/conffiles").exists(), "upgrades would ask about edits");

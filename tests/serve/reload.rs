@@ -143,7 +143,8 @@ struct Certificate {
 
 impl Certificate {
     fn new(name: &str) -> Self {
-        let (chain, key) = (path(&format!("{name}.pem")), path(&format!("{name}.key")));
+        let chain = path(&format!("{name}.pem"));
+        let key = path(&format!("{name}.key"));
         let mut certificate = Self { chain, key, pem: String::new() };
         certificate.renew();
         certificate
@@ -180,7 +181,8 @@ impl Certificate {
 #[test]
 fn certificates_are_read_again() {
     let mut certificate = Certificate::new("renewed");
-    let (chain, key) = (certificate.chain.display(), certificate.key.display());
+    let chain = certificate.chain.display();
+    let key = certificate.key.display();
     let key = key.to_string();
     let flags = format!("-Z --tls-cert {chain} --tls-key {key} -o ssl_min_version=3");
     let node = Node::start("certificates", &flags);

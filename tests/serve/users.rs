@@ -77,7 +77,8 @@ fn certificates_log_in() {
     let authorities = file("clients.pem", &all.collect::<String>());
     let users = "[billing]\ncommands = [\"write\"]\n[\"web.test\"]\ncommands = [\"read\"]\n";
     let users = file("certified", users);
-    let (chain, key) = (chain.display(), key.display());
+    let chain = chain.display();
+    let key = key.display();
     let node = Node::start(
         "certified",
         &format!(
@@ -87,7 +88,9 @@ fn certificates_log_in() {
         ),
     );
     let ask = |command: &str, (certificate, key): &(PathBuf, PathBuf)| {
-        let (at, mine, key) = (node.address(), certificate.display(), key.display());
+        let at = node.address();
+        let mine = certificate.display();
+        let key = key.display();
         let access = format!("--server {at} --ca {chain} --cert {mine} --key {key}");
         let output = program(&format!("{command} {access}")).output().unwrap();
         String::from_utf8(output.stderr).unwrap()

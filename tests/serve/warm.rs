@@ -145,7 +145,8 @@ fn a_start_that_is_refused_leaves_the_file() {
     let cluster = format!("{alone} --peer-listen 127.0.0.1:0");
     let taken_tcp = TcpListener::bind("127.0.0.1:0").unwrap();
     let taken_udp = UdpSocket::bind("127.0.0.1:0").unwrap();
-    let (tcp, udp) = (taken_tcp.local_addr().unwrap(), taken_udp.local_addr().unwrap());
+    let tcp = taken_tcp.local_addr().unwrap();
+    let udp = taken_udp.local_addr().unwrap();
     let refused = |flags: &str| {
         let client = (format!("{flags} -l 127.0.0.1 -p {}", tcp.port()), "is taken");
         let admin = (format!("{flags} -p 0 --admin-listen {tcp}"), "is taken");

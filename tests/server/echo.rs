@@ -93,7 +93,8 @@ impl Value {
             seed: 0,
         };
         let ring = Ring::new(&Layout::default(), &[Node::new(NodeId(1))]).unwrap();
-        let (store, hash) = (Store::new(&config, NOW), ring.hash(b"key"));
+        let store = Store::new(&config, NOW);
+        let hash = ring.hash(b"key");
         let write = Op::Store(Write {
             mode: StoreMode::Set,
             flags: 0,

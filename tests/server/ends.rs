@@ -75,7 +75,8 @@ fn stop_waits_for_what_the_system_has_yet_to_send() {
 fn refused_client_is_heard_in_spite_of_a_stop() {
     let grace = Duration::from_secs(3600);
     let house = TestServer::with(&ClientsConfig { workers: 1, grace, ..config() });
-    let (mut refused, mut idle) = (house.connect(), house.connect());
+    let mut refused = house.connect();
+    let mut idle = house.connect();
     refused.ask("echo a\n", "a\n");
     idle.ask("echo a\n", "a\n");
     refused.send(vec![b'a'; INPUT_KEPT_BYTES_MAX + 1]);
@@ -94,7 +95,8 @@ fn refused_client_is_heard_in_spite_of_a_stop() {
 #[test]
 fn idle_clients_do_not_delay_a_stop() {
     let house = TestServer::with(&ClientsConfig { grace: Duration::from_secs(3600), ..config() });
-    let (mut idle, mut midway) = (house.connect(), house.connect());
+    let mut idle = house.connect();
+    let mut midway = house.connect();
     idle.ask("echo a\n", "a\n");
     midway.ask("echo a\nbody 10\nabc", "a\n");
     house.lobby.stopper.stop(Stop::Graceful);

@@ -49,10 +49,12 @@ impl TestServer {
         let address = listener.address().unwrap();
         listeners.push(listener);
         let lobby = ServerHandle::new(config);
-        let (value, gate) = (Value::new(), Arc::<Gate>::default());
+        let value = Value::new();
+        let gate = Arc::<Gate>::default();
         let passed = Arc::clone(&gate);
         let answerers = move |_| {
-            let (value, gate) = (Arc::clone(&value), Arc::clone(&passed));
+            let value = Arc::clone(&value);
+            let gate = Arc::clone(&passed);
             move |_: &Arc<ConnectionRecord>| Echo::new(&value, &gate)
         };
         let clients = Clients::start(config, &lobby, listeners, answerers).unwrap();

@@ -12,7 +12,8 @@ use std::time::Duration;
 #[test]
 fn surplus_connection_is_told() {
     let house = TestServer::with(&ClientsConfig { connections_max: 2, ..config() });
-    let (mut one, mut two) = (house.connect(), house.connect());
+    let mut one = house.connect();
+    let mut two = house.connect();
     one.ask("echo a\n", "a\n");
     two.ask("echo a\n", "a\n");
     let mut three = house.connect();
@@ -90,7 +91,8 @@ fn idle_connection_is_closed() {
 fn nobody_is_idle_while_the_worker_stands() {
     let timeouts = ClientTimeouts { idle_s: 2, ..ClientTimeouts::default() };
     let house = TestServer::with(&ClientsConfig { workers: 1, timeouts, ..config() });
-    let (mut client, mut neighbour) = (house.connect(), house.connect());
+    let mut client = house.connect();
+    let mut neighbour = house.connect();
     client.ask("echo a\n", "a\n");
     neighbour.ask("echo a\n", "a\n");
     neighbour.send("hold\n");
@@ -110,7 +112,8 @@ fn slow_loris_is_cut() {
     let timeouts = ClientTimeouts { request_s: 1, ..ClientTimeouts::default() };
     let house = TestServer::with(&ClientsConfig { timeouts, ..config() });
     let mut neighbour = house.connect();
-    let (mut line, mut body) = (house.connect(), house.connect());
+    let mut line = house.connect();
+    let mut body = house.connect();
     line.send("echo ");
     body.send("body 1000000\nabc");
     // The client keeps sending slowly, which must not buy it time. It stays below the size limit,
@@ -145,7 +148,8 @@ fn deaf_client_is_cut() {
 #[test]
 fn who_does_not_listen_is_not_heard() {
     let house = TestServer::with(&ClientsConfig { workers: 1, ..config() });
-    let (mut deaf, mut neighbour) = (house.connect(), house.connect());
+    let mut deaf = house.connect();
+    let mut neighbour = house.connect();
     // Each request asks for more bytes than it has: if all were read, memory would grow.
     let lines = "fill 100000\n".repeat(1000);
     deaf.0.get_ref().set_write_timeout(Some(Duration::from_millis(200))).unwrap();
@@ -161,7 +165,8 @@ fn who_does_not_listen_is_not_heard() {
 #[test]
 fn busy_client_lets_others_in() {
     let house = TestServer::with(&ClientsConfig { workers: 1, ..config() });
-    let (mut busy, mut neighbour) = (house.connect(), house.connect());
+    let mut busy = house.connect();
+    let mut neighbour = house.connect();
     let mut sender = busy.0.get_ref().try_clone().unwrap();
     let lines = "echo a\n".repeat(1_000_000);
     std::thread::scope(|scope| {
@@ -191,7 +196,8 @@ fn claimed_lengths_take_no_memory() {
 #[test]
 fn memory_for_requests_ends() {
     let house = TestServer::with(&ClientsConfig { buffers_bytes: 1 << 20, ..config() });
-    let (mut greedy, mut neighbour) = (house.connect(), house.connect());
+    let mut greedy = house.connect();
+    let mut neighbour = house.connect();
     let mut sender = greedy.0.get_ref().try_clone().unwrap();
     std::thread::scope(|scope| {
         scope.spawn(move || {
@@ -214,7 +220,8 @@ fn memory_for_requests_ends() {
 #[test]
 fn hog_makes_room_for_its_neighbour() {
     let house = TestServer::with(&ClientsConfig { buffers_bytes: 1 << 20, ..config() });
-    let (mut hog, mut neighbour) = (house.connect(), house.connect());
+    let mut hog = house.connect();
+    let mut neighbour = house.connect();
     hog.send("body 900000\n");
     hog.send(vec![1; 800_000]);
     wait_until("it holds most", || house.figures().bytes_read >= 800_000);
@@ -248,7 +255,8 @@ fn large_values_that_nobody_takes_are_paid_for() {
         client
     };
     let value = Value::bytes();
-    let (paid, unpaid): (Vec<_>, Vec<_>) = ((0..4).map(|_| deaf()).collect(), vec![deaf(), deaf()]);
+    let paid: Vec<_> = (0..4).map(|_| deaf()).collect();
+    let unpaid: Vec<_> = vec![deaf(), deaf()];
     wait_until("two are cut", || house.figures().read_buf_oom == 2);
     wait_until("and gone", || house.figures().current == 4);
     house.connect().ask("echo a\n", "a\n");
@@ -300,7 +308,8 @@ fn deaf_clients_make_room_for_who_writes() {
 #[test]
 fn who_made_room_by_itself_stays() {
     let house = TestServer::with(&ClientsConfig { buffers_bytes: 1 << 20, ..config() });
-    let (mut hog, mut neighbour) = (house.connect(), house.connect());
+    let mut hog = house.connect();
+    let mut neighbour = house.connect();
     hog.ask("echo a\n", "a\n");
     neighbour.ask("echo a\n", "a\n");
     // The value is complete, and the worker is held before it answers.
@@ -308,7 +317,8 @@ fn who_made_room_by_itself_stays() {
     hog.send(vec![1; 800_000]);
     wait_until("it holds most", || house.gate().is_held());
     // Room is made once for everything that the neighbour sends, in whatever pieces.
-    let (len, piece) = (300_000, 33_000);
+    let len = 300_000;
+    let piece = 33_000;
     neighbour.send(format!("body {len}\n"));
     neighbour.send(vec![1; piece]);
     wait_until("the piece is there", || house.figures().bytes_read > 800_000 + piece as u64);
@@ -326,7 +336,8 @@ fn who_made_room_by_itself_stays() {
 #[test]
 fn endless_request_is_refused() {
     let house = TestServer::new();
-    let (mut endless, mut neighbour) = (house.connect(), house.connect());
+    let mut endless = house.connect();
+    let mut neighbour = house.connect();
     let mut sender = endless.0.get_ref().try_clone().unwrap();
     std::thread::scope(|scope| {
         scope.spawn(move || {
@@ -352,7 +363,8 @@ fn refused_client_reads_why() {
 #[test]
 fn refused_client_is_heard_so_long_and_no_longer() {
     let house = TestServer::new();
-    let (mut drips, mut floods) = (house.connect(), house.connect());
+    let mut drips = house.connect();
+    let mut floods = house.connect();
     floods.send(vec![b'a'; INPUT_KEPT_BYTES_MAX + 1]);
     floods.expect("CLIENT_ERROR line too long\r\n");
     let more = vec![b'a'; 1 << 16];
@@ -370,7 +382,8 @@ fn refused_client_is_heard_so_long_and_no_longer() {
 #[test]
 fn panic_ends_one_connection() {
     let house = TestServer::with(&ClientsConfig { workers: 1, ..config() });
-    let (mut one, mut neighbour) = (house.connect(), house.connect());
+    let mut one = house.connect();
+    let mut neighbour = house.connect();
     one.send("echo lost\npanic\n");
     one.expect_end();
     neighbour.ask("echo b\n", "b\n");

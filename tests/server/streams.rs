@@ -16,7 +16,8 @@ fn pipeline_is_answered_in_order() {
     let lines = |word: &str| -> Vec<String> {
         (0..20_000).map(|index| format!("{word}{index}\n")).collect()
     };
-    let (requests, replies) = (lines("echo ").concat(), lines("").concat());
+    let requests = lines("echo ").concat();
+    let replies = lines("").concat();
     let mut sender = client.0.get_ref().try_clone().unwrap();
     thread::scope(|scope| {
         scope.spawn(move || sender.write_all(requests.as_bytes()).unwrap());

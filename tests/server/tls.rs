@@ -235,7 +235,8 @@ fn each_address_asks_for_its_own() {
     let authority = Authority::new("own");
     authority.renew("cache.test");
     let tls = Tls::open(authority.files(ClientCertificates::Ignored)).unwrap();
-    let (known, unknown) = (authority.sign("client.test"), Authority::new("other").sign("x.test"));
+    let known = authority.sign("client.test");
+    let unknown = Authority::new("other").sign("x.test");
     let comes_in = |tls: &Tls, own: Option<&(String, String)>| {
         let house = TestServer::open(&config(), Some(Arc::new(tls.clone())), Vec::new());
         let config = authority.client_config(own.cloned());
@@ -276,10 +277,13 @@ fn files_that_do_not_go_together_are_named() {
 #[test]
 fn old_certificates_are_shown() {
     let folder = Authority::new("old").folder;
-    let (chain, key) = (folder.join("chain.pem"), Some(folder.join("key.pem")));
+    let chain = folder.join("chain.pem");
+    let key = Some(folder.join("key.pem"));
     fs::write(&chain, VERSION_1).unwrap();
     fs::write(key.as_ref().unwrap(), VERSION_1_KEY).unwrap();
-    let (client_ca, clients, oldest) = (None, ClientCertificates::Ignored, TlsVersion::V1_2);
+    let client_ca = None;
+    let clients = ClientCertificates::Ignored;
+    let oldest = TlsVersion::V1_2;
     let tls = Tls::open(TlsFiles { chain, key, client_ca, clients, oldest }).unwrap();
     let house = TestServer::open(&config(), Some(Arc::new(tls)), Vec::new());
     // This client cannot read the certificate. Its error proves that it was sent.

@@ -16,7 +16,8 @@ const TURNS_MAX: u64 = 4;
 #[test]
 fn busy_client_has_few_turns_before_its_neighbour() {
     let house = TestServer::with(&ClientsConfig { workers: 1, ..config() });
-    let (mut busy, mut neighbour) = (house.connect(), house.connect());
+    let mut busy = house.connect();
+    let mut neighbour = house.connect();
     neighbour.ask("echo here\n", "here\n");
     let turns = 64;
     let lines = turns as usize * INPUT_BYTES / "echo a\n".len();
@@ -55,11 +56,14 @@ fn values_one_after_another_are_not_one_turn() {
 /// head of each value counts as one.
 fn turns_before_a_neighbour() -> u64 {
     let house = TestServer::with(&ClientsConfig { workers: 1, ..config() });
-    let (mut busy, mut neighbour, mut holds) = (house.connect(), house.connect(), house.connect());
+    let mut busy = house.connect();
+    let mut neighbour = house.connect();
+    let mut holds = house.connect();
     for client in [&mut busy, &mut neighbour, &mut holds] {
         client.ask("echo here\n", "here\n");
     }
-    let (len, count) = (100_000, 30);
+    let len = 100_000;
+    let count = 30;
     let body = [format!("body {len}\n").as_bytes(), &vec![1; len]].concat();
     let flood = body.repeat(count);
     let answers = format!("got {len} {len}\n").repeat(count);
@@ -94,7 +98,8 @@ fn turns_before_a_neighbour() -> u64 {
 fn what_comes_while_a_client_waits_is_read_later() {
     for ends in [false, true] {
         let house = TestServer::with(&ClientsConfig { workers: 1, ..config() });
-        let (mut waiting, mut neighbour) = (house.connect(), house.connect());
+        let mut waiting = house.connect();
+        let mut neighbour = house.connect();
         waiting.send("later\n");
         wait_until("it waits", || house.gate().is_held());
         waiting.send("echo and more\n");
@@ -105,9 +110,6 @@ fn what_comes_while_a_client_waits_is_read_later() {
         neighbour.ask("echo here\n", "here\n");
         house.gate().open();
         waiting.expect("later\nand more\n");
-        match ends {
-            true => waiting.expect_end(),
-            false => waiting.ask("echo still here\n", "still here\n"),
-        }
+        if ends { waiting.expect_end() } else { waiting.ask("echo still here\n", "still here\n") }
     }
 }

@@ -26,19 +26,23 @@ fn keys(world: &World, count: usize) -> Vec<(String, Vec<usize>)> {
 
 /// Stores an item on one node only, without replication; `None` stores a tombstone.
 fn put(world: &World, node: usize, key: &str, age_ms: u64, value: Option<&[u8]>) {
-    put_until(world, node, key, (age_ms, Expiry::Never), value);
+    put_until(world, node, key, age_ms, Expiry::Never, value);
 }
 
 fn put_until(
     world: &World,
     node: usize,
     key: &str,
-    (age_ms, expiry): (u64, Expiry),
+    age_ms: u64,
+    expiry: Expiry,
     value: Option<&[u8]>,
 ) {
-    let (now, up) = (world.now_at(node), world.nodes[node].up.as_ref().unwrap());
+    let now = world.now_at(node);
+    let up = world.nodes[node].up.as_ref().unwrap();
     let version = Version((now.unix_ms() - age_ms) << 21);
-    let (flags, cas, lease) = (0, version.0, RecacheState::default());
+    let flags = 0;
+    let cas = version.0;
+    let lease = RecacheState::default();
     let body = value.map(|value| ReplicatedBody { flags, cas, lease, value });
     let hash = up.shared.view.reader().view().hash(key.as_bytes());
     let copied = ReplicatedItem { version, expiry, body };
@@ -63,10 +67,12 @@ fn world(seed: u64, plan: &Plan) -> World {
 fn copies_that_differ_become_alike() {
     for (seed, plan) in [(1, THREE), (2, THREE), (3, FIVE), (4, FIVE)] {
         let mut world = world(seed, &plan);
-        let (old, new) = (Some(&b"old"[..]), Some(&b"new"[..]));
+        let old = Some(&b"old"[..]);
+        let new = Some(&b"new"[..]);
         let keys = keys(&world, 60);
         for (number, (key, owners)) in keys.iter().enumerate() {
-            let (first, other) = (owners[0], owners[1]);
+            let first = owners[0];
+            let other = owners[1];
             match number % 6 {
                 0 => put(&world, first, key, 20_000, new),
                 // The key was written again after a delete.
@@ -154,7 +160,8 @@ fn what_a_full_node_has_evicted_is_not_brought_again() {
     }
     let evicted = |node: usize| world.nodes[node].up.as_ref().unwrap().shared.store.stats().evicted;
     assert!(evicted(2) > 0 && !world.unequal_copies().is_empty());
-    let (compared, moved) = (sum(&mut world, "slots_compared"), sum(&mut world, "moved_items"));
+    let compared = sum(&mut world, "slots_compared");
+    let moved = sum(&mut world, "moved_items");
     advance(&mut world, ROUNDS_MS);
     assert!(sum(&mut world, "slots_compared") > compared);
     assert_eq!(sum(&mut world, "items_repaired"), 0);
@@ -184,7 +191,7 @@ fn what_is_over_does_not_hide_what_differs() {
     let (over, missed) = keys.split_at(190);
     for (number, (key, owners)) in over.iter().enumerate() {
         let expiry = Expiry::At((world.now_at(0).unix_ms() / 1000 + 5) as u32);
-        put_until(&world, owners[number % 2], key, (20_000, expiry), Some(b"old"));
+        put_until(&world, owners[number % 2], key, 20_000, expiry, Some(b"old"));
     }
     advance(&mut world, 6000);
     for (key, owners) in missed {

@@ -46,7 +46,8 @@ fn three(seed: u64) -> World {
 fn a_node_that_does_not_answer_costs_only_the_first_reads() {
     for (seed, other) in [(1, 0), (2, 2)] {
         let mut world = three(seed);
-        let (mut client, key) = (Client::new(0), key_of(&world, 1, other));
+        let mut client = Client::new(0);
+        let key = key_of(&world, 1, other);
         ask(&mut world, &mut client, &format!("set {key} 0 0 1\r\nx\r\n"));
         let breaker = format!("{}:breaker", id(1));
         assert_eq!(stat(&mut world, &breaker), "closed");
@@ -87,7 +88,8 @@ fn a_node_that_does_not_answer_costs_only_the_first_reads() {
 #[test]
 fn writes_go_where_they_belong_all_the_same() {
     let mut world = three(3);
-    let (mut client, key) = (Client::new(0), key_of(&world, 1, 2));
+    let mut client = Client::new(0);
+    let key = key_of(&world, 1, 2);
     ask(&mut world, &mut client, &format!("set {key} 0 0 1\r\nx\r\n"));
     world.cut(0, 1);
     for _ in 0..FIRST_MAX {

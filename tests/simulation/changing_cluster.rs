@@ -249,7 +249,8 @@ impl ChangingCluster {
     /// A node hears of another one, and of those that the other one knows. A node that starts or
     /// was cut off needs them all.
     pub(crate) fn hear(&mut self, node: usize, peer: usize) {
-        let (shown, theirs) = (self.nodes[peer].shown(), self.nodes[peer].known);
+        let shown = self.nodes[peer].shown();
+        let theirs = self.nodes[peer].known;
         let known = self.nodes[node].known[peer];
         let is_new = known.is_none_or(|known| {
             known.generation < shown.generation || known.health == Health::Refutable

@@ -216,7 +216,9 @@ impl ChangingNode {
                 }
                 members.apply(&MemberEvent::NodeInfo(peer.info(node)), Duration::ZERO);
                 if peer.health != Health::Live {
-                    let (node, generation, cause) = (id(node), peer.generation, Cause::NoAnswer);
+                    let node = id(node);
+                    let generation = peer.generation;
+                    let cause = Cause::NoAnswer;
                     let notice = LivenessNotice { node, generation, incarnation: 0, cause };
                     members.apply(&MemberEvent::Down(notice), Duration::ZERO);
                 }
@@ -229,7 +231,9 @@ impl ChangingNode {
     }
 
     pub(crate) fn announce(&mut self, state: NodeState) {
-        (self.state, self.announced, self.is_accepted) = (state, None, false);
+        self.state = state;
+        self.announced = None;
+        self.is_accepted = false;
         self.sequence += 1;
     }
 
@@ -265,7 +269,8 @@ impl ChangingNode {
 
     fn set_applied(&mut self, ring: Rc<RingState>) {
         self.applied = Some(ring);
-        (self.applied_by, self.acknowledged_by) = (0, 0);
+        self.applied_by = 0;
+        self.acknowledged_by = 0;
     }
 
     fn set_pending(&mut self, ring: RingState, has_missed_phases: bool) {

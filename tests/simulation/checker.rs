@@ -47,7 +47,8 @@ struct Visited {
 impl Visited {
     /// The number of a state, and whether it is new.
     fn add(&mut self, state: &impl Hash, from: Option<usize>) -> (usize, bool) {
-        let (hash, next) = (hash(state), self.states.len());
+        let hash = hash(state);
+        let next = self.states.len();
         let number = *self.numbers.entry(hash).or_insert(next);
         if number == next {
             self.states.push((hash, from));
@@ -87,7 +88,9 @@ fn hash(state: &impl Hash) -> u64 {
 /// # Errors
 /// Returns one of the shortest ways to a state that violates a property.
 pub(crate) fn visit_all<M: Model>(model: &M) -> Result<usize, String> {
-    let (mut visited, mut queue, mut recovered) = (Visited::default(), VecDeque::new(), Vec::new());
+    let mut visited = Visited::default();
+    let mut queue = VecDeque::new();
+    let mut recovered = Vec::new();
     for state in model.initial_states() {
         queue.push_back((visited.add(&state, None).0, state));
     }

@@ -32,8 +32,12 @@ pub(crate) enum BatchResult {
 
 impl Client {
     pub(crate) fn new(node: usize) -> Self {
-        let (out, said, answer) = (Output::default(), Vec::new(), Vec::new());
-        let (waited_ms, waits_ms, looked_ms) = (0, 0, 0);
+        let out = Output::default();
+        let said = Vec::new();
+        let answer = Vec::new();
+        let waited_ms = 0;
+        let waits_ms = 0;
+        let looked_ms = 0;
         let session = None;
         Self { node, session, input: said, out, answer, busy: None, waited_ms, waits_ms, looked_ms }
     }
@@ -56,7 +60,9 @@ impl Client {
         }
         self.session.get_or_insert_with(|| world.session(self.node));
         self.busy = Some(Rc::clone(&world.nodes[self.node].busy));
-        (self.waited_ms, self.waits_ms, self.looked_ms) = (0, 0, world.now_ms());
+        self.waited_ms = 0;
+        self.waits_ms = 0;
+        self.looked_ms = world.now_ms();
         self.answer.clear();
         self.input = requests.into();
         self.advance()
@@ -75,10 +81,7 @@ impl Client {
         }
         self.waits_ms += self.looked_ms - since;
         self.waited_ms = self.waited_ms.max(self.waits_ms);
-        match self.session.as_mut()?.has_pending_output(Waker::noop()) {
-            true => self.advance(),
-            false => None,
-        }
+        if self.session.as_mut()?.has_pending_output(Waker::noop()) { self.advance() } else { None }
     }
 
     fn advance(&mut self) -> Option<BatchResult> {

@@ -76,7 +76,8 @@ fn sorted<T: Ord>(all: impl Iterator<Item = T>) -> Vec<T> {
 }
 
 fn is_flushed_between(one: &Operation, other: &Operation, flushes: &[Flush]) -> bool {
-    let (began, ended) = (one.began.min(other.began), one.ended.max(other.ended));
+    let began = one.began.min(other.began);
+    let ended = one.ended.max(other.ended);
     flushes.iter().any(|flush| flush.began < ended && flush.over > began)
 }
 

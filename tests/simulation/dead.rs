@@ -56,7 +56,8 @@ fn nobody_waits_for_owners_that_are_down() {
     until(&mut world, "a suspicion", |world| all_are(world, |it| it != Liveness::Alive));
     assert!(all_are(&world, |it| it == Liveness::Suspect), "they died at one moment");
     // Suspect nodes may still be alive, so requests wait for them.
-    let (mut reader, mut writer) = (Client::new(0), Client::new(0));
+    let mut reader = Client::new(0);
+    let mut writer = Client::new(0);
     assert_eq!(reader.begin(&mut world, &format!("get {key}\r\n")), None);
     assert_eq!(writer.begin(&mut world, &format!("set {key} 0 0 1\r\ny\r\n")), None);
     (0..100).for_each(|_| world.step());
@@ -66,7 +67,8 @@ fn nobody_waits_for_owners_that_are_down() {
         all_are(world, |it| matches!(it, Liveness::Down { .. }))
     });
     // Requests that were waiting end now.
-    let (mut read, mut written) = (None, None);
+    let mut read = None;
+    let mut written = None;
     for _ in 0..50 {
         world.step();
         read = read.or_else(|| reader.poll(&world));

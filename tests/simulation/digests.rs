@@ -34,11 +34,13 @@ fn after_return(seed: u64, plan: &Plan, stands_still: bool) -> (World, u64) {
     for number in 0..KEYS {
         set(&mut world, number, "old");
     }
-    let (last, before) = (plan.nodes - 1, brought(&mut world));
+    let last = plan.nodes - 1;
+    let before = brought(&mut world);
     let memory = world.memory_of(last);
-    match stands_still {
-        true => world.pause(last, 8000),
-        false => world.kill(last),
+    if stands_still {
+        world.pause(last, 8000)
+    } else {
+        world.kill(last)
     }
     let until = world.now_ms() + 8000;
     while world.nodes[0].up.as_ref().unwrap().controller.members().find(id(last)).unwrap().is_live()
@@ -72,7 +74,8 @@ fn a_node_that_returns_is_brought_what_changed() {
             let changed = 2 * CHANGED as u64 + 1;
             // Each other owner sends a changed item, with the rest of its slot.
             let others = u64::from(plan.copies) - 1;
-            let (slot, most) = (1 + KEYS as u64 / 256, changed * others);
+            let slot = 1 + KEYS as u64 / 256;
+            let most = changed * others;
             assert!(brought > 0, "seed {seed}");
             assert!(brought <= most * (slot + 1), "seed {seed}: {brought} items, {stands_still}");
             assert_eq!(world.unequal_copies(), Vec::<String>::new(), "seed {seed}");

@@ -23,7 +23,8 @@ fn follow(
     distort: Distort,
 ) -> Result<(), String> {
     let protocol = Protocol { views: SlotViews::new(), distort };
-    let (serving, client_write) = (serving.to_vec(), ClientWrite::AtAnyTime);
+    let serving = serving.to_vec();
+    let client_write = ClientWrite::AtAnyTime;
     let model = RingChanges { protocol, troubles, serving, begun, client_write };
     // Few ways lead through all the steps of a change by chance.
     wander(&model, if begun.is_empty() { 5000 } else { 500 })

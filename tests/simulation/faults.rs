@@ -193,7 +193,9 @@ impl Fault {
             RingPhase::Settled,
         ];
         let dies_in = (kind == Kind::LeaverDies).then(|| steps[world.random.below(steps.len())]);
-        let (back_ms, flaps, memory) = (at_ms + away, FLAPS - 1, Memory::default());
+        let back_ms = at_ms + away;
+        let flaps = FLAPS - 1;
+        let memory = Memory::default();
         Self { kind, node, other, at_ms, back_ms, flaps, dies_in, memory, extra_ms }
     }
 
@@ -226,7 +228,8 @@ impl Fault {
         }
         let again = self.at_ms + FLAP_MS;
         if self.kind.flaps() && self.flaps > 0 && world.now_ms() + 1 == again {
-            (self.at_ms, self.back_ms) = (again, self.back_ms + FLAP_MS);
+            self.at_ms = again;
+            self.back_ms = self.back_ms + FLAP_MS;
             self.flaps -= 1;
         }
     }

@@ -41,7 +41,8 @@ fn takes(world: &World, node: usize) -> Option<(u64, bool, usize)> {
 /// Writes a new key every 50 ms, through each node in turn. Returns the acknowledged ones.
 fn write_meanwhile(world: &mut World, until: u64) -> Vec<usize> {
     let mut writers: Vec<(usize, Client)> = Vec::new();
-    let (mut next, mut kept) = (KEYS, Vec::new());
+    let mut next = KEYS;
+    let mut kept = Vec::new();
     while world.now_ms() < until || !writers.is_empty() {
         world.step();
         let stored = BatchResult::Answer("STORED\r\n".to_owned());

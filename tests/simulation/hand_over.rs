@@ -71,7 +71,8 @@ fn three(seed: u64) -> World {
 #[test]
 fn a_node_that_is_replaced_leaves_no_key_without_an_executor_for_long() {
     for seed in 0..8 {
-        let (mut world, mut phases) = (three(seed), Phases::default());
+        let mut world = three(seed);
+        let mut phases = Phases::default();
         let leaver = seed as usize % 3;
         world.drain(leaver);
         phases.step_until(&mut world, None, |world| world.nodes[leaver].up.is_none());
@@ -87,7 +88,8 @@ fn a_node_that_is_replaced_leaves_no_key_without_an_executor_for_long() {
 #[test]
 fn a_departure_that_is_heard_of_late_holds_up_no_hand_over() {
     for seed in 0..4 {
-        let (mut world, mut phases) = (three(seed), Phases::default());
+        let mut world = three(seed);
+        let mut phases = Phases::default();
         world.add_node();
         phases.step_until(&mut world, None, is_at_hand_over);
         let node = NodeId::from_name("gone");
@@ -113,7 +115,8 @@ fn a_departure_that_is_heard_of_late_holds_up_no_hand_over() {
 fn a_node_that_stalls_holds_up_no_hand_over() {
     for seed in 0..4 {
         for after in 1..4 {
-            let (mut world, mut phases) = (three(seed), Phases::default());
+            let mut world = three(seed);
+            let mut phases = Phases::default();
             let planner = coordinator(&world);
             let stalled = (planner + after) % 4;
             world.add_node();

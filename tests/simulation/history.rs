@@ -175,7 +175,8 @@ impl History {
         for (place, (word, fates)) in words.into_iter().zip(fates).enumerate() {
             let may_miss = self.is_uncertain_miss(&word, waited_ms);
             for (key, fate) in word.keys.into_iter().zip(fates) {
-                let (what, form) = (word.what.clone(), word.form);
+                let what = word.what.clone();
+                let form = word.form;
                 let done = match fate {
                     RequestResult::Done(Done { saw: Observed::Nothing, .. }) if may_miss => None,
                     RequestResult::Done(done) => Some(done),

@@ -44,7 +44,8 @@ fn line() -> String {
 /// Runs until the session has replies for the client. Returns them, the most bytes that the session
 /// held meanwhile, and whether more replies follow.
 fn next(world: &mut World, session: &mut Session, input: &mut Vec<u8>) -> (Vec<u8>, usize, bool) {
-    let (mut out, mut most) = (Output::default(), 0);
+    let mut out = Output::default();
+    let mut most = 0;
     for _ in 0..20_000 {
         let progress = session.answer(input, &mut out);
         input.drain(..progress.used);
@@ -65,9 +66,12 @@ fn next(world: &mut World, session: &mut Session, input: &mut Vec<u8>) -> (Vec<u
 #[test]
 fn no_more_is_read_than_the_client_takes() {
     let (mut world, order) = world(&THREE);
-    let (before, stranger) = (values_read(&world), *order.last().unwrap());
-    let (mut session, mut input) = (world.session(stranger), line().into_bytes());
-    let (mut taken, mut more) = (0, true);
+    let before = values_read(&world);
+    let stranger = *order.last().unwrap();
+    let mut session = world.session(stranger);
+    let mut input = line().into_bytes();
+    let mut taken = 0;
+    let mut more = true;
     while more {
         let (answers, held, goes_on) = next(&mut world, &mut session, &mut input);
         // The client reads slowly.
@@ -89,9 +93,11 @@ fn no_more_is_read_than_the_client_takes() {
 fn an_owner_beside_a_slow_primary_reads_its_own_copies_as_the_client_takes_them() {
     for plan in [THREE, FIVE_BY_QUORUM] {
         let (mut world, order) = world(&plan);
-        let (mut session, mut input) = (world.session(order[1]), line().into_bytes());
+        let mut session = world.session(order[1]);
+        let mut input = line().into_bytes();
         world.pause(order[0], 900);
-        let (mut taken, mut more) = (0, true);
+        let mut taken = 0;
+        let mut more = true;
         while more {
             let (answers, held, goes_on) = next(&mut world, &mut session, &mut input);
             taken += answers.windows(6).filter(|bytes| bytes == b"VALUE ").count();
@@ -147,7 +153,8 @@ fn reads_behind_large_ones_stay_with_the_primary_and_in_their_order() {
 #[test]
 fn a_value_that_is_too_large_deletes_the_old_one_through_every_node() {
     let (mut world, order) = world(&THREE);
-    let (key, large) = ("k".repeat(KEY_BYTES_MAX), "x".repeat(1 << 20));
+    let key = "k".repeat(KEY_BYTES_MAX);
+    let large = "x".repeat(1 << 20);
     for node in order {
         let mut client = Client::new(node);
         assert_eq!(

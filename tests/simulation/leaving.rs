@@ -71,11 +71,16 @@ impl World {
     fn finish_leaving(&mut self, number: usize) {
         self.trace(&format!("node-{number} has left"));
         let node = &mut self.nodes[number];
-        (node.up, node.leaves, node.phase) = (None, None, None);
+        node.up = None;
+        node.leaves = None;
+        node.phase = None;
         for other in 0..self.nodes.len() {
             let up = self.nodes[other].up.as_ref();
             if let Some(link) = up.and_then(|up| up.links.get(&number)).map(|wire| wire.number) {
-                let (at, from, number, if_cut) = (other, number, link, false);
+                let at = other;
+                let from = number;
+                let number = link;
+                let if_cut = false;
                 self.schedule(self.now_ms() + 2, Delivery::Unlink { at, from, number, if_cut });
             }
         }

@@ -37,7 +37,8 @@ pub(crate) struct Load {
 
 impl Load {
     pub(crate) fn new(flushes: bool, flushes_later: bool) -> Self {
-        let (said, adds) = (0, 0);
+        let said = 0;
+        let adds = 0;
         let pieces = BTreeMap::new();
         Self { flushes, flushes_later, said, adds, pieces, flushed: BTreeSet::new() }
     }
@@ -97,7 +98,8 @@ impl Load {
             }
             61..69 => self.many(random, key),
             69..74 => {
-                let (token, seconds) = (random.below(2) == 0, touched(random));
+                let token = random.below(2) == 0;
+                let seconds = touched(random);
                 self.of(key, Command::GetAndTouch { token, seconds }, Form::Classic)
             }
             74..77 => {

@@ -46,7 +46,9 @@ impl World {
                 found.append_value(&mut value);
                 (meta.flags, meta.cas, meta.recache, value)
             });
-            let (key, version, expiry) = (key.bytes().to_vec(), meta.version, meta.expiry);
+            let key = key.bytes().to_vec();
+            let version = meta.version;
+            let expiry = meta.expiry;
             memory.items.push(Item { key, version, expiry, body });
             true
         }) {}

@@ -121,7 +121,8 @@ fn what_a_copy_missed_does_not_wait_for_a_node_that_is_filled() {
         world.step();
     }
     world.stall(0, 1);
-    let (stalled, brought) = (world.now_ms(), moved(&mut world));
+    let stalled = world.now_ms();
+    let brought = moved(&mut world);
     assert!(brought - before < kept.len() as u64);
     world.heal();
     while moved(&mut world) < brought + missed.len() as u64 {

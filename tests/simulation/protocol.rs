@@ -43,7 +43,8 @@ impl Protocol {
 
     /// Lets all nodes do what they can do at once, again and again.
     pub(crate) fn settle(&self, cluster: &mut ChangingCluster) {
-        let (mut steps, mut before) = (0, usize::MAX);
+        let mut steps = 0;
+        let mut before = usize::MAX;
         while steps != before {
             before = steps;
             for node in 0..NODES {
@@ -111,7 +112,8 @@ impl Protocol {
 
     /// The slots that a node must send another one, if it can.
     pub(crate) fn due(&self, cluster: &ChangingCluster, node: usize, to: usize) -> Option<SlotSet> {
-        let (me, other) = (&cluster.nodes[node], &cluster.nodes[to]);
+        let me = &cluster.nodes[node];
+        let other = &cluster.nodes[to];
         let is_due = has(me.to_sync | me.to_fill, to) && cluster.is_linked(node, to);
         if !is_due || !cluster.is_linked(to, node) && other.known[node].is_some() {
             return None;
@@ -137,7 +139,8 @@ impl Protocol {
         let readers = cluster.nodes[node].readers();
         let me = &mut cluster.nodes[node];
         let is_sync = has(me.to_sync, to);
-        (me.to_sync, me.to_fill) = (me.to_sync & !bit(to), me.to_fill & !bit(to));
+        me.to_sync = me.to_sync & !bit(to);
+        me.to_fill = me.to_fill & !bit(to);
         let known = me.known[to].map_or(0, |known| known.sequence);
         let other = &mut cluster.nodes[to];
         if is_sync && known >= other.joined_at {
@@ -220,21 +223,28 @@ impl Protocol {
             if is_news && is_in_doubt {
                 me.is_accepted = true;
             } else if is_news {
-                (me.state, me.serves_since, me.purges) = (state, serves_since, true);
-                (me.announced, me.is_accepted) = (None, false);
+                me.state = state;
+                me.serves_since = serves_since;
+                me.purges = true;
+                me.announced = None;
+                me.is_accepted = false;
             }
             return is_news;
         }
         let is_synced = required.all(|peer| me.synced_by[peer] == Some(me.readers()));
-        let state = match ring.is_on_read_ring(id(node)) {
-            true if is_synced => NodeState::Serving,
-            false if ring.phase == RingPhase::HandOver && ring.has(id(node)) => NodeState::Synced,
-            _ => return false,
+        let is_read = ring.is_on_read_ring(id(node));
+        let state = if is_read && is_synced {
+            NodeState::Serving
+        } else if !is_read && ring.phase == RingPhase::HandOver && ring.has(id(node)) {
+            NodeState::Synced
+        } else {
+            return false;
         };
         let times = cluster.nodes.iter().map(|node| node.shown().serves_since);
         let now = 1 + times.max().unwrap_or_default();
         let me = &mut cluster.nodes[node];
-        (me.announced, me.sequence) = (Some((state, now)), me.sequence + 1);
+        me.announced = Some((state, now));
+        me.sequence = me.sequence + 1;
         true
     }
 

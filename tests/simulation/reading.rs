@@ -302,7 +302,8 @@ fn only_owners_are_told_who_is_behind() {
         assert_eq!(up.controller.handle_frame(&link, &frame[4..], now), Ok(true));
         up.shared.sums().read_repairs
     };
-    let (one, other) = (owners[0], id(owners[1]).0);
+    let one = owners[0];
+    let other = id(owners[1]).0;
     assert_eq!(tell(stranger, slot, other), 0, "it does not own the slot");
     assert_eq!(tell(one, slot, id(stranger).0), 0, "who is behind does not own it");
     assert_eq!(tell(one, slot, id(one).0), 0, "nobody is behind itself");

@@ -164,7 +164,8 @@ impl RingChanges {
                 if cluster.isolated.is_none() {
                     let after = cluster.after(|troubles| &mut troubles.partitions);
                     add(Step::IsCutOff(node), after, |after, node| {
-                        (after.isolated, after.was_split) = (Some(node), true);
+                        after.isolated = Some(node);
+                        after.was_split = true;
                     });
                 }
             }
@@ -334,8 +335,9 @@ impl Model for RingChanges {
                     return ChangingNode::new(Life::Off, 0);
                 }
                 let mut node = ChangingNode::new(Life::Up, 1);
-                (node.state, node.serves_since, node.started_lately) =
-                    (NodeState::Serving, 1, false);
+                node.state = NodeState::Serving;
+                node.serves_since = 1;
+                node.started_lately = false;
                 node.applied = Some(Rc::clone(&ring));
                 let shown = node.shown();
                 others(number).filter(is_serving).for_each(|peer| node.known[peer] = Some(shown));
@@ -523,7 +525,8 @@ fn a_broken_protocol_is_noticed() {
     ];
     for (distort, troubles, serving, violation) in cases {
         let protocol = Protocol { views: SlotViews::new(), distort };
-        let (serving, client_write) = (vec![serving], ClientWrite::First);
+        let serving = vec![serving];
+        let client_write = ClientWrite::First;
         let model = RingChanges { protocol, troubles, serving, begun: &[], client_write };
         let trace = visit_all(&model).unwrap_err();
         println!("{trace}");

@@ -74,7 +74,7 @@ pub(crate) fn run(seed: u64, plan: &Plan) -> History {
                 None
             } else {
                 let words = load.draw(&mut world.random, number, &history.tokens);
-                begin(&mut world, &mut history, (number, client), turn, words)
+                begin(&mut world, &mut history, number, client, turn, words)
             };
             if let Some((ended, turn)) = ended.and_then(|ended| Some((ended, turn.take()?))) {
                 history.end(turn, &ended, client.waited_ms(), world.now_ms());
@@ -95,7 +95,8 @@ pub(crate) fn run(seed: u64, plan: &Plan) -> History {
 fn begin(
     world: &mut World,
     history: &mut History,
-    (number, client): (usize, &mut Client),
+    number: usize,
+    client: &mut Client,
     turn: &mut Option<Batch>,
     words: Vec<Request>,
 ) -> Option<BatchResult> {
@@ -135,7 +136,7 @@ fn finish(world: &mut World, plan: &Plan, load: &mut Load, history: &mut History
             let read = load.read_all(keys.to_vec());
             let mut turn = None;
             let number = plan.clients + node;
-            let ended = begin(world, history, (number, &mut client), &mut turn, vec![read]);
+            let ended = begin(world, history, number, &mut client, &mut turn, vec![read]);
             let ended = ended.unwrap_or_else(|| wait(world, &mut client, "the last reads"));
             if let BatchResult::Answer(answer) = &ended {
                 // The opaque tokens of the requests differ from node to node.

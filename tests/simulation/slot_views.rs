@@ -76,7 +76,8 @@ impl SlotViews {
             let live = peer.filter(|peer| peer.health == Health::Live);
             live.map_or(7, |peer| peer.state as u8)
         });
-        let (old, new) = (set_of(&ring.old), set_of(&ring.new));
+        let old = set_of(&ring.old);
+        let new = set_of(&ring.new);
         let own = [ring.phase as u8, old, new, linked, me as u8, node.state as u8];
         let key = pack(own) << 9 | pack(states);
         let known = self.views.borrow().get(&key).cloned();
@@ -90,7 +91,9 @@ impl SlotViews {
     fn build(&self, me: usize, node: &ChangingNode, linked: NodeSet, ring: &RingState) -> SlotView {
         let applied = AppliedRings::new(&self.layout, ring.clone()).unwrap();
         let is_linked = |node: NodeId| linked >> (node.0 - 1) & 1 == 1;
-        let (info, members, mut tables) = (node.info(me), node.members(), RingTables::default());
+        let info = node.info(me);
+        let members = node.members();
+        let mut tables = RingTables::default();
         let view =
             ClusterView::of_rings(&applied, &info, &members, is_linked, &mut tables).unwrap();
         let slots = |is_in: &dyn Fn(KeyHash) -> bool| -> SlotSet {
@@ -123,7 +126,8 @@ impl SlotViews {
             let nodes = ring.participants.iter().filter(|it| is_in(it));
             nodes.map(|it| 1 << (it.node.0 - 1)).sum()
         };
-        let (live, complete) = (set(|_| true), set(|it| it.is_complete));
+        let live = set(|_| true);
+        let complete = set(|it| it.is_complete);
         let key = pack([node as u8, set_of(&ring.old), set_of(&ring.new), live, complete]);
         *self.targets.borrow_mut().entry(key).or_insert_with(|| {
             let applied = AppliedRings::new(&self.layout, ring.clone()).unwrap();

@@ -139,7 +139,8 @@ fn writes_go_on_soon_after_a_stalled_primary_is_declared_down() {
         advance(&mut world, 500 + seed * 37);
         let key = key_of(&world, 2, 1);
         world.pause(2, 30_000);
-        let (from, set) = (world.now_ms(), format!("set {key} 0 0 1\r\nx\r\n"));
+        let from = world.now_ms();
+        let set = format!("set {key} 0 0 1\r\nx\r\n");
         while ask(&mut world, &mut Client::new(0), &set) != "STORED\r\n" {
             world.step();
             assert!(world.now_ms() < from + 4000, "seed {seed}: writes still fail");
@@ -160,13 +161,15 @@ fn who_stood_still_joins_again_when_all_that_it_had_begun_has_ended() {
     let others = owners(&world, &key).into_iter().filter(|&owner| owner != 1);
     others.for_each(|owner| world.pause(owner, 2500));
     world.pause(1, 1500);
-    let (mut serves_until, mut joins_from) = (from, None);
+    let mut serves_until = from;
+    let mut joins_from = None;
     while joins_from.is_none() || !serves(&world, 1) {
         world.step();
         if world.is_up(1) && joins_from.is_none() {
-            match serves(&world, 1) {
-                true => serves_until = world.now_ms(),
-                false => joins_from = Some(world.now_ms()),
+            if serves(&world, 1) {
+                serves_until = world.now_ms()
+            } else {
+                joins_from = Some(world.now_ms())
             }
         }
     }
@@ -183,8 +186,10 @@ fn serves(world: &World, node: usize) -> bool {
 
 /// Sends raw requests to a node and returns everything that it answers.
 fn say(world: &mut World, node: usize, said: &[u8]) -> Vec<u8> {
-    let (mut session, mut out) = (world.session(node), Output::default());
-    let (mut said, mut answer) = (said.to_vec(), Vec::new());
+    let mut session = world.session(node);
+    let mut out = Output::default();
+    let mut said = said.to_vec();
+    let mut answer = Vec::new();
     for _ in 0..20_000 {
         let progress = session.answer(&said, &mut out);
         said.drain(..progress.used);
@@ -280,7 +285,8 @@ fn a_read_sees_nothing_of_what_its_turn_writes_later() {
                 world.pause(still, 250);
                 let both = say(&mut world, asker, &[&read[..], &write].concat());
                 let write = write[..write.len().min(40)].escape_ascii();
-                let (both, alone) = (both.escape_ascii(), alone.escape_ascii());
+                let both = both.escape_ascii();
+                let alone = alone.escape_ascii();
                 let is_first = both.to_string().starts_with(&alone.to_string());
                 assert!(is_first, "{:?}, {write}: {both}, not {alone}", plan.read_from);
                 (0..300).for_each(|_| world.step());
@@ -319,7 +325,8 @@ fn reads_wait_for_nobody_who_is_away() {
                         world.cut(1, 0);
                     }
                 }
-                let (from, mut slowest) = (world.now_ms(), (0, 0, String::new()));
+                let from = world.now_ms();
+                let mut slowest = (0, 0, String::new());
                 while world.now_ms() < from + 25_000 {
                     for node in [0, 2] {
                         let key = &keys[world.random.below(keys.len())];

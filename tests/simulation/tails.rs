@@ -53,8 +53,9 @@ pub(crate) fn check(key: &str, all: &[Operation], flushes: &[Flush], _: bool) ->
                 found.impossible.push(format!("{key}: a version of two values: {operation}"));
             }
         }
-        let (gone, may_go) = (gone.before(operation.began), may_go.before(operation.ended));
-        check_one(key, operation, (&pieces, &places), (gone, may_go), &mut found);
+        let gone = gone.before(operation.began);
+        let may_go = may_go.before(operation.ended);
+        check_one(key, operation, &pieces, &places, gone, may_go, &mut found);
     }
     found
 }
@@ -69,8 +70,10 @@ fn places(there: &[u64], pieces: &BTreeMap<u64, Piece<'_>>) -> Option<BTreeMap<u
 fn check_one(
     key: &str,
     operation: &Operation,
-    (pieces, places): (&BTreeMap<u64, Piece<'_>>, &BTreeMap<u64, usize>),
-    (gone, may_go): (Option<u64>, Option<u64>),
+    pieces: &BTreeMap<u64, Piece<'_>>,
+    places: &BTreeMap<u64, usize>,
+    gone: Option<u64>,
+    may_go: Option<u64>,
     found: &mut Findings,
 ) {
     // For each end, the position of the last piece that was acknowledged before the next one was

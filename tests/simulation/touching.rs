@@ -10,7 +10,8 @@ use crate::world::World;
 fn three() -> (World, String, String) {
     let mut world = World::new(5, &Plan::USUAL);
     wait_until_settled(&mut world, 5, "at the start");
-    let (far, near) = (key_of(&world, 1, 2), key_of(&world, 1, 0));
+    let far = key_of(&world, 1, 2);
+    let near = key_of(&world, 1, 0);
     for key in [&far, &near] {
         ask(&mut world, &mut Client::new(0), &format!("set {key} 0 0 1\r\nx\r\n"));
     }

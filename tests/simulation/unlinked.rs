@@ -98,7 +98,8 @@ fn no_two_execute_while_one_steps_back() {
         let from = world.now_ms();
         let mut clients: Vec<(Client, usize)> =
             (0..4 * plan.nodes).map(|number| (Client::new(number % plan.nodes), 0)).collect();
-        let (mut seen, mut greatest) = (BTreeSet::new(), vec![0; keys.len()]);
+        let mut seen = BTreeSet::new();
+        let mut greatest = vec![0; keys.len()];
         let mut is_cut = false;
         while world.now_ms() < from + 30_000 {
             world.step();

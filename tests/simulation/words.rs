@@ -106,7 +106,9 @@ pub(crate) fn piece_text(piece: u64) -> String {
 impl Request {
     /// Appends the request as a client sends it.
     pub(crate) fn say(&self, said: &mut String) {
-        let (key, number, form) = (&self.keys[0], self.number, self.form);
+        let key = &self.keys[0];
+        let number = self.number;
+        let form = self.form;
         let is_meta = matches!(form, Form::Meta | Form::Quiet);
         let end = match form {
             Form::Classic => "",
@@ -114,9 +116,12 @@ impl Request {
             Form::Meta => " c k",
             Form::Quiet => &format!(" c k q O{number}"),
         };
-        let store = |verb: &str, flags: &str, token: String, value: String| match is_meta {
-            true => format!("ms {key} {}{end}{flags}{token}\r\n{value}\r\n", value.len()),
-            false => format!("{verb} {key} 0 0 {}{token}{end}\r\n{value}\r\n", value.len()),
+        let store = |verb: &str, flags: &str, token: String, value: String| {
+            if is_meta {
+                format!("ms {key} {}{end}{flags}{token}\r\n{value}\r\n", value.len())
+            } else {
+                format!("{verb} {key} 0 0 {}{token}{end}\r\n{value}\r\n", value.len())
+            }
         };
         let no_token = String::new;
         let text = match &self.what {

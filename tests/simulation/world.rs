@@ -209,7 +209,8 @@ impl World {
         distance_ms: u64,
         gossip: GossipConfig,
     ) -> Self {
-        let (nodes, copies) = (plan.nodes, plan.copies);
+        let nodes = plan.nodes;
+        let copies = plan.copies;
         let layout = Layout { seed, copies, slot_bits: 8, vnodes: 64, ..Layout::default() };
         let mut world = Self {
             clock: Arc::new(AtomicU64::new(START_MS)),
@@ -332,7 +333,8 @@ impl World {
         let clock = Arc::clone(&self.clock);
         shared.elapsed =
             Box::new(move || Duration::from_millis(clock.load(Ordering::Relaxed) - START_MS));
-        let (clock, wall_ms) = (Arc::clone(&self.clock), Arc::clone(&self.nodes[number].wall_ms));
+        let clock = Arc::clone(&self.clock);
+        let wall_ms = Arc::clone(&self.nodes[number].wall_ms);
         shared.wall_ms =
             Box::new(move || clock.load(Ordering::Relaxed) + wall_ms.load(Ordering::Relaxed));
         let shared = Arc::new(shared.in_cluster(info.node, self.write_ack));
@@ -396,7 +398,9 @@ impl World {
             }
         }
         let node = &mut self.nodes[number];
-        (node.up, node.leaves, node.phase) = (None, None, None);
+        node.up = None;
+        node.leaves = None;
+        node.phase = None;
         // Frames that were still under way may be lost with the node.
         for other in 0..self.nodes.len() {
             if self.random.below(2) == 0 {
@@ -502,7 +506,8 @@ impl World {
             if self.is_paused(number) {
                 continue;
             }
-            let (now, since) = (self.now_at(number), self.since_start());
+            let now = self.now_at(number);
+            let since = self.since_start();
             let Some(up) = &mut self.nodes[number].up else { continue };
             if up.agent.next_timeout().is_some_and(|due| due <= since) {
                 up.agent.handle_timeout(since);
@@ -592,10 +597,10 @@ impl World {
                 self.process_effects(to);
             }
             Delivery::Link { one, other, generations } => {
-                if !self.may_link((one, other), generations) {
+                let (first, second) = generations;
+                if !self.may_link(one, other, first, second) {
                     return;
                 }
-                let (first, second) = generations;
                 if self.is_cut(one, other) || self.is_paused(other) {
                     let again = Delivery::Link { one, other, generations };
                     self.schedule(self.now_ms() + REDIAL_MS, again);
@@ -638,7 +643,7 @@ impl World {
     }
 
     /// Whether both nodes are still the generations that met, and have no newer link.
-    fn may_link(&self, (one, other): (usize, usize), (first, second): (u64, u64)) -> bool {
+    fn may_link(&self, one: usize, other: usize, first: u64, second: u64) -> bool {
         let ends = [(one, other, first, second), (other, one, second, first)];
         ends.into_iter().all(|(at, peer, ours, theirs)| {
             let node = &self.nodes[at];
@@ -711,7 +716,8 @@ impl World {
 
     /// Carries out everything that a node wants done, until nothing is left.
     pub(crate) fn process_effects(&mut self, number: usize) {
-        let (now, since) = (self.now_at(number), self.since_start());
+        let now = self.now_at(number);
+        let since = self.since_start();
         loop {
             let Some(up) = &mut self.nodes[number].up else { return };
             while let Some(event) = up.agent.poll_event() {
@@ -755,7 +761,8 @@ impl World {
                 self.drop_link(number, peer);
             }
             if let Some((shared, making)) = making {
-                let (at, made) = (self.now_ms() + self.delay(), Box::new(making.build()));
+                let at = self.now_ms() + self.delay();
+                let made = Box::new(making.build());
                 self.schedule(at, Delivery::Made { at: number, shared, made });
             }
             for (to, bytes) in packets {

@@ -49,10 +49,11 @@ fn a_copy_is_taken_whatever_the_clock_of_its_writer_says() {
 #[test]
 fn a_winner_is_not_forgotten_before_the_next_write() {
     let caller = Caller::new(64 << 20);
-    let (won, before) =
-        (RecacheState { stale: true, won: true }, RecacheState { stale: true, won: false });
+    let won = RecacheState { stale: true, won: true };
+    let before = RecacheState { stale: true, won: false };
     let has_won = || {
-        let (hash, key) = (KeyHash::new(SEED, b"key"), Key::new(b"key").unwrap());
+        let hash = KeyHash::new(SEED, b"key");
+        let key = Key::new(b"key").unwrap();
         caller.store.peek(HashedKey { key, hash }, NOW, |found| found.meta().recache.won)
     };
     merge_as(&caller, b"key", 0, won);
@@ -92,9 +93,11 @@ fn of_two_writes_with_one_stamp_all_keep_the_same() {
 #[test]
 fn a_copy_with_more_time_is_taken_though_what_is_here_is_over() {
     let caller = Caller::new(64 << 20);
-    let (hash, key) = (KeyHash::new(SEED, b"key"), Key::new(b"key").unwrap());
+    let hash = KeyHash::new(SEED, b"key");
+    let key = Key::new(b"key").unwrap();
     let merge = |seconds, at| {
-        let (version, lease) = (Version::end_of(NOW), RecacheState::default());
+        let version = Version::end_of(NOW);
+        let lease = RecacheState::default();
         let body = ReplicatedBody { flags: 0, cas: version.0, lease, value: b"value" };
         let copied =
             ReplicatedItem { version, expiry: Expiry::after(seconds, NOW), body: Some(body) };
@@ -111,11 +114,13 @@ fn a_copy_with_more_time_is_taken_though_what_is_here_is_over() {
 /// covered it, such copies would be compared and listed in vain.
 #[test]
 fn digests_are_alike_whatever_the_expiry() {
-    let (hash, key) = (KeyHash::new(SEED, b"key"), Key::new(b"key").unwrap());
+    let hash = KeyHash::new(SEED, b"key");
+    let key = Key::new(b"key").unwrap();
     let digest = |caller: &Caller| caller.store.digest((hash.0 >> 52) as usize).unwrap();
     let copies = [Expiry::Never, Expiry::after(10, NOW), Expiry::after(3600, NOW)].map(|expiry| {
         let caller = Caller::new(64 << 20);
-        let (version, lease) = (Version::end_of(NOW), RecacheState::default());
+        let version = Version::end_of(NOW);
+        let lease = RecacheState::default();
         let body = ReplicatedBody { flags: 0, cas: version.0, lease, value: b"value" };
         let copied = ReplicatedItem { version, expiry, body: Some(body) };
         assert_eq!(caller.store.merge(HashedKey { key, hash }, NOW, &copied), MergeOutcome::Stored);
@@ -138,8 +143,9 @@ fn digests_are_alike_whatever_the_expiry() {
 fn of_a_write_and_a_delete_with_one_stamp_the_delete_stays() {
     for delete_first in [false, true] {
         let caller = Caller::new(64 << 20);
-        let (hash, key, version) =
-            (KeyHash::new(SEED, b"key"), Key::new(b"key").unwrap(), Version::end_of(NOW));
+        let hash = KeyHash::new(SEED, b"key");
+        let key = Key::new(b"key").unwrap();
+        let version = Version::end_of(NOW);
         let expiry = Expiry::from_word(0);
         let lease = RecacheState::default();
         let body = ReplicatedBody { flags: 0, cas: version.0, lease, value: b"value" };
@@ -158,7 +164,8 @@ fn of_a_write_and_a_delete_with_one_stamp_the_delete_stays() {
 }
 
 fn tombstones(caller: &Caller) -> Vec<Vec<u8>> {
-    let (mut walk, mut keys) = (FullWalk::default(), Vec::new());
+    let mut walk = FullWalk::default();
+    let mut keys = Vec::new();
     while caller.store.walk_all(&mut walk, NOW, |key, found| {
         if found.is_tombstone() {
             keys.push(key.bytes().to_vec());
@@ -183,7 +190,8 @@ fn a_delete_of_what_was_evicted_is_told() {
     let gone: Vec<String> =
         (0..40_000).map(|number| format!("key-{number}")).filter(is_gone).take(3).collect();
     for key in &gone {
-        let (hash, key) = (KeyHash::new(SEED, key.as_bytes()), Key::new(key.as_bytes()).unwrap());
+        let hash = KeyHash::new(SEED, key.as_bytes());
+        let key = Key::new(key.as_bytes()).unwrap();
         let told = caller.store.apply(HashedKey { key, hash }, NOW, &delete(), |outcome, found| {
             assert_eq!(outcome, Outcome::NotFound);
             found.is_some_and(ringcached::store::StoredItem::is_tombstone)
@@ -199,7 +207,8 @@ fn a_delete_of_what_was_evicted_is_told() {
 }
 
 fn list(caller: &Caller, now: Timestamp, is_wanted: impl Fn(u32) -> bool) -> BTreeSet<KeyHash> {
-    let (mut walk, mut hashes) = (FullWalk::default(), BTreeSet::new());
+    let mut walk = FullWalk::default();
+    let mut hashes = BTreeSet::new();
     while caller.store.list(&mut walk, now, &is_wanted, |hash, _| {
         hashes.insert(hash);
     }) {}
@@ -210,7 +219,8 @@ fn list(caller: &Caller, now: Timestamp, is_wanted: impl Fn(u32) -> bool) -> BTr
 /// read.
 #[test]
 fn what_is_over_or_flushed_goes_from_slots_that_are_listed() {
-    let (mut caller, now) = (Caller::new(64 << 20), NOW);
+    let mut caller = Caller::new(64 << 20);
+    let now = NOW;
     let slot = |hash: KeyHash| (hash.0 >> 52) as u32;
     let hashes = |name: &str| -> Vec<KeyHash> {
         let keys = (0..100).map(|number| format!("{name}-{number}"));

@@ -228,7 +228,8 @@ fn the_evicted_are_told_to_who_asks() {
 fn a_peek_leaves_no_trace() {
     let caller = Caller::new(8 << 20);
     caller.set(b"k", b"v");
-    let (hash, key) = (ringcached::ring::KeyHash::new(crate::SEED, b"k"), Key::new(b"k").unwrap());
+    let hash = ringcached::ring::KeyHash::new(crate::SEED, b"k");
+    let key = Key::new(b"k").unwrap();
     let fetched = |found: &ringcached::store::StoredItem<'_>| found.meta().fetched;
     let peek = || caller.store.peek(HashedKey { key, hash }, caller.now, fetched);
     assert_eq!((peek(), peek()), (Some(false), Some(false)));
@@ -246,7 +247,8 @@ fn a_lower_limit_stalls_no_write() {
     let full = caller.store.stats();
     assert!(full.evicted > 0, "it is full");
     caller.store.limit_memory(16 << 20);
-    let (mut evicted, mut most) = (full.evicted, 0);
+    let mut evicted = full.evicted;
+    let mut most = 0;
     for number in 300_000..316_000 {
         caller.set(&key(number), &value_of(number, 0, 200));
         let now = caller.store.stats().evicted;
@@ -345,7 +347,8 @@ fn tombstones_evict_no_items() {
 /// Clients read at the primary, while the other owner gets nothing but writes.
 #[test]
 fn copies_of_items_that_are_read_elsewhere_are_kept() {
-    let (mut primary, mut copy) = (Caller::new(MEMORY), Caller::new(MEMORY));
+    let mut primary = Caller::new(MEMORY);
+    let mut copy = Caller::new(MEMORY);
     let hot = 10_000;
     let set = |owners: [&Caller; 2], number: u64| {
         for owner in owners {

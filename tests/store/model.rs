@@ -56,7 +56,8 @@ fn key(random: &mut Random) -> Vec<u8> {
 fn behaves_like_a_map() {
     for seed in 0..4 {
         let caller = Caller::new(256 << 20);
-        let (mut model, mut random) = (Model::default(), Random::new(seed));
+        let mut model = Model::default();
+        let mut random = Random::new(seed);
         for step in 0..4000 {
             let key = key(&mut random);
             let length = LENGTHS[random.below(LENGTHS.len() as u64) as usize];

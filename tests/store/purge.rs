@@ -35,7 +35,8 @@ fn keys(kept: bool) -> impl Iterator<Item = Vec<u8>> {
 
 /// Runs a whole purge and returns the number of removed items.
 fn purge(store: &Store, is_kept: impl Fn(u32) -> bool) -> usize {
-    let (mut walk, mut items) = (FullWalk::default(), 0);
+    let mut walk = FullWalk::default();
+    let mut items = 0;
     loop {
         let purged = store.purge(&mut walk, &is_kept);
         items += purged.items;
@@ -56,7 +57,8 @@ fn dropped(digests: &[u64]) -> impl Iterator<Item = u64> {
 
 /// The keys of all items, and whether each is a tombstone.
 fn all(caller: &Caller) -> Vec<(Vec<u8>, bool)> {
-    let (mut walk, mut all) = (FullWalk::default(), Vec::new());
+    let mut walk = FullWalk::default();
+    let mut all = Vec::new();
     while caller.store.walk_all(&mut walk, caller.now, |key, found| {
         all.push((key.bytes().to_vec(), found.is_tombstone()));
         true
@@ -69,9 +71,11 @@ fn copy_of(caller: &Caller) -> Store {
     let copy = Store::new(&config(64 << 20), NOW);
     let mut walk = FullWalk::default();
     while caller.store.walk_all(&mut walk, caller.now, |key, found| {
-        let (meta, mut value) = (found.meta(), Vec::new());
+        let meta = found.meta();
+        let mut value = Vec::new();
         found.append_value(&mut value);
-        let (version, lease) = (meta.version, meta.recache);
+        let version = meta.version;
+        let lease = meta.recache;
         let body = ReplicatedBody { flags: 0, cas: version.0, lease, value: &value };
         let copied = ReplicatedItem { version, expiry: meta.expiry, body: Some(body) };
         let hash = KeyHash::new(SEED, key.bytes());
@@ -106,7 +110,8 @@ fn mixed(memory: u64, items: u64) -> Caller {
 #[test]
 fn all_of_dropped_slots_goes_and_nothing_else() {
     const ITEMS: u64 = 20_000;
-    let (caller, twin) = (mixed(64 << 20, ITEMS), mixed(64 << 20, ITEMS));
+    let caller = mixed(64 << 20, ITEMS);
+    let twin = mixed(64 << 20, ITEMS);
     let before = digests(&caller.store);
     let gone = purge(&caller.store, is_kept);
     let due = (0..ITEMS).filter(|&number| !is_kept(slot_of(&key(number)))).count();
@@ -117,19 +122,19 @@ fn all_of_dropped_slots_goes_and_nothing_else() {
         assert_eq!(after[slot as usize], left, "slot {slot}");
     }
     // Compare before a read removes expired items.
-    let (ours, others) = (caller.store.stats(), twin.store.stats());
+    let ours = caller.store.stats();
+    let others = twin.store.stats();
     assert_eq!(ours.items, ITEMS - due as u64);
     assert!(ours.bytes < others.bytes / 3, "{} of {}", ours.bytes, others.bytes);
     assert_eq!(StoreStats { expired: 0, ..others }, others, "what is over was still there");
     let StoreStats { items, bytes, memory, .. } = ours;
     assert_eq!(ours, StoreStats { items, bytes, memory, ..others }, "nothing else was counted");
     for key in (0..ITEMS).map(key) {
-        match is_kept(slot_of(&key)) {
-            true => {
-                assert_eq!(caller.get(&key), twin.get(&key));
-                assert_eq!(caller.version(&key), twin.version(&key));
-            }
-            false => assert_eq!(caller.get(&key), None),
+        if is_kept(slot_of(&key)) {
+            assert_eq!(caller.get(&key), twin.get(&key));
+            assert_eq!(caller.version(&key), twin.version(&key));
+        } else {
+            assert_eq!(caller.get(&key), None)
         }
     }
     // The purge did not change the version clocks.
@@ -178,7 +183,8 @@ fn a_step_is_short() {
     for number in 40_000..40_030 {
         caller.set(&key(number), &vec![7; 1_000_000]);
     }
-    let (mut walk, mut steps) = (FullWalk::default(), 0);
+    let mut walk = FullWalk::default();
+    let mut steps = 0;
     loop {
         let before = caller.store.stats();
         let purged = caller.store.purge(&mut walk, |_| false);
@@ -220,9 +226,10 @@ fn memory_of_dropped_slots_is_used_again() {
 #[test]
 fn a_purge_misses_nothing_that_moves() {
     for seed in 0..4 {
-        let (caller, mut random) = (Caller::new(64 << 20), Random::new(seed));
-        let (stay, go): (Vec<_>, Vec<_>) =
-            (keys(true).take(30_000).collect(), keys(false).take(60_000).collect());
+        let caller = Caller::new(64 << 20);
+        let mut random = Random::new(seed);
+        let stay: Vec<_> = keys(true).take(30_000).collect();
+        let go: Vec<_> = keys(false).take(60_000).collect();
         for (at, go) in go.iter().enumerate() {
             caller.set(&stay[at / 2], &[b's'; 300]);
             caller.set(go, &[b'g'; 80]);
@@ -317,7 +324,9 @@ fn a_purge_beside_eviction_leaves_all_in_order() {
 #[test]
 fn a_slot_kept_again_loses_no_write() {
     let caller = Caller::new(16 << 20);
-    let (kept, asked, purges) = (AtomicBool::new(false), AtomicU64::new(0), AtomicU64::new(0));
+    let kept = AtomicBool::new(false);
+    let asked = AtomicU64::new(0);
+    let purges = AtomicU64::new(0);
     let wait_for_more = |count: &AtomicU64, before: u64| {
         let deadline = Instant::now() + WAIT;
         while count.load(Ordering::SeqCst) == before {

@@ -14,10 +14,13 @@ fn key(number: u64) -> Vec<u8> {
 #[test]
 fn readers_see_whole_values() {
     let caller = Caller::new(12 << 20);
-    let (stop, hits) = (AtomicBool::new(false), AtomicU64::new(0));
+    let stop = AtomicBool::new(false);
+    let hits = AtomicU64::new(0);
     std::thread::scope(|scope| {
         for seed in 0..2 {
-            let (caller, stop, hits) = (&caller, &stop, &hits);
+            let caller = &caller;
+            let stop = &stop;
+            let hits = &hits;
             scope.spawn(move || {
                 let mut random = Random::new(seed);
                 while !stop.load(Ordering::Relaxed) {

@@ -123,7 +123,8 @@ fn a_flush_that_is_due_waits_for_nobody() {
     let floor = caller.store.flush_floor(caller.now);
     caller.store.flush(later(10), caller.now);
     caller.now = later(10);
-    let (hash, key) = (KeyHash(1), Key::new(b"k").unwrap());
+    let hash = KeyHash(1);
+    let key = Key::new(b"k").unwrap();
     assert!(caller.store.version(HashedKey { key, hash }, caller.now) > floor);
     assert!(caller.get(b"k").is_none());
 }

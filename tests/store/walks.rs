@@ -24,12 +24,14 @@ fn litter(caller: &Caller, random: &mut Random) {
 /// Walks over a changing store. Returns how many unchanged items were missed, and how often one of
 /// them appeared again.
 fn look(number: u64, pieces: usize) -> (usize, usize) {
-    let (caller, mut random) = (Caller::new(64 << 20), Random::new(number));
+    let caller = Caller::new(64 << 20);
+    let mut random = Random::new(number);
     for number in 0..ITEMS {
         caller.set(&stays(number), &[b's'; 80]);
         caller.set(format!("changes-{number}").as_bytes(), &[b'c'; 300]);
     }
-    let (mut seen, mut twice) = (BTreeSet::new(), 0);
+    let mut seen = BTreeSet::new();
+    let mut twice = 0;
     let mut walk = FullWalk::default();
     let mut piece = 0;
     while caller.store.walk_all(&mut walk, caller.now, |key, _| {
@@ -62,7 +64,9 @@ fn a_full_walk_of_what_stays_put_shows_each_item_once() {
         caller.set(&stays(number), &[b's'; 80]);
     }
     caller.apply(&stays(7), &crate::delete());
-    let (mut shown, mut walk, mut calls) = (Vec::new(), FullWalk::default(), 0);
+    let mut shown = Vec::new();
+    let mut walk = FullWalk::default();
+    let mut calls = 0;
     while caller.store.walk_all(&mut walk, caller.now, |key, _| {
         shown.push(KeyHash::new(SEED, key.bytes()));
         shown.len() % 100 > 0

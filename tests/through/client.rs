@@ -91,7 +91,8 @@ impl Client {
     }
 
     fn read_to(&mut self, end: &[u8]) -> Vec<u8> {
-        let (mut answers, mut piece) = (Vec::new(), vec![0; 64 << 10]);
+        let mut answers = Vec::new();
+        let mut piece = vec![0; 64 << 10];
         loop {
             match self.stream.read(&mut piece) {
                 Err(why) if why.kind() == std::io::ErrorKind::WouldBlock => {

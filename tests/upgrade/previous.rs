@@ -44,7 +44,8 @@ pub(crate) fn program() -> Result<PathBuf, String> {
 
 /// Writes the source of the commit into a folder.
 fn extract(tmp: &Path, source: &Path) -> Result<(), String> {
-    let (archive, draft) = (tmp.join("previous.tar"), tmp.join("previous-draft"));
+    let archive = tmp.join("previous.tar");
+    let draft = tmp.join("previous-draft");
     let _ = fs::remove_dir_all(&draft);
     fs::create_dir_all(&draft).unwrap();
     let mut git = Command::new("git");

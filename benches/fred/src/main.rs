@@ -81,7 +81,9 @@ fn ports(count: usize) -> Result<Vec<u16>, Failed> {
 }
 
 async fn start_ringcached(program: &Path, folder: &Path) -> Result<(Servers, Reader), Failed> {
-    let (mut servers, mut peer, mut address) = (Servers::default(), String::new(), String::new());
+    let mut servers = Servers::default();
+    let mut peer = String::new();
+    let mut address = String::new();
     for number in 0..3 {
         let ready = folder.join(format!("ready-{number}"));
         let mut command = Command::new(program);
@@ -100,13 +102,15 @@ async fn start_ringcached(program: &Path, folder: &Path) -> Result<(Servers, Rea
         }
         let said: serde_json::Value = serde_json::from_str(&fs::read_to_string(ready)?)?;
         let field = |name: &str| said[name].as_str().unwrap_or_default().to_owned();
-        (peer, address) = (field("peer"), field("client"));
+        peer = field("peer");
+        address = field("client");
     }
     Ok((servers, Reader::Ringcached(Client::connect([address]).await?)))
 }
 
 async fn start_redis(folder: &Path) -> Result<(Servers, Reader), Failed> {
-    let (mut servers, ports) = (Servers::default(), ports(6)?);
+    let mut servers = Servers::default();
+    let ports = ports(6)?;
     for (port, bus) in ports.iter().zip(&ports[3..]) {
         let options = format!(
             "--bind 127.0.0.1 --port {port} --cluster-port {bus} --cluster-enabled yes --appendonly no \
@@ -156,11 +160,14 @@ async fn measure(servers: &Servers, reader: &Reader, batch: u64) -> Result<f64, 
     let total = || -> Result<Duration, Failed> {
         servers.0.iter().map(Child::id).chain([0]).map(cpu).sum::<Result<_, _>>()
     };
-    let (before, until, mut tasks) = (total()?, Instant::now() + ROUND, JoinSet::new());
+    let before = total()?;
+    let until = Instant::now() + ROUND;
+    let mut tasks = JoinSet::new();
     for task in 0..TASKS {
         let reader = reader.clone();
         tasks.spawn(async move {
-            let (mut state, mut reads) = (task + 1, 0);
+            let mut state = task + 1;
+            let mut reads = 0;
             while Instant::now() < until {
                 let keys = (0..batch).map(|_| {
                     state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
@@ -195,8 +202,8 @@ async fn compare(program: &Path, folder: &Path) -> Result<(), Failed> {
     for batch in [1, 16] {
         let mut ratios = Vec::new();
         for _ in 0..ROUNDS {
-            let (one, other) =
-                (measure(&nodes, &ours, batch).await?, measure(&redis, &theirs, batch).await?);
+            let one = measure(&nodes, &ours, batch).await?;
+            let other = measure(&redis, &theirs, batch).await?;
             ratios.push(one / other);
         }
         ratios.sort_by(f64::total_cmp);

@@ -47,7 +47,8 @@ fn run_load(load: &load::LoadPlan) -> Result<Report, CliError> {
 
 impl From<LoadError> for CliError {
     fn from(error: LoadError) -> Self {
-        let (message, mut cause) = (error.to_string(), &error);
+        let message = error.to_string();
+        let mut cause = &error;
         while let LoadError::Of { error, .. } = cause {
             cause = error;
         }

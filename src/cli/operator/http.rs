@@ -35,9 +35,10 @@ pub(super) fn send_request(
     let mut response = Vec::new();
     stream.take(ADMIN_ANSWER_BYTES_MAX).read_to_end(&mut response).map_err(failed)?;
     parse(&response).ok_or_else(|| {
-        CliError::failed(match response.is_empty() {
-            true => format!("{address} closed the connection"),
-            false => format!("{address} sent an invalid answer"),
+        CliError::failed(if response.is_empty() {
+            format!("{address} closed the connection")
+        } else {
+            format!("{address} sent an invalid answer")
         })
     })
 }
@@ -60,7 +61,8 @@ pub(super) fn answers_at(address: &str) -> Result<bool, CliError> {
 /// Parses a complete answer; `None` if the answer is malformed or truncated.
 fn parse(response: &[u8]) -> Option<AdminResponse> {
     let end = response.windows(4).position(|window| window == b"\r\n\r\n")?;
-    let (head, body) = (str::from_utf8(&response[..end]).ok()?, &response[end + 4..]);
+    let head = str::from_utf8(&response[..end]).ok()?;
+    let body = &response[end + 4..];
     let mut lines = head.split("\r\n");
     let mut words = lines.next()?.split(' ');
     let status = words.next().filter(|word| word.starts_with("HTTP/1.")).and(words.next())?;

@@ -100,9 +100,10 @@ pub(crate) fn set(args: &SetArgs) -> Result<Exit, CliError> {
 /// Deletes an item.
 pub(crate) fn delete(args: &DeleteArgs) -> Result<Exit, CliError> {
     let key = args.item.as_encoded_bytes();
-    match args.client.run(async |client| client.delete(key).await)? {
-        true => Ok(Exit::Ok),
-        false => Ok(not_found()),
+    if args.client.run(async |client| client.delete(key).await)? {
+        Ok(Exit::Ok)
+    } else {
+        Ok(not_found())
     }
 }
 

@@ -143,23 +143,22 @@ async fn hold(
     signals: &mut EndSignals,
 ) -> Result<Option<i32>, CliError> {
     let failed = |why| CliError::failed(format!("lock `{}`: {why}", args.name));
-    let held = match args.no_wait {
-        false => tokio::select! {
+    let held = if args.no_wait {
+        match client.try_acquire(&args.name, args.holders, args.ttl).await.map_err(failed)? {
+            Some(held) => held,
+            None => {
+                let holders = match args.holders {
+                    1 => "another program has",
+                    _ => "other programs have",
+                };
+                output::note(format_args!("error: {holders} the lock `{}`", args.name));
+                return Ok(Some(args.conflict_exit_code.into()));
+            }
+        }
+    } else {
+        tokio::select! {
             held = client.acquire(&args.name, args.holders, args.ttl) => held.map_err(failed)?,
             signal = signals.next() => return Ok(Some(SIGNALLED + signal.as_raw())),
-        },
-        true => {
-            match client.try_acquire(&args.name, args.holders, args.ttl).await.map_err(failed)? {
-                Some(held) => held,
-                None => {
-                    let holders = match args.holders {
-                        1 => "another program has",
-                        _ => "other programs have",
-                    };
-                    output::note(format_args!("error: {holders} the lock `{}`", args.name));
-                    return Ok(Some(args.conflict_exit_code.into()));
-                }
-            }
         }
     };
     let ended = match start(args, &held) {
@@ -174,10 +173,8 @@ async fn hold(
 /// Starts the command under `run-locked`.
 fn start(args: &LockArgs, held: &Lock) -> std::io::Result<Child> {
     // On Linux this works even if an upgrade has replaced the file of the program.
-    let program = match cfg!(target_os = "linux") {
-        true => "/proc/self/exe".into(),
-        false => env::current_exe()?,
-    };
+    let program =
+        if cfg!(target_os = "linux") { "/proc/self/exe".into() } else { env::current_exe()? };
     let mut command = Command::new(program);
     command.args(["run-locked", &std::process::id().to_string(), "--"]).args(&args.command);
     command.env(KEY_VARIABLE, held.key()).env(TOKEN_VARIABLE, held.token().to_string());
@@ -264,16 +261,16 @@ async fn supervise(args: &RunLockedArgs) -> Result<i32, CliError> {
     let id = Pid::from_child(&child);
     let send = |signal| {
         // It may have ended already.
-        let _ = match has_terminal {
-            true => kill_process(id, signal),
-            false => kill_process_group(id, signal),
-        };
+        let _ =
+            if has_terminal { kill_process(id, signal) } else { kill_process_group(id, signal) };
     };
     let terminate = |kill_at: Option<Instant>, grace| {
         send(Signal::TERM);
         kill_at.into_iter().chain([Instant::now() + grace]).min()
     };
-    let (mut code, mut kill_at, mut killed) = (None, None, None);
+    let mut code = None;
+    let mut kill_at = None;
+    let mut killed = None;
     loop {
         while let Ok(Some((ended, status))) = wait(WaitOptions::NOHANG) {
             if ended == id {

@@ -162,9 +162,10 @@ impl Operator {
         let operator = Self { address, token: self.token.clone() };
         // Another machine's loopback address would lead to this machine.
         let AnsweringNode { node_id } = operator.get("/v1/drain").map_err(|why| why.to_string())?;
-        match node_id == member.node_id {
-            true => Ok(operator),
-            false => Err(format!("another node answers at {}", operator.address)),
+        if node_id == member.node_id {
+            Ok(operator)
+        } else {
+            Err(format!("another node answers at {}", operator.address))
         }
     }
 
@@ -190,7 +191,8 @@ impl Operator {
 
     /// Sends a request and returns the JSON of the answer.
     fn request(&self, method: &Method, path: &str) -> Result<Vec<u8>, CliError> {
-        let (address, token) = (&self.address, self.token.as_ref().map(Token::text));
+        let address = &self.address;
+        let token = self.token.as_ref().map(Token::text);
         let AdminResponse { status, body } = http::send_request(address, method, path, token)?;
         match status {
             200..=299 => Ok(body),

@@ -16,7 +16,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Shows the progress until there is neither a transfer nor a ring change.
 pub(super) fn watch_progress(operator: &Operator) -> Result<Exit, CliError> {
-    let (mut progress, mut share) = (ProgressDisplay::new(None), Share::default());
+    let mut progress = ProgressDisplay::new(None);
+    let mut share = Share::default();
     loop {
         let (report, ring) = request_progress(operator)?;
         let silent = silent_members(&report);
@@ -38,7 +39,8 @@ fn progress_text(ring: &RingReport, paused: usize) -> String {
     };
     let left = ring.transfers.iter().filter_map(|transfer| transfer.left_s).reduce(f64::max);
     let left = left.map_or(String::new(), |left| format!(", {} left", numbers::seconds(left)));
-    let (sent, rate) = (sum(|transfer| transfer.bytes), sum(|transfer| transfer.bytes_per_s));
+    let sent = sum(|transfer| transfer.bytes);
+    let rate = sum(|transfer| transfer.bytes_per_s);
     let paused = match paused {
         0 => String::new(),
         nodes => format!(", {} paused", numbers::counted(nodes, "node")),

@@ -124,7 +124,8 @@ pub(super) fn note_silent(silent: &[SilentMember]) -> Exit {
 
 fn status(operator: &Operator, format: Format) -> Result<Exit, CliError> {
     let (report, ring) = request_progress(operator)?;
-    let (phase, unreached) = (phase(&ring), silent_members(&report));
+    let phase = phase(&ring);
+    let unreached = silent_members(&report);
     let view = RebalanceView {
         owners_change: phase.is_some(),
         phase,
@@ -180,7 +181,8 @@ fn change(args: &ReportArgs, pause: bool) -> Result<Exit, CliError> {
     let answers = request_all(&members, |member| {
         operator.for_member(member, &report.node_id)?.post(path).map_err(|why| why.to_string())
     });
-    let (mut reached, mut unreached) = (Vec::new(), Vec::new());
+    let mut reached = Vec::new();
+    let mut unreached = Vec::new();
     for (node, answer) in members.into_iter().map(name).zip(answers) {
         match answer {
             Ok(PauseAnswer { paused }) => reached.push((node, if paused { "yes" } else { "no" })),

@@ -44,7 +44,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Prints the latest events, and then new ones until the process is interrupted.
 pub(crate) fn watch(args: &WatchArgs) -> Result<Exit, CliError> {
     let operator = Operator::new(&args.admin)?;
-    let (mut seen, mut is_reachable) = (SeenEvents::default(), true);
+    let mut seen = SeenEvents::default();
+    let mut is_reachable = true;
     let mut answer = Ok(operator.report()?);
     loop {
         match answer {
@@ -69,7 +70,8 @@ pub(crate) fn watch(args: &WatchArgs) -> Result<Exit, CliError> {
 }
 
 fn line(event: &Event) -> String {
-    let (time, level) = (numbers::date_and_time(event.time_ms), level_name(event.level));
+    let time = numbers::date_and_time(event.time_ms);
+    let level = level_name(event.level);
     let [node, message] = [&event.node, &event.message].map(|text| output::escape_invisible(text));
     format!("{time}  {level:5}  {node}  {message}")
 }

@@ -103,13 +103,15 @@ pub(crate) fn run(args: &RingBenchArgs, format: Format) -> Result<Exit, CliError
 impl RingBenchArgs {
     /// All requested combinations, with the cluster sizes as the outermost loop.
     fn cases(&self) -> Result<Vec<Case>, CliError> {
-        let (algorithms, zones) = (self.algorithms()?, self.zones()?);
+        let algorithms = self.algorithms()?;
+        let zones = self.zones()?;
         let mut cases = Vec::new();
         for nodes in self.nodes.iter().flat_map(|sizes| sizes.0.clone()) {
             for algorithm in &algorithms {
                 for layout in self.layouts(nodes, algorithm) {
                     layout.check().map_err(CliError::usage)?;
-                    let (weights, zones) = (self.weights.clone(), zones.clone());
+                    let weights = self.weights.clone();
+                    let zones = zones.clone();
                     cases.push(Case { algorithm: **algorithm, nodes, weights, zones, layout });
                 }
             }
@@ -144,7 +146,8 @@ impl RingBenchArgs {
                         SlotCount::Auto => Layout::slot_bits_for(nodes),
                         SlotCount::Bits(bits) => *bits,
                     };
-                    let (seed, copies) = (self.seed, self.copies);
+                    let seed = self.seed;
+                    let copies = self.copies;
                     layouts.push(Layout { seed, slot_bits, vnodes, bound, copies });
                 }
             }
@@ -179,9 +182,10 @@ impl RingBenchArgs {
 
 fn unknown(name: &str) -> CliError {
     let known: Vec<&str> = algorithms().map(|algorithm| algorithm.name).collect();
-    let more = match cfg!(feature = "rivals") {
-        true => "",
-        false => "; more with a build that has the feature `rivals`",
+    let more = if cfg!(feature = "rivals") {
+        ""
+    } else {
+        "; more with a build that has the feature `rivals`"
     };
     CliError::usage(format!("no algorithm `{name}`; there are: {}{more}", known.join(", ")))
 }
@@ -282,7 +286,9 @@ fn explain(rows: &[Row]) {
     }
     let hash = rows.iter().filter_map(|row| row.figures.get(&Figure::HashNs));
     if let Some(hash) = hash.min_by(|a, b| a.median.total_cmp(&b.median)) {
-        let (median, min, max) = (hash.median, hash.min, hash.max);
+        let median = hash.median;
+        let min = hash.min;
+        let max = hash.max;
         output::note(format_args!(
             "times are of the median round; the hash alone took {median:.2} ns ({min:.2} to {max:.2})"
         ));
@@ -292,7 +298,8 @@ fn explain(rows: &[Row]) {
 /// Evaluates the checks for every row. Some algorithms lack some figures, such as copies, but a
 /// check of a figure that no row has is an error.
 fn judge(checks: &[Check], rows: &[Row], table: &TextTable) -> Result<Exit, CliError> {
-    let (mut exit, mut unmeasured) = (Exit::Ok, Vec::new());
+    let mut exit = Exit::Ok;
+    let mut unmeasured = Vec::new();
     for check in checks {
         let mut is_measured = false;
         for (number, Row { case, .. }) in rows.iter().enumerate() {

@@ -50,9 +50,12 @@ pub(crate) fn run(args: &OwnerArgs, format: Format) -> Result<Exit, CliError> {
     }
     let table = table(&found);
     let report = OwnerReport { fingerprint: format!("{:016x}", ring.fingerprint()), keys: found };
-    output::print_report(&table, &report, format, |out| match args.explain {
-        true => report.keys.iter().try_for_each(|key| key.write_explanation(out, &ring)),
-        false => table.write_aligned(out, format),
+    output::print_report(&table, &report, format, |out| {
+        if args.explain {
+            report.keys.iter().try_for_each(|key| key.write_explanation(out, &ring))
+        } else {
+            table.write_aligned(out, format)
+        }
     })?;
     Ok(Exit::Ok)
 }

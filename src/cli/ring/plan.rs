@@ -236,7 +236,8 @@ impl<'a> Plan<'a> {
     }
 
     fn nodes_table(&self, members: &[&NamedNode]) -> TextTable {
-        let (before, after) = (&self.before, &self.after);
+        let before = &self.before;
+        let after = &self.after;
         let primaries = |side: &Side, it: &NamedNode| side.share(&it.name, |load| load.primaries);
         let copies = |side: &Side, it: &NamedNode| side.share(&it.name, |load| load.copies);
         let slots =
@@ -346,7 +347,8 @@ fn pair_moves<'a>(
     let pair = |((source, target), ranges): ((&'a str, &'a str), Vec<[u32; 2]>)| {
         let slots_moved = ranges.iter().map(|[first, last]| last - first + 1).sum();
         let part = f64::from(slots_moved) / f64::from(slots);
-        let (keys, value_bytes) = (items.keys(part), items.bytes(part));
+        let keys = items.keys(part);
+        let value_bytes = items.bytes(part);
         PairMove { source, target, slots: slots_moved, keys, value_bytes, ranges }
     };
     pairs.into_iter().map(pair).collect()

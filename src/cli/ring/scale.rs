@@ -94,7 +94,8 @@ fn simulate(args: &ScaleArgs) -> Result<Vec<ScaleRow>, CliError> {
     let mut progress = ProgressDisplay::new(Some(cases.len() as u64 * args.repeat));
     let mut rows = Vec::new();
     for (nodes, event) in cases {
-        let (began, mut outcomes) = (Instant::now(), Vec::new());
+        let began = Instant::now();
+        let mut outcomes = Vec::new();
         for seed in args.seed..args.seed + args.repeat {
             progress.start_step(format!(
                 "{}, {} nodes, seed {seed}",

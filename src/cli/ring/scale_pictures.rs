@@ -75,7 +75,8 @@ fn lines(rows: &[&ScaleRow], points: impl Fn(&[Snapshot]) -> Vec<(f64, f64)>) ->
 /// Time until all nodes have one view, by cluster size.
 fn one_view(rows: &[ScaleRow]) -> Chart {
     let line = |event: ScaleEvent| {
-        let (mut points, mut band) = (Vec::new(), Vec::new());
+        let mut points = Vec::new();
+        let mut band = Vec::new();
         for row in rows.iter().filter(|row| row.event == event) {
             let views = row.one_view_s();
             let last = views[views.len() - 1];

@@ -36,9 +36,10 @@ pub(crate) fn run(args: &ShowArgs, format: Format) -> Result<Exit, CliError> {
     let report = picture.report();
     output::print_report(&report.nodes, &report, format, |out| {
         writeln!(out, "{}\n", picture.verdict())?;
-        match args.all || picture.loads.len() <= ROWS_MAX {
-            true => report.nodes.write_aligned(out, format),
-            false => picture.write_summary(out, format),
+        if args.all || picture.loads.len() <= ROWS_MAX {
+            report.nodes.write_aligned(out, format)
+        } else {
+            picture.write_summary(out, format)
         }
     })?;
     if format.is_for_people() {

@@ -119,11 +119,10 @@ pub(super) fn config(
 
 fn cluster_name(told: &ClusterArgs) -> Result<String, CliError> {
     let name = told.cluster.clone().unwrap_or_else(|| "ringcached".to_owned());
-    match (1..=CLUSTER_NAME_BYTES_MAX).contains(&name.len()) {
-        true => Ok(name),
-        false => {
-            Err(CliError::usage(format!("--cluster: from 1 to {CLUSTER_NAME_BYTES_MAX} bytes")))
-        }
+    if (1..=CLUSTER_NAME_BYTES_MAX).contains(&name.len()) {
+        Ok(name)
+    } else {
+        Err(CliError::usage(format!("--cluster: from 1 to {CLUSTER_NAME_BYTES_MAX} bytes")))
     }
 }
 

@@ -51,9 +51,10 @@ impl ServePlan {
         let users = args.auth_file.as_deref();
         let users = users.map(|path| UsersFile::open(path, has_certificates)).transpose()?;
         // As in memcached, a Unix socket replaces the addresses.
-        let listen = match args.unix_socket.is_some() && args.listen.is_empty() {
-            true => Vec::new(),
-            false => addresses::all(&args.listen, args.port.unwrap_or(PORT), speech)?,
+        let listen = if args.unix_socket.is_some() && args.listen.is_empty() {
+            Vec::new()
+        } else {
+            addresses::all(&args.listen, args.port.unwrap_or(PORT), speech)?
         };
         let asked = args.port.is_some() || addresses::names_a_port(&args.listen);
         let node = node(args)?;

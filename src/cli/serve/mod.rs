@@ -120,7 +120,8 @@ pub(crate) fn run(
         .map_err(CliError::failed)?;
     let _pid = pid_file.map(write_pid).transpose()?;
     let _ports = port_file.map(|file| file.publish(&ports(running.addresses()))).transpose()?;
-    let (serves, stopper) = (wait_for_serving(&running, &manager), running.stopper());
+    let serves = wait_for_serving(&running, &manager);
+    let stopper = running.stopper();
     let _ready = match serves {
         Ok(true) => {
             manager.started();
@@ -220,7 +221,8 @@ fn banner(
     admin: Option<&Admin>,
     no_peers: Option<&str>,
 ) -> String {
-    let (id, unix_socket) = (running.id(), args.unix_socket.as_deref());
+    let id = running.id();
+    let unix_socket = args.unix_socket.as_deref();
     let addresses = running.addresses();
     let shown = addresses.iter().map(SocketAddr::to_string);
     let path = unix_socket.map(|path| format!("unix:{}", path.display()));
@@ -248,7 +250,8 @@ fn banner(
         // `nc` cannot speak TLS.
         _ if running.tls().is_some() => {}
         (Some(at), _) => {
-            let (ip, port) = (reachable(at), at.port());
+            let ip = reachable(at);
+            let port = at.port();
             lines.push(format!("try      {talk} | nc {ip} {port}"));
         }
         (None, Some(path)) => lines.push(format!("try      {talk} | nc -U {}", path.display())),

@@ -39,13 +39,12 @@ impl Reloader {
         let renew = self.secrets.renewal().map_err(locate)?;
         let mut report = ReloadReport { renewed: renew(), ..ReloadReport::default() };
         for (name, values) in options::changes(&options, &new_options) {
-            match CHANGEABLE.contains(&name) {
-                true => {
-                    self.change(name, &args);
-                    let value = if values.is_empty() { "none" } else { &values.join(",") };
-                    report.changed.push(format!("{name} = {value}"));
-                }
-                false => report.needs_restart.push(name.to_owned()),
+            if CHANGEABLE.contains(&name) {
+                self.change(name, &args);
+                let value = if values.is_empty() { "none" } else { &values.join(",") };
+                report.changed.push(format!("{name} = {value}"));
+            } else {
+                report.needs_restart.push(name.to_owned())
             }
         }
         // What needs a restart is named again at the next reload.

@@ -109,7 +109,9 @@ impl Signals {
     ) -> io::Result<()> {
         let Self { runtime, mut interrupt, mut terminate, mut user, mut hangup } = self;
         let act = async move {
-            let (mut stop, mut handing_over, mut leaving) = (Stop::Graceful, handing_over, None);
+            let mut stop = Stop::Graceful;
+            let mut handing_over = handing_over;
+            let mut leaving = None;
             let on_sigterm = handing_over.as_ref().map_or(HandOverScope::Stop, |it| it.on_sigterm);
             let (grace, keeps_memory) =
                 handing_over.as_ref().map(|it| (it.grace, it.keeps_memory)).unwrap_or_default();

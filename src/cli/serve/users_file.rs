@@ -34,9 +34,10 @@ pub(super) fn parse(text: &[u8]) -> Result<Vec<User>, UsersFault> {
     let is_toml =
         text.split(|&byte| byte == b'\n').any(|line| line.trim_ascii_start().starts_with(b"["));
     let users = if is_toml { parse_toml(text)? } else { parse_lines(text)? };
-    match users.is_empty() {
-        true => Err(UsersFault { line: None, why: "no users".to_owned() }),
-        false => Ok(users),
+    if users.is_empty() {
+        Err(UsersFault { line: None, why: "no users".to_owned() })
+    } else {
+        Ok(users)
     }
 }
 
@@ -75,7 +76,8 @@ fn user(
     name: &Spanned<impl AsRef<str>>,
     settings: &Spanned<DeValue<'_>>,
 ) -> Result<User, TomlFault> {
-    let (place, name) = (name.span(), name.get_ref().as_ref());
+    let place = name.span();
+    let name = name.get_ref().as_ref();
     let DeValue::Table(settings) = settings.get_ref() else {
         return Err((place, format!("`{name}` belongs below the name of a user, such as [app]")));
     };
@@ -198,7 +200,8 @@ commands = []
     fn tables_are_users_with_rights() {
         let users = parse(FILE.as_bytes()).unwrap();
         let find = |name: &str| users.iter().find(|user| *user.name == *name.as_bytes()).unwrap();
-        let (app, billing) = (find("app"), find("billing.example.com"));
+        let app = find("app");
+        let billing = find("billing.example.com");
         assert!(app.rights.keys.cover(b"app:1") && !app.rights.keys.cover(b"other"));
         assert_eq!(
             (app.rights.commands, app.rate_limit),

@@ -165,7 +165,8 @@ impl TopState {
             Ok(report) => {
                 self.history.push_front(report.traffic);
                 self.history.truncate(HISTORY_MAX);
-                (self.report, self.error) = (report, None);
+                self.report = report;
+                self.error = None;
             }
             Err(error) => self.error = Some(error.to_string()),
         }

@@ -26,7 +26,8 @@ Wider terminals show more columns.";
 /// Draws everything for the size of the terminal.
 pub(super) fn draw(frame: &mut Frame<'_>, state: &TopState) {
     let area = frame.area();
-    let (problems, width) = (problems(state), usize::from(area.width.max(20)));
+    let problems = problems(state);
+    let width = usize::from(area.width.max(20));
     // Words that do not fit wrap earlier than single characters would.
     let wrapped = problems.iter().map(|line| line.width().div_ceil(width * 9 / 10));
     let problems_height = wrapped.sum::<usize>().min(usize::from(area.height / 4)) as u16;
@@ -43,7 +44,8 @@ pub(super) fn draw(frame: &mut Frame<'_>, state: &TopState) {
     draw_totals(frame, state, totals);
     frame.render_widget(Paragraph::new(members), members_area);
     draw_panel(frame, state, panel);
-    let (order, pause) = (ORDERS[state.order].1, if state.is_paused { "PAUSED" } else { "pause" });
+    let order = ORDERS[state.order].1;
+    let pause = if state.is_paused { "PAUSED" } else { "pause" };
     let text = format!("q quit  s sort: {order}  arrows scroll  Tab next table  p {pause}  ? help");
     frame.render_widget(Line::from(text).dim(), keys);
 }
@@ -116,7 +118,8 @@ fn draw_totals(frame: &mut Frame<'_>, state: &TopState, area: Rect) {
 fn sums_of(report: &ClusterReport) -> String {
     let nodes = || report.members.iter().filter_map(|member| member.report.as_ref());
     let sum = |part: fn(&NodeReport) -> u64| nodes().map(part).sum::<u64>();
-    let (used, limit) = (sum(|node| node.memory.used_bytes), sum(|node| node.memory.limit_bytes));
+    let used = sum(|node| node.memory.used_bytes);
+    let limit = sum(|node| node.memory.limit_bytes);
     let [items, connections] =
         [sum(|node| node.items), sum(|node| node.connections)].map(numbers::thousands);
     let Traffic { errors_per_s, evictions_per_s, .. } = report.traffic;
@@ -148,9 +151,12 @@ fn lines(table: &output::TextTable, width: usize) -> Vec<Line<'static>> {
 }
 
 fn draw_panel(frame: &mut Frame<'_>, state: &TopState, area: Rect) {
-    let tabs = PANELS.iter().enumerate().map(|(number, (name, _))| match number == state.panel {
-        true => format!("[{name}]  ").bold(),
-        false => format!(" {name}   ").dim(),
+    let tabs = PANELS.iter().enumerate().map(|(number, (name, _))| {
+        if number == state.panel {
+            format!("[{name}]  ").bold()
+        } else {
+            format!(" {name}   ").dim()
+        }
     });
     let mut text = vec![Line::default(), tabs.collect()];
     if state.shows_help {

@@ -132,9 +132,10 @@ impl LoadProtocol {
     pub(super) fn read(self, bytes: &[u8]) -> ParsedAnswer<'_> {
         let Some(end) = bytes.iter().position(|&byte| byte == b'\n') else {
             let is_line = bytes.len() < LOAD_LINE_BYTES_MAX;
-            return match is_line {
-                true => ParsedAnswer::Partial(bytes.len() + 1),
-                false => ParsedAnswer::Bad("a line exceeds the maximum length"),
+            return if is_line {
+                ParsedAnswer::Partial(bytes.len() + 1)
+            } else {
+                ParsedAnswer::Bad("a line exceeds the maximum length")
             };
         };
         let line = bytes[..end].strip_suffix(b"\r").unwrap_or(&bytes[..end]);
@@ -168,7 +169,8 @@ fn write_bulk_key(items: &Items, number: u64, out: &mut Vec<u8>) {
 /// Appends a number in decimal. `write!` would take as long as the rest of the request.
 fn write_decimal(number: u64, out: &mut Vec<u8>) {
     let mut digits = [0; 20];
-    let (mut rest, mut start) = (number, digits.len());
+    let mut rest = number;
+    let mut start = digits.len();
     loop {
         start -= 1;
         digits[start] = b'0' + (rest % 10) as u8;
@@ -205,7 +207,9 @@ fn text_line(line: &[u8]) -> AnswerLine<'_> {
 /// Parses `VALUE <key> <flags> <bytes> [<cas>]`.
 fn parse_value_line(line: &[u8]) -> Option<AnswerLine<'_>> {
     let mut words = line.strip_prefix(b"VALUE ")?.split(|&byte| byte == b' ');
-    let (key, flags, length) = (words.next()?, words.next()?, words.next()?);
+    let key = words.next()?;
+    let flags = words.next()?;
+    let length = words.next()?;
     decimal(flags)?;
     Some(AnswerLine::Value { key: Some(key), length: decimal(length)? })
 }

@@ -55,7 +55,8 @@ impl LoadTargets {
                 Self::assign_keys(servers, route, items, |key| ring.primary(key))
             }
             LoadProtocol::Redis => {
-                let (server, whole) = (&load.server, question::is_bulk);
+                let server = &load.server;
+                let whole = question::is_bulk;
                 let command = "CLUSTER NODES\r\n";
                 let answer =
                     question::send_request(server, load, command, ANSWER_BYTES_MAX, whole)?;
@@ -111,14 +112,16 @@ impl LoadTargets {
 
     /// The keys that one of `connections` connections requests.
     pub(super) fn part(&self, items: &Items, connection: usize, connections: usize) -> KeyShare {
-        let (number, all) = (connection as u64, connections as u64);
+        let number = connection as u64;
+        let all = connections as u64;
         let Some(shares) = &self.shares else {
             return KeyShare { numbers: None, count: items.count(), turn: number, of: all };
         };
         let servers = self.servers.len();
         let numbers = Arc::clone(&shares[connection % servers]);
         let of = (connections - connection % servers).div_ceil(servers);
-        let (turn, of) = ((connection / servers) as u64, of as u64);
+        let turn = (connection / servers) as u64;
+        let of = of as u64;
         KeyShare { count: numbers.len() as u64, numbers: Some(numbers), turn, of }
     }
 }
@@ -144,7 +147,8 @@ impl KeyShare {
 fn read_ring(load: &LoadPlan) -> Result<Result<ClusterRing, String>, LoadError> {
     let until = Instant::now() + load.timeout;
     loop {
-        let (command, whole) = ("stats ring\r\n", question::is_statistics);
+        let command = "stats ring\r\n";
+        let whole = question::is_statistics;
         let answer = question::send_request(&load.server, load, command, ANSWER_BYTES_MAX, whole)?;
         match ClusterRing::read(&answer) {
             Ok(ring) if !ring.is_settled && Instant::now() > until => {

@@ -26,7 +26,8 @@ impl Items {
     pub(super) fn new(data: &Data) -> Self {
         let mut zero = data.prefix.as_bytes().to_vec();
         zero.resize(data.key_bytes, b'0');
-        let (min, max) = (*data.value_bytes.start(), *data.value_bytes.end());
+        let min = *data.value_bytes.start();
+        let max = *data.value_bytes.end();
         // The seed is fixed, because a later run reads what this run wrote.
         let mut random = Random::new(0);
         let pool = (0..PLACES + max).map(|_| b'a' + random.below(26) as u8).collect();
@@ -112,7 +113,8 @@ mod tests {
 
     #[test]
     fn values_belong_to_keys() {
-        let (ours, again) = (items(50..=150), items(50..=150));
+        let ours = items(50..=150);
+        let again = items(50..=150);
         for number in 0..1000 {
             assert_eq!(ours.value(number), again.value(number));
         }

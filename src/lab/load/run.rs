@@ -88,7 +88,9 @@ impl WorkerPool {
         if work_kind == Work::Preload || load.warm_up.is_nothing() {
             signals.count();
         }
-        let (load, items, targets) = (load.clone(), Arc::clone(items), Arc::clone(targets));
+        let load = load.clone();
+        let items = Arc::clone(items);
+        let targets = Arc::clone(targets);
         let running = load.threads.min(load.connections);
         let job = Arc::new(LoadJob { load, items, targets, work: work_kind, signals });
         let mut parts: Vec<Vec<(usize, BlockingStream)>> =
@@ -98,7 +100,8 @@ impl WorkerPool {
         }
         let (ends, ended) = mpsc::channel();
         let start = |streams| {
-            let (job, ends) = (Arc::clone(&job), ends.clone());
+            let job = Arc::clone(&job);
+            let ends = ends.clone();
             thread::spawn(move || {
                 // The receiver is gone once another thread has failed.
                 let _ = ends.send(work(&job, streams));
@@ -126,7 +129,8 @@ impl WorkerPool {
         load: &LoadPlan,
         watch: &mut dyn FnMut(RunStage),
     ) -> Result<(), LoadError> {
-        let (start, extent) = (Instant::now(), load.warm_up);
+        let start = Instant::now();
+        let extent = load.warm_up;
         // Short intervals only for request counts: the worker threads update a counter and wake
         // nobody.
         let poll_interval = match extent {
@@ -155,7 +159,8 @@ impl WorkerPool {
     ) -> Result<Report, LoadError> {
         let costs = || (servers.and_then(Processes::cpu_ns), own_cpu_ns());
         let before = costs();
-        let (start, warmed) = (Instant::now(), self.job.signals.answered());
+        let start = Instant::now();
+        let warmed = self.job.signals.answered();
         self.job.signals.count();
         let end = match load.extent {
             Extent::Duration(duration) => Some(start + duration),
@@ -165,7 +170,8 @@ impl WorkerPool {
             let answered = answered.saturating_sub(warmed);
             watch(stage("measuring", load.extent.part(start.elapsed(), answered), answered));
         })?;
-        let (seconds, after) = (start.elapsed().as_secs_f64(), costs());
+        let seconds = start.elapsed().as_secs_f64();
+        let after = costs();
         self.job.signals.stop();
         self.wait(None, |_| ())?;
         let spent_us = |before: Option<u64>, after: Option<u64>| {

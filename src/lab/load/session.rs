@@ -91,8 +91,12 @@ impl LoadConnection {
         self.pending.clear();
         self.numbers.clear();
         self.held.clear();
-        (self.sent, self.answered, self.next, self.elements) = (0, 0, 0, None);
-        (self.waits, self.waited) = (0, 0);
+        self.sent = 0;
+        self.answered = 0;
+        self.next = 0;
+        self.elements = None;
+        self.waits = 0;
+        self.waited = 0;
     }
 
     /// Adds a request to the batch.
@@ -346,7 +350,9 @@ impl LoadConnection {
                 held.for_each(|due| batch.stats.record_latency(now.saturating_duration_since(due)));
             }
         }
-        (self.answered, self.next, self.elements) = (self.answered + 1, end, None);
+        self.answered = self.answered + 1;
+        self.next = end;
+        self.elements = None;
     }
 }
 

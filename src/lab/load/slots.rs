@@ -26,9 +26,10 @@ impl RedisSlots {
                 slots.add(address, ranges)?;
             }
         }
-        match slots.servers.is_empty() {
-            true => Err(answer.lines().next().unwrap_or("the reply is empty").to_owned()),
-            false => Ok(slots),
+        if slots.servers.is_empty() {
+            Err(answer.lines().next().unwrap_or("the reply is empty").to_owned())
+        } else {
+            Ok(slots)
         }
     }
 

@@ -115,7 +115,8 @@ mod tests {
         let mut sum = LoadStats::default();
         for number in 1..=2 {
             let mut stats = LoadStats { gets: 3, keys: 10, hits: 5, ..LoadStats::default() };
-            (stats.cold_keys, stats.cold_hits) = (2, 1);
+            stats.cold_keys = 2;
+            stats.cold_hits = 1;
             stats.latency_ns.saturating_record(number * 1000);
             stats.record_error(|| format!("error {number}"));
             sum.add(stats);

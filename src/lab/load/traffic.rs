@@ -43,7 +43,9 @@ impl RequestStream {
     /// The requests of one connection for the keys in `part`.
     pub(super) fn new(load: &LoadPlan, part: KeyShare, connection: usize) -> Self {
         let Mix { reads, multiget, distribution, cache_aside, scan } = load.mix;
-        let (count, first, step) = (part.count(), part.turn, part.of);
+        let count = part.count();
+        let first = part.turn;
+        let step = part.of;
         let order = match distribution {
             Distribution::Uniform => Order::Uniform { count },
             Distribution::Sequential => Order::Sequential { next: first, step, count },
@@ -205,7 +207,8 @@ mod tests {
     #[test]
     fn preload_covers_all_keys() {
         let mut load = sample();
-        (load.connections, load.data.keys) = (3, 10);
+        load.connections = 3;
+        load.data.keys = 10;
         let mut numbers = Vec::new();
         for (connection, keys) in [4, 3, 3].into_iter().enumerate() {
             let mut stream = RequestStream::preload(&load, part(&load, connection), connection);

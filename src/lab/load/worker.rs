@@ -88,7 +88,8 @@ pub(super) fn work(
     LocalSet::new().block_on(&runtime, async {
         let mut connections = JoinSet::new();
         for (number, stream) in streams {
-            let (job, thread_stats) = (Arc::clone(job), Rc::clone(&thread_stats));
+            let job = Arc::clone(job);
+            let thread_stats = Rc::clone(&thread_stats);
             connections.spawn_local(async move {
                 let connection = WorkerConnection::new(&job, number, stream)?;
                 let served = connection.serve(&job, &thread_stats).await;
@@ -138,7 +139,8 @@ impl WorkerConnection {
         let connections = load.connections;
         let part = targets.part(items, number, connections);
         let own_part = |all: u64| {
-            let (each, more) = (all / connections as u64, all % connections as u64);
+            let each = all / connections as u64;
+            let more = all % connections as u64;
             each + u64::from((number as u64) < more)
         };
         Ok(match work {

@@ -82,7 +82,8 @@ mod tests {
     /// Checks that the frequency of every rank is within five standard deviations of its expected
     /// value.
     fn follows_theory(exponent: f64, count: u64) {
-        let (zipf, mut random) = (Zipf::new(exponent, count), Random::new(7));
+        let zipf = Zipf::new(exponent, count);
+        let mut random = Random::new(7);
         let mut seen = vec![0_u64; count as usize];
         (0..DRAWS).for_each(|_| seen[zipf.draw(&mut random) as usize] += 1);
         let weight = |rank: usize| ((rank + 1) as f64).powf(-exponent);
@@ -106,7 +107,8 @@ mod tests {
 
     #[test]
     fn one_key_is_always_drawn() {
-        let (zipf, mut random) = (Zipf::new(1.0, 1), Random::new(0));
+        let zipf = Zipf::new(1.0, 1);
+        let mut random = Random::new(0);
         assert!((0..1000).all(|_| zipf.draw(&mut random) == 0));
     }
 
@@ -114,7 +116,8 @@ mod tests {
     fn head_of_many_is_right() {
         // The expected share of the first of four million ranks at exponent 1 is one over the
         // harmonic number, ln(n) + 0.5772.
-        let (zipf, mut random) = (Zipf::new(1.0, 4_000_000), Random::new(3));
+        let zipf = Zipf::new(1.0, 4_000_000);
+        let mut random = Random::new(3);
         let first = (0..DRAWS).filter(|_| zipf.draw(&mut random) == 0).count() as f64;
         let expected = DRAWS as f64 / (4e6_f64.ln() + 0.577_215_664_9);
         assert!((first / expected - 1.0).abs() < 0.03, "{first} for {expected}");

@@ -85,7 +85,8 @@ fn two_builds_agree() {
 
 #[test]
 fn every_node_gets_its_part() {
-    let (setup, keys) = (setup(10), keys(50_000));
+    let setup = setup(10);
+    let keys = keys(50_000);
     for algorithm in all() {
         for load in loads(algorithm, &setup, &keys) {
             assert!((0.2..3.0).contains(&load), "{}: {load}", algorithm.name);
@@ -136,7 +137,8 @@ fn sum_is_that_of_primaries() {
 
 #[test]
 fn leaving_moves_only_its_keys() {
-    let (before, keys) = (setup(10), keys(20_000));
+    let before = setup(10);
+    let keys = keys(20_000);
     let mut after = before.clone();
     let left = after.nodes.swap_remove(3).id;
     let named = |algorithm: &&Algorithm| {
@@ -151,7 +153,8 @@ fn leaving_moves_only_its_keys() {
 
 #[test]
 fn last_number_leaves_alone() {
-    let (before, keys) = (setup(10), keys(20_000));
+    let before = setup(10);
+    let keys = keys(20_000);
     let mut after = before.clone();
     let left = after.nodes.pop().unwrap().id;
     for algorithm in all().filter(|algorithm| algorithm.family == Family::Numbered) {
@@ -163,7 +166,8 @@ fn last_number_leaves_alone() {
 
 #[test]
 fn list_order_places_nothing() {
-    let (forwards, keys) = (setup(10), keys(2_000));
+    let forwards = setup(10);
+    let keys = keys(2_000);
     let mut backwards = forwards.clone();
     backwards.nodes.reverse();
     for algorithm in all().filter(|algorithm| algorithm.family != Family::Numbered) {
@@ -174,7 +178,8 @@ fn list_order_places_nothing() {
 
 #[test]
 fn another_seed_places_otherwise() {
-    let (setup, keys) = (setup(10), keys(2_000));
+    let setup = setup(10);
+    let keys = keys(2_000);
     let mut reseeded = setup.clone();
     reseeded.layout.seed += 1;
     for algorithm in all() {
@@ -185,7 +190,8 @@ fn another_seed_places_otherwise() {
 
 #[test]
 fn weights_are_kept_or_refused() {
-    let (mut setup, keys) = (setup(4), keys(50_000));
+    let mut setup = setup(4);
+    let keys = keys(50_000);
     setup.nodes[2].weight = 3;
     for algorithm in all() {
         if !algorithm.weighted {
@@ -233,14 +239,16 @@ fn too_many_points_are_refused() {
 
 #[test]
 fn both_own_rings_agree() {
-    let (mut setup, keys) = (setup(10), keys(2_000));
+    let mut setup = setup(10);
+    let keys = keys(2_000);
     for (node, zone) in setup.nodes.iter_mut().zip([0, 1, 2].into_iter().cycle()) {
         node.zone = ZoneId(zone);
     }
     let [vec, btree] = ["vec-ring", "btree-ring"]
         .map(|name| build(all().find(|algorithm| algorithm.name == name).unwrap(), &setup));
     for key in keys.iter() {
-        let (mut left, mut right) = ([0; 4], [0; 4]);
+        let mut left = [0; 4];
+        let mut right = [0; 4];
         assert_eq!(vec.primary(key), btree.primary(key));
         assert_eq!(vec.owners(key, &mut left), 4);
         assert_eq!(btree.owners(key, &mut right), 4);

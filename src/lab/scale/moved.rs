@@ -28,10 +28,12 @@ pub struct ToMove {
 impl ToMove {
     /// Compares the rings of the old and the new nodes.
     pub(super) fn new(layout: &Layout, old: &[Node], new: &[Node]) -> Result<Self, RingError> {
-        let (old, new) = (Ring::new(layout, old)?, Ring::new(layout, new)?);
+        let old = Ring::new(layout, old)?;
+        let new = Ring::new(layout, new)?;
         let movement = Movement::new(&old, &new)?;
         let moves = Diff::new(&old, &new)?.moves;
-        let (mut received, mut sent) = (BTreeMap::new(), BTreeMap::new());
+        let mut received = BTreeMap::new();
+        let mut sent = BTreeMap::new();
         for transfer in &moves {
             *received.entry(transfer.target).or_default() += transfer.slots.len() as u64;
             *sent.entry(transfer.source).or_default() += transfer.slots.len() as u64;

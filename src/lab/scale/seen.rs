@@ -100,9 +100,12 @@ pub(super) struct Truth {
 impl Truth {
     /// Takes the generation of each node, and whether it is running.
     pub(super) fn new(nodes: impl Iterator<Item = (u64, bool)>) -> Self {
-        let fact = |(generation, is_live): (u64, bool)| match is_live {
-            true => Fact::new(generation, Fact::INFO),
-            false => Fact::new(generation, Fact::DOWN),
+        let fact = |(generation, is_live): (u64, bool)| {
+            if is_live {
+                Fact::new(generation, Fact::INFO)
+            } else {
+                Fact::new(generation, Fact::DOWN)
+            }
         };
         let facts: Vec<Fact> = nodes.map(fact).collect();
         let hashes = facts.iter().enumerate().map(|(node, fact)| fact.hash(node));
@@ -118,10 +121,7 @@ mod tests {
     fn seen(of: &[(u64, bool)]) -> NodeKnowledge {
         let mut seen = NodeKnowledge::default();
         for (node, &(generation, is_live)) in of.iter().enumerate() {
-            match is_live {
-                true => seen.info(node, generation),
-                false => seen.down(node, generation),
-            }
+            if is_live { seen.info(node, generation) } else { seen.down(node, generation) }
         }
         seen
     }
@@ -129,7 +129,8 @@ mod tests {
     #[test]
     fn what_a_node_knows_of_itself_does_not_count() {
         let so = [(1, true), (2, false), (1, true)];
-        let (truth, seen) = (Truth::new(so.into_iter()), seen(&so[..2]));
+        let truth = Truth::new(so.into_iter());
+        let seen = seen(&so[..2]);
         assert!(seen.is(&truth, 2) && !seen.is(&truth, 1));
         assert_eq!((seen.mistakes(&truth, 2), seen.mistakes(&truth, 0)), (0, 1));
     }

@@ -14,9 +14,13 @@ const QUIET_DELETE: u8 = 0x14;
 /// The header of a quiet delete. The key follows it.
 #[must_use]
 pub fn quiet_delete(key: Key<'_>) -> [u8; HEADER_BYTES] {
-    let (mut header, len) = ([0; HEADER_BYTES], key.bytes().len() as u8);
+    let mut header = [0; HEADER_BYTES];
+    let len = key.bytes().len() as u8;
     // A key is shorter than 256 bytes, and is all of the body.
-    (header[0], header[1], header[3], header[11]) = (REQUEST_MAGIC, QUIET_DELETE, len, len);
+    header[0] = REQUEST_MAGIC;
+    header[1] = QUIET_DELETE;
+    header[3] = len;
+    header[11] = len;
     header
 }
 

@@ -40,14 +40,14 @@ impl<'a> Flags<'a> {
         let mut flags = Self { tokens: words.rest(), ..Self::default() };
         for token in words {
             // If there are too many flags, that error takes precedence over any other.
-            flags.take(token).map_err(|refusal| match words.count() > META_FLAGS_MAX {
-                true => Refusal::TooManyFlags,
-                false => refusal,
+            flags.take(token).map_err(|refusal| {
+                if words.count() > META_FLAGS_MAX { Refusal::TooManyFlags } else { refusal }
             })?;
         }
-        match words.rest().len() > META_FLAGS_MAX && words.count() > META_FLAGS_MAX {
-            true => Err(Refusal::TooManyFlags),
-            false => Ok(flags),
+        if words.rest().len() > META_FLAGS_MAX && words.count() > META_FLAGS_MAX {
+            Err(Refusal::TooManyFlags)
+        } else {
+            Ok(flags)
         }
     }
 

@@ -217,7 +217,8 @@ mod tests {
 
     #[test]
     fn flags_are_told_in_the_order_asked() {
-        let (meta, now) = (meta(), Timestamp::from_unix_ms(100_000));
+        let meta = meta();
+        let now = Timestamp::from_unix_ms(100_000);
         let view = ItemView { meta: &meta, len: 5, now };
         let flags = |line| written(|out| item_flags(out, &request(line), &view));
         assert_eq!(flags("mg key s v q k t f c O9 h l"), " s5 kkey t30 f7 c9 O9 h1 l5");
@@ -236,7 +237,8 @@ mod tests {
 
     #[test]
     fn debugging_shows_an_item() {
-        let (meta, now) = (meta(), Timestamp::from_unix_ms(100_000));
+        let meta = meta();
+        let now = Timestamp::from_unix_ms(100_000);
         let view = ItemView { meta: &meta, len: 5, now };
         let line = written(|out| debug_line(out, b"k", &view, 61));
         assert_eq!(line, "ME k exp=30 la=5 cas=9 fetch=yes cls=1 size=61\r\n");

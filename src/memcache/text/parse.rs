@@ -193,9 +193,10 @@ pub(crate) fn key(token: Option<&[u8]>) -> Result<Key<'_>, Refusal> {
 
 #[inline]
 fn read(keys: Tokens<'_>, with_cas: bool) -> Result<Command<'_>, Refusal> {
-    match keys.rest().iter().all(|&byte| byte == b' ') {
-        true => Err(Refusal::BadLine),
-        false => Ok(Command::Read(Read { keys, with_cas, touch: None })),
+    if keys.rest().iter().all(|&byte| byte == b' ') {
+        Err(Refusal::BadLine)
+    } else {
+        Ok(Command::Read(Read { keys, with_cas, touch: None }))
     }
 }
 

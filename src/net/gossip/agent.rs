@@ -435,7 +435,8 @@ impl Agent {
 
     /// Forgets members that have been down for `down_kept`, with their node infos.
     fn forget_long_down(&mut self) {
-        let (now, kept) = (self.effects.now, self.config.down_kept);
+        let now = self.effects.now;
+        let kept = self.config.down_kept;
         for (identity, down_for) in self.reported.down(now) {
             if down_for > kept {
                 let _ = self.swim.handle_timer(Timer::RemoveDown(identity), &mut self.effects);

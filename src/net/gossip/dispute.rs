@@ -180,8 +180,10 @@ mod tests {
             agent.set_seeds(&[1, 2, 3].map(address), Duration::ZERO);
             (node, agent)
         });
-        let (now, agents) = (Duration::ZERO, agents.collect());
-        let (renewed, down) = (Vec::new(), Vec::new());
+        let now = Duration::ZERO;
+        let agents = agents.collect();
+        let renewed = Vec::new();
+        let down = Vec::new();
         let mut world = Trio { now, agents, is_cut: false, renewed, down };
         world.run(3);
         world.is_cut = true;

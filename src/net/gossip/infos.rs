@@ -290,7 +290,8 @@ mod tests {
 
     #[test]
     fn a_difference_is_found_from_both_sides() {
-        let (mut mine, theirs) = (infos([1, 2, 4]), infos([2, 3]));
+        let mut mine = infos([1, 2, 4]);
+        let theirs = infos([2, 3]);
         let range = &theirs.ranges(0)[0];
         let newer = mine.newer(range.first, range.last, &range.versions);
         assert_eq!(newer.iter().map(|info| info.node.0).collect::<Vec<_>>(), [1, 4]);

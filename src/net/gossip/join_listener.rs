@@ -137,7 +137,8 @@ mod tests {
         let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
         let at = socket.local_addr().unwrap();
         let me = Identity::new(NodeId(node), 1, at);
-        let (seal, time) = (Seal::new(&[key; 32], "test"), Arc::new(Ahead(ahead_ms.into())));
+        let seal = Seal::new(&[key; 32], "test");
+        let time = Arc::new(Ahead(ahead_ms.into()));
         let listener = JoinListener::new(socket, seal, time, me).unwrap();
         (listener, at)
     }
@@ -145,7 +146,8 @@ mod tests {
     #[tokio::test]
     async fn a_neighbour_is_found_and_a_hello_is_reported() {
         // The first node's clock is an hour ahead of the other one's.
-        let ((mut one, at), (mut other, from)) = (listener(1, 7, 3_600_000), listener(2, 7, 0));
+        let (mut one, at) = listener(1, 7, 3_600_000);
+        let (mut other, from) = listener(2, 7, 0);
         let (mut stranger, _) = listener(3, 8, 0);
         let other_node = async {
             assert!(!stranger.has_neighbour(at).await, "the secrets differ");

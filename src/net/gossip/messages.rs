@@ -120,7 +120,8 @@ impl Agent {
         };
         let me = *self.swim.identity();
         for range in ranges {
-            let (first, last) = (range.first.0, range.last.0);
+            let first = range.first.0;
+            let last = range.last.0;
             let message =
                 GossipMessage::InfoVersions { from: me, first, last, versions: range.versions };
             self.effects.send(from.address, &message);
@@ -215,7 +216,8 @@ mod tests {
 
     /// The packets of two agents that find each other, with one of each other kind.
     fn packets() -> Vec<Vec<u8>> {
-        let (mut one, mut other) = (agent(1), agent(2));
+        let mut one = agent(1);
+        let mut other = agent(2);
         let mut packets = Vec::new();
         one.greet(address(2), Duration::ZERO);
         for _ in 0..10 {
@@ -250,7 +252,8 @@ mod tests {
     /// The restarted node knows no other node and has no seeds.
     #[test]
     fn a_restarted_node_is_found_by_nodes_that_contact_its_earlier_generation() {
-        let (mut before, mut other) = (agent(1), agent(2));
+        let mut before = agent(1);
+        let mut other = agent(2);
         other.greet(address(1), Duration::ZERO);
         for _ in 0..10 {
             while let Some((_, bytes)) = other.poll_transmit() {
@@ -281,7 +284,8 @@ mod tests {
 
     #[test]
     fn a_missed_death_is_reported_when_infos_are_compared() {
-        let (mut agent, mut other) = (agent(1), agent(2));
+        let mut other = agent(2);
+        let mut agent = agent(1);
         for known in [identity(2), identity(3)] {
             let hello = GossipMessage::Hello { from: known, incarnation: 0 };
             agent.handle_packet(known.address, &encode_gossip(&hello), Duration::ZERO);

@@ -90,7 +90,8 @@ impl ReportedMembers {
 /// Orders the states of a member, newer ones being greater. Within a generation, down is final.
 fn rank(member: &SwimMember) -> (u64, std::net::SocketAddr, bool, u16, bool) {
     let SwimMember { identity, incarnation, state } = *member;
-    let (generation, address) = (identity.generation, identity.address);
+    let generation = identity.generation;
+    let address = identity.address;
     match state {
         SwimState::Alive => (generation, address, false, incarnation, false),
         SwimState::Suspect => (generation, address, false, incarnation, true),

@@ -269,7 +269,8 @@ impl Seen {
         }
         if now_ms >= self.newer_since_ms + SEEN_MS || self.newer.len() >= REPLAYS_MAX {
             self.older = std::mem::take(&mut self.newer);
-            (self.older_since_ms, self.newer_since_ms) = (self.newer_since_ms, now_ms);
+            self.older_since_ms = self.newer_since_ms;
+            self.newer_since_ms = now_ms;
         }
         if sealed_ms <= self.older_since_ms {
             return Err(SealRefusal::TooOld);

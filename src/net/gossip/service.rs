@@ -62,7 +62,8 @@ async fn ask(server: SocketAddr, service: &str) -> io::Result<Vec<String>> {
     let id = RandomState::new().hash_one(service) as u16;
     let mut query = Packet::new_query(id);
     query.set_flags(PacketFlag::RECURSION_DESIRED);
-    let (kind, class) = (QTYPE::TYPE(TYPE::SRV), QCLASS::CLASS(CLASS::IN));
+    let kind = QTYPE::TYPE(TYPE::SRV);
+    let class = QCLASS::CLASS(CLASS::IN);
     let name = Name::new(service).map_err(invalid)?;
     query.questions.push(Question::new(name, kind, class, false));
     let query = query.build_bytes_vec().map_err(invalid)?;

@@ -406,7 +406,8 @@ mod tests {
     async fn nodes_find_each_other_and_leave() {
         let mut first = node(1, 7, &[]);
         let seeds = [first.gossip.local_addr()];
-        let (mut second, mut third) = (node(2, 7, &seeds), node(3, 7, &seeds));
+        let mut second = node(2, 7, &seeds);
+        let mut third = node(3, 7, &seeds);
         for node in [&mut first, &mut second, &mut third] {
             becomes(node, |members| live(members) == 2).await;
         }

@@ -115,7 +115,8 @@ impl NodeCertificate {
             let added = roots.add(certificate).map_err(reason);
             added.map_err(|reason| TlsError::File { path: files.ca.clone(), reason })?;
         }
-        let (chain, key) = (certificates(&files.chain)?, private_key(&files.key)?);
+        let chain = certificates(&files.chain)?;
+        let key = private_key(&files.key)?;
         check_signature(files, &roots, &chain)?;
         let mut reset_key = [0; 32];
         reset_key.copy_from_slice(digest(&SHA256, key.secret_der()).as_ref());
@@ -156,13 +157,15 @@ fn check_signature(
     chain: &[CertificateDer<'static>],
 ) -> Result<(), TlsError> {
     let wrong = |reason| TlsError::File { path: files.chain.clone(), reason };
-    let (provider, roots) = (Arc::new(default_provider()), Arc::new(roots.clone()));
+    let provider = Arc::new(default_provider());
+    let roots = Arc::new(roots.clone());
     let algorithms = provider.signature_verification_algorithms;
     let as_server = AuthorityVerifier { roots: Arc::clone(&roots), algorithms };
     let as_client = WebPkiClientVerifier::builder_with_provider(roots, provider).build();
     let as_client = as_client.map_err(refused)?;
     let Some((own, rest)) = chain.split_first() else { return Err(wrong("empty".to_owned())) };
-    let (name, now) = (ServerName::from(Ipv4Addr::LOCALHOST), UnixTime::now());
+    let name = ServerName::from(Ipv4Addr::LOCALHOST);
+    let now = UnixTime::now();
     let checks = [
         as_server.verify_server_cert(own, rest, &name, &[], now).map(drop),
         as_client.verify_client_cert(own, rest, now).map(drop),
@@ -349,7 +352,8 @@ impl ServerCertVerifier for AuthorityVerifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
         let certificate = ParsedCertificate::try_from(end_entity)?;
-        let (roots, algorithms) = (&self.roots, self.algorithms.all);
+        let roots = &self.roots;
+        let algorithms = self.algorithms.all;
         let is_signed = |at| {
             verify_server_cert_signed_by_trust_anchor(
                 &certificate,
@@ -400,7 +404,8 @@ mod tests {
     #[test]
     fn short_certificates_are_valid_by_a_clock_that_is_some_hours_off() {
         // Valid for an hour.
-        let (not_before, not_after) = (at(100 * HOUR_S), at(101 * HOUR_S));
+        let not_before = at(100 * HOUR_S);
+        let not_after = at(101 * HOUR_S);
         let check = |time: UnixTime| {
             let why = if time < not_before {
                 CertificateError::NotValidYetContext { time, not_before }

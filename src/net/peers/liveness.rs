@@ -159,9 +159,10 @@ impl WatchState {
         let number = |at: usize| greeting[at..at + 8].try_into().map(u64::from_le_bytes);
         let node = NodeId(number(0).unwrap_or_default());
         let peer = NodeGeneration { node, generation: number(8).unwrap_or_default() };
-        match bool::from(greeting[..].ct_eq(&self.greeting(peer))) {
-            true => Ok(peer),
-            false => Err(ErrorKind::InvalidData.into()),
+        if bool::from(greeting[..].ct_eq(&self.greeting(peer))) {
+            Ok(peer)
+        } else {
+            Err(ErrorKind::InvalidData.into())
         }
     }
 
@@ -350,8 +351,8 @@ mod tests {
     #[test]
     fn a_running_process_is_watched_in_each_generation() {
         run(async {
-            let ((mut liveness, mut ends), (other, _ends)) =
-                (start(NodeId(1)).await, start(OTHER).await);
+            let (mut liveness, mut ends) = start(NodeId(1)).await;
+            let (other, _ends) = start(OTHER).await;
             let address = other.shared.listener.as_ref().unwrap().local_addr().unwrap();
             for generation in [7, 9] {
                 other.set_generation(generation);

@@ -102,7 +102,8 @@ impl PeerRegistry {
         let has_changed = generation > node.generation || node.addr != addr;
         // The old address may belong to another lane of the node by now.
         let has_moved = node.addr.is_some() && node.addr != addr;
-        (node.addr, node.generation) = (addr, generation);
+        node.addr = addr;
+        node.generation = generation;
         let is_old = |entry: &RegisteredLink| has_moved || entry.link.generation() < generation;
         let old = node.link_entry.clone().filter(is_old);
         let dialler = match &node.dialler {
@@ -139,12 +140,12 @@ impl PeerRegistry {
 
     /// Ends all links to a node and stops dialling it.
     pub(super) fn forget(&self, node: NodeId) {
-        self.forget_from((node, 0));
+        self.forget_from(node, 0);
     }
 
     /// Ends the links to all lanes of a node above this number, and stops dialling them.
     pub(super) fn forget_above(&self, node: NodeId, lane: u16) {
-        self.forget_from((node, lane.saturating_add(1)));
+        self.forget_from(node, lane.saturating_add(1));
     }
 
     /// Ends the link to one lane of a node and stops dialling that lane.
@@ -155,7 +156,7 @@ impl PeerRegistry {
         }
     }
 
-    fn forget_from(&self, (node, lane): (NodeId, u16)) {
+    fn forget_from(&self, node: NodeId, lane: u16) {
         let mut nodes = self.0.locked();
         let lanes = nodes.by_lane.range((node, lane)..=(node, u16::MAX));
         let lanes: Vec<_> = lanes.map(|(&lane, _)| lane).collect();

@@ -189,7 +189,8 @@ async fn run(running: Rc<RunningLane>, mut greeted: GreetedPeer) -> Result<(), L
     handler.linked(Arc::clone(&link));
     greeted.frames.set_bytes_max(shared.config.frame_bytes_max);
     // In a task of its own, so that neither direction polls the other. It ends with this one.
-    let (mut writer, outgoing) = (JoinSet::new(), Arc::clone(&link));
+    let mut writer = JoinSet::new();
+    let outgoing = Arc::clone(&link);
     writer.spawn_local(async move { outgoing.end(&write(&outgoing, &ready, greeted.send).await) });
     link.end(&read(&link, handler, greeted.recv, greeted.frames).await);
     Ok(())
@@ -243,9 +244,10 @@ async fn read(
             }
             has_frames = true;
         }
-        match has_frames {
-            true => handler.idle(link),
-            false => handler.partial_frame(link),
+        if has_frames {
+            handler.idle(link)
+        } else {
+            handler.partial_frame(link)
         }
         match recv.read(frames.read_buffer()).await {
             Ok(Some(bytes)) => frames.advance(bytes),

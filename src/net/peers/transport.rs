@@ -199,7 +199,8 @@ mod tests {
             let socket = socket(config.listen, config.socket_buffer_bytes).unwrap();
             endpoint(&config, socket).unwrap()
         };
-        let (one, other) = (open(), open());
+        let one = open();
+        let other = open();
         let client = client_config(&config.certificate, &config);
         let dialled = one.connect_with(client, other.local_addr().unwrap(), "node").unwrap();
         let accepted = async { other.accept().await.unwrap().await.unwrap() };

@@ -40,9 +40,10 @@ impl<'a> Accounting<'a> {
     #[inline]
     pub(in crate::node) fn count_reads(&self, hits: u64, misses: u64, touched: bool) {
         let counters = self.counters;
-        let (of_all, of_hits, of_misses) = match touched {
-            false => (&counters.cmd_get, &counters.get_hits, &counters.get_misses),
-            true => (&counters.cmd_touch, &counters.touch_hits, &counters.touch_misses),
+        let (of_all, of_hits, of_misses) = if touched {
+            (&counters.cmd_touch, &counters.touch_hits, &counters.touch_misses)
+        } else {
+            (&counters.cmd_get, &counters.get_hits, &counters.get_misses)
         };
         of_all.add(hits + misses);
         of_hits.add(hits);
@@ -176,7 +177,8 @@ impl<'a> Accounting<'a> {
 
     #[cold]
     fn report_read(&self, key: &[u8], len: Option<usize>) {
-        let (key, client) = (UriEncoded(key), self.connection.unwrap_or(0));
+        let key = UriEncoded(key);
+        let client = self.connection.unwrap_or(0);
         // A miss has no class.
         let (status, class) = if len.is_some() { ("found", 1) } else { ("not_found", 0) };
         let size = len.unwrap_or(0);
@@ -207,7 +209,9 @@ impl<'a> Accounting<'a> {
             Expiry::Never => 0,
             expiry @ Expiry::At(_) => expiry.left_s(now).unwrap_or(0),
         };
-        let (key, client, size) = (UriEncoded(key), self.connection.unwrap_or(0), item.value_len);
+        let key = UriEncoded(key);
+        let client = self.connection.unwrap_or(0);
+        let size = item.value_len;
         let text = format_args!(
             "type=item_store key={key} status={status} cmd={command} ttl={ttl} clsid=1 \
              cfd={client} size={size}"
@@ -217,7 +221,8 @@ impl<'a> Accounting<'a> {
 
     #[cold]
     pub(in crate::node) fn report_delete(&self, key: &[u8]) {
-        let (key, client) = (UriEncoded(key), self.connection.unwrap_or(0));
+        let key = UriEncoded(key);
+        let client = self.connection.unwrap_or(0);
         let text = format_args!("type=deleted key={key} cmd=delete clsid=1 cfd={client} size=0");
         self.router.shared.watch.publish(Topic::Deletions, self.router.now(), text);
     }
@@ -290,10 +295,13 @@ impl CountedRequest {
             Command::Meta(meta::MetaCommand::Set(head)) => {
                 Self::Write { compares: head.request.flags.compare.is_some() }
             }
-            Command::Meta(meta::MetaCommand::Delete(request)) => match request.flags.invalidate() {
-                true => Self::Invalidate,
-                false => Self::Delete,
-            },
+            Command::Meta(meta::MetaCommand::Delete(request)) => {
+                if request.flags.invalidate() {
+                    Self::Invalidate
+                } else {
+                    Self::Delete
+                }
+            }
             Command::Meta(meta::MetaCommand::Count(head)) => Self::Count(head.kind),
             Command::Meta(meta::MetaCommand::Debug { .. }) => Self::Debug,
             Command::MetaNoop | Command::Admin(_) => Self::Nothing,

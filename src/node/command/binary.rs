@@ -16,7 +16,8 @@ const NO_AUTO_CREATE: u32 = u32::MAX;
 impl Executor<'_> {
     pub(super) fn binary_get(
         &self,
-        (request, key): (&BinaryRequest<'_>, HashedKey<'_>),
+        request: &BinaryRequest<'_>,
+        key: HashedKey<'_>,
         with_key: bool,
         out: &mut Output,
     ) {
@@ -54,7 +55,8 @@ impl Executor<'_> {
 
     pub(super) fn binary_touch(
         &self,
-        (request, key): (&BinaryRequest<'_>, HashedKey<'_>),
+        request: &BinaryRequest<'_>,
+        key: HashedKey<'_>,
         out: &mut Output,
     ) {
         let op = Op::Touch(seconds(request, 0, self.router.now()));
@@ -74,7 +76,8 @@ impl Executor<'_> {
 
     pub(super) fn binary_store(
         &self,
-        (request, key): (&BinaryRequest<'_>, HashedKey<'_>),
+        request: &BinaryRequest<'_>,
+        key: HashedKey<'_>,
         StoredValue { bytes: value, shared }: StoredValue<'_>,
         out: &mut Output,
     ) {
@@ -109,7 +112,8 @@ impl Executor<'_> {
 
     pub(super) fn binary_delete(
         &self,
-        (request, key): (&BinaryRequest<'_>, HashedKey<'_>),
+        request: &BinaryRequest<'_>,
+        key: HashedKey<'_>,
         out: &mut Output,
     ) {
         let delete = Delete { compare: request.compare(), ..Delete::default() };
@@ -127,7 +131,8 @@ impl Executor<'_> {
 
     pub(super) fn binary_count(
         &self,
-        (request, key): (&BinaryRequest<'_>, HashedKey<'_>),
+        request: &BinaryRequest<'_>,
+        key: HashedKey<'_>,
         kind: CountKind,
         out: &mut Output,
     ) {

@@ -34,7 +34,7 @@ impl Executor<'_> {
         if !request.reads() && self.router.refuses_writes() {
             self.accounting.counters.writes_refused.add(1);
             self.accounting.count_errors(CountedRequest::of(&request.command), 1);
-            refuse(request, (reply::TOO_FEW_NODES, Status::Temporary), out);
+            refuse(request, reply::TOO_FEW_NODES, Status::Temporary, out);
         } else if self.router.route(request.hash, request.never_writes()) != Route::Local {
             return Err(NotPrimary);
         } else if self.is_too_large(request) {
@@ -60,7 +60,8 @@ impl Executor<'_> {
         request: &ItemRequest<'_>,
         out: &mut Output,
     ) -> Result<OwnerAnswer, NotPrimary> {
-        let (router, key) = (self.router, request.key());
+        let router = self.router;
+        let key = request.key();
         if !request.reads() || !router.answers(key.hash) {
             return Err(NotPrimary);
         }

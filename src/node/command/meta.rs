@@ -34,7 +34,8 @@ impl Executor<'_> {
     #[inline]
     pub(super) fn meta_get(
         &self,
-        (request, key): (&MetaRequest<'_>, HashedKey<'_>),
+        request: &MetaRequest<'_>,
+        key: HashedKey<'_>,
         out: &mut Output,
     ) -> Result<(), NotPrimary> {
         let now = self.router.now();
@@ -75,10 +76,7 @@ impl Executor<'_> {
     /// The item's metadata before its expiry changes, if flag `t` asks for the expiry.
     fn before_touch(&self, key: HashedKey<'_>, flags: &Flags<'_>) -> Option<Meta> {
         let meta = |found: &StoredItem<'_>| found.meta();
-        match flags.has(b't') {
-            true => self.router.read(key, ReadMode::Uncounted, meta),
-            false => None,
-        }
+        if flags.has(b't') { self.router.read(key, ReadMode::Uncounted, meta) } else { None }
     }
 
     /// Answers a read directly if it changes nothing, as most reads do. Other reads are executed as
@@ -136,7 +134,8 @@ impl Executor<'_> {
                 let mut meta = found.meta();
                 // The first look recorded this same read as an access.
                 if let Some(before) = before {
-                    (meta.fetched, meta.accessed_s) = (before.fetched, before.accessed_s);
+                    meta.fetched = before.fetched;
+                    meta.accessed_s = before.accessed_s;
                 }
                 let old = before.map(|before| before.expiry);
                 meta.expiry = request.flags.reported_expiry(old, now);
@@ -159,11 +158,13 @@ impl Executor<'_> {
 
     pub(super) fn meta_set(
         &self,
-        (head, key): (&SetHead<'_>, HashedKey<'_>),
+        head: &SetHead<'_>,
+        key: HashedKey<'_>,
         value: Option<StoredValue<'_>>,
         out: &mut Output,
     ) {
-        let (request, flags) = (&head.request, &head.request.flags);
+        let request = &head.request;
+        let flags = &head.request.flags;
         let Some(StoredValue { bytes: value, shared }) = value else {
             self.accounting.count_bad_value();
             return out.bytes().extend_from_slice(classic::BAD_CHUNK);
@@ -190,7 +191,8 @@ impl Executor<'_> {
 
     pub(super) fn meta_delete(
         &self,
-        (request, key): (&MetaRequest<'_>, HashedKey<'_>),
+        request: &MetaRequest<'_>,
+        key: HashedKey<'_>,
         out: &mut Output,
     ) {
         let flags = &request.flags;
@@ -219,13 +221,10 @@ impl Executor<'_> {
         reply::line(out.bytes(), word, request);
     }
 
-    pub(super) fn meta_count(
-        &self,
-        (head, key): (&CountHead<'_>, HashedKey<'_>),
-        out: &mut Output,
-    ) {
+    pub(super) fn meta_count(&self, head: &CountHead<'_>, key: HashedKey<'_>, out: &mut Output) {
         let now = self.router.now();
-        let (request, flags) = (&head.request, &head.request.flags);
+        let request = &head.request;
+        let flags = &head.request.flags;
         let count = Count {
             kind: head.kind,
             delta: flags.delta.unwrap_or(1),
@@ -256,7 +255,7 @@ impl Executor<'_> {
         self.accounting.note_count(head.kind, outcome);
     }
 
-    pub(super) fn meta_debug(&self, (raw_key, key): (&[u8], HashedKey<'_>), out: &mut Output) {
+    pub(super) fn meta_debug(&self, raw_key: &[u8], key: HashedKey<'_>, out: &mut Output) {
         self.accounting.counters.cmd_meta.add(1);
         let view = self.router.read(key, ReadMode::Uncounted, |found| {
             let view =
@@ -288,9 +287,10 @@ fn show(
     let with_value = wants_value(&request.flags, meta);
     let len = found.value_len();
     let bytes = out.bytes();
-    match with_value {
-        true => reply::value_start(bytes, len),
-        false => bytes.extend_from_slice(reply::DONE),
+    if with_value {
+        reply::value_start(bytes, len)
+    } else {
+        bytes.extend_from_slice(reply::DONE)
     }
     reply::item_flags(bytes, request, &ItemView { meta, len, now });
     reply::reader_flags(bytes, meta, notes);
@@ -348,9 +348,10 @@ fn answer_count(
     let digits = digits.format(number).as_bytes();
     let with_value = flags.has(b'v');
     let bytes = out.bytes();
-    match with_value {
-        true => reply::value_start(bytes, digits.len()),
-        false => bytes.extend_from_slice(reply::DONE),
+    if with_value {
+        reply::value_start(bytes, digits.len())
+    } else {
+        bytes.extend_from_slice(reply::DONE)
     }
     reply::count_flags(bytes, request, &ItemView { meta, len: 0, now });
     end_line(out);

@@ -69,10 +69,10 @@ impl<'a> Executor<'a> {
                 out.bytes().extend_from_slice(reply::END);
             }
             ItemCommand::Text(Command::Meta(command)) => match command {
-                MetaCommand::Get(request) => self.meta_get((request, key), out)?,
-                MetaCommand::Delete(request) => self.meta_delete((request, key), out),
-                MetaCommand::Count(head) => self.meta_count((head, key), out),
-                MetaCommand::Debug { key: written, .. } => self.meta_debug((written, key), out),
+                MetaCommand::Get(request) => self.meta_get(request, key, out)?,
+                MetaCommand::Delete(request) => self.meta_delete(request, key, out),
+                MetaCommand::Count(head) => self.meta_count(head, key, out),
+                MetaCommand::Debug { key: written, .. } => self.meta_debug(written, key, out),
                 MetaCommand::Set(_) => {}
             },
             &ItemCommand::Text(Command::Delete { noreply, .. }) => self.delete(key, noreply, out),
@@ -84,10 +84,10 @@ impl<'a> Executor<'a> {
             }
             ItemCommand::Text(_) => {}
             ItemCommand::Binary(request) => match request.verb {
-                Verb::Get { with_key, .. } => self.binary_get((request, key), with_key, out),
-                Verb::Touch => self.binary_touch((request, key), out),
-                Verb::Delete => self.binary_delete((request, key), out),
-                Verb::Count(kind) => self.binary_count((request, key), kind, out),
+                Verb::Get { with_key, .. } => self.binary_get(request, key, with_key, out),
+                Verb::Touch => self.binary_touch(request, key, out),
+                Verb::Delete => self.binary_delete(request, key, out),
+                Verb::Count(kind) => self.binary_count(request, key, kind, out),
                 _ => {}
             },
         }
@@ -119,13 +119,13 @@ impl<'a> Executor<'a> {
     ) {
         match (command, value) {
             (ItemCommand::Text(Command::Store(head)), _) => {
-                self.text_store((head, key), value, out);
+                self.text_store(head, key, value, out);
             }
             (ItemCommand::Text(Command::Meta(MetaCommand::Set(head))), _) => {
-                self.meta_set((head, key), value, out);
+                self.meta_set(head, key, value, out);
             }
             (ItemCommand::Binary(request), Some(value)) => {
-                self.binary_store((request, key), value, out);
+                self.binary_store(request, key, value, out);
             }
             _ => {}
         }
@@ -146,7 +146,7 @@ impl<'a> Executor<'a> {
         if !matches!(request.command, ItemCommand::Text(Command::Meta(_))) {
             self.accounting.count_prefix_write(request.key().bytes());
         }
-        refuse(request, (reply::TOO_LARGE, Status::TooLarge), out);
+        refuse(request, reply::TOO_LARGE, Status::TooLarge, out);
     }
 
     /// Deletes an item whose new value cannot be stored: the old value is out of date.
@@ -181,7 +181,7 @@ impl<'a> Executor<'a> {
 }
 
 /// Writes an error in the protocol of a request.
-fn refuse(request: &ItemRequest<'_>, (text, status): (&[u8], Status), out: &mut Output) {
+fn refuse(request: &ItemRequest<'_>, text: &[u8], status: Status, out: &mut Output) {
     match &request.command {
         ItemCommand::Text(command) => answer(command.noreply(), text, out),
         ItemCommand::Binary(request) => binary_reply::status(out.bytes(), &request.header, status),

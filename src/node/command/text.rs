@@ -41,7 +41,8 @@ impl Executor<'_> {
     /// Stores a value; `value` is none if its line end is missing.
     pub(super) fn text_store(
         &self,
-        (head, key): (&StoreHead<'_>, HashedKey<'_>),
+        head: &StoreHead<'_>,
+        key: HashedKey<'_>,
         value: Option<StoredValue<'_>>,
         out: &mut Output,
     ) {

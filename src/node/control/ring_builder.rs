@@ -10,7 +10,8 @@ use std::thread;
 /// Builds ring tables on a low-priority thread, and puts them into `events`. In a ring change all
 /// nodes build at once, while clients still send requests.
 pub(in crate::node) fn start_build(build: RingBuild, events: &Arc<EventQueue>) {
-    let (task, to) = (build.clone(), Arc::clone(events));
+    let task = build.clone();
+    let to = Arc::clone(events);
     let run = move || {
         // Without the tables, this node would never apply another ring.
         let _guard = StopOnPanic(Arc::clone(&to.shared));
@@ -32,7 +33,8 @@ mod tests {
 
     #[test]
     fn the_built_tables_are_reported() {
-        let (me, layout) = (NodeId(1), Layout { slot_bits: 8, ..Layout::default() });
+        let me = NodeId(1);
+        let layout = Layout { slot_bits: 8, ..Layout::default() };
         let rings =
             RingState::bootstrap(ClusterId { generation: 1, founder: me }, vec![Node::new(me)]);
         let rings = RingState { phase: RingPhase::Fill, ..rings };

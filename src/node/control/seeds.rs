@@ -115,12 +115,13 @@ impl SeedSearch {
         let services = self.services.borrow();
         let cause = |seed: &SocketAddr| {
             let rejected = self.rejected.get(seed);
-            match rejected.is_some_and(|&at| since_start < at + REJECTION_LASTS) {
-                true => format!(
+            if rejected.is_some_and(|&at| since_start < at + REJECTION_LASTS) {
+                format!(
                     "{seed}: the node there has another secret or cluster name (--secret-file, \
                      --cluster)"
-                ),
-                false => silence(*seed, services.get(seed)),
+                )
+            } else {
+                silence(*seed, services.get(seed))
             }
         };
         let names = unresolved.iter().map(|name| format!("{name}: the name has no address"));
@@ -144,9 +145,10 @@ impl SeedSearch {
         self.next_log_at = since_start + self.log_interval;
         self.log_interval = (2 * self.log_interval).min(Duration::from_secs(*JOIN_LOG_S.end()));
         self.logged_causes = causes.to_vec();
-        let advice = match since_start < BOOTSTRAP_HINT_AT {
-            true => "To start a new cluster, start the other nodes now",
-            false => "If those nodes will never return, start one node with --bootstrap",
+        let advice = if since_start < BOOTSTRAP_HINT_AT {
+            "To start a new cluster, start the other nodes now"
+        } else {
+            "If those nodes will never return, start one node with --bootstrap"
         };
         let causes = causes.join("; ");
         Some(format!("not in a cluster yet: {causes}. This node keeps trying. {advice}"))
@@ -240,7 +242,8 @@ mod tests {
     #[test]
     fn new_causes_are_logged_at_once_and_known_ones_less_and_less_often() {
         let mut seed_search = seed_search(BTreeMap::new());
-        let (one, other) = ([Box::from("one")], [Box::from("other")]);
+        let one = [Box::from("one")];
+        let other = [Box::from("other")];
         let mut logged = |causes: &[Box<str>], from, to| -> Vec<u64> {
             (from..to).filter(|&at| seed_search.line(causes, s(at)).is_some()).collect()
         };

@@ -44,7 +44,9 @@ impl ConnectionLines {
         let registry = &self.server.registry;
         let now_s = registry.clock_s();
         for (id, address) in registry.listeners() {
-            let (listen_address, state, idle_s) = (None, "conn_listening", now_s.into());
+            let listen_address = None;
+            let state = "conn_listening";
+            let idle_s = now_s.into();
             show(&ConnectionLine { id, address, listen_address, state, idle_s });
         }
         registry.each(|record| {

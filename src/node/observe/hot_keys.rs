@@ -112,7 +112,7 @@ struct Sketch {
 
 impl Sketch {
     /// Adds a request to a key. At most `keys_kept` keys are kept.
-    fn add(&mut self, keys_kept: usize, (hash, key): (KeyHash, &[u8]), weight: u64, load: KeyLoad) {
+    fn add(&mut self, keys_kept: usize, hash: KeyHash, key: &[u8], weight: u64, load: KeyLoad) {
         let at = self.hashes.iter().position(|&known| known == hash).or_else(|| {
             if self.hashes.len() < keys_kept {
                 return None;
@@ -150,20 +150,21 @@ impl HotKeys {
     /// Adds a sampled request. A key's prefix ends before the first `delimiter`.
     pub(in crate::node) fn add(&self, sample: RequestSample<'_>, delimiter: u8, now: Timestamp) {
         let RequestSample { hash, key, value_len, reads } = sample;
-        let (reads, bytes) = (u64::from(reads), value_len.unwrap_or(0));
+        let reads = u64::from(reads);
+        let bytes = value_len.unwrap_or(0);
         let hits = reads * u64::from(value_len.is_some());
         let load = KeyLoad { requests: 1, reads, hits, bytes };
         let mut sketches = self.0.locked();
         sketches.fade(now);
         sketches.samples += 1;
-        sketches.by_requests.add(KEYS_KEPT, (hash, key), 1, load);
+        sketches.by_requests.add(KEYS_KEPT, hash, key, 1, load);
         if bytes > 0 {
-            sketches.by_bytes.add(OTHERS_KEPT, (hash, key), bytes, load);
+            sketches.by_bytes.add(OTHERS_KEPT, hash, key, bytes, load);
         }
         if let Some(end) = key.iter().position(|&byte| byte == delimiter).filter(|_| reads > 0) {
             let prefix = &key[..end];
             let hash = KeyHash(xxh3_64(prefix));
-            sketches.by_prefix.add(OTHERS_KEPT, (hash, prefix), 1, load);
+            sketches.by_prefix.add(OTHERS_KEPT, hash, prefix, 1, load);
         }
     }
 }
@@ -219,11 +220,14 @@ struct KeyRates {
 
 /// The heaviest keys and prefixes of all workers together, at most `count` by each order.
 pub(in crate::node) fn heaviest(workers: &[HotKeys], count: usize, now: Timestamp) -> HeavyKeys {
-    let (mut keys, mut prefixes, mut all_per_s) = (BTreeMap::new(), BTreeMap::new(), 0.0);
+    let mut keys = BTreeMap::new();
+    let mut prefixes = BTreeMap::new();
+    let mut all_per_s = 0.0;
     for worker in workers {
         let mut worker = worker.0.locked();
         worker.fade(now);
-        let (rate, sketches) = (worker.rate_per_sample(now), worker.clone());
+        let rate = worker.rate_per_sample(now);
+        let sketches = worker.clone();
         drop(worker);
         all_per_s += sketches.samples as f64 * rate;
         // A key that is in both sketches has the greater load in the one that it entered first.

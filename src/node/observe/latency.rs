@@ -193,7 +193,8 @@ mod tests {
 
     #[test]
     fn each_request_of_a_batch_counts_with_the_time_of_the_batch() {
-        let (counters, latencies) = (Counters::default(), [Latencies::default()]);
+        let counters = Counters::default();
+        let latencies = [Latencies::default()];
         let before = RequestCounts::of(&counters);
         counters.cmd_get.add(3);
         counters.decr_misses.add(1);

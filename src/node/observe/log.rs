@@ -187,9 +187,8 @@ fn field(writer: &mut Writer<'_>, field: &Field, value: &dyn fmt::Debug) -> fmt:
 
 /// Writes a text that may come from another machine.
 fn write_escaped(writer: &mut Writer<'_>, text: &str) -> fmt::Result {
-    text.chars().try_for_each(|c| match c.is_control() {
-        true => write!(writer, "{}", c.escape_default()),
-        false => writer.write_char(c),
+    text.chars().try_for_each(|c| {
+        if c.is_control() { write!(writer, "{}", c.escape_default()) } else { writer.write_char(c) }
     })
 }
 

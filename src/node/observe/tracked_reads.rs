@@ -46,7 +46,8 @@ mod tests {
 
     #[test]
     fn a_change_is_told_once_after_a_read() {
-        let (tracked, keys) = (TrackedReads::default(), [b"a", b"b"].map(|key| KeyBucket::of(key)));
+        let tracked = TrackedReads::default();
+        let keys = [b"a", b"b"].map(|key| KeyBucket::of(key));
         assert!(!tracked.take(keys[0]));
         tracked.track(keys[0]);
         tracked.track(keys[0]);

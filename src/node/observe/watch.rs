@@ -135,7 +135,8 @@ impl Watchers {
     /// Sends a line to all watchers of a topic. Check [`Watchers::wants`] first, which is cheaper.
     pub fn publish(&self, topic: Topic, now: Timestamp, text: fmt::Arguments<'_>) {
         let number = self.line.fetch_add(1, Ordering::Relaxed) + 1;
-        let (seconds, millis) = (now.unix_ms() / 1000, now.unix_ms() % 1000);
+        let seconds = now.unix_ms() / 1000;
+        let millis = now.unix_ms() % 1000;
         let mut line = Vec::new();
         // Writing to memory does not fail.
         let _ = writeln!(line, "ts={seconds}.{millis:03}000 gid={number} {text}");

@@ -121,7 +121,7 @@ impl Job {
             !request.calls.is_empty()
                 && self.sent.completion.is_met(request.calls, request.required_acks) == Some(false)
         };
-        send_replies((&self.link, self.call), &self.executed, &self.replies, is_refused);
+        send_replies(&self.link, self.call, &self.executed, &self.replies, is_refused);
     }
 }
 
@@ -325,7 +325,8 @@ impl PeerExecutor {
         let is_behind = waiting >= PEER_REPLY_BYTES_HIGH;
         let mut is_full = false;
         let mut execute_one = |sent: &wire::Request<'_>, request: Option<&ItemRequest<'_>>| {
-            let (mut executed, from) = (ExecutedRequest::default(), out.bytes().len());
+            let mut executed = ExecutedRequest::default();
+            let from = out.bytes().len();
             if !is_allowed {
                 return executed;
             }
@@ -363,10 +364,11 @@ impl PeerExecutor {
         let batch = std::mem::take(&mut *self.router.batch());
         let replies = out.take();
         if batch.is_empty() {
-            send_replies((link, message.call), &executed, &replies, |_| false);
+            send_replies(link, message.call, &executed, &replies, |_| false);
             return self.recycle_buffer(replies);
         }
-        let (link, sent) = (Arc::clone(link), self.router.send(batch, now));
+        let link = Arc::clone(link);
+        let sent = self.router.send(batch, now);
         let job = Job { link, call: message.call, executed, replies, sent };
         let number = self.next_job;
         if job.sent.completion.is_complete() || job.sent.completion.is_over(&self.waker(number)) {
@@ -385,7 +387,8 @@ impl PeerExecutor {
                 self.router.shared().apply_flush(Version(message.floor));
             }
             let sender_catching_up = self.router.is_syncing(link.node());
-            let (mut hashes, seed) = (SmallVec::<[_; PREFETCH_MAX]>::new(), self.router.seed());
+            let mut hashes = SmallVec::<[_; PREFETCH_MAX]>::new();
+            let seed = self.router.seed();
             for items in message.items.chunks(PREFETCH_MAX) {
                 hashes.clear();
                 hashes.extend(items.iter().map(|item| KeyHash::new(seed, item.key)));
@@ -419,11 +422,13 @@ impl PeerExecutor {
             return Err(InvalidMessage);
         }
         let slots = slots.iter().map(|slot| u32::from_le_bytes(*slot));
-        let digests: Vec<u8> = match self.router.has_items() {
-            true => self.router.digests(slots).into_iter().flat_map(u64::to_le_bytes).collect(),
-            false => Vec::new(),
+        let digests: Vec<u8> = if self.router.has_items() {
+            self.router.digests(slots).into_iter().flat_map(u64::to_le_bytes).collect()
+        } else {
+            Vec::new()
         };
-        let (call, evicts) = (compare.call, self.router.has_evicted_lately(now));
+        let call = compare.call;
+        let evicts = self.router.has_evicted_lately(now);
         let compared = ComparedDigests { call, has_evicted_lately: evicts, digests: &digests };
         respond(link, &Message::ComparedDigests(compared));
         Ok(())
@@ -543,7 +548,8 @@ fn refuse_unknown(request: &wire::Request<'_>, out: &mut Output) {
 
 /// Answers a call. A request `is_refused` if too few copies of its write were accepted.
 fn send_replies(
-    (link, call): (&Link, u32),
+    link: &Link,
+    call: u32,
     executed: &[ExecutedRequest],
     bytes: &[u8],
     is_refused: impl Fn(&ExecutedRequest) -> bool,

@@ -40,7 +40,7 @@ impl ActiveBatches {
         numbers.filter(|(_, number)| number % 2 == 1).collect()
     }
 
-    pub(super) fn is_over(&self, (thread, number): (usize, u64)) -> bool {
+    pub(super) fn is_over(&self, thread: usize, number: u64) -> bool {
         self.0[thread].0.load(Ordering::Acquire) != number
     }
 }

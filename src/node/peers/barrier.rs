@@ -48,11 +48,12 @@ impl Barrier {
 
     /// Whether all work that the barrier waits for has ended.
     pub(in crate::node) fn is_over(&mut self, cluster: &ClusterPeers) -> bool {
-        self.batches.retain(|&batch| !cluster.active_batches.is_over(batch));
+        self.batches.retain(|&(thread, number)| !cluster.active_batches.is_over(thread, number));
         if !self.batches.is_empty() {
             return false;
         }
-        let (to, includes_requests) = (self.to, self.includes_requests);
+        let to = self.to;
+        let includes_requests = self.includes_requests;
         let calls = self.calls.get_or_insert_with(|| {
             let peers = cluster.peers().into_iter();
             let peers = peers.filter(|peer| to.is_none_or(|to| peer.node == to));
@@ -123,7 +124,8 @@ mod tests {
         cluster.active_batches.begin(0);
         let mut barrier = Barrier::begin(&cluster, Some(OTHER));
         assert!(!barrier.is_over(&cluster));
-        let (copies, request) = (call(&cluster, vec![7]), call(&cluster, Vec::new()));
+        let copies = call(&cluster, vec![7]);
+        let request = call(&cluster, Vec::new());
         cluster.active_batches.end(0);
         assert!(!barrier.is_over(&cluster));
         call(&cluster, vec![8]);

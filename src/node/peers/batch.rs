@@ -321,7 +321,8 @@ impl OutgoingCall {
                 won,
                 value,
             });
-            let (version, left_s) = (item.version.0, item.expiry.to_left(now));
+            let version = item.version.0;
+            let left_s = item.expiry.to_left(now);
             wire::ReplicaItem { key, version, left_s, body }
         };
         items.iter().map(to_wire).collect()

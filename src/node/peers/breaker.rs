@@ -30,9 +30,10 @@ impl Breaker {
         match self {
             Self::Closed { failures, since } => {
                 let failures = failures + 1;
-                match failures >= BREAKER_FAILURES && now >= since.after_ms(BREAKER_SPAN_MS) {
-                    true => Self::Open { probe_at: now.after_ms(BREAKER_PAUSE_MS) },
-                    false => Self::Closed { failures, since },
+                if failures >= BREAKER_FAILURES && now >= since.after_ms(BREAKER_SPAN_MS) {
+                    Self::Open { probe_at: now.after_ms(BREAKER_PAUSE_MS) }
+                } else {
+                    Self::Closed { failures, since }
                 }
             }
             open @ Self::Open { .. } => open,

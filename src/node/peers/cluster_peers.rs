@@ -92,7 +92,8 @@ impl ClusterPeers {
     /// `threads` counts the workers, the control thread and the transfer thread. Each has a lane.
     /// The last lane belongs to the transfer thread.
     pub(in crate::node) fn new(me: NodeId, write_ack: WriteAck, threads: usize) -> Self {
-        let (active_batches, lanes) = (ActiveBatches::new(threads), threads.saturating_sub(1));
+        let active_batches = ActiveBatches::new(threads);
+        let lanes = threads.saturating_sub(1);
         Self { me, write_ack, active_batches, lanes, ..Self::default() }
     }
 
@@ -142,7 +143,8 @@ impl ClusterPeers {
         floor: Version,
         now: Timestamp,
     ) -> SentBatch {
-        let (is_transfer, share) = (batch.is_transfer, batch.share);
+        let is_transfer = batch.is_transfer;
+        let share = batch.share;
         let (mut calls, required) = batch.into_parts();
         let is_urgent = !required.is_empty();
         let completion = Arc::new(Completion::new(calls.len(), required).with_share(share));
@@ -188,7 +190,8 @@ impl ClusterPeers {
                     requests: outgoing.requests(),
                 }),
                 CallBody::Replicate(_) => {
-                    let (floor, items) = (floor.0, outgoing.items(now));
+                    let floor = floor.0;
+                    let items = outgoing.items(now);
                     Message::Replicate(crate::wire::Replicate { call, floor, items })
                 }
             };
@@ -413,9 +416,10 @@ impl ClusterPeers {
 
     /// The time at which this node last resumed after a stall.
     pub(in crate::node) fn resumed_at(&self, now: Timestamp) -> Timestamp {
-        match self.has_ticked_lately(now) {
-            true => Timestamp::from_unix_ms(self.resumed_ms.load(Ordering::Acquire)),
-            false => now,
+        if self.has_ticked_lately(now) {
+            Timestamp::from_unix_ms(self.resumed_ms.load(Ordering::Acquire))
+        } else {
+            now
         }
     }
 
@@ -512,10 +516,11 @@ impl ClusterPeers {
 
     /// Marks the slots of copies that did not reach a node as stale.
     fn mark_stale(&self, node: NodeId, failed: FailedCall) {
-        match failed.is_transfer {
+        if failed.is_transfer {
             // Whether the node has missed an acknowledged write is already recorded.
-            true => self.stale.mark(node, failed.slots),
-            false => self.stale.mark_missed(node, failed.slots),
+            self.stale.mark(node, failed.slots)
+        } else {
+            self.stale.mark_missed(node, failed.slots)
         }
     }
 

@@ -130,7 +130,9 @@ enum CallState {
 impl CompletionState {
     /// Whether a requirement is met; `None` while it is still open.
     fn is_met(&self, requirement: &RequiredCalls) -> Option<bool> {
-        let (mut accepted, mut down, mut open) = (0, 0, false);
+        let mut accepted = 0;
+        let mut down = 0;
+        let mut open = false;
         for call in requirement.calls.iter() {
             match &self.call_states[usize::from(call)] {
                 CallState::Answered(CallOutcome::Accepted) => accepted += 1,
@@ -139,10 +141,12 @@ impl CompletionState {
                 CallState::Open => open = true,
             }
         }
-        match accepted >= requirement.min_successes_without(down) {
-            true => Some(true),
-            false if open => None,
-            false => Some(false),
+        if accepted >= requirement.min_successes_without(down) {
+            Some(true)
+        } else if open {
+            None
+        } else {
+            Some(false)
         }
     }
 
@@ -213,9 +217,10 @@ impl Completion {
         if state.is_complete() {
             return;
         }
-        match state.is_pause {
-            true => state.call_states[0] = CallState::Taken,
-            false => state.alarm = Some(due),
+        if state.is_pause {
+            state.call_states[0] = CallState::Taken
+        } else {
+            state.alarm = Some(due)
         }
         let waker = state.waker.take();
         drop(state);

@@ -107,14 +107,13 @@ impl DigestComparison {
             });
             self.in_flight.push((slots, completion));
         }
-        match self.in_flight.is_empty() {
-            true => {
-                let DigestDifferences { compared, differing, .. } = &self.differences;
-                cluster.digest_counters.slots.add(u64::from(*compared));
-                cluster.digest_counters.differing.add(differing.len() as u64);
-                ComparisonState::Over(std::mem::take(&mut self.differences))
-            }
-            false => ComparisonState::UnderWay,
+        if self.in_flight.is_empty() {
+            let DigestDifferences { compared, differing, .. } = &self.differences;
+            cluster.digest_counters.slots.add(u64::from(*compared));
+            cluster.digest_counters.differing.add(differing.len() as u64);
+            ComparisonState::Over(std::mem::take(&mut self.differences))
+        } else {
+            ComparisonState::UnderWay
         }
     }
 

@@ -24,9 +24,8 @@ impl ClusterPeers {
         now: Timestamp,
     ) -> Vec<Option<Arc<[u8]>>> {
         let completion = self.call_all(nodes, now, |call| Message::Inspect(Inspect { call, key }));
-        let all_answered = poll_fn(|context| match completion.is_over(context.waker()) {
-            true => Poll::Ready(()),
-            false => Poll::Pending,
+        let all_answered = poll_fn(|context| {
+            if completion.is_over(context.waker()) { Poll::Ready(()) } else { Poll::Pending }
         });
         // Nodes that have not answered by then have no report.
         let _ = timeout(INSPECT_TIMEOUT, all_answered).await;

@@ -61,7 +61,9 @@ impl PrimaryLeases {
     pub(in crate::node) fn new(cluster: &Arc<ClusterPeers>, term: Duration) -> Self {
         let term = term.min(TERM_MAX);
         cluster.leases.term_ms.store(term.as_millis() as u64, Ordering::Relaxed);
-        let (granted, requested, blocked) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+        let granted = BTreeMap::new();
+        let requested = BTreeMap::new();
+        let blocked = BTreeMap::new();
         Self { cluster: Arc::clone(cluster), term, granted, requested, blocked }
     }
 
@@ -213,7 +215,8 @@ mod tests {
 
     #[test]
     fn a_node_without_leases_executes_nothing_alone() {
-        let ((cluster, mut leases), view) = (begin(), view());
+        let (cluster, mut leases) = begin();
+        let view = view();
         let keys = OTHERS.map(|other| owned_with(&view, other));
         let holds = |at| keys.map(|hash| cluster.leases.holds(&view, hash, ME, at));
         cluster.leases.set_required(&view, ME, s(1.0));
@@ -232,7 +235,8 @@ mod tests {
 
     #[test]
     fn a_refused_request_ends_the_lease_at_once() {
-        let ((cluster, mut leases), view) = (begin(), view());
+        let (cluster, mut leases) = begin();
+        let view = view();
         let hash = owned_with(&view, OTHERS[0]);
         request_leases(&cluster, &mut leases, s(1.0), &ALL_ACCEPT);
         assert!(cluster.leases.holds(&view, hash, ME, s(2.0)));

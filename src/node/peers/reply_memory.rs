@@ -54,12 +54,13 @@ impl ReplyMemory {
 
     /// The share that a batch with a permit may use now.
     pub(in crate::node) fn next_share(&self) -> ReplyShare {
-        match self
+        if self
             .budget
             .has(self.kept_free(ReplyShare::Next) + REPLIES_AT_ONCE * self.message_bytes_max)
         {
-            true => ReplyShare::Next,
-            false => ReplyShare::Single,
+            ReplyShare::Next
+        } else {
+            ReplyShare::Single
         }
     }
 

@@ -81,7 +81,8 @@ impl StaleSlots {
         slots: impl IntoIterator<Item = u32>,
     ) {
         self.update(node, |copies| {
-            (copies.refusals, copies.retry_at) = (0, None);
+            copies.refusals = 0;
+            copies.retry_at = None;
             slots.into_iter().for_each(|slot| copies.marked.suspect(slot));
         });
     }
@@ -171,7 +172,8 @@ impl StaleSlots {
             copies.retry_at = Some(now.after_ms(REPAIR_PAUSE_MS));
             let is_over = match outcome {
                 TransferOutcome::Done => {
-                    (copies.refusals, copies.retry_at) = (0, None);
+                    copies.refusals = 0;
+                    copies.retry_at = None;
                     true
                 }
                 TransferOutcome::Refused => {
@@ -289,7 +291,8 @@ mod tests {
 
     #[test]
     fn slots_in_transfer_count_as_stale_until_it_ends() {
-        let (stale, node) = (StaleSlots::default(), NodeId(1));
+        let stale = StaleSlots::default();
+        let node = NodeId(1);
         let lacking = || -> Vec<u32> {
             stale.lacking().remove(&node).map_or(Vec::new(), |slots| slots.iter().collect())
         };
@@ -303,7 +306,8 @@ mod tests {
 
     #[test]
     fn certainly_stale_slots_are_not_suspected() {
-        let (stale, node) = (StaleSlots::default(), NodeId(1));
+        let stale = StaleSlots::default();
+        let node = NodeId(1);
         stale.mark(node, [1]);
         stale.mark_maybe_stale(node, [1, 2, 3, 4, 5]);
         assert_eq!(stale.count(node), 5);
@@ -326,7 +330,8 @@ mod tests {
 
     #[test]
     fn notices_can_be_repeated_until_the_transfer_ends() {
-        let (stale, node) = (StaleSlots::default(), NodeId(1));
+        let stale = StaleSlots::default();
+        let node = NodeId(1);
         stale.mark(node, [1]);
         stale.mark_reported_stale(node, 2);
         let notices_due = || -> Vec<u32> {

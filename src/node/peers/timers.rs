@@ -72,7 +72,8 @@ mod tests {
 
     fn new_timers() -> (WakeTimers, Arc<Completion>, Arc<Completion>) {
         let timers = WakeTimers::default();
-        let (pause, call) = (Arc::new(Completion::pause()), Arc::new(Completion::for_all(1)));
+        let pause = Arc::new(Completion::pause());
+        let call = Arc::new(Completion::for_all(1));
         timers.wake_at(&pause, LATER);
         timers.wake_at(&call, LATER);
         (timers, pause, call)

@@ -53,7 +53,8 @@ fn class_of(us: u64) -> usize {
 
 /// The longest time in a bucket. The last bucket has no upper bound.
 fn upper_us(class: usize) -> u64 {
-    let (doublings, quarter) = (class / 4 + 2, class as u64 % 4);
+    let doublings = class / 4 + 2;
+    let quarter = class as u64 % 4;
     ((5 + quarter) << (doublings - 2)) - 1
 }
 

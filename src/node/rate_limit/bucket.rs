@@ -71,7 +71,8 @@ mod tests {
     fn passed(rate: FillRate, bucket: &mut FullAt, now_ns: u64) -> u32 {
         let mut passed = 0;
         while let Some(left) = rate.take(*bucket, 1, now_ns) {
-            (*bucket, passed) = (left, passed + 1);
+            *bucket = left;
+            passed = passed + 1;
         }
         passed
     }
@@ -109,7 +110,9 @@ mod tests {
             requests in 1..50_u32,
             steps in prop::collection::vec((1..20_u32, 0..S / 20), 1..300),
         ) {
-            let (mut bucket, mut now_ns, mut passed) = (FullAt::default(), 7 * S, 0_u64);
+            let mut bucket = FullAt::default();
+            let mut now_ns = 7 * S;
+            let mut passed = 0_u64;
             for (count, pause_ns) in steps {
                 now_ns += pause_ns;
                 if let Some(left) = rate(requests).take(bucket, count, now_ns) {

@@ -281,7 +281,8 @@ mod tests {
         }
         assert_eq!(known(), RATED_CLIENTS_MAX);
         // New clients share one bucket until those before them have full buckets again.
-        let (one, other) = (of(1 << 30, 500), of(2 << 30, 500));
+        let one = of(1 << 30, 500);
+        let other = of(2 << 30, 500);
         assert!(one.admits(1, at(500)) && !other.admits(1, at(500)));
         assert_eq!(known(), RATED_CLIENTS_MAX);
         assert!(of(2 << 30, 1500).admits(1, at(1500)));

@@ -36,7 +36,8 @@ const REQUEST_MS: u64 = 100;
 impl NodeGeneration {
     /// The generation that ended with this membership change, if any.
     pub(in crate::node) fn ended_by(change: &MemberChange) -> Option<Self> {
-        let (node, generation) = (change.node, change.generation);
+        let node = change.node;
+        let generation = change.generation;
         match change.what {
             MemberChangeKind::Down => Some(Self { node, generation }),
             // The node may have restarted before its failure was noticed.
@@ -312,7 +313,8 @@ impl FailoverRecovery {
     }
 
     fn request_writes(&mut self, now: Timestamp) {
-        let (router, cluster) = (&self.router, self.router.cluster());
+        let router = &self.router;
+        let cluster = self.router.cluster();
         let at = router.shared().elapsed();
         self.awaited.retain(|&(node, failed), awaited| {
             // A failed node that executes again was synced by all others, so no node will report
@@ -337,7 +339,9 @@ impl FailoverRecovery {
                 return;
             }
             let mut batch = OutgoingBatch::default();
-            let (walk, failed, since_ms) = (&mut pass.walk, pass.failed, pass.writes.since_ms);
+            let walk = &mut pass.walk;
+            let failed = pass.failed;
+            let since_ms = pass.writes.since_ms;
             pass.is_scanned =
                 !self.router.gather_recent_writes(walk, now, failed, since_ms, &mut batch);
             if !batch.is_empty() {

@@ -60,7 +60,8 @@ impl KeyListings {
         let has_room = self.0.len() < LISTINGS_MAX || self.0.contains_key(&from);
         if has_room {
             slots.sort_unstable();
-            let (walk, list) = (FullWalk::default(), KeyList::new());
+            let walk = FullWalk::default();
+            let list = KeyList::new();
             self.0.insert(from, KeyListing { number, slots, walk, list, reported_at: now });
         }
         has_room
@@ -136,7 +137,8 @@ mod tests {
     /// The other node gives up after [`LIST_MS`] without a message.
     #[test]
     fn progress_is_reported_regularly() {
-        let (router, mut listings) = (router(), KeyListings::default());
+        let router = router();
+        let mut listings = KeyListings::default();
         assert!(listings.begin(OTHER, 7, vec![0], Timestamp::from_unix_ms(START_MS)));
         let mut messages = |ms| -> Vec<(NodeId, u64, KeyListState)> {
             let answers = listings.step(&router, 1, Timestamp::from_unix_ms(START_MS + ms));

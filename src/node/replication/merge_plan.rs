@@ -70,7 +70,7 @@ impl MergePlan {
             let primary_has = first.is_some_and(|list| list.contains_key(&hash));
             let versions = lists.iter().filter_map(|(&node, list)| Some((*list.get(&hash)?, node)));
             if let Some((newest, from)) = versions.max() {
-                plan.add_key(lists, (hash, primary_has), (newest, from), [began, now]);
+                plan.add_key(lists, hash, primary_has, newest, from, [began, now]);
             }
         }
         plan
@@ -79,8 +79,10 @@ impl MergePlan {
     fn add_key(
         &mut self,
         lists: &BTreeMap<NodeId, KeyList>,
-        (hash, primary_has): (KeyHash, bool),
-        (newest, from): (KeyVersion, NodeId),
+        hash: KeyHash,
+        primary_has: bool,
+        newest: KeyVersion,
+        from: NodeId,
         [began, now]: [Timestamp; 2],
     ) {
         let [age_then_ms, age_ms] =
@@ -134,7 +136,8 @@ mod tests {
 
     #[test]
     fn older_copies_get_the_newest_version() {
-        let (old, new) = (aged(2 * TOMBSTONE_MS, false), aged(TOMBSTONE_MS + 1, false));
+        let old = aged(2 * TOMBSTONE_MS, false);
+        let new = aged(TOMBSTONE_MS + 1, false);
         assert_eq!(transfers(&[old, new]), [(2, 1)]);
         assert_eq!(transfers(&[new, old, old]), [(1, 2), (1, 3)]);
         assert_eq!(transfers(&[new, new]), []);
@@ -142,7 +145,8 @@ mod tests {
 
     #[test]
     fn a_delete_wins_and_is_not_sent_to_nodes_without_the_key() {
-        let (item, deleted) = (aged(30_000, false), aged(20_000, true));
+        let item = aged(30_000, false);
+        let deleted = aged(20_000, true);
         assert_eq!(transfers(&[item, deleted]), [(2, 1)]);
         // The first node lacks the key, so it needs neither the item nor the delete.
         assert_eq!(transfers(&[None, item, deleted]), [(3, 2)]);

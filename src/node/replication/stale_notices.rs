@@ -75,9 +75,10 @@ impl StaleNotices {
         if round.barrier.is_over(self.router.cluster()) {
             self.send_notices(&mut round, live);
         }
-        match round.slots.is_empty() {
-            true => self.notified_until = round.notifies_until,
-            false => self.round = Some(round),
+        if round.slots.is_empty() {
+            self.notified_until = round.notifies_until
+        } else {
+            self.round = Some(round)
         }
     }
 

@@ -116,7 +116,8 @@ impl SlotSync {
 
     /// Tells nodes that they are synced. Do not call it while this node may lack data itself.
     pub(in crate::node) fn notify_synced(&mut self, now: Timestamp) {
-        let (router, cluster) = (&self.router, self.router.cluster());
+        let router = &self.router;
+        let cluster = self.router.cluster();
         let floor = router.shared().store.flush_floor(now);
         self.to_notify.retain(|&node, &mut (announced, ring)| {
             let is_reachable = cluster.is_linked(node) && router.is_live(node);
@@ -182,7 +183,8 @@ mod tests {
         cluster.linked(&link);
         let router = Rc::new(Router::new(&shared, 0));
         let body = ReplicatedBody { flags: 0, cas: 9, lease: RecacheState::default(), value: b"v" };
-        let (version, expiry) = (Version(START_MS << 21), Expiry::Never);
+        let version = Version(START_MS << 21);
+        let expiry = Expiry::Never;
         let copied = ReplicatedItem { version, expiry, body: Some(body) };
         for number in 0..100 {
             let key = format!("key-{number}");

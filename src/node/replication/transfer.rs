@@ -162,7 +162,8 @@ impl SlotTransfer {
         if self.passes.len() >= PASSES_MAX {
             return;
         }
-        let (cluster, open_links) = (self.router.cluster(), &self.open_links);
+        let cluster = self.router.cluster();
+        let open_links = &self.open_links;
         let is_ready = |&(node, (_, since)): &(&NodeId, &(TransferScope, Timestamp))| {
             let is_link_pending =
                 open_links.contains_key(node) && !is_past(*since, BULK_LINK_MS, now);
@@ -246,12 +247,12 @@ impl SlotTransfer {
     /// Scans the next part of the memory, and gathers one message for each receiver.
     fn gather(&self, pass: &mut TransferPass, now: Timestamp, at: Duration) -> OutgoingBatch {
         let mut batch = OutgoingBatch::for_transfer();
-        let scan = (&mut pass.walk, pass.kind);
-        let is_over = !self.router.gather(scan, now, &pass.scopes, &mut batch);
+        let is_over = !self.router.gather(&mut pass.walk, pass.kind, now, &pass.scopes, &mut batch);
         match (pass.kind, is_over) {
             (RecordKind::Tombstones, false) => {}
             (RecordKind::Tombstones, true) => {
-                (pass.walk, pass.kind) = (FullWalk::default(), RecordKind::Items);
+                pass.walk = FullWalk::default();
+                pass.kind = RecordKind::Items;
             }
             (RecordKind::Items, _) => {
                 pass.is_scanned = is_over;

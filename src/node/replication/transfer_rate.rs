@@ -73,7 +73,8 @@ impl TransferRate {
         if self.limit == TransferLimit::Auto {
             self.set(SLOT_TRANSFER_BYTES_PER_S_INITIAL);
         }
-        (self.adapted_at, self.counts) = (at, wait_times.counts());
+        self.adapted_at = at;
+        self.counts = wait_times.counts();
     }
 
     /// Adapts the rate to the waiting times of clients. Call it regularly during a transfer.
@@ -87,13 +88,15 @@ impl TransferRate {
         }
         let counts = wait_times.counts();
         let recent = counts.since(&self.counts);
-        let (batches, slow) = (recent.total(), recent.longer_than(self.slow_us));
+        let batches = recent.total();
+        let slow = recent.longer_than(self.slow_us);
         if (1..BATCHES_MIN).contains(&batches)
             && elapsed < Duration::from_millis(SLOT_TRANSFER_ADJUST_MS_MAX)
         {
             return;
         }
-        (self.adapted_at, self.counts) = (at, counts);
+        self.adapted_at = at;
+        self.counts = counts;
         self.update_slow_us(wait_times, at, &counts);
         let bytes_per_s = self.bytes_per_s;
         self.set(match slow {
@@ -284,7 +287,8 @@ mod tests {
     #[test]
     fn the_rate_is_kept() {
         let mut rate = TransferRate::new(TransferLimit::BytesPerS(10_000_000));
-        let (mut at, mut sent) = (ms(5000), 0_u64);
+        let mut at = ms(5000);
+        let mut sent = 0_u64;
         while at < ms(6000) {
             while rate.wait(at).is_zero() {
                 rate.take(1000, at);

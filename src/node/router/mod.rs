@@ -167,7 +167,8 @@ impl Router {
         shared: Option<&SharedValue>,
         visit: impl FnOnce(Outcome, Option<&StoredItem<'_>>) -> R,
     ) -> R {
-        let (now, mut has_changed) = (self.now(), false);
+        let now = self.now();
+        let mut has_changed = false;
         let result =
             self.shared.store.apply_with_large_value(key, now, op, shared, |outcome, found| {
                 has_changed = op.has_changed(outcome);
@@ -198,7 +199,8 @@ impl Router {
         let mut hashes = [KeyHash(0); PREFETCH_MAX];
         let mut count = 0;
         for (place, hash) in hashes.iter_mut().zip(keys) {
-            (*place, count) = (hash, count + 1);
+            *place = hash;
+            count = count + 1;
         }
         if count > 1 {
             let local = self.partition_local(&mut hashes[..count]);
@@ -215,7 +217,8 @@ impl Router {
         if view.is_alone() {
             return hashes.len();
         }
-        let (table, me) = (view.read_table(), view.index_of(self.me()));
+        let table = view.read_table();
+        let me = view.index_of(self.me());
         let mut is_local = [false; PREFETCH_MAX];
         for (is_local, &hash) in is_local.iter_mut().zip(&*hashes) {
             *is_local = Some(table.owners(hash).primary()) == me;
@@ -308,7 +311,8 @@ impl Router {
         let mut reader = self.view.borrow_mut();
         let in_batch = reader.is_pinned();
         let may_reuse_time = only_reads && in_batch;
-        let (view, cluster) = (reader.view(), &self.shared.cluster);
+        let view = reader.view();
+        let cluster = &self.shared.cluster;
         let route = match view.primary(hash) {
             Some(node) if node != cluster.me => return Route::Primary(node),
             // Another node may have become primary. This node has to find out before it executes.
@@ -378,12 +382,14 @@ impl Router {
     /// partition.
     pub(in crate::node) fn ask_primary(
         &self,
-        (primary, hash): (NodeId, KeyHash),
+        primary: NodeId,
+        hash: KeyHash,
         protocol: Protocol,
         reads: bool,
         request: &[&[u8]],
     ) -> RequestRef {
-        let (mut batch, cluster) = (self.batch(), &self.shared.cluster);
+        let mut batch = self.batch();
+        let cluster = &self.shared.cluster;
         // While this node catches up, the others may not be marked as stale yet.
         if cluster.stale.has(primary, self.slot(hash)) || !self.executes(cluster.me) {
             let since_ms = cluster.in_sync_until_ms.load(Ordering::Relaxed);

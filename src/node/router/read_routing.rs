@@ -45,7 +45,8 @@ impl Router {
     /// The owner whose copy is nearest to this node.
     fn nearest(&self, hash: KeyHash) -> Option<NodeId> {
         let mut reader = self.view.borrow_mut();
-        let (view, cluster) = (reader.view(), &self.shared.cluster);
+        let view = reader.view();
+        let cluster = &self.shared.cluster;
         let is_held_back = cluster.held_back.has(view.slot(hash));
         let owners = read_candidates(cluster, view, hash, self.now());
         // The copy on this node may lack writes that are still to be recovered from other owners.
@@ -108,9 +109,10 @@ impl Router {
         let mut reader = self.view.borrow_mut();
         let view = reader.view();
         let owners = view.read_owners(hash);
-        let count = match self.shared.cluster.slots_missing_writes_here.has(view.slot(hash)) {
-            true => owners.iter().count(),
-            false => owners.iter().filter(|&owner| view.executes(owner)).count(),
+        let count = if self.shared.cluster.slots_missing_writes_here.has(view.slot(hash)) {
+            owners.iter().count()
+        } else {
+            owners.iter().filter(|&owner| view.executes(owner)).count()
         };
         count as u8
     }
@@ -127,10 +129,13 @@ impl Router {
     pub(in crate::node) fn start_read_repair(
         &self,
         slot: u32,
-        (newest_owner, newest_version): (NodeId, u64),
-        (stale_owner, stale_version): (NodeId, u64),
+        newest_owner: NodeId,
+        newest_version: u64,
+        stale_owner: NodeId,
+        stale_version: u64,
     ) {
-        let (now, cluster) = (self.now(), &self.shared.cluster);
+        let now = self.now();
+        let cluster = &self.shared.cluster;
         let written_ms = Version(newest_version).unix_ms();
         let is_young =
             written_ms + STALE_COPY_GRACE_MS > self.shared.store.version_time(now).unix_ms();
@@ -150,7 +155,8 @@ impl Router {
     /// unless both nodes own the slot.
     pub(in crate::node) fn mark_stale(&self, slot: u32, stale_owner: NodeId) {
         let mut reader = self.view.borrow_mut();
-        let (view, cluster) = (reader.view(), &self.shared.cluster);
+        let view = reader.view();
+        let cluster = &self.shared.cluster;
         let Some(owners) = view.readers_of_slot(slot) else { return };
         let owns = |node| owners.iter().any(|owner| view.node(owner) == node);
         if stale_owner != cluster.me && owns(cluster.me) && owns(stale_owner) {
@@ -175,7 +181,8 @@ fn read_candidates<'a>(
     let zone = view.index_of(cluster.me).map(|me| view.zone(me));
     let owners = view.read_owners(hash).into_iter().filter(|&owner| view.executes(owner));
     owners.filter_map(move |owner| {
-        let (node, is_in_zone) = (view.node(owner), zone == Some(view.zone(owner)));
+        let node = view.node(owner);
+        let is_in_zone = zone == Some(view.zone(owner));
         let candidate = ReadCandidate {
             node,
             is_local: node == cluster.me,
@@ -187,7 +194,8 @@ fn read_candidates<'a>(
             return cluster.may_execute(now).then_some(candidate);
         }
         let peer = cluster.peer(node).filter(|peer| peer.is_linked())?;
-        let (is_silent, round_trip) = (peer.is_silent(now), peer.round_trip());
+        let is_silent = peer.is_silent(now);
+        let round_trip = peer.round_trip();
         Some(ReadCandidate { is_unresponsive: is_silent, round_trip, ..candidate })
     })
 }

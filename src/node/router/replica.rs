@@ -14,7 +14,8 @@ impl Router {
     /// slots. Returns whether the walk has more to visit.
     pub(in crate::node) fn gather(
         &self,
-        (walk, kind): (&mut FullWalk, RecordKind),
+        walk: &mut FullWalk,
+        kind: RecordKind,
         now: Timestamp,
         receivers: &BTreeMap<NodeId, TransferScope>,
         batch: &mut OutgoingBatch,
@@ -54,7 +55,8 @@ impl Router {
     ) -> bool {
         let mut reader = self.view.borrow_mut();
         let view = reader.view();
-        let (me, dead) = (self.me(), view.index_of(dead));
+        let me = self.me();
+        let dead = view.index_of(dead);
         let is_other = |&owner: &u16| view.keeps_copies(owner) && view.node(owner) != me;
         self.shared.store.walk_all(walk, now, |key, found| {
             if found.meta().version.unix_ms() >= since_ms {
@@ -122,9 +124,12 @@ impl Router {
         drop(reader);
         let accepts = is_receiver || !self.is_up_to_date(now);
         let store = &self.shared.store;
-        let outcome = accepts.then(|| match sender_catching_up {
-            true => store.merge_keeping_expiry(key, now, copied),
-            false => store.merge(key, now, copied),
+        let outcome = accepts.then(|| {
+            if sender_catching_up {
+                store.merge_keeping_expiry(key, now, copied)
+            } else {
+                store.merge(key, now, copied)
+            }
         });
         self.announce_change(key, accepts, now);
         outcome

@@ -28,7 +28,8 @@ impl Router {
             SampledOp::Store(len) => Some(len as u64),
             _ => self.shared.store.peek(key, now, |found| found.value_len() as u64),
         };
-        let (HashedKey { key, hash }, reads) = (key, matches!(op, SampledOp::Read));
+        let HashedKey { key, hash } = key;
+        let reads = matches!(op, SampledOp::Read);
         let delimiter = self.shared.settings.prefix_delimiter;
         let sample = RequestSample { hash, key: key.bytes(), value_len, reads };
         self.shared.hot_keys[self.worker].add(sample, delimiter, now);

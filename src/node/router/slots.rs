@@ -14,7 +14,8 @@ impl Router {
     /// removed, so other nodes must not rely on them.
     pub(in crate::node) fn digests(&self, slots: impl Iterator<Item = u32>) -> Vec<u64> {
         let mut reader = self.view.borrow_mut();
-        let (view, me) = (reader.view(), self.me());
+        let view = reader.view();
+        let me = self.me();
         let receives = |slot| view.receives_slot_writes(slot, me);
         slots.map(|slot| self.digest(slot).filter(|_| receives(slot)).unwrap_or_default()).collect()
     }

@@ -74,7 +74,8 @@ mod tests {
         let shared = node_of(&[ME], &clock_ms);
         let router = Rc::new(Router::new(&shared, 0));
         shared.cluster.tick(shared.now());
-        let (first, second) = (KeyHash(1), KeyHash(2));
+        let first = KeyHash(1);
+        let second = KeyHash(2);
         let guard = Router::begin_batch(&router);
         assert_eq!(router.route(first, true), Route::Local);
         // The node stalls for so long that other nodes may declare it down.

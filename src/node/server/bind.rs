@@ -140,9 +140,10 @@ fn bind_one(
         }
     };
     let backlog = config.settings.backlog;
-    let listener = match config.warm_file.is_some() && config.cluster.is_some() {
-        true => Listener::bind(address, backlog, tls),
-        false => Listener::tcp(address, backlog, tls),
+    let listener = if config.warm_file.is_some() && config.cluster.is_some() {
+        Listener::bind(address, backlog, tls)
+    } else {
+        Listener::tcp(address, backlog, tls)
     };
     listener.map_err(|error| bind_error(address, error))
 }

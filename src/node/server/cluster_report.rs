@@ -89,14 +89,16 @@ impl NodeStatus {
         let copies = self.shared.settings.layout.copies;
         let slots = SlotSummary::of(view, copies);
         let clocks = cluster.wall_clocks.ahead_ms(cluster.me);
-        let (mut lists, mut transfers) = (Vec::new(), Vec::new());
+        let mut lists = Vec::new();
+        let mut transfers = Vec::new();
         let ring = ring_report(&overview, &slots);
         for (&node, member) in &mut members {
             let owned = view.index_of(node).map(|index| slots.owned[usize::from(index)]);
             let (primary, all) = owned.unwrap_or_default();
             let share =
                 |owned: u32| ring.as_ref().map(|ring| f64::from(owned) / ring.slots.max(1) as f64);
-            (member.primary_share, member.copies_share) = (share(primary), share(all));
+            member.primary_share = share(primary);
+            member.copies_share = share(all);
             member.clock_ahead_s = clocks.get(&node).map(|&ahead_ms| ahead_ms as f64 / 1000.0);
             if let Some(answer) = answers.remove(&node).flatten() {
                 member.report = Some(answer.report);
@@ -142,10 +144,8 @@ impl NodeStatus {
                 let nodes: Vec<NodeId> = owners.iter().map(|&(owner, _)| owner).collect();
                 let items = cluster.inspect(&nodes, Some(key), now).await;
                 let items = items.iter().zip(&owners).map(|(item, &(owner, is_primary))| {
-                    let item = match owner == cluster.me {
-                        true => Ok(own()),
-                        false => answer_of(item.as_deref()),
-                    };
+                    let item =
+                        if owner == cluster.me { Ok(own()) } else { answer_of(item.as_deref()) };
                     copy(overview.name(owner), is_primary, item)
                 });
                 items.collect()
@@ -214,7 +214,8 @@ fn ring_report(overview: &Arc<ClusterOverview>, slots: &SlotSummary) -> Option<R
 /// The address for clients, made from the host name, address and port in memcached's format.
 fn client_address(advertised: &str) -> Option<String> {
     let mut parts = advertised.split('|');
-    let (host, port) = (parts.next()?, parts.next_back()?);
+    let host = parts.next()?;
+    let port = parts.next_back()?;
     Some(if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") })
 }
 

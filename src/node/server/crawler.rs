@@ -32,7 +32,8 @@ impl CrawlerThread {
     pub(in crate::node) fn start(shared: Arc<Shared>) -> io::Result<Self> {
         let (stop, stop_signal) = mpsc::channel();
         let run = move || {
-            let (pause, mut rounds) = (Duration::from_secs(1) / ROUNDS_PER_S, 0);
+            let pause = Duration::from_secs(1) / ROUNDS_PER_S;
+            let mut rounds = 0;
             let mut announced = Version::default();
             while let Err(RecvTimeoutError::Timeout) = stop_signal.recv_timeout(pause) {
                 let now = shared.now();

@@ -247,15 +247,22 @@ impl Running {
         if let Some(peers) = &certificates {
             peers.warn_of_expiry();
         }
-        let certificates = (tls.clone(), certificates);
-        let node = (&bound, cluster);
-        let shared =
-            sessions::shared(store, view, settings, &server, certificates, node, config.log);
+        let shared = Shared::new(store, view, settings, Box::new(now));
+        let shared = sessions::shared(
+            shared,
+            &server,
+            tls.clone(),
+            certificates,
+            &bound,
+            cluster,
+            config.log,
+        );
         let crawler = CrawlerThread::start(Arc::clone(&shared)).map_err(StartError::Thread)?;
         let (mut control, lanes) = match config.cluster.zip(peers) {
             None => (None, Vec::new()),
             Some((cluster, socket)) => {
-                let (listen, client) = (cluster.listen, bound.announced(cluster.host));
+                let listen = cluster.listen;
+                let client = bound.announced(cluster.host);
                 let control = ControlThread::open(cluster, config.node, client, socket, &shared);
                 let (control, lanes) =
                     control.map_err(|error| StartError::PeerAddress(listen, error))?;
@@ -436,9 +443,10 @@ fn memory(
     let loaded = WarmRestart::begin(file, layout, config.cluster.as_ref(), now(), empty);
     let LoadedMemory { store, read, summary: message, is_refused } =
         loaded.map_err(|error| StartError::WarmFile(path, error))?;
-    match is_refused {
-        true => warn!("{message}"),
-        false => info!("{message}"),
+    if is_refused {
+        warn!("{message}")
+    } else {
+        info!("{message}")
     }
     Ok((store, read))
 }

@@ -90,8 +90,8 @@ impl NodeStatus {
         }
         match state {
             NodeState::Joining | NodeState::Synced => {
-                let (waits_for, troubles) =
-                    (overview.waits_for.clone(), overview.join_troubles.clone());
+                let waits_for = overview.waits_for.clone();
+                let troubles = overview.join_troubles.clone();
                 reasons.push(NotReady::Joining { waits_for, troubles });
             }
             // The node has stepped down, and has yet to announce that it joins.

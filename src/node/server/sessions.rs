@@ -3,19 +3,15 @@
 use super::bind::BoundListeners;
 use crate::net::peers::{Lane, PeerCertificates};
 use crate::net::{ConnectionRecord, HandlerFactory, ServerHandle, Stop, Tls};
-use crate::node::clock::now;
 use crate::node::observe::connections::ConnectionLines;
 use crate::node::observe::log::Log;
 use crate::node::peer_server::lane;
 use crate::node::peers::reply_memory::ReplyMemory;
 use crate::node::router::Router;
 use crate::node::session::Session;
-use crate::node::settings::Settings;
 use crate::node::settings::write_ack::WriteAck;
 use crate::node::shared::{RefreshCertificates, Shared, ShutdownMode};
-use crate::node::shared_view::SharedView;
 use crate::ring::NodeId;
-use crate::store::Store;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -49,7 +45,9 @@ impl HandlerFactory for SessionFactory {
     }
 
     fn background_task(&mut self) -> Pin<Box<dyn Future<Output = ()>>> {
-        let (lane, shared, worker) = (self.lane.take(), Arc::clone(&self.shared), self.worker);
+        let lane = self.lane.take();
+        let shared = Arc::clone(&self.shared);
+        let worker = self.worker;
         Box::pin(async move {
             let Some(lane) = lane else { return };
             // The sender is dropped if the node ends before another node joins it.
@@ -60,17 +58,16 @@ impl HandlerFactory for SessionFactory {
     }
 }
 
-/// Creates the state that all sessions share.
+/// Connects the state that all sessions share to the listeners, the certificates and the log.
 pub(in crate::node) fn shared(
-    store: Store,
-    view: SharedView,
-    settings: Settings,
+    mut shared: Shared,
     server: &ServerHandle,
-    (tls, certificates): (Option<Arc<Tls>>, Option<Arc<PeerCertificates>>),
-    (bound, cluster): (&BoundListeners, Option<(NodeId, WriteAck)>),
+    tls: Option<Arc<Tls>>,
+    certificates: Option<Arc<PeerCertificates>>,
+    bound: &BoundListeners,
+    cluster: Option<(NodeId, WriteAck)>,
     log: Option<Arc<Log>>,
 ) -> Arc<Shared> {
-    let mut shared = Shared::new(store, view, settings, Box::new(now));
     if let Some((me, write_ack)) = cluster {
         shared = shared.joinable(me, write_ack);
     }

@@ -25,7 +25,7 @@ impl Session {
     ) -> RequestStep {
         match *admin {
             AdminCommand::FlushAll { delay, noreply } => {
-                return self.flush_all((delay, noreply), used, out);
+                return self.flush_all(delay, noreply, used, out);
             }
             AdminCommand::Version => {
                 let line = [b"VERSION ", VERSION.as_bytes(), reply::CRLF].concat();

@@ -37,7 +37,7 @@ impl Session {
         }
         let Some(body) = input.get(used..used + len) else { return RequestStep::Partial };
         match credentials(body) {
-            Some(credentials) => self.log_in(credentials, None, used + len, out),
+            Some((name, password)) => self.log_in(name, password, None, used + len, out),
             None => {
                 self.refuse_credentials(out);
                 RequestStep::Done(used + len)
@@ -62,7 +62,7 @@ impl Session {
         let mut parts = value.splitn(3, |&byte| byte == 0).skip(1);
         match (request.key, parts.next(), parts.next()) {
             (b"PLAIN", Some(name), Some(password)) => {
-                self.log_in((name, password), Some(request.header), used, out)
+                self.log_in(name, password, Some(request.header), used, out)
             }
             _ => {
                 self.finish_login(None, Some(request.header), out);
@@ -75,7 +75,8 @@ impl Session {
     /// input. A binary one has a header.
     fn log_in(
         &mut self,
-        (name, password): (&[u8], &[u8]),
+        name: &[u8],
+        password: &[u8],
         header: Option<Header>,
         used: usize,
         out: &mut Output,
@@ -129,7 +130,8 @@ impl Session {
 
     /// Logs a failed login, for each machine once in a while: names can be guesses.
     fn log_failed_login(&self, name: &[u8]) {
-        let (shared, name) = (self.shared(), String::from_utf8_lossy(name));
+        let shared = self.shared();
+        let name = String::from_utf8_lossy(name);
         if let Some(client) = shared.denials.find("login", self.client_address(), shared.now()) {
             let name = name.escape_debug();
             warn!("login by {client} as user {name} failed: wrong name or password");

@@ -95,7 +95,8 @@ impl Session {
         out: &mut Output,
     ) -> RequestStep {
         let header: &Header = &request.header;
-        let (used, len) = (header.head_len(), request.value_len);
+        let used = header.head_len();
+        let len = request.value_len;
         if self.shared().settings.users.is_none() {
             reply::status(out.bytes(), header, Status::Unknown);
             self.skip_bytes = len;

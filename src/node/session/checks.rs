@@ -36,8 +36,8 @@ impl Session {
         self.checks.as_ref()?;
         match &request.command {
             ItemCommand::Text(command) => {
-                let parsed = (Some(command), Some(request.key().key));
-                self.check_line(parsed, request.input(), request.head_len, out)
+                let key = Some(request.key().key);
+                self.check_line(Some(command), key, request.input(), request.head_len, out)
             }
             ItemCommand::Binary(request) => self.check_binary(request, out),
         }
@@ -47,7 +47,8 @@ impl Session {
     /// has a command, and a request for one item a key.
     pub(super) fn check_line(
         &mut self,
-        (parsed, key): (Option<&Command<'_>>, Option<Key<'_>>),
+        parsed: Option<&Command<'_>>,
+        key: Option<Key<'_>>,
         input: &[u8],
         used: usize,
         out: &mut Output,
@@ -68,7 +69,8 @@ impl Session {
         {
             return Some(self.authenticate_line(line, input, used, out));
         }
-        let (denial, command) = (denial?, parsed?);
+        let denial = denial?;
+        let command = parsed?;
         let name = line.split(|&byte| byte == b' ').next().unwrap_or_default();
         self.note_denial(&String::from_utf8_lossy(name), denial);
         let is_logged_in = !self.login()?.user()?.is_default;

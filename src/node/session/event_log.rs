@@ -19,10 +19,12 @@ impl Shared {
                 trace!("client {} connected from {}", connection.id, connection.peer);
             }
             ConnectionEvent::Closed(connection, reason) => {
-                let (id, peer) = (connection.id, &connection.peer);
-                match reason.is_kick() {
-                    true => debug!("client {id} from {peer} closed: {reason}"),
-                    false => trace!("client {id} from {peer} closed: {reason}"),
+                let id = connection.id;
+                let peer = &connection.peer;
+                if reason.is_kick() {
+                    debug!("client {id} from {peer} closed: {reason}")
+                } else {
+                    trace!("client {id} from {peer} closed: {reason}")
                 }
             }
             ConnectionEvent::OverLimit(peer) => {
@@ -46,7 +48,8 @@ impl Shared {
                 notify(format_args!("type=conn_new {}", ConnectionName(connection)));
             }
             ConnectionEvent::Closed(connection, reason) => {
-                let (address, client) = (RemoteAddress(connection), connection.id);
+                let address = RemoteAddress(connection);
+                let client = connection.id;
                 notify(format_args!("type=conn_close {address} reason={reason} cfd={client}"));
             }
             ConnectionEvent::OverLimit(_) | ConnectionEvent::Shortage(_) => {}

@@ -15,7 +15,8 @@ use tracing::warn;
 impl Session {
     pub(super) fn flush_all(
         &mut self,
-        (delay, noreply): (Option<i32>, bool),
+        delay: Option<i32>,
+        noreply: bool,
         used: usize,
         out: &mut Output,
     ) -> RequestStep {

@@ -28,7 +28,8 @@ impl Session {
         body: &[u8],
         out: &mut Output,
     ) -> bool {
-        let (hash, never_writes) = (request.hash, request.never_writes());
+        let hash = request.hash;
+        let never_writes = request.never_writes();
         let mut kind = self.kind(request.reads(), CountedRequest::of(&request.command));
         let mut route = self.route(hash, kind, never_writes);
         if route == Route::LocalReplica {
@@ -41,7 +42,7 @@ impl Session {
             route = self.route(hash, kind, never_writes);
         }
         if route != Route::Local {
-            self.forward((route, hash), (request.protocol(), kind), &[request.head(), body], out);
+            self.forward(route, hash, request.protocol(), kind, &[request.head(), body], out);
         }
         route != Route::Local
     }
@@ -82,7 +83,7 @@ impl Session {
         };
         let seconds = read.touch.map(|seconds| format!("{seconds} ")).unwrap_or_default();
         let line = [name, seconds.as_bytes(), key.bytes(), reply::CRLF];
-        self.forward((route, key.hash), (Protocol::Text, kind), &line, out);
+        self.forward(route, key.hash, Protocol::Text, kind, &line, out);
         true
     }
 
@@ -92,13 +93,14 @@ impl Session {
         if self.router.refuses_writes() {
             return true;
         }
-        let (route, hash) = (self.router.route(key.hash, false), key.hash);
+        let route = self.router.route(key.hash, false);
+        let hash = key.hash;
         if route == Route::Local {
             return false;
         }
         // Only the binary protocol can name every key.
         let request = [&binary::quiet_delete(key.key), key.bytes()];
-        self.forward((route, hash), (Protocol::Binary, RequestKind::SILENT_WRITE), &request, out);
+        self.forward(route, hash, Protocol::Binary, RequestKind::SILENT_WRITE, &request, out);
         true
     }
 
@@ -130,19 +132,21 @@ impl Session {
     /// Sends a request on its route, or answers that no node will execute it.
     fn forward(
         &mut self,
-        (route, hash): (Route, KeyHash),
-        (protocol, kind): (Protocol, RequestKind),
+        route: Route,
+        hash: KeyHash,
+        protocol: Protocol,
+        kind: RequestKind,
         bytes: &[&[u8]],
         out: &mut Output,
     ) {
         let counted = kind.counted;
-        if let Some(failed) = self.immediate_error((route, hash), (protocol, kind), bytes) {
+        if let Some(failed) = self.immediate_error(route, hash, protocol, kind, bytes) {
             return self.answer_failure(failed, counted, out);
         }
         let info = self.request_info(counted, protocol, bytes);
         let from = out.bytes().len();
         let bypass = match route {
-            Route::Primary(node) => self.bypass_primary((node, hash), (protocol, kind), bytes),
+            Route::Primary(node) => self.bypass_primary(node, hash, protocol, kind, bytes),
             _ => None,
         };
         let retry = || Retry::new(protocol, bytes.concat(), kind);
@@ -151,8 +155,7 @@ impl Session {
         }
         let state = match route {
             Route::Primary(node) => bypass.unwrap_or_else(|| {
-                let node = (node, hash);
-                let at = self.router.ask_primary(node, protocol, kind.reads, bytes);
+                let at = self.router.ask_primary(node, hash, protocol, kind.reads, bytes);
                 ReplyState::Forwarded(at, kind)
             }),
             Route::RemoteReplica(node) => {
@@ -176,8 +179,10 @@ impl Session {
     /// The end of a request for a key that no node will answer for.
     pub(super) fn immediate_error(
         &self,
-        (route, hash): (Route, KeyHash),
-        (protocol, kind): (Protocol, RequestKind),
+        route: Route,
+        hash: KeyHash,
+        protocol: Protocol,
+        kind: RequestKind,
         bytes: &[&[u8]],
     ) -> Option<ReplyState> {
         let reason = match route {
@@ -191,15 +196,17 @@ impl Session {
             _ => return None,
         };
         // A reply depends at most on the head, which is the first piece. A value may be large.
-        Some(ReplyState::failed(reason, (protocol, bytes[0]), kind))
+        Some(ReplyState::failed(reason, protocol, bytes[0], kind))
     }
 
     /// Sends a read to the other owners because the primary did not answer the last reads. Returns
     /// none if the read has to go to the primary anyway.
     fn bypass_primary(
         &self,
-        (primary, hash): (NodeId, KeyHash),
-        (protocol, kind): (Protocol, RequestKind),
+        primary: NodeId,
+        hash: KeyHash,
+        protocol: Protocol,
+        kind: RequestKind,
         bytes: &[&[u8]],
     ) -> Option<ReplyState> {
         let router = &self.router;
@@ -233,7 +240,8 @@ impl Session {
                 Some(it) => unacknowledged_quiet(self.protocol.unwrap_or(Protocol::Text), it),
                 None => Vec::new(),
             };
-            let (text, partial_reply) = (None, request.is_none());
+            let text = None;
+            let partial_reply = request.is_none();
             let write = AwaitedAcks { text, failed, calls, required_acks, partial_reply };
             let state = ReplyState::AwaitingAcks(write);
             self.pending().push(PendingReply::new(from, to, state));

@@ -96,9 +96,10 @@ impl Session {
                 let outcome = ReplyOutcome::of(protocol, reply.text());
                 if is_forwarded && outcome == ReplyOutcome::Failed {
                     // The primary may see fewer nodes than this one.
-                    match reply.text() == reply::TOO_FEW_NODES {
-                        true => self.counters().writes_refused.add(1),
-                        false => self.counters().requests_invalid.add(1),
+                    if reply.text() == reply::TOO_FEW_NODES {
+                        self.counters().writes_refused.add(1)
+                    } else {
+                        self.counters().requests_invalid.add(1)
                     }
                 }
                 outcome
@@ -147,7 +148,8 @@ impl Session {
 
     /// Counts a request that was not executed here at once, by the outcome that its reply shows.
     fn count_forwarded(&self, counted: CountedRequest, result: ReplyOutcome) {
-        let (counters, accounting) = (self.counters(), self.accounting());
+        let counters = self.counters();
+        let accounting = self.accounting();
         match counted {
             CountedRequest::Nothing => {}
             CountedRequest::Write { compares } => match result {
@@ -196,7 +198,8 @@ impl Session {
     /// Reports a forwarded request to watchers and prefix counts.
     #[cold]
     fn report_forwarded(&self, info: &RequestInfo, protocol: Protocol, reply: &[u8]) {
-        let (result, key) = (ReplyOutcome::of(protocol, reply), info.key());
+        let result = ReplyOutcome::of(protocol, reply);
+        let key = info.key();
         let accounting = self.accounting();
         let len = (result == ReplyOutcome::Done).then(|| value_len(protocol, reply));
         match info.counted {
@@ -269,7 +272,8 @@ mod tests {
             let counted = CountedRequest::of_command(&text::parse(request.as_bytes()).unwrap());
             let kind = RequestKind { counted, ..RequestKind::WRITE };
             // The reply is empty if the client wanted none.
-            let (reason, text) = (FailureReason::TimedOut, Vec::new());
+            let reason = FailureReason::TimedOut;
+            let text = Vec::new();
             let state = ReplyState::Failed { reason, as_miss: kind.fails_as_miss(), text };
             let reply = PendingReply { counted, ..PendingReply::new(0, 0, state) };
             session.count_settled(&mut [reply]);

@@ -60,10 +60,6 @@ pub(super) struct Retry {
 }
 
 impl Retry {
-    pub(super) fn request(&self) -> (Protocol, &[u8]) {
-        (self.protocol, &self.bytes)
-    }
-
     /// Creates a retry of a request, with all flags off.
     pub(super) fn new(protocol: Protocol, bytes: Vec<u8>, kind: RequestKind) -> Self {
         Self {

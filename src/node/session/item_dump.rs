@@ -44,7 +44,8 @@ impl ItemDump {
         from: Option<WalkPosition>,
         permit: OwnedSemaphorePermit,
     ) -> Self {
-        let (items_left, bytes_left) = (usize::MAX, usize::MAX);
+        let items_left = usize::MAX;
+        let bytes_left = usize::MAX;
         Self { _permit: Some(permit), form, from, items_left, bytes_left }
     }
 
@@ -52,7 +53,8 @@ impl ItemDump {
     pub(super) fn cachedump(limit: u32) -> Self {
         let items_left = if limit == 0 { usize::MAX } else { limit as usize };
         let from = Some(WalkPosition::default());
-        let (form, bytes_left) = (DumpFormat::Cachedump, CACHEDUMP_BYTES_MAX);
+        let form = DumpFormat::Cachedump;
+        let bytes_left = CACHEDUMP_BYTES_MAX;
         Self { _permit: None, form, from, items_left, bytes_left }
     }
 
@@ -113,13 +115,17 @@ fn cachedump_line(out: &mut Vec<u8>, key: Key<'_>, found: &StoredItem<'_>) {
 }
 
 fn metadump_line(out: &mut Vec<u8>, key: Key<'_>, found: &StoredItem<'_>) {
-    let (meta, key, size) = (found.meta(), UriEncoded(key.bytes()), found.memory());
+    let meta = found.meta();
+    let key = UriEncoded(key.bytes());
+    let size = found.memory();
     let exp = match meta.expiry {
         Expiry::Never => -1,
         Expiry::At(second) => i64::from(second),
     };
     let fetched = if meta.fetched { "yes" } else { "no" };
-    let (accessed, cas, flags) = (meta.accessed_s, meta.cas, meta.flags);
+    let accessed = meta.accessed_s;
+    let cas = meta.cas;
+    let flags = meta.flags;
     // Writing to memory does not fail.
     let _ = writeln!(
         out,
@@ -129,10 +135,7 @@ fn metadump_line(out: &mut Vec<u8>, key: Key<'_>, found: &StoredItem<'_>) {
 }
 
 fn mgdump_line(out: &mut Vec<u8>, key: Key<'_>) {
-    let encoded = match KeyText::is_plain(key.bytes()) {
-        true => None,
-        false => KeyText::encode(key.bytes()),
-    };
+    let encoded = if KeyText::is_plain(key.bytes()) { None } else { KeyText::encode(key.bytes()) };
     out.extend_from_slice(b"mg ");
     match encoded {
         None => out.extend_from_slice(key.bytes()),

@@ -50,9 +50,10 @@ impl Session {
         out: &mut Output,
     ) -> RequestStep {
         if !self.shared().settings.dump_enabled {
-            let text: &[u8] = match form == DumpFormat::Mgdump {
-                true => b"ERROR mgdump not allowed\r\n",
-                false => b"ERROR metadump not allowed\r\n",
+            let text: &[u8] = if form == DumpFormat::Mgdump {
+                b"ERROR mgdump not allowed\r\n"
+            } else {
+                b"ERROR metadump not allowed\r\n"
             };
             answer(false, text, out);
             return RequestStep::Done(used);

@@ -105,7 +105,8 @@ impl ConnectionHandler for Session {
         let refused = self.skip_bytes.min(input.len());
         let is_clustered = self.router.is_clustered();
         self.is_clustered = is_clustered;
-        let (mut used, mut parsed) = (0, ParsedRequests::default());
+        let mut used = 0;
+        let mut parsed = ParsedRequests::default();
         let next = loop {
             if out.len() >= OUTPUT_BYTES_HIGH || is_clustered && self.is_outgoing_full() {
                 break Next::Write;
@@ -155,7 +156,9 @@ impl ConnectionHandler for Session {
         self.router.check_age();
         let start = self.router.start_batch();
         self.is_clustered = self.router.is_clustered();
-        let (from, before, body_len) = (out.bytes().len(), out.len(), body.len());
+        let from = out.bytes().len();
+        let before = out.len();
+        let body_len = body.len();
         let head = self.take_large_value(body, out);
         let mut next = Next::Read;
         if self.is_clustered {

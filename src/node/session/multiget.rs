@@ -61,13 +61,16 @@ impl Session {
         out: &mut Output,
     ) -> Option<usize> {
         self.router.prefetch(keys.iter().map(|(key, _)| key.hash));
-        let (mut hits, mut misses, is_clustered) = (0, 0, self.is_clustered);
+        let mut hits = 0;
+        let mut misses = 0;
+        let is_clustered = self.is_clustered;
         let last = keys.iter().find(|&&(key, _)| {
             if !(is_clustered && self.try_forward_read(key, read, out)) {
                 let from = out.bytes().len();
-                match self.executor(ExecuteAs::Primary).read_one(key, read, out) {
-                    true => hits += 1,
-                    false => misses += 1,
+                if self.executor(ExecuteAs::Primary).read_one(key, read, out) {
+                    hits += 1
+                } else {
+                    misses += 1
                 }
                 if is_clustered {
                     self.end_request(None, from, out);

@@ -24,9 +24,10 @@ impl Session {
         let mut read = MultiOwnerRead::new(self.router.slot(hash), quorum, true, retry);
         // If this node is among the owners, it is the first, so a failure here means that no other
         // node has been asked.
-        match self.send_reads(&owners, ExecuteAs::ReplicaRead, &mut read) {
-            true => ReplyState::Quorum(Box::new(read)),
-            false => ReplyState::Retry(Box::new(read.retry)),
+        if self.send_reads(&owners, ExecuteAs::ReplicaRead, &mut read) {
+            ReplyState::Quorum(Box::new(read))
+        } else {
+            ReplyState::Retry(Box::new(read.retry))
         }
     }
 
@@ -63,7 +64,8 @@ impl Session {
     /// Asks the given owners, of which `answers` have to answer.
     fn ask_some(&self, hash: KeyHash, owners: &[NodeId], answers: u8, retry: &Retry) -> ReplyState {
         let unreachable = owners.iter().filter(|&&owner| self.router.is_unreachable(owner));
-        let (asked, unreachable) = (owners.len() as u8, unreachable.count() as u8);
+        let asked = owners.len() as u8;
+        let unreachable = unreachable.count() as u8;
         let quorum = ReadQuorum::new(self.router.write_ack(), answers, asked, unreachable);
         self.counters().reads_hedged.add(u64::from(!retry.too_few_answers));
         let slot = self.router.slot(hash);
@@ -75,7 +77,8 @@ impl Session {
     /// Asks each of these owners, and adds their calls to the quorum read. Returns false if a
     /// majority is needed and this node, one of the owners, cannot answer.
     fn send_reads(&self, owners: &[NodeId], role: ExecuteAs, read: &mut MultiOwnerRead) -> bool {
-        let (protocol, reads) = (read.retry.protocol, read.retry.kind.reads);
+        let protocol = read.retry.protocol;
+        let reads = read.retry.kind.reads;
         for &owner in owners {
             let bytes = &read.retry.bytes;
             if !self.router.is_me(owner) {

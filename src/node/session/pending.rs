@@ -103,8 +103,12 @@ impl PendingBatch {
     pub(super) fn fail_backlog(&mut self) {
         for reply in &mut self.replies {
             if let ReplyState::Retry(retry) = &reply.state {
-                reply.state =
-                    ReplyState::failed(FailureReason::NoMemory, retry.request(), retry.kind);
+                reply.state = ReplyState::failed(
+                    FailureReason::NoMemory,
+                    retry.protocol,
+                    &retry.bytes,
+                    retry.kind,
+                );
             }
         }
     }
@@ -127,15 +131,16 @@ impl PendingBatch {
     pub(super) fn settle(&mut self, protocol: Protocol, router: &Router) {
         let is_timed_out = self.is_timed_out(router.now());
         let rounds = self.rounds.iter().enumerate();
-        let rounds: SmallVec<[RoundProgress<'_>; 1]> =
-            rounds.map(|round| RoundProgress::of(round, &self.replies, router)).collect();
+        let rounds: SmallVec<[RoundProgress<'_>; 1]> = rounds
+            .map(|(round, sent)| RoundProgress::of(round, sent, &self.replies, router))
+            .collect();
         if let Some(answered) = rounds.iter().filter_map(RoundProgress::answered_before_limit).max()
         {
             self.backlog.max_retries = answered.max(1);
         }
-        let answered = (protocol, &self.out.bytes()[..]);
+        let answered = &self.out.bytes()[..];
         for reply in self.replies.iter_mut().filter(|reply| !reply.is_settled()) {
-            reply.settle(&rounds, answered, is_timed_out, router);
+            reply.settle(&rounds, protocol, answered, is_timed_out, router);
         }
     }
 
@@ -182,7 +187,8 @@ impl PendingBatch {
         let rest = self.out.split_off(from);
         let ready: Vec<_> = self.replies.drain(..first).collect();
         for reply in &mut self.replies {
-            (reply.from, reply.to) = (reply.from - from, reply.to - from);
+            reply.from = reply.from - from;
+            reply.to = reply.to - from;
         }
         put_in(std::mem::replace(&mut self.out, rest), &ready, out);
         true
@@ -213,11 +219,7 @@ pub(super) enum CallProgress {
 
 impl<'a> RoundProgress<'a> {
     /// Takes the answers to the requests of a round. `replies` are those of the whole batch.
-    fn of(
-        (round, sent): (usize, &'a SentBatch),
-        replies: &[PendingReply],
-        router: &Router,
-    ) -> Self {
+    fn of(round: usize, sent: &'a SentBatch, replies: &[PendingReply], router: &Router) -> Self {
         let due = sent.completion.take_alarm();
         // A read with one answer still waits for the other: it may be newer.
         let lacks_answer = |number| {
@@ -231,14 +233,17 @@ impl<'a> RoundProgress<'a> {
                     lacks_answer(number) && router.check_read_timeout(call.to, sent.at, due)
                 })
         };
-        let progress = |(number, call): (u16, &OutgoingCall)| match call.has_requests() {
-            true => match sent.completion.take(number) {
-                Some(outcome) => CallProgress::Ended(outcome),
-                None if is_late(number, call) => CallProgress::Late,
-                None => CallProgress::Open,
-            },
-            // The outcomes of copies are counted by `Completion::is_met`.
-            false => CallProgress::Open,
+        let progress = |(number, call): (u16, &OutgoingCall)| {
+            if call.has_requests() {
+                match sent.completion.take(number) {
+                    Some(outcome) => CallProgress::Ended(outcome),
+                    None if is_late(number, call) => CallProgress::Late,
+                    None => CallProgress::Open,
+                }
+            } else {
+                // The outcomes of copies are counted by `Completion::is_met`.
+                CallProgress::Open
+            }
         };
         Self { sent, calls: (0..).zip(&sent.calls).map(progress).collect() }
     }

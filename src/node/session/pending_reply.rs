@@ -90,7 +90,8 @@ impl ReplyState {
     /// The end of a request that failed for this reason.
     pub(super) fn failed(
         reason: FailureReason,
-        (protocol, request): (Protocol, &[u8]),
+        protocol: Protocol,
+        request: &[u8],
         kind: RequestKind,
     ) -> Self {
         let text = failure_reply(reason, protocol, request, kind);
@@ -121,7 +122,9 @@ impl ReplyState {
 impl PendingReply {
     /// A pending reply of the first round that replaces these bytes of the output.
     pub(super) fn new(from: usize, to: usize, state: ReplyState) -> Self {
-        let (counted, info, is_forwarded) = (CountedRequest::Nothing, None, state.asks_others());
+        let counted = CountedRequest::Nothing;
+        let info = None;
+        let is_forwarded = state.asks_others();
         Self {
             from,
             to,
@@ -249,7 +252,8 @@ impl PendingReply {
     pub(super) fn settle(
         &mut self,
         rounds: &[RoundProgress<'_>],
-        (protocol, out): (Protocol, &[u8]),
+        protocol: Protocol,
+        out: &[u8],
         is_timed_out: bool,
         router: &Router,
     ) {
@@ -266,12 +270,11 @@ impl PendingReply {
             }
             ReplyState::Quorum(mut read) => {
                 let is_late = !read.open_calls.is_empty() && read.take_answers(&rounds[self.round]);
-                match is_late && read.is_majority {
-                    true => ReplyState::Retry(Box::new(read.retry)),
-                    false => {
-                        let may_give_up = self.primary_call.is_none() || is_timed_out;
-                        read.settled(may_give_up, is_timed_out, router)
-                    }
+                if is_late && read.is_majority {
+                    ReplyState::Retry(Box::new(read.retry))
+                } else {
+                    let may_give_up = self.primary_call.is_none() || is_timed_out;
+                    read.settled(may_give_up, is_timed_out, router)
                 }
             }
             ReplyState::AwaitingAcks(write) => {
@@ -337,7 +340,7 @@ impl PendingReply {
             // The request, or a later one of the call, was executed already, so it must not be
             // repeated.
             Some((replies, _)) if !call.only_reads() && replies.is_dropped(at.request) => {
-                ReplyState::failed(FailureReason::NoMemory, (protocol, bytes), kind)
+                ReplyState::failed(FailureReason::NoMemory, protocol, bytes, kind)
             }
             Some((replies, Some(reply @ (Reply::Done(_) | Reply::Versioned { .. })))) => {
                 let is_from_copy = matches!(reply, Reply::Versioned { .. });
@@ -355,11 +358,14 @@ impl PendingReply {
                 retry(primary, primary.is_none() || !is_unsent)
             }
             None | Some((_, None)) if is_unsent && !is_timed_out => retry(None, false),
-            Some((_, Some(Reply::Unacknowledged))) => match kind.partial_reply {
-                true => ReplyState::unacknowledged(Vec::new(), true),
-                false => ReplyState::unacknowledged(unacknowledged_quiet(protocol, bytes), false),
-            },
-            _ => ReplyState::failed(FailureReason::TimedOut, (protocol, bytes), kind),
+            Some((_, Some(Reply::Unacknowledged))) => {
+                if kind.partial_reply {
+                    ReplyState::unacknowledged(Vec::new(), true)
+                } else {
+                    ReplyState::unacknowledged(unacknowledged_quiet(protocol, bytes), false)
+                }
+            }
+            _ => ReplyState::failed(FailureReason::TimedOut, protocol, bytes, kind),
         }
     }
 

@@ -67,7 +67,9 @@ impl ReadQuorum {
 impl MultiOwnerRead {
     /// Starts a read of a slot that `quorum` owners have to answer.
     pub(super) fn new(slot: u32, quorum: ReadQuorum, is_majority: bool, retry: Retry) -> Self {
-        let (open_calls, newest, versions) = (Vec::new(), None, Vec::new());
+        let open_calls = Vec::new();
+        let newest = None;
+        let versions = Vec::new();
         Self { open_calls, quorum, newest, versions, slot, is_majority, retry }
     }
 
@@ -122,7 +124,8 @@ impl MultiOwnerRead {
         is_timed_out: bool,
         router: &Router,
     ) -> ReplyState {
-        let (missing, open) = (self.quorum.missing(self.versions.len()), self.open_calls.len());
+        let missing = self.quorum.missing(self.versions.len());
+        let open = self.open_calls.len();
         let has_answer = self.has_an_answer();
         if self.is_majority && open < missing {
             return ReplyState::Retry(Box::new(self.retry));
@@ -134,15 +137,16 @@ impl MultiOwnerRead {
             return ReplyState::Quorum(Box::new(self));
         }
         let retry = self.retry;
-        match is_timed_out {
-            true => ReplyState::failed(FailureReason::TimedOut, retry.request(), retry.kind),
+        if is_timed_out {
+            ReplyState::failed(FailureReason::TimedOut, retry.protocol, &retry.bytes, retry.kind)
+        } else {
             // The retry waits for the pause: the asked owners may have no link to this node yet.
-            false => ReplyState::Retry(Box::new(Retry {
+            ReplyState::Retry(Box::new(Retry {
                 at_once: false,
                 too_few_answers: has_answer,
                 not_primary: false,
                 ..retry
-            })),
+            }))
         }
     }
 
@@ -150,13 +154,18 @@ impl MultiOwnerRead {
     /// another are repaired.
     fn answered(self, router: &Router) -> Vec<u8> {
         let counters = router.counters();
-        match self.is_majority {
-            true => counters.reads_by_quorum.add(1),
-            false => counters.reads_from_copies.add(1),
+        if self.is_majority {
+            counters.reads_by_quorum.add(1)
+        } else {
+            counters.reads_from_copies.add(1)
         }
-        if let Some(&newest) = self.versions.iter().max_by_key(|(_, version)| version) {
-            for &stale in self.versions.iter().filter(|(_, version)| *version < newest.1) {
-                router.start_read_repair(self.slot, newest, stale);
+        if let Some(&(newest_owner, newest)) =
+            self.versions.iter().max_by_key(|(_, version)| version)
+        {
+            for &(stale_owner, stale) in
+                self.versions.iter().filter(|(_, version)| *version < newest)
+            {
+                router.start_read_repair(self.slot, newest_owner, newest, stale_owner, stale);
             }
         }
         trim_partial(self.newest.map_or_else(Vec::new, |(_, bytes)| bytes), self.retry.kind)
@@ -204,14 +213,16 @@ mod tests {
         read.add(NodeId(2), OwnerAnswer { version: Version(1), owners: 3 }, b"END\r\n".to_vec());
         // The first round is over: its other call has failed. The second one asks the primary.
         let reply = PendingReply::new(0, 0, ReplyState::Quorum(Box::new(read)));
-        let (mut batch, get) = (OutgoingBatch::default(), b"get k\r\n");
+        let mut batch = OutgoingBatch::default();
+        let get = b"get k\r\n";
         let at = batch.add_request(NodeId(3), ExecuteAs::Primary, Protocol::Text, true, &[get]);
         let primary_call = Some((1, at));
         session.pending().push(PendingReply { primary_call, ..reply });
         session.end_batch(Next::Read, &mut Output::default());
         let primary = Arc::new(Completion::for_all(1));
         let rounds = &mut session.pending_batch.as_mut().unwrap().rounds;
-        let (completion, calls) = (Arc::clone(&primary), batch.into_parts().0);
+        let completion = Arc::clone(&primary);
+        let calls = batch.into_parts().0;
         rounds.push(SentBatch { completion, at: now, calls });
         assert_eq!(session.answer(b"", &mut Output::default()).next, Next::Wait);
         assert!(!session.is_wait_over(Waker::noop()), "the session would be resumed all the time");

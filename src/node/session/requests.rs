@@ -28,7 +28,8 @@ impl<'a> ParsedRequests<'a> {
     #[inline]
     fn take(
         &mut self,
-        (protocol, input): (Protocol, &'a [u8]),
+        protocol: Protocol,
+        input: &'a [u8],
         session: &Session,
     ) -> Option<&ItemRequest<'a>> {
         if self.other_at == Some(input.len()) {
@@ -80,7 +81,7 @@ impl Session {
         let Some(&first) = input.first() else { return RequestStep::Partial };
         let protocol = *self.protocol.get_or_insert_with(|| Protocol::sniff(first));
         let searched = std::mem::take(&mut self.searched) as usize;
-        match (parsed.take((protocol, input), self), protocol) {
+        match (parsed.take(protocol, input, self), protocol) {
             (Some(request), _) => {
                 let step = self.check(request, out).unwrap_or_else(|| self.serve(request, out));
                 self.keep_count(step);
@@ -94,7 +95,8 @@ impl Session {
     /// Executes a request for an item, or forwards it.
     #[inline]
     fn serve(&mut self, request: &ItemRequest<'_>, out: &mut Output) -> RequestStep {
-        let (used, len) = (request.head_len, request.body_len());
+        let used = request.head_len;
+        let len = request.body_len();
         // A read that may win a recache is a write too, once it goes straight to the primary.
         let writes = || !request.reads() || !request.never_writes() && self.has_pending_write();
         if self.must_wait_for_reads(request.hash) && writes() {
@@ -124,9 +126,10 @@ impl Session {
         };
         let protocol = self.protocol.unwrap_or(Protocol::Text);
         if let Some(request) = ItemRequest::parse(protocol, &head, self.router.seed()) {
-            match self.is_clustered && self.try_forward(&request, &body, out) {
-                true => self.shared().store.recycle_buffer(body),
-                false => self.executor(ExecuteAs::Primary).store_large_value(&request, body, out),
+            if self.is_clustered && self.try_forward(&request, &body, out) {
+                self.shared().store.recycle_buffer(body)
+            } else {
+                self.executor(ExecuteAs::Primary).store_large_value(&request, body, out)
             }
         }
         head
@@ -158,7 +161,7 @@ impl Session {
             }
         };
         let parsed = text::parse(line);
-        let checked = self.check_line((parsed.as_ref().ok(), None), input, used, out);
+        let checked = self.check_line(parsed.as_ref().ok(), None, input, used, out);
         if checked.is_some() {
             // A multiget may be refused between two of its parts.
             self.answered = 0;

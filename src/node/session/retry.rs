@@ -57,7 +57,8 @@ impl Session {
         if !self.has_pending_work() {
             return then;
         }
-        let (router, now) = (&self.router, self.now());
+        let router = &self.router;
+        let now = self.now();
         let sent = router.send(std::mem::take(&mut *router.batch()), now);
         let Some(pending) = &mut self.pending_batch else { return then };
         if pending.replies.iter().any(PendingReply::may_be_hedged) {
@@ -67,7 +68,8 @@ impl Session {
         for reply in &mut pending.replies {
             reply.add_flush_round(&mut pending.rounds, now);
         }
-        (pending.out, pending.then) = (out.take_rest(), then);
+        pending.out = out.take_rest();
+        pending.then = then;
         pending.began = Some(router.shared().elapsed());
         Next::Wait
     }
@@ -76,7 +78,8 @@ impl Session {
     pub(super) fn is_wait_over(&mut self, waker: &Waker) -> bool {
         let Some(pending) = &mut self.pending_batch else { return false };
         if pending.backlog.permit.as_mut().is_some_and(|permit| permit.poll(waker)) {
-            (pending.retry_timer, pending.was_resumed) = (None, false);
+            pending.retry_timer = None;
+            pending.was_resumed = false;
             return true;
         }
         // Every completion has to store the waker, so this counts instead of stopping at the first.
@@ -144,10 +147,12 @@ impl Session {
             && pending.retryable_replies().iter().any(PendingReply::must_be_retried)
         {
             // The nodes do not agree on the primary yet, or none may execute.
-            let ms = match pending.only_lacks_answers() {
-                true => FEW_ANSWERS_PAUSE_MS,
-                false if self.router.has_just_changed() => RING_CHANGE_PAUSE_MS,
-                false => RETRY_PAUSE_MS,
+            let ms = if pending.only_lacks_answers() {
+                FEW_ANSWERS_PAUSE_MS
+            } else if self.router.has_just_changed() {
+                RING_CHANGE_PAUSE_MS
+            } else {
+                RETRY_PAUSE_MS
             };
             pending.retry_timer = Some(self.router.pause(ms));
         }
@@ -171,7 +176,7 @@ impl Session {
         let local_part = std::mem::take(&mut pending.local_part);
         if self.shared().slow_log.is_slow(local_part.took() + took) {
             let batch = requests.total().max(pending.replies.len() as u64);
-            self.log_slow_wait(&pending.rounds, &local_part, (batch, took));
+            self.log_slow_wait(&pending.rounds, &local_part, batch, took);
         }
     }
 
@@ -216,23 +221,31 @@ impl Session {
                 reply.add_flush_round(&mut pending.rounds, now);
             }
         }
-        let (round, is_limited) = (pending.rounds.len(), pending.backlog.is_limited());
-        let share = match is_limited {
-            true => self.router.cluster().reply_memory().next_share(),
-            false => ReplyShare::First,
+        let round = pending.rounds.len();
+        let is_limited = pending.backlog.is_limited();
+        let share = if is_limited {
+            self.router.cluster().reply_memory().next_share()
+        } else {
+            ReplyShare::First
         };
         let limit = if share == ReplyShare::Single { 1 } else { pending.backlog.max_retries };
-        let (mut wrote, mut sent, mut is_full) = (false, 0, false);
-        let (blocked_from, mut earlier) =
-            (pending.backlog.blocked_from, EarlierRequests::default());
+        let mut wrote = false;
+        let mut sent = 0;
+        let mut is_full = false;
+        let blocked_from = pending.backlog.blocked_from;
+        let mut earlier = EarlierRequests::default();
         for (index, reply) in pending.replies.iter_mut().enumerate().take(blocked_from) {
             wrote |= reply.writes();
             if let ReplyState::Retry(retry) = &reply.state {
                 pending.local_part.keep_request(&retry.bytes);
                 let is_due = is_pause_over || retry.at_once;
                 if is_due && is_timed_out {
-                    reply.state =
-                        ReplyState::failed(FailureReason::TimedOut, retry.request(), retry.kind);
+                    reply.state = ReplyState::failed(
+                        FailureReason::TimedOut,
+                        retry.protocol,
+                        &retry.bytes,
+                        retry.kind,
+                    );
                 } else if is_due && is_full {
                     pending.backlog.blocked_from = index;
                     break;
@@ -245,7 +258,8 @@ impl Session {
                         || sent >= limit.saturating_mul(REPLIES_AT_ONCE)
                         || self.is_outgoing_full();
                     reply.is_forwarded |= state.asks_others();
-                    (reply.state, reply.round) = (state, round);
+                    reply.state = state;
+                    reply.round = round;
                 }
             }
             // Reads alone may execute in any order.
@@ -267,7 +281,7 @@ impl Session {
         let request = ItemRequest::parse(protocol, bytes, self.router.seed())?;
         let hash = request.hash;
         let route = self.router.route(hash, false);
-        let failed = self.immediate_error((route, hash), (protocol, kind), &[bytes]);
+        let failed = self.immediate_error(route, hash, protocol, kind, &[bytes]);
         if failed.is_some() {
             return failed;
         }
@@ -310,7 +324,7 @@ impl Session {
             self.ask_owners(hash, excluded, retry)
         });
         owners.or_else(|| {
-            let at = self.router.ask_primary((primary, hash), protocol, kind.reads, &[bytes]);
+            let at = self.router.ask_primary(primary, hash, protocol, kind.reads, &[bytes]);
             Some(ReplyState::Forwarded(at, kind))
         })
     }
@@ -328,7 +342,8 @@ mod tests {
     #[test]
     fn a_retry_without_a_pause_overtakes_no_write_of_its_key() {
         let shared = node_of(&[NodeId(1)], &Arc::new(AtomicU64::new(START_MS)));
-        let (session, mut pending) = (Session::new(&shared, 0), PendingBatch::new(shared.now()));
+        let session = Session::new(&shared, 0);
+        let mut pending = PendingBatch::new(shared.now());
         for (key, at_once) in [("k", false), ("k", true), ("other", true)] {
             let request = format!("delete {key}\r\n").into_bytes();
             let retry =

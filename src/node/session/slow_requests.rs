@@ -29,7 +29,8 @@ impl Session {
         input: &[u8],
     ) {
         let local_part = LocalPart::new(start, elapsed, &[], input);
-        let (time_ms, batch) = (self.router.wall_ms(), requests.total());
+        let time_ms = self.router.wall_ms();
+        let batch = requests.total();
         if batch > 0 && self.shared().slow_log.has_room(time_ms, local_part.took()) {
             self.log_slow(SlowRequest { time_ms, batch, ..local_part.times() }, input);
         }
@@ -41,9 +42,11 @@ impl Session {
         &self,
         rounds: &[SentBatch],
         local_part: &LocalPart,
-        (batch, waited): (u64, Duration),
+        batch: u64,
+        waited: Duration,
     ) {
-        let (time_ms, total) = (self.router.wall_ms(), local_part.took() + waited);
+        let time_ms = self.router.wall_ms();
+        let total = local_part.took() + waited;
         if !self.shared().slow_log.has_room(time_ms, total) {
             return;
         }
@@ -235,8 +238,8 @@ mod tests {
         shared.cluster.tick(shared.now());
         let session = Session::new(&shared, 0);
         session.counters().cmd_get.add(1);
-        let (requests, start) =
-            (session.router.take_request_counts(), session.router.start_batch());
+        let requests = session.router.take_request_counts();
+        let start = session.router.start_batch();
         let key = session.router.hashed(Key::new(b"k").unwrap());
         let lock_briefly = || shared.store.version(key, shared.now());
         let is_over = AtomicBool::new(false);

@@ -27,10 +27,17 @@ impl Session {
             Some(b"cachedump") => return self.cachedump(args, used, out),
             _ => {
                 let mut report = StatsWriter::lines(out.bytes());
-                let topic = (self.connection_id(), topic.unwrap_or(b""));
-                match statistics::report(self.shared(), topic, self.now(), &mut report) {
-                    true => reply::END,
-                    false => Refusal::Unknown.reply(),
+                let topic = topic.unwrap_or(b"");
+                if statistics::report(
+                    self.shared(),
+                    self.connection_id(),
+                    topic,
+                    self.now(),
+                    &mut report,
+                ) {
+                    reply::END
+                } else {
+                    Refusal::Unknown.reply()
                 }
             }
         };
@@ -106,13 +113,20 @@ impl Session {
             },
             topic => {
                 let mut report = StatsWriter::packets(out.bytes(), header);
-                let topic = (self.connection_id(), topic.unwrap_or(b""));
-                statistics::report(self.shared(), topic, self.now(), &mut report)
+                let topic = topic.unwrap_or(b"");
+                statistics::report(
+                    self.shared(),
+                    self.connection_id(),
+                    topic,
+                    self.now(),
+                    &mut report,
+                )
             }
         };
-        match is_known {
-            true => binary::reply::statistic(out.bytes(), header, b"", b""),
-            false => binary::reply::status(out.bytes(), header, Status::NotFound),
+        if is_known {
+            binary::reply::statistic(out.bytes(), header, b"", b"")
+        } else {
+            binary::reply::status(out.bytes(), header, Status::NotFound)
         }
     }
 }

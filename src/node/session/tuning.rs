@@ -61,7 +61,8 @@ pub(super) fn lru(mut args: Tokens<'_>) -> &'static [u8] {
 
 /// The reply to `lru tune`; none if a number is missing or invalid.
 fn tune(mut args: Tokens<'_>) -> Option<&'static [u8]> {
-    let (hot, warm) = (count(args.next()?)?, count(args.next()?)?);
+    let hot = count(args.next()?)?;
+    let warm = count(args.next()?)?;
     let ages = [ratio(args.next()?)?, ratio(args.next()?)?];
     if u64::from(hot) + u64::from(warm) > WARMER_PERCENT_MAX {
         return Some(b"ERROR hot and warm pcts must not exceed 80\r\n");

@@ -20,9 +20,10 @@ impl Session {
 
     fn subscribe(&mut self, mut args: Tokens<'_>) -> &'static [u8] {
         let none = Topics::default();
-        let topics = match args.rest().trim_ascii().is_empty() {
-            true => none.with(b"fetchers"),
-            false => args.try_fold(none, Topics::with),
+        let topics = if args.rest().trim_ascii().is_empty() {
+            none.with(b"fetchers")
+        } else {
+            args.try_fold(none, Topics::with)
         };
         let Some(topics) = topics else { return Refusal::Unknown.reply() };
         match self.shared().watch.join(topics) {
@@ -40,9 +41,12 @@ impl Shared {
     pub(in crate::node) fn report_evictions(&self, now: Timestamp) {
         let wanted = self.watch.wants(Topic::Evictions);
         for evicted in self.store.take_evicted(wanted) {
-            let (key, meta, size) = (UriEncoded(&evicted.key), &evicted.meta, evicted.memory);
+            let key = UriEncoded(&evicted.key);
+            let meta = &evicted.meta;
+            let size = evicted.memory;
             let fetched = if meta.fetched { "yes" } else { "no" };
-            let (ttl, idle) = (meta.expiry.left_s(now).map_or(-1, i64::from), meta.idle_s(now));
+            let ttl = meta.expiry.left_s(now).map_or(-1, i64::from);
+            let idle = meta.idle_s(now);
             let text = format_args!(
                 "type=eviction key={key} fetch={fetched} ttl={ttl} la={idle} clsid=1 size={size}"
             );

@@ -50,7 +50,8 @@ pub(super) fn items(shared: &Shared, now: Timestamp, report: &mut StatsWriter<'_
 }
 
 pub(super) fn slabs(shared: &Shared, report: &mut StatsWriter<'_>) {
-    let (figures, sums) = (shared.store.stats(), shared.sums().as_in_memcached());
+    let figures = shared.store.stats();
+    let sums = shared.sums().as_in_memcached();
     let pages = figures.memory.div_ceil(PAGE_BYTES);
     let chunks_per_page = PAGE_BYTES / CHUNK_BYTES;
     let chunks = (pages * chunks_per_page).max(figures.items);

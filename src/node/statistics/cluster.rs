@@ -67,7 +67,8 @@ pub(super) fn report(shared: &Shared, now: Timestamp, report: &mut StatsWriter<'
 
 /// Reports where requests were executed, and reads that the primary did not answer alone.
 fn reads(shared: &Shared, report: &mut StatsWriter<'_>) {
-    let (sums, for_peers) = (shared.sums(), shared.sums_for_peers());
+    let sums = shared.sums();
+    let for_peers = shared.sums_for_peers();
     let own = sums.requests().saturating_sub(sums.requests_forwarded);
     report.stat("requests_executed_for_clients", own);
     report.stat("requests_executed_for_nodes", for_peers.requests());

@@ -110,7 +110,8 @@ fn transfers(cluster: &ClusterPeers) {
     let is_paused = u8::from(cluster.transfers.is_paused());
     set("ringcached_transfers_paused", "Whether transfers are paused", is_paused.into());
     let digests = &cluster.digest_counters;
-    let (compared, differing) = (digests.slots.count(), digests.differing.count());
+    let compared = digests.slots.count();
+    let differing = digests.differing.count();
     count("ringcached_slots_compared_total", "Slots compared with other owners", compared);
     count("ringcached_slots_differing_total", "Compared slots that differed", differing);
     count(
@@ -266,7 +267,8 @@ mod tests {
 
     #[test]
     fn the_fair_number_of_slots_follows_the_weights() {
-        let (me, other) = (NodeId(0), NodeId(1));
+        let me = NodeId(0);
+        let other = NodeId(1);
         let shared = node_of(&[me, other], &Arc::new(AtomicU64::new(START_MS)));
         let cluster = &shared.cluster;
         let mut overview = ClusterOverview { info: Some(info(me)), ..ClusterOverview::default() };

@@ -13,7 +13,8 @@ use std::sync::atomic::Ordering;
 /// Writes the general statistics. Connections and items are counted only once, since that takes
 /// work. Values that appear in several places thus agree.
 pub(super) fn report(shared: &Shared, now: Timestamp, report: &mut StatsWriter<'_>) {
-    let (count, figures) = (shared.connection_count(), shared.store.stats());
+    let count = shared.connection_count();
+    let figures = shared.store.stats();
     process(shared, now, report);
     connections(shared, &count, report);
     requests(shared, &figures, report);

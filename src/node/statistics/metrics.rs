@@ -28,7 +28,8 @@ pub(in crate::node) fn render(shared: &Shared, now: Timestamp) -> String {
     with_local_recorder(&recorder, || {
         process(shared, now);
         requests(shared, now);
-        let (open, stored) = (shared.connection_count(), shared.store.stats());
+        let open = shared.connection_count();
+        let stored = shared.store.stats();
         connections(shared, &open);
         items(&stored);
         memory(shared, &open, &stored);
@@ -181,7 +182,8 @@ fn connections(shared: &Shared, open: &ConnectionCount) {
 fn memory(shared: &Shared, open: &ConnectionCount, stored: &StoreStats) {
     let items = (stored.memory, shared.memory_bytes.load(Ordering::Relaxed));
     let buffers = (open.buffer_bytes, shared.settings.buffers_bytes as u64);
-    let (used, limit) = ("ringcached_memory_used_bytes", "ringcached_memory_limit_bytes");
+    let used = "ringcached_memory_used_bytes";
+    let limit = "ringcached_memory_limit_bytes";
     describe_gauge!(
         used,
         "Memory of the items with their overhead, and of requests and replies in progress"
@@ -224,7 +226,8 @@ fn latencies(shared: &Shared, text: &mut String) {
     write_help_line(text, name, None, None, help);
     write_type_line(text, name, None, None, "histogram");
     for CommandLatencies { command, path, sum } in CommandLatencies::all(&shared.latencies) {
-        let (command, path) = (sanitize_label_value(command), path.name());
+        let command = sanitize_label_value(command);
+        let path = path.name();
         let labels = format!("command=\"{command}\",path=\"{path}\"");
         let mut below = 0;
         for (bound_us, requests) in LATENCY_BOUNDS_US.iter().zip(&sum.buckets.0) {
@@ -233,7 +236,8 @@ fn latencies(shared: &Shared, text: &mut String) {
             // Writing to memory does not fail.
             let _ = writeln!(text, "{name}_bucket{{{labels},le=\"{bound}\"}} {below}");
         }
-        let (all, total) = (sum.count(), sum.total.as_secs_f64());
+        let all = sum.count();
+        let total = sum.total.as_secs_f64();
         let _ = writeln!(text, "{name}_bucket{{{labels},le=\"+Inf\"}} {all}");
         let _ = writeln!(text, "{name}_sum{{{labels}}} {total}");
         let _ = writeln!(text, "{name}_count{{{labels}}} {all}");

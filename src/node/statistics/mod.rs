@@ -26,7 +26,8 @@ const HOT_KEYS_SHOWN: usize = 20;
 /// is no such topic.
 pub(in crate::node) fn report(
     shared: &Shared,
-    (own_connection, topic): (u64, &[u8]),
+    own_connection: u64,
+    topic: &[u8],
     now: Timestamp,
     report: &mut StatsWriter<'_>,
 ) -> bool {
@@ -80,7 +81,8 @@ fn latencies(shared: &Shared, report: &mut StatsWriter<'_>) {
     for (number, command) in COMMANDS.iter().enumerate() {
         for path in RequestPath::ALL {
             let sum = LatencySum::of(&shared.latencies, path, number);
-            let (count, path) = (sum.count(), path.name());
+            let count = sum.count();
+            let path = path.name();
             if count == 0 {
                 continue;
             }

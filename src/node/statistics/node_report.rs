@@ -109,7 +109,9 @@ pub(in crate::node) fn transfers(cluster: &ClusterPeers) -> Vec<TransferReport> 
     let report = |progress| {
         let TransferProgress { to, slots, share_done, items, bytes, bytes_per_s, left_s } =
             progress;
-        let (from, to, slots) = (overview.name(cluster.me), overview.name(to), slots.into());
+        let from = overview.name(cluster.me);
+        let to = overview.name(to);
+        let slots = slots.into();
         TransferReport { from, to, slots, share_done, items, bytes, bytes_per_s, left_s }
     };
     cluster.transfers.progress().into_iter().map(report).collect()

@@ -26,7 +26,8 @@ impl<'a> StatsWriter<'a> {
             // Writing to memory does not fail.
             None => drop(write!(self.out, "STAT {name} {value}\r\n")),
             Some(to) => {
-                let (name, value) = (name.to_string(), value.to_string());
+                let name = name.to_string();
+                let value = value.to_string();
                 binary::reply::statistic(self.out, to, name.as_bytes(), value.as_bytes());
             }
         }

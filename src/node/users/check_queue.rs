@@ -96,12 +96,11 @@ impl PasswordCheck {
         if self.reply.is_closed() {
             return;
         }
-        let is_valid = match self.is_named {
-            true => self.user.verify(&self.password),
-            false => {
-                self.user.matches(&self.password);
-                false
-            }
+        let is_valid = if self.is_named {
+            self.user.verify(&self.password)
+        } else {
+            self.user.matches(&self.password);
+            false
         };
         // If the client has left, nobody needs the reply.
         let _ = self.reply.send(is_valid.then_some(self.user));

@@ -195,7 +195,8 @@ fn active(users: impl IntoIterator<Item = User>, key: &hmac::Key) -> Arc<[Arc<Ac
     let active = |user: User| {
         let bucket = user.rate_limit.map(|requests| Arc::new(Bucket::per_s(requests)));
         let is_default = *user.name == *DEFAULT_USER.as_bytes() && user.password.is_none();
-        let (key, checked) = (key.clone(), OnceLock::new());
+        let key = key.clone();
+        let checked = OnceLock::new();
         Arc::new(ActiveUser { user, is_default, bucket, key, checked })
     };
     users.into_iter().map(active).collect()

@@ -37,7 +37,8 @@ impl CommandGroups {
     /// The set of these groups.
     #[must_use]
     pub const fn of(groups: &[CommandGroup]) -> Self {
-        let (mut bits, mut at) = (0, 0);
+        let mut bits = 0;
+        let mut at = 0;
         while at < groups.len() {
             bits |= 1 << groups[at] as u8;
             at += 1;

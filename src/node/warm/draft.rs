@@ -84,7 +84,8 @@ impl Drop for Draft {
 /// Whether the path still leads to this file.
 fn is_at(file: &File, path: &Path) -> bool {
     let number = |data: fs::Metadata| (data.dev(), data.ino());
-    let (here, there) = (file.metadata().map(number), fs::symlink_metadata(path).map(number));
+    let here = file.metadata().map(number);
+    let there = fs::symlink_metadata(path).map(number);
     here.is_ok_and(|here| there.is_ok_and(|there| here == there))
 }
 

@@ -162,12 +162,14 @@ impl FileHeader {
     fn read_fields(rest: &mut &[u8]) -> Option<Self> {
         let flags = u32(rest)?;
         let mut word = || u64(rest);
-        let (cluster, node) = (word()?, NodeId(word()?));
+        let cluster = word()?;
+        let node = NodeId(word()?);
         let origin = FileOrigin {
             cluster: (flags & HAS_CLUSTER != 0).then_some(cluster),
             node: (flags & HAS_NODE != 0).then_some(node),
         };
-        let (written, floor) = (Timestamp::from_unix_ms(word()?), Version(word()?));
+        let written = Timestamp::from_unix_ms(word()?);
+        let floor = Version(word()?);
         let flush_at = Some(word()?).filter(|&at| at != 0).map(Timestamp::from_unix_ms);
         Some(Self { origin, written, floor, flush_at })
     }
@@ -261,7 +263,8 @@ pub(super) fn item<'a>(rest: &mut &'a [u8]) -> Option<Item<'a>> {
     let value_len = u32(rest)? as usize;
     let version = Version(u64(rest)?);
     let expiry = Expiry::from_word(u32(rest)?);
-    let (flags, cas) = (u32(rest)?, u64(rest)?);
+    let flags = u32(rest)?;
+    let cas = u64(rest)?;
     let key = Key::new(split(rest, usize::from(key_len))?).ok()?;
     let value = split(rest, value_len)?;
     let is_tombstone = item_flags & TOMBSTONE != 0;

@@ -104,7 +104,8 @@ impl WarmStop {
     /// Records the state. Call this before other nodes learn of the stop, because the node misses
     /// all deletes after that.
     pub(in crate::node) fn of(shared: &Shared) -> Self {
-        let (now, node) = (shared.now(), shared.cluster.me);
+        let now = shared.now();
+        let node = shared.cluster.me;
         let mut view = shared.view.reader();
         view.pin();
         let has_all = shared.joinable_cluster().is_none_or(|cluster| {
@@ -144,7 +145,8 @@ impl WarmRestart {
         let joins = cluster.is_some_and(|cluster| !cluster.join.is_empty());
         let wanted = Requirements { origin, joins, age_max, seed: layout.seed, now };
         let draft = Draft::open(&path)?;
-        let (started, mut store) = (Instant::now(), empty());
+        let started = Instant::now();
+        let mut store = empty();
         let shown = path.display();
         let mut as_of = None;
         let outcome = match open(&path) {
@@ -194,7 +196,9 @@ impl WarmRestart {
                  deletes"
             );
         };
-        let (started, now, wall) = (Instant::now(), stop_state.now, stop_state.wall);
+        let started = Instant::now();
+        let now = stop_state.now;
+        let wall = stop_state.wall;
         let flushes_in_ms = |at: Timestamp| at.unix_ms().saturating_sub(now.unix_ms());
         let header = FileHeader {
             origin: self.origin,
@@ -205,7 +209,7 @@ impl WarmRestart {
         let is_cut_short = || stopper.requested() == Some(Stop::Now);
         let keeps = |key: Key<'_>| stop_state.keeps(key);
         let Self { path, draft, .. } = self;
-        let written = write::write(store, &header, (now, wall), keeps, is_cut_short, draft.file());
+        let written = write::write(store, &header, now, wall, keeps, is_cut_short, draft.file());
         let kept = written.and_then(|written| {
             draft.keep_as(&path)?;
             Ok(written)

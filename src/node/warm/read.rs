@@ -112,8 +112,10 @@ impl<'a, R: Read> Reading<'a, R> {
         wanted: &'a Requirements,
         store: &'a Store,
     ) -> Self {
-        let (body, read_in) = (Vec::new(), ReadIn::default());
-        let (seeds, written) = (ChecksumSeeds::of(header), header.written);
+        let body = Vec::new();
+        let read_in = ReadIn::default();
+        let seeds = ChecksumSeeds::of(header);
+        let written = header.written;
         Self { from, remaining, seeds, written, body, wanted, store, read_in }
     }
 
@@ -188,7 +190,8 @@ impl<'a, R: Read> Reading<'a, R> {
 
     fn store_item(&mut self, item: &Item<'_>) {
         let &Item { key, copied, is_fetched } = item;
-        let (now, is_item) = (self.wanted.now, u64::from(copied.body.is_some()));
+        let now = self.wanted.now;
+        let is_item = u64::from(copied.body.is_some());
         let expiry = copied.expiry.by_other_clock(self.written, self.written.min(now));
         let copied = ReplicatedItem { expiry, ..copied };
         if copied.expiry.has_passed(now) {

@@ -62,9 +62,11 @@ fn mixed() -> Store {
 
 /// All items and tombstones, with what clients can see of them.
 fn all(store: &Store, now: Timestamp) -> BTreeMap<Vec<u8>, String> {
-    let (mut walk, mut items) = (FullWalk::default(), BTreeMap::new());
+    let mut walk = FullWalk::default();
+    let mut items = BTreeMap::new();
     while store.walk_all(&mut walk, now, |key, found| {
-        let (mut value, meta) = (Vec::new(), found.meta());
+        let mut value = Vec::new();
+        let meta = found.meta();
         found.append_value(&mut value);
         let value = (meta.flags, meta.version, meta.cas, meta.recache, meta.fetched, value);
         // The expiry of a tombstone starts anew when it is merged.
@@ -76,14 +78,15 @@ fn all(store: &Store, now: Timestamp) -> BTreeMap<Vec<u8>, String> {
 }
 
 fn header(store: &Store) -> FileHeader {
-    let (floor, flush_at) = (store.flush_floor(NOW), store.scheduled_flush());
+    let floor = store.flush_floor(NOW);
+    let flush_at = store.scheduled_flush();
     FileHeader { origin: ALONE, written: NOW, floor, flush_at }
 }
 
 fn written(store: &Store) -> Vec<u8> {
     let mut bytes = Vec::new();
     let WrittenFile { bytes: count, .. } =
-        write(store, &header(store), (NOW, NOW), |_| true, || false, &mut bytes).unwrap();
+        write(store, &header(store), NOW, NOW, |_| true, || false, &mut bytes).unwrap();
     assert_eq!(count, bytes.len() as u64);
     bytes
 }
@@ -98,7 +101,8 @@ fn read_again(bytes: &[u8], now: Timestamp, store: &Store) -> Result<ReadIn, Rea
 
 #[test]
 fn all_items_are_read_as_they_were_written() {
-    let (before, after) = (mixed(), store_of(77, 1 << 20));
+    let before = mixed();
+    let after = store_of(77, 1 << 20);
     let bytes = written(&before);
     // A node alone hashes keys with another seed after each start.
     let wanted = Requirements { seed: 77, ..wanted(later(1)) };
@@ -113,14 +117,16 @@ fn all_items_are_read_as_they_were_written() {
     assert_eq!(read_in, expected);
     assert_eq!(all(&after, later(1)), all(&before, NOW));
     assert_eq!(all(&after, later(1)).len(), 5, "a tombstone too");
-    let (hash, key) = (KeyHash::new(77, b"deleted"), Key::new(b"deleted").unwrap());
+    let hash = KeyHash::new(77, b"deleted");
+    let key = Key::new(b"deleted").unwrap();
     let merged = after.merge(HashedKey { key, hash }, later(1), &item(4, b"back from the dead"));
     assert_eq!(merged, MergeOutcome::Outdated);
 }
 
 #[test]
 fn many_chunks_are_read() {
-    let (before, after) = (empty(), empty());
+    let before = empty();
+    let after = empty();
     for number in 0..30_000_u64 {
         let value = vec![number as u8; number as usize % 300];
         put(&before, SEED, format!("key-{number}").as_bytes(), &item(number % 1000, &value));
@@ -166,9 +172,10 @@ fn a_changed_byte_is_refused() {
 #[test]
 fn files_of_other_nodes_and_old_files_are_refused() {
     let bytes = |origin, written| {
-        let (store, mut bytes) = (empty(), Vec::new());
+        let store = empty();
+        let mut bytes = Vec::new();
         let header = FileHeader { origin, written, ..header(&store) };
-        write(&store, &header, (NOW, written), |_| true, || false, &mut bytes).unwrap();
+        write(&store, &header, NOW, written, |_| true, || false, &mut bytes).unwrap();
         bytes
     };
     let mine = FileOrigin { cluster: Some(1), node: Some(NodeId(1)) };
@@ -201,9 +208,11 @@ fn files_of_other_nodes_and_old_files_are_refused() {
 
 #[test]
 fn a_clock_that_was_set_back_does_not_shorten_the_expiry() {
-    let (before, after) = (mixed(), store_of(SEED, 1 << 20));
-    let (mut bytes, header) = (Vec::new(), FileHeader { written: later(7200), ..header(&before) });
-    write(&before, &header, (NOW, later(7200)), |_| true, || false, &mut bytes).unwrap();
+    let before = mixed();
+    let after = store_of(SEED, 1 << 20);
+    let mut bytes = Vec::new();
+    let header = FileHeader { written: later(7200), ..header(&before) };
+    write(&before, &header, NOW, later(7200), |_| true, || false, &mut bytes).unwrap();
     assert_eq!(read_again(&bytes, NOW, &after).unwrap().items, 4);
     assert_eq!(all(&after, NOW), all(&before, NOW));
     assert_eq!(all(&after, later(100)).len(), 4, "one is over");
@@ -221,7 +230,8 @@ impl<R: Read> Read for Watched<R> {
 
 #[test]
 fn wrong_lengths_allocate_no_memory() {
-    let (store, bytes) = (empty(), 3 << 30);
+    let store = empty();
+    let bytes = 3 << 30;
     let wrong_head = ChunkHead { bytes, items: 1, sum: 0 }.bytes();
     // A short file, and a huge sparse one without data.
     for left in [CHUNK_HEAD_BYTES as u64 + 100, 4 << 30] {
@@ -229,7 +239,8 @@ fn wrong_lengths_allocate_no_memory() {
         let wanted = wanted(NOW);
         let mut reading = Reading::new(from, left, &header(&store), &wanted, &store);
         assert!(matches!(reading.chunk(), Err(ReadError::Truncated)));
-        let (asked, taken) = (reading.from.1, reading.body.capacity());
+        let asked = reading.from.1;
+        let taken = reading.body.capacity();
         assert!(asked <= WARM_PIECE_BYTES && taken == 0, "{asked} bytes, {taken} taken");
     }
 }
@@ -261,7 +272,8 @@ fn flushed_items_do_not_return() {
     assert_eq!(read_again(&written(&before), NOW, &after).unwrap().items, 0);
     assert_eq!(after.flush_floor(NOW), floor);
     // Other nodes may still have the item.
-    let (hash, key) = (KeyHash::new(SEED, b"plain"), Key::new(b"plain").unwrap());
+    let hash = KeyHash::new(SEED, b"plain");
+    let key = Key::new(b"plain").unwrap();
     assert_eq!(
         after.merge(HashedKey { key, hash }, NOW, &item(1, b"value")),
         MergeOutcome::Outdated
@@ -273,7 +285,8 @@ fn a_scheduled_flush_survives_a_restart() {
     let before = mixed();
     before.flush(later(10), NOW);
     let bytes = written(&before);
-    let (soon, late) = (empty(), empty());
+    let soon = empty();
+    let late = empty();
     read_again(&bytes, later(5), &soon).unwrap();
     assert_eq!(all(&soon, later(5)).len(), 5);
     soon.flush_floor(later(10));
@@ -284,8 +297,9 @@ fn a_scheduled_flush_survives_a_restart() {
 
 #[test]
 fn a_stop_without_waiting_writes_no_file() {
-    let (store, mut bytes) = (mixed(), Vec::new());
-    let outcome = write(&store, &header(&store), (NOW, NOW), |_| true, || true, &mut bytes);
+    let store = mixed();
+    let mut bytes = Vec::new();
+    let outcome = write(&store, &header(&store), NOW, NOW, |_| true, || true, &mut bytes);
     assert_eq!(outcome.unwrap_err().to_string(), "the node must stop at once");
     assert!(read_again(&bytes, NOW, &empty()).is_err());
 }
@@ -436,7 +450,8 @@ fn a_draft_that_is_a_link_is_not_followed() {
 
 #[test]
 fn only_keys_that_the_node_owns_are_written() {
-    let (folder, store) = (Folder::new("own"), empty());
+    let folder = Folder::new("own");
+    let store = empty();
     for number in 0..1000 {
         put(&store, SEED, format!("key-{number}").as_bytes(), &item(number, b"value"));
     }

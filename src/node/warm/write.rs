@@ -23,7 +23,8 @@ pub(super) struct WrittenFile {
 pub(super) fn write(
     store: &Store,
     header: &FileHeader,
-    (now, by_wall): (Timestamp, Timestamp),
+    now: Timestamp,
+    by_wall: Timestamp,
     mut keeps: impl FnMut(Key<'_>) -> bool,
     is_cut_short: impl Fn() -> bool,
     to: impl Write,
@@ -37,7 +38,8 @@ pub(super) fn write(
         items: 0,
     };
     writing.put(&header.bytes())?;
-    let (mut walk, mut has_more) = (FullWalk::default(), true);
+    let mut walk = FullWalk::default();
+    let mut has_more = true;
     while has_more {
         let mut outcome = Ok(());
         has_more = store.walk_all(&mut walk, now, |key, found| {
@@ -95,7 +97,8 @@ impl<W: Write, C: Fn() -> bool> Writing<W, C> {
     /// Writes the items of the next chunk, if there are any.
     fn end_chunk(&mut self) -> io::Result<()> {
         if self.items > 0 {
-            let (items, mut body) = (mem::take(&mut self.items), mem::take(&mut self.body));
+            let items = mem::take(&mut self.items);
+            let mut body = mem::take(&mut self.body);
             self.chunk_of(items, &[&body])?;
             body.clear();
             self.body = body;

@@ -34,7 +34,9 @@ fn kill_a_hundred(nodes: usize) -> Vec<Duration> {
 /// itself and extended its timeouts.
 fn is_seen_in_seconds(nodes: usize) {
     let all = kill_a_hundred(nodes);
-    let (mean, p99, worst) = (mean(&all), all[all.len() * 99 / 100], all[all.len() - 1]);
+    let mean = mean(&all);
+    let p99 = all[all.len() * 99 / 100];
+    let worst = all[all.len() - 1];
     println!("{nodes} nodes, 5 % loss: death seen after {mean:?} (p99 {p99:?}, worst {worst:?})");
     assert!(mean < 3100 * MS, "{mean:?}");
     assert!(worst < 9 * S, "{worst:?}");
@@ -80,7 +82,8 @@ fn loss_causes_no_false_deaths() {
 fn loss_and_delay_cause_no_false_deaths_in_small_clusters() {
     for (nodes, seed) in [(2, 1), (2, 2), (3, 3), (3, 4)] {
         let mut world = World::grown(nodes, GossipConfig::lan(), seed);
-        (world.loss_percent, world.travel_max) = (5, 30 * MS);
+        world.loss_percent = 5;
+        world.travel_max = 30 * MS;
         world.run(600 * S);
         let events: Vec<_> = world.hosts.iter().flat_map(|host| &host.events).collect();
         assert!(events.is_empty(), "{nodes} nodes, seed {seed}: {events:?}");

@@ -48,7 +48,8 @@ fn a_new_node_is_not_flooded() {
     world.add();
     let converged = world.run_until(5 * S, World::has_converged);
     world.run(S);
-    let (sent, received) = (world.sent.bytes - before, world.hosts[nodes].received);
+    let sent = world.sent.bytes - before;
+    let received = world.hosts[nodes].received;
     println!("one joins {nodes}: all is known after {converged:?}");
     println!("it receives {} packets and {} bytes", received.packets, received.bytes);
     println!("{} bytes a node are sent", sent / nodes as u64);

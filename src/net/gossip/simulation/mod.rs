@@ -110,7 +110,8 @@ impl World {
         let mut world = Self::new(nodes, config, seed);
         let booted = world.run_until(240 * S, Self::has_converged);
         if seed == 0 {
-            let (each, SimulatedTraffic { packets, bytes }) = (nodes as u64, world.sent);
+            let each = nodes as u64;
+            let SimulatedTraffic { packets, bytes } = world.sent;
             println!("{nodes} nodes know each other and their infos after {booted:?}, having sent");
             println!("{} packets and {} bytes each", packets / each, bytes / each);
         }

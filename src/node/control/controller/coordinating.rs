@@ -69,7 +69,8 @@ impl Controller {
         let Some(rings) = self.ring.rings().filter(|_| self.ring.is_up_to_date()) else {
             return;
         };
-        let (me, live) = (self.info.node, self.living());
+        let me = self.info.node;
+        let live = self.living();
         let coordinator = self.current_coordinator();
         let Some(led) = rings.led_by(me, coordinator, self.coordinator.seen) else {
             let has_changed = !self.coordinator.overdue_nodes.is_empty();
@@ -170,7 +171,8 @@ impl Controller {
         let is_due = waited >= PHASE_WAIT * (1 << self.coordinator.waits_logged.min(20));
         if is_due && !self.coordinator.overdue_nodes.is_empty() {
             self.coordinator.waits_logged += 1;
-            let (phase, names) = (rings.phase, self.phase_waits_for());
+            let phase = rings.phase;
+            let names = self.phase_waits_for();
             let waits = PhaseWait { phase, waited, names };
             self.effects.push_back(ControlEffect::LogPhaseWait(waits));
         }
@@ -194,9 +196,10 @@ impl Controller {
             rings.phase == RingPhase::Fill && !is_synced && stays
         };
         let lacks = |&(&node, &(generation, is_synced)): &(&NodeId, &(u64, bool))| {
-            let is_finished = match node == me {
-                true => self.has_finished_phase(),
-                false => self.coordinator.has_acknowledged(node, generation),
+            let is_finished = if node == me {
+                self.has_finished_phase()
+            } else {
+                self.coordinator.has_acknowledged(node, generation)
             };
             let is_awaited = node == me || rings.waits_for(node, is_synced);
             is_awaited && (!is_finished || catches_up(node, is_synced))
@@ -225,7 +228,8 @@ impl Controller {
         live: &BTreeMap<NodeId, (u64, bool)>,
         now: Timestamp,
     ) {
-        let (me, version) = (self.info.node, rings.version());
+        let me = self.info.node;
+        let version = rings.version();
         let mut bytes = None;
         self.coordinator.sent.retain(|node, _| live.contains_key(node));
         for (&node, &(generation, _)) in live.iter().filter(|&(&node, _)| node != me) {

@@ -67,7 +67,8 @@ impl SentPhase {
             SendState::RetryAt(at) => return now >= *at,
             SendState::Sent(call) if call.is_over(Waker::noop()) => match call.take(0) {
                 Some(CallOutcome::Accepted) => {
-                    (self.state, self.has_applied) = (SendState::Acknowledged, true);
+                    self.state = SendState::Acknowledged;
+                    self.has_applied = true;
                 }
                 _ => self.state = SendState::RetryAt(now.after_ms(self.pause_ms(phase))),
             },

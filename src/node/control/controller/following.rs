@@ -46,7 +46,8 @@ impl Controller {
             return respond(link, &Message::ApplyPhase(ApplyPhase { call: None, rings: &rings }));
         }
         follower.may_be_outdated = false;
-        let (version, asked_at) = (theirs.version(), self.shared.now());
+        let version = theirs.version();
+        let asked_at = self.shared.now();
         let waiting =
             WaitingCoordinator { link: Arc::clone(link), call: Some(call), version, asked_at };
         follower.waiting_coordinators.insert(node, waiting);
@@ -173,9 +174,11 @@ impl Controller {
             self.effects.push_back(ControlEffect::LogRefusedPlan(rings.ring_epoch, flaw));
             Vec::new()
         });
-        let (me, phase) = (self.info.node, rings.phase);
+        let me = self.info.node;
+        let phase = rings.phase;
         self.effects.push_back(ControlEffect::LogRingPhase(phase, rings.ring_epoch));
-        (self.ring.applied, self.ring.alone) = (Some(applied), None);
+        self.ring.applied = Some(applied);
+        self.ring.alone = None;
         self.reset_phase_progress();
         self.transition(LifecycleInput::PhaseApplied { phase, is_owner: self.owns(me) })?;
         self.publish()?;
@@ -280,7 +283,8 @@ impl Controller {
     /// Whether this node could execute for its new slots at once. All others must be linked, and
     /// every present or future primary must have granted it a lease.
     fn can_execute_phase(&self, rings: &RingState) -> bool {
-        let (me, now) = (self.info.node, self.shared.now());
+        let me = self.info.node;
+        let now = self.shared.now();
         let mut others = rings.participants.iter().filter(|participant| participant.node != me);
         if rings.is_new_owner(me) {
             return others.all(|participant| self.cluster.is_linked(participant.node))
@@ -294,7 +298,8 @@ impl Controller {
         if self.ring.waiting_coordinators.is_empty() {
             return;
         }
-        let (mine, now) = (self.ring.rings().map(RingState::version), self.shared.now());
+        let mine = self.ring.rings().map(RingState::version);
+        let now = self.shared.now();
         let is_finished = self.has_finished_phase();
         self.ring.waiting_coordinators.retain(|_, waiting| {
             let is_current = Some(waiting.version) == mine;
@@ -393,8 +398,8 @@ mod tests {
     #[test]
     fn tables_of_a_replaced_ring_are_not_applied() {
         let mut controller = controller();
-        let (first, second) =
-            (rings(&controller, RingPhase::Write, 2), rings(&controller, RingPhase::Write, 3));
+        let first = rings(&controller, RingPhase::Write, 2);
+        let second = rings(&controller, RingPhase::Write, 3);
         controller.ring.set_pending(first, false);
         controller.advance_ring_follower().unwrap();
         let first = controller.poll_ring_build().unwrap().build();

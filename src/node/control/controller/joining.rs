@@ -84,7 +84,8 @@ impl Controller {
     pub fn handle_id_in_use(&mut self, other: IdInUse) -> bool {
         let must_end = self.info.state == NodeState::Joining || other.has_replaced_this;
         if must_end {
-            let (name, by) = (&self.info.name, other.by);
+            let name = &self.info.name;
+            let by = other.by;
             self.end_reason = Some(format!("node ID \"{name}\" is already in use by {by}").into());
             self.publish_overview();
         }
@@ -198,9 +199,10 @@ impl Controller {
         // A node outside the ring has no data.
         let matters = |node: NodeId| self.ring.rings().is_none_or(|rings| rings.has(node));
         others.any(|(node, member)| {
-            let is_unknown = match member.is_live() {
-                true => member.current_info().is_none(),
-                false => may_answer && !member.is_down_for_good(),
+            let is_unknown = if member.is_live() {
+                member.current_info().is_none()
+            } else {
+                may_answer && !member.is_down_for_good()
             };
             is_unknown && matters(node)
         }) || reported.any(|&node| {
@@ -240,7 +242,8 @@ impl Controller {
     /// begin, so only nodes that are more than half of all may begin one, and only while none of
     /// the others serves.
     fn is_bootstrap_disputed(&self) -> bool {
-        let (compatible, others) = (self.live_others().len() + 1, self.live_incompatible().count());
+        let compatible = self.live_others().len() + 1;
+        let others = self.live_incompatible().count();
         let all = (compatible + others).max(self.config.seeds.count(self.info.peer));
         others > 0 && 2 * compatible <= all
             || self.live_incompatible().any(|node| self.can_execute(node))
@@ -291,7 +294,8 @@ mod tests {
     fn a_node_waits_for_owners_beyond_a_partition() {
         let clock = Arc::new(AtomicU64::new(START_MS));
         let now = Timestamp::from_unix_ms(START_MS);
-        let (me, node) = (NodeId(1), NodeId(2));
+        let me = NodeId(1);
+        let node = NodeId(2);
         let mut controller = controller_in(&node_of(&[me], &clock), NodeState::Joining);
         controller.handle_event(&MemberEvent::NodeInfo(info(node)), now).unwrap();
         let notice = LivenessNotice { node, generation: 1, incarnation: 0, cause: Cause::NoAnswer };
@@ -318,7 +322,8 @@ mod tests {
             assert_eq!(sentence.unwrap().contains("0.3.0"), why == Incompatibility::Version);
             controller.must_end()
         };
-        let (joining, serving) = (NodeState::Joining, NodeState::Serving);
+        let joining = NodeState::Joining;
+        let serving = NodeState::Serving;
         assert!(must_end(joining, serving, Incompatibility::Version));
         assert!(!must_end(joining, joining, Incompatibility::Version), "it may be the intruder");
         assert!(!must_end(joining, serving, Incompatibility::Layout));

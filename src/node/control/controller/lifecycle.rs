@@ -363,8 +363,8 @@ mod tests {
 
     #[test]
     fn only_a_node_that_serves_hands_over() {
-        let (stop, drain) =
-            (Input::HandOver(HandOverScope::Stop), Input::HandOver(HandOverScope::Drain));
+        let stop = Input::HandOver(HandOverScope::Stop);
+        let drain = Input::HandOver(HandOverScope::Drain);
         let announces: &[Effect] = &[Effect::CallPeers, Effect::Adopt, Effect::Publish];
         check(
             || Lifecycle::Serving,

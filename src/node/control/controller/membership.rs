@@ -114,7 +114,8 @@ impl Controller {
     pub(super) fn open_link(&mut self, node: NodeId) {
         let member = self.members.find(node).filter(|member| member.is_live());
         let Some(info) = member.and_then(Member::current_info) else { return };
-        let (address, generation) = (info.call_address(), info.generation);
+        let address = info.call_address();
+        let generation = info.generation;
         self.effects.push_back(ControlEffect::Link { node, address, generation });
     }
 

@@ -72,7 +72,8 @@ impl Controller {
         // No waker is needed: the controller polls on every tick and after every batch of frames.
         let executor = PeerExecutor::new(Rc::clone(&router), || {});
         let sync = SlotSync::new(Rc::clone(&router));
-        let (shared, started) = (Arc::clone(shared), shared.now());
+        let shared = Arc::clone(shared);
+        let started = shared.now();
         let stale_notices = StaleNotices::new(Rc::clone(&router), started);
         let anti_entropy = AntiEntropy::new(Rc::clone(&router), started);
         let recovery = FailoverRecovery::new(Rc::clone(&router), config.detection_time);
@@ -323,9 +324,10 @@ impl Controller {
                     // Gossip may have been faster.
                     self.publish()?;
                 }
-                let barrier = match is_shutting_down {
-                    true => Barrier::including_requests(&self.cluster, node),
-                    false => Barrier::begin(&self.cluster, Some(node)),
+                let barrier = if is_shutting_down {
+                    Barrier::including_requests(&self.cluster, node)
+                } else {
+                    Barrier::begin(&self.cluster, Some(node))
                 };
                 // A newer announce replaces the call before it.
                 self.pending_announces.retain(|(other, ..)| other.node() != node);
@@ -348,7 +350,8 @@ impl Controller {
 
     /// Acknowledges announces once all earlier work of this node has ended.
     fn acknowledge_announces(&mut self) {
-        let (cluster, shut_down) = (&self.cluster, &self.shut_down);
+        let cluster = &self.cluster;
+        let shut_down = &self.shut_down;
         // Calls that could not be sent count as ended, and their slots are marked stale. A node
         // that shuts down is not synced.
         let is_over = |(link, _, barrier): &mut (Arc<Link>, u32, Barrier)| {

@@ -33,7 +33,8 @@ impl UnlinkedPeers {
     /// missing link counts only after twice that time, because by then a dead node is down.
     pub(super) fn new(detection_time: Duration) -> Self {
         let grace = (2 * detection_time).max(Duration::from_millis(UNLINKED_MS_MIN));
-        let (since, logged_at) = (BTreeMap::new(), BTreeMap::new());
+        let since = BTreeMap::new();
+        let logged_at = BTreeMap::new();
         Self { grace, next_check_at: Timestamp::default(), since, logged_at }
     }
 

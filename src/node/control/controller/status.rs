@@ -10,10 +10,13 @@ use crate::ring::NodeId;
 impl Controller {
     /// Publishes an overview of the cluster for the other threads.
     pub(super) fn publish_overview(&self) {
-        let (info, members) = (Some(self.info.clone()), self.members.clone());
+        let info = Some(self.info.clone());
+        let members = self.members.clone();
         let rings = self.ring.rings();
-        let (phase, epoch) = (rings.map(|rings| rings.phase), rings.map(|rings| rings.ring_epoch));
-        let (waits_for, phase_waits_for) = (self.waits_for(), self.phase_waits_for());
+        let phase = rings.map(|rings| rings.phase);
+        let epoch = rings.map(|rings| rings.ring_epoch);
+        let waits_for = self.waits_for();
+        let phase_waits_for = self.phase_waits_for();
         let join_troubles = self.join_troubles();
         let overview = ClusterOverview {
             info,
@@ -35,10 +38,7 @@ impl Controller {
     }
 
     fn name(&self, node: NodeId) -> Box<str> {
-        match node == self.info.node {
-            true => self.info.name.clone(),
-            false => self.members.name(node).into(),
-        }
+        if node == self.info.node { self.info.name.clone() } else { self.members.name(node).into() }
     }
 
     /// The reasons why this node cannot join.

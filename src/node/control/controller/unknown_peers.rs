@@ -18,9 +18,10 @@ impl Controller {
     /// acknowledged until then. Accepting is safe: a joining node is not a primary, and it still
     /// has the copies when it serves. Nodes that gossip has reported are judged by that report.
     pub(super) fn with_unknown_peers(&self, view: ClusterView) -> ClusterView {
-        match self.accepts_unknown_peers && self.info.state == NodeState::Joining {
-            true => view.accept_unknown_nodes(&self.members),
-            false => view,
+        if self.accepts_unknown_peers && self.info.state == NodeState::Joining {
+            view.accept_unknown_nodes(&self.members)
+        } else {
+            view
         }
     }
 
@@ -181,7 +182,8 @@ mod tests {
     #[test]
     fn without_a_ring_accepted_copies_are_passed_on_to_all() {
         let (mut controller, _, third) = before_a_takeover();
-        let (mut copies_sent, mut is_done) = (0, false);
+        let mut copies_sent = 0;
+        let mut is_done = false;
         for _ in 0..10 {
             controller.handle_tick(NOW).unwrap();
             let mut frames = Frames::new(1 << 20);

@@ -50,7 +50,8 @@ pub(super) fn bind_lanes(
         };
         wanted.map(listen).and_then(Result::ok).map_or_else(|| listen(0), Ok)
     };
-    let (mut workers, mut lanes) = (Vec::new(), Vec::new());
+    let mut workers = Vec::new();
+    let mut lanes = Vec::new();
     for lane in 1..=settings.threads.clamp(1, LANES_MAX) as u16 {
         let (peers, worker) = bind(Hello { lane, ..hello.clone() }, after_gossip(lane + 1))?;
         workers.push(worker);

@@ -150,8 +150,8 @@ fn log_down(name: &str, cause: &Cause, before: Option<LoggedNode>, members: &Mem
         cause => cause.to_string(),
     };
     warn!(node = name, "node {name} is down: {cause}. Other nodes take over its keys");
-    let (live, all) =
-        (1 + members.iter().filter(|(_, it)| it.is_live()).count(), 1 + members.len());
+    let live = 1 + members.iter().filter(|(_, it)| it.is_live()).count();
+    let all = 1 + members.len();
     if 2 * live < all {
         warn!(
             "this node sees only {live} of {all} nodes: the others are down, or it is cut off \
@@ -195,7 +195,8 @@ pub(super) fn log_clock(ahead_ms: Option<i64>) {
 pub(super) fn waits_line(waits: &PhaseWait) -> String {
     let PhaseWait { phase, waited, names } = waits;
     let some = names.iter().take(PHASE_WAIT_NAMES_MAX).map(|name| &**name).collect::<Vec<_>>();
-    let (for_s, some) = (waited.as_secs(), some.join(", "));
+    let for_s = waited.as_secs();
+    let some = some.join(", ");
     let others = match names.len().saturating_sub(PHASE_WAIT_NAMES_MAX) {
         0 => String::new(),
         more => format!(" and {more} others"),

@@ -95,7 +95,8 @@ impl ControlThread {
         let (workers, lanes) = workers.unzip();
         // A later start gets a higher generation, even if the clock was set back a little.
         let start = NodeStart { node, client, generation: now().unix_ms(), workers };
-        let (shared, stop_signal) = (Arc::clone(shared), Arc::clone(&stop));
+        let shared = Arc::clone(shared);
+        let stop_signal = Arc::clone(&stop);
         let run = move || {
             let _guard = StopOnPanic(Arc::clone(&shared));
             let builder =
@@ -124,7 +125,8 @@ impl ControlThread {
         let thread = thread::Builder::new().name("control".to_owned()).spawn(run)?;
         match ready_rx.recv() {
             Ok(Ok(neighbour)) => {
-                let (thread, search_tx) = (Some(thread), Some(search_tx));
+                let thread = Some(thread);
+                let search_tx = Some(search_tx);
                 Ok((Self { thread, search_tx, stop, address, neighbour }, lanes))
             }
             Ok(Err(why)) => Err(why),
@@ -262,8 +264,10 @@ impl ControlLoop {
         // Copies that missed a delete need its tombstone.
         shared.store.keep_tombstones();
         shared.cluster.drain.set_joined();
-        let (layout, address) = (config.layout(), config.address(&socket)?);
-        let (seed_search, generation) = (SeedSearch::new(&config), start.generation);
+        let layout = config.layout();
+        let address = config.address(&socket)?;
+        let seed_search = SeedSearch::new(&config);
+        let generation = start.generation;
         let inbox = Arc::new(EventQueue::new(shared));
         let hello = Hello {
             versions: Versions::OURS,
@@ -290,7 +294,8 @@ impl ControlLoop {
         let state = if serves { NodeState::Serving } else { NodeState::Joining };
         let info = start.info(&config, state, address, control_links.local_addr().port());
         let log = NodeLog::new(&info);
-        let (me, events) = (NodeGeneration { node: start.node.id, generation }, Arc::clone(&inbox));
+        let me = NodeGeneration { node: start.node.id, generation };
+        let events = Arc::clone(&inbox);
         let on_end = move |ended| events.put(ControlEvent::Ended(ended));
         let process_watch =
             ProcessWatch::start(me, watch_listener, &config.secret, &config.name, on_end);
@@ -363,10 +368,12 @@ impl ControlLoop {
             self.run_effects();
             // A timer may be late by one short tick.
             let until = now().after_ms(TICK_IDLE.saturating_sub(TICK).as_millis() as u64);
-            let pause = match self.controller.is_urgent() {
-                true => TICK_URGENT,
-                false if self.controller.is_idle_until(until) => TICK_IDLE,
-                false => TICK,
+            let pause = if self.controller.is_urgent() {
+                TICK_URGENT
+            } else if self.controller.is_idle_until(until) {
+                TICK_IDLE
+            } else {
+                TICK
             };
             tick_at = tick_at.min(Instant::now() + pause).max(self.rest_until);
         }
@@ -413,14 +420,14 @@ impl ControlLoop {
         }
         self.seed_search.is_over = self.controller.info().state != NodeState::Joining;
         self.check_seeds_at = Instant::now() + SEED_CHECK_PERIOD;
-        let (found, since_start) = (self.gossip.seeds(), self.started.elapsed());
+        let found = self.gossip.seeds();
+        let since_start = self.started.elapsed();
         self.controller.set_seeds(self.seed_search.expected(&found));
-        let causes = match self.controller.awaits_seeds(now()) {
-            true => {
-                let unmet = self.controller.unmet_seeds();
-                self.seed_search.causes(&unmet, &found.unresolved, since_start)
-            }
-            false => self.seed_search.causes(&[], &[], since_start),
+        let causes = if self.controller.awaits_seeds(now()) {
+            let unmet = self.controller.unmet_seeds();
+            self.seed_search.causes(&unmet, &found.unresolved, since_start)
+        } else {
+            self.seed_search.causes(&[], &[], since_start)
         };
         if let Some(line) = self.seed_search.line(&causes, since_start) {
             warn!(node = &*self.controller.info().name, "{line}");
@@ -430,7 +437,8 @@ impl ControlLoop {
 
     fn handle_events(&mut self) {
         // In this order: a lease must not be granted from a moment before its request arrived.
-        let (events, now) = (self.inbox.take(), now());
+        let events = self.inbox.take();
+        let now = now();
         for event in events {
             match event {
                 ControlEvent::Linked(link) => {
@@ -483,7 +491,8 @@ impl ControlLoop {
     /// Leaves a node out of the ring, and logs it once.
     fn exclude_node(&mut self, instance: NodeGeneration, why: Incompatibility) {
         let excluded = self.controller.handle_incompatible(instance, why);
-        let (members, me) = (self.controller.members(), self.controller.info());
+        let members = self.controller.members();
+        let me = self.controller.info();
         if excluded.is_ok_and(|is_new| is_new)
             && let Some(why) = members.explain_incompatibility(instance.node, me)
         {
@@ -501,7 +510,8 @@ impl ControlLoop {
         // An earlier generation of the node may have had more lanes.
         self.lanes.iter().for_each(|lane| lane.forget_above(link.node(), lanes as u16));
         for number in 0..lanes {
-            let (ours, theirs) = (number % self.lanes.len(), theirs[number % theirs.len()]);
+            let ours = number % self.lanes.len();
+            let theirs = theirs[number % theirs.len()];
             let lane = number as u16 + 1;
             self.lanes[ours].add_peer(link.node(), lane, theirs, link.generation());
         }

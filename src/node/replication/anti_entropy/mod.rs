@@ -124,7 +124,8 @@ impl AntiEntropy {
         self.remaining.clear();
         self.differing.clear();
         self.listings.clear();
-        (self.running, self.exchange) = (None, None);
+        self.running = None;
+        self.exchange = None;
         // Nodes that have just caught up may still have copies in flight.
         self.next_at = now.after_ms(ANTI_ENTROPY_SETTLE_MS);
     }
@@ -246,7 +247,8 @@ impl AntiEntropy {
 
     /// Collects the next slots of this round, by their other owners.
     fn gather_slots(&mut self) {
-        let (from, all) = (self.next_slot, self.router.shared().store.slots());
+        let from = self.next_slot;
+        let all = self.router.shared().store.slots();
         let to = all.min(from.saturating_add(ANTI_ENTROPY_GATHER_SLOTS));
         let mut gathered: BTreeMap<NodeId, Vec<u32>> = BTreeMap::new();
         for slot in from..to {
@@ -289,7 +291,8 @@ impl AntiEntropy {
             return;
         };
         let is_complete = exchange.lists.len() == exchange.owners.len();
-        let (is_late, is_busy) = (now >= exchange.until, !exchange.busy.is_empty());
+        let is_late = now >= exchange.until;
+        let is_busy = !exchange.busy.is_empty();
         let due = exchange.busy.iter().find(|&(_, &at)| now >= at).map(|(&node, _)| node);
         if is_complete && !self.router.has_evicted_lately(now) {
             if let Some(exchange) = self.exchange.take() {
@@ -390,9 +393,10 @@ impl AntiEntropy {
     /// Sets the pause before the next exchange. Each one costs a scan of the memory, so the pause
     /// doubles when nothing was repaired.
     fn pause(&mut self, has_repaired: bool, now: Timestamp) {
-        self.pause_ms = match has_repaired {
-            true => *ANTI_ENTROPY_PAUSE_MS.start(),
-            false => (2 * self.pause_ms).min(*ANTI_ENTROPY_PAUSE_MS.end()),
+        self.pause_ms = if has_repaired {
+            *ANTI_ENTROPY_PAUSE_MS.start()
+        } else {
+            (2 * self.pause_ms).min(*ANTI_ENTROPY_PAUSE_MS.end())
         };
         self.next_exchange_at = now.after_ms(self.pause_ms);
     }

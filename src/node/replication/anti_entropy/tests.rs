@@ -104,7 +104,8 @@ impl Scene {
     }
 
     fn sent(&self) -> Vec<Sent> {
-        let (mut frames, mut messages) = (Frames::new(1 << 20), Vec::new());
+        let mut frames = Frames::new(1 << 20);
+        let mut messages = Vec::new();
         frames.push(&self.link.take_outgoing());
         while let Some(frame) = frames.next_frame().unwrap() {
             messages.push(match Message::decode(frame).unwrap() {
@@ -281,7 +282,8 @@ fn nodes_with_stale_slots_are_not_compared() {
 fn a_round_collects_all_slots_in_small_steps() {
     let mut scene = Scene::new();
     let anti_entropy = &mut scene.anti_entropy;
-    let (all, mut slots) = (anti_entropy.router.shared().store.slots(), BTreeSet::new());
+    let all = anti_entropy.router.shared().store.slots();
+    let mut slots = BTreeSet::new();
     for _ in 0..all / ANTI_ENTROPY_GATHER_SLOTS {
         anti_entropy.gather_slots();
         slots.extend(anti_entropy.remaining.iter().flat_map(|(_, slots)| slots.iter().copied()));
