@@ -6,7 +6,6 @@
 //!
 //! | module | purpose |
 //! |---|---|
-//! | [`limits`] | fixed limits, each with its reason |
 //! | [`ring`] | the hash ring: which nodes own a key; pure |
 //! | [`item`] | keys, expiry, versions, and the effect of an operation on an item; pure |
 //! | [`memcache`] | the client protocols: text, meta and binary; pure |
@@ -49,7 +48,6 @@ pub mod cluster;
 pub mod item;
 #[cfg(feature = "lab")]
 pub mod lab;
-pub mod limits;
 #[cfg(feature = "client")]
 mod lock;
 pub mod memcache;

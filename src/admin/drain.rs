@@ -2,7 +2,7 @@
 
 use super::guard::Caller;
 use super::{AdminState, DrainReport, answer};
-use crate::limits::ADMIN_WAIT_MS;
+use crate::admin::serve::ADMIN_WAIT_MS;
 use crate::node::{DrainOutcome, Transfers};
 use axum::Extension;
 use axum::extract::{RawQuery, State};

@@ -4,7 +4,7 @@
 //! it has seen. So no response lasts longer than any other, and none is lost between two.
 
 use super::AdminState;
-use crate::limits::ADMIN_WAIT_MS;
+use crate::admin::serve::ADMIN_WAIT_MS;
 use crate::report::{Event, SeenEvents};
 use axum::extract::State;
 use axum::http::HeaderMap;

@@ -1,7 +1,6 @@
 //! Binds the address of the admin interface before the node announces it.
 
-use crate::limits::PORTS_TRIED;
-use crate::node::TakenPort;
+use crate::node::{PORTS_TRIED, TakenPort};
 use std::io;
 use std::net::{SocketAddr, TcpListener};
 

@@ -21,11 +21,11 @@ mod token;
 pub(crate) use answer::Versioned;
 pub use listener::{ADMIN_PORT, AdminListener};
 pub use reload::Reload;
+pub use serve::{ADMIN_CONNECTIONS_MAX, ADMIN_HEAD_BYTES_MAX, ADMIN_REQUEST_MS, ADMIN_WAIT_MS};
 pub use token::Token;
 
 use cluster::LastReport;
 
-use crate::limits::ADMIN_CLOSE_MS;
 use crate::node::NodeStatus;
 use axum::Router;
 use axum::middleware::from_fn_with_state;
@@ -38,6 +38,9 @@ use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::runtime::Builder;
 use tokio::sync::watch;
+
+/// Milliseconds that a stopping node gives admin clients to read their replies.
+const ADMIN_CLOSE_MS: u64 = 250;
 
 /// State that all requests share.
 #[derive(Clone, Debug)]

@@ -9,9 +9,7 @@
 
 use super::guard::Caller;
 use super::{CLOSE_TIMEOUT, DrainReport};
-use crate::limits::{
-    ACCEPT_PAUSE_MS, ADMIN_CONNECTIONS_MAX, ADMIN_HEAD_BYTES_MAX, ADMIN_REQUEST_MS,
-};
+use crate::net::ACCEPT_PAUSE_MS;
 use axum::{Extension, Router};
 use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
@@ -26,6 +24,24 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet, yield_now};
 use tokio::time::{sleep, timeout};
+
+/// Maximum admin connections at a time: probes, a scraper and a few people. Each may hold one
+/// reply, and the longest reply lists all nodes.
+///
+/// At the limit a new connection replaces an old one. That is the oldest connection that has not
+/// sent a request, or the oldest with a request if those are more than half.
+pub const ADMIN_CONNECTIONS_MAX: usize = 32;
+
+/// Maximum bytes of the head of an admin request. Browsers send a few hundred.
+pub const ADMIN_HEAD_BYTES_MAX: usize = 16 << 10;
+
+/// Maximum milliseconds from an admin connection until its reply has been read. A slower client is
+/// disconnected, so that it does not hold a place for long.
+pub const ADMIN_REQUEST_MS: u64 = 10_000;
+
+/// Maximum milliseconds that one admin request waits for the end of a drain, or for new events. It
+/// is well below [`ADMIN_REQUEST_MS`]; a client that waits longer sends another request.
+pub const ADMIN_WAIT_MS: u64 = 5000;
 
 /// Serves requests until `stop` is set, and lets open requests finish.
 pub(super) async fn serve(

@@ -3,8 +3,7 @@
 //! The password comes from stdin, for other users of the machine can read arguments.
 
 use super::{CliError, Exit, output};
-use crate::limits::CREDENTIALS_BYTES_MAX;
-use crate::node::hash_password;
+use crate::node::{CREDENTIALS_BYTES_MAX, hash_password};
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
 use std::io::{self, BufRead, IsTerminal, Read, Stdin, Write};
 

@@ -6,14 +6,16 @@ use super::CliError;
 use super::numbers::bar;
 use crate::admin::Versioned;
 use crate::item::readable_key;
-use crate::limits::MESSAGE_BYTES_MAX;
 use ratatui::crossterm::terminal;
 use serde::{Serialize, Serializer};
 use serde_json::Value;
 use std::borrow::Cow;
-use std::fmt;
 use std::io::{self, BufWriter, IsTerminal, Write};
-use std::iter;
+use std::{fmt, iter};
+
+/// Maximum bytes of a message on stderr, and of each of its lines. A file that is quoted in an
+/// error may be one line of megabytes.
+const MESSAGE_BYTES_MAX: usize = 4 << 10;
 
 /// What `-o` chooses from.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]

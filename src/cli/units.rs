@@ -3,8 +3,7 @@
 
 #[cfg(feature = "lab")]
 use super::numbers::thousands;
-use crate::limits::{SLOT_BITS_MAX, SLOT_BITS_MIN};
-use crate::ring::Bound;
+use crate::ring::{Bound, SLOT_BITS_MAX, SLOT_BITS_MIN};
 #[cfg(feature = "lab")]
 use std::ops::RangeInclusive;
 use std::time::Duration;

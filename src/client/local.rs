@@ -4,15 +4,16 @@ use super::node::Redacted;
 use super::request::WireKey;
 use super::topology::Topology;
 use super::{Client, ClientBuilder, ClientError};
+use crate::cluster::NODE_NAME_BYTES_MAX;
 use crate::item::Key;
-use crate::limits::{CLUSTER_NAME_BYTES_MAX, COPIES_MAX, MEMORY_BYTES_MAX, NODE_NAME_BYTES_MAX};
 use crate::net::gossip::{GossipConfig, Seed};
 use crate::net::{Secret, Stop, Stopper};
 use crate::node::{
-    ClusterConfig, DrainHandle, HandOverScope, ListenAt, ListenerTls, Running, ServerConfig,
-    Serving, WriteAck,
+    ClusterConfig, DrainHandle, HandOverScope, ListenAt, ListenerTls, MEMORY_BYTES_MAX, Running,
+    ServerConfig, Serving, WriteAck,
 };
-use crate::ring::{Node, NodeId};
+use crate::ring::{COPIES_MAX, Node, NodeId};
+use crate::wire::CLUSTER_NAME_BYTES_MAX;
 use bytes::Bytes;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::ops::{ControlFlow, Deref};

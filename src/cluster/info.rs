@@ -1,10 +1,19 @@
 //! Node info: what one node announces about itself.
 
 use crate::item::Version;
-use crate::limits::{ADDRESS_BYTES_MAX, NODE_NAME_BYTES_MAX, WEIGHT_MAX, ZONE_NAME_BYTES_MAX};
-use crate::ring::{Node, NodeId, ZoneId};
+use crate::ring::{Node, NodeId, WEIGHT_MAX, ZoneId};
 use std::fmt;
 use std::net::SocketAddr;
+
+/// Maximum bytes of a node's name, and of the name of its build. Both travel in node infos, and
+/// many of those should fit in one datagram.
+pub const NODE_NAME_BYTES_MAX: usize = 64;
+
+/// Maximum bytes of a zone name.
+pub const ZONE_NAME_BYTES_MAX: usize = 64;
+
+/// Maximum bytes of an address as text: a host name of 253 bytes and a port.
+pub const ADDRESS_BYTES_MAX: usize = 260;
 
 /// What one node announces about itself. Only that node changes it, and each change raises the
 /// sequence.

@@ -2,8 +2,7 @@
 
 use super::event::{Cause, LivenessNotice, MemberEvent};
 use super::info::NodeInfo;
-use crate::limits::NODES_MAX;
-use crate::ring::NodeId;
+use crate::ring::{NODES_MAX, NodeId};
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::time::Duration;

@@ -27,7 +27,7 @@ pub use claim::PartitionClaim;
 pub use coordinator::{OwnerInput, choose_coordinator};
 pub use event::{Cause, LivenessNotice, MemberEvent};
 pub use follower::{FollowerInput, PendingStep, PhaseCondition, RingAnswer};
-pub use info::{NodeInfo, NodeState};
+pub use info::{ADDRESS_BYTES_MAX, NODE_NAME_BYTES_MAX, NodeInfo, NodeState, ZONE_NAME_BYTES_MAX};
 pub use members::{Incompatibility, Liveness, Member, MemberChange, MemberChangeKind, Members};
 pub use plan::{SlotSource, TransferPlan};
 pub use read_from::{ReadCandidate, ReadFrom, majority, nearest};

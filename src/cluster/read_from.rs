@@ -117,7 +117,7 @@ mod tests {
 
     #[test]
     fn two_majorities_have_one_in_common() {
-        for of in 1..=usize::from(crate::limits::COPIES_MAX) {
+        for of in 1..=usize::from(crate::ring::COPIES_MAX) {
             assert!(2 * majority(of) > of && majority(of) <= of, "of {of}");
         }
     }

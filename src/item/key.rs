@@ -1,8 +1,10 @@
 //! Validated item keys.
 
-use crate::limits::KEY_BYTES_MAX;
 use crate::ring::KeyHash;
 use std::fmt;
+
+/// Maximum bytes of a key: memcached's limit, without the terminating zero.
+pub const KEY_BYTES_MAX: usize = 250;
 
 /// A key of 1 to 250 bytes. Any byte is allowed here. The text protocol cannot express spaces and
 /// line ends; the binary protocol and base64 keys can.

@@ -12,7 +12,7 @@ mod uri;
 mod version;
 
 pub use expiry::{Expiry, Timestamp};
-pub use key::{HashedKey, Key, KeyError};
+pub use key::{HashedKey, KEY_BYTES_MAX, Key, KeyError};
 pub use meta::{Meta, RecacheState};
 pub use number::parse_number;
 pub use op::{
@@ -21,4 +21,6 @@ pub use op::{
 };
 pub use rules::{Effect, ExistingItem, ItemDraft, NewValue, Outcome, Ruling, decide, reads_only};
 pub use uri::{UriEncoded, readable_key, uri_decoded};
-pub use version::{COUNTS_GRANTED, Version, VersionClock};
+pub use version::{
+    COUNTS_GRANTED, FLUSH_AHEAD_MS, VERSION_AHEAD_MS, VERSION_UNIX_MS_MAX, Version, VersionClock,
+};

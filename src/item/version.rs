@@ -2,6 +2,18 @@
 
 use super::Timestamp;
 
+/// Milliseconds that a flush in a cluster reaches into the future, so that it covers earlier writes
+/// of a node whose clock is ahead.
+pub const FLUSH_AHEAD_MS: u64 = 1000;
+
+/// Latest time that the version of a write may carry, in milliseconds since 1970: a year before
+/// versions end.
+pub const VERSION_UNIX_MS_MAX: u64 = (1 << 42) - (1 << 35);
+
+/// Milliseconds by which versions may be ahead of the clock that they are made from. After a flush,
+/// new versions have to be above its floor.
+pub const VERSION_AHEAD_MS: u64 = 3 * FLUSH_AHEAD_MS;
+
 /// The version of a write: milliseconds since 1970, a counter within the millisecond, and a few
 /// bits of the writing node. Replicas keep the item with the greater version. Clients see the
 /// version as the CAS token.

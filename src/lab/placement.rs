@@ -51,7 +51,7 @@ pub trait Placement {
 
     /// Looks up all owners of every key and returns a sum that depends on them.
     fn look_up_all_owners(&self, keys: &Keys, copies: usize) -> u64 {
-        let mut owners = [0_u16; crate::limits::COPIES_MAX as usize];
+        let mut owners = [0_u16; crate::ring::COPIES_MAX as usize];
         keys.iter().fold(0, |sum, key| {
             let found = self.owners(black_box(key), &mut owners[..copies]);
             sum.wrapping_add(u64::from(black_box(&owners)[found - 1]))

@@ -1,6 +1,6 @@
 //! Base64 for keys that a text line cannot contain.
 
-use crate::limits::KEY_BYTES_MAX;
+use crate::item::KEY_BYTES_MAX;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 

@@ -1,6 +1,12 @@
 //! Finds the end of a request line, within a limit.
 
-use crate::limits::{KEYS_LINE_BYTES_MAX, LINE_BYTES_MAX};
+/// Maximum bytes of a request line in the text protocols: memcached's limit. It is several times as
+/// long as a storage command with the longest key.
+pub const LINE_BYTES_MAX: usize = 2048;
+
+/// Maximum bytes of a request line with many keys. memcached has no separate limit for it. This one
+/// fits four thousand keys of maximum length, and the line stays in memory until its end arrives.
+const KEYS_LINE_BYTES_MAX: usize = 1 << 20;
 
 /// The line at the start of the input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -16,7 +16,7 @@ mod tokens;
 
 pub use change::{ChangeNotice, KeyBucket};
 pub use key::KeyText;
-pub use line::{Line, line_of};
+pub use line::{LINE_BYTES_MAX, Line, line_of};
 pub use request::{ItemCommand, ItemRequest};
 pub use tokens::Tokens;
 

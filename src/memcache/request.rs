@@ -5,7 +5,7 @@ use super::meta::MetaCommand;
 use super::text::{self, Command, reply};
 use super::{KeyText, Line, Protocol};
 use crate::item::{HashedKey, Key, StoreMode};
-use crate::limits::LINE_BYTES_MAX;
+use crate::memcache::line::LINE_BYTES_MAX;
 use crate::ring::KeyHash;
 
 /// A request for one item. Its head is complete, but its value may not have arrived yet.

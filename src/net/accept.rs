@@ -9,7 +9,6 @@ use super::record::{ClientAddress, NewConnection, Transport};
 use super::registry::{ConnectionPermit, ConnectionRegistry};
 use super::stop::StopListener;
 use super::tls::Tls;
-use crate::limits::ACCEPT_PAUSE_MS;
 use std::cell::Cell;
 use std::io::{self, Write};
 use std::net::TcpStream;
@@ -19,6 +18,10 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::runtime::{Builder, LocalOptions};
 use tokio::sync::mpsc;
+
+/// Shortest and longest pause in milliseconds after an error of `accept`. The usual cause is a lack
+/// of file descriptors, which ends when a connection closes.
+pub const ACCEPT_PAUSE_MS: std::ops::RangeInclusive<u64> = 10..=1000;
 
 /// memcached's reply to a connection above the limit.
 const TOO_MANY: &[u8] = b"ERROR Too many open connections\r\n";

@@ -4,9 +4,13 @@
 //! including the large values in them. Replies received from other nodes count until they are sent
 //! to clients.
 
-use crate::limits::BUDGET_STEP_BYTES;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicIsize, AtomicUsize, Ordering};
+
+/// Granularity in bytes at which the memory of connections is accounted. Less is not counted, so a
+/// batch that ends within a request costs no accounting. The connection limit bounds what is not
+/// counted.
+pub const BUDGET_STEP_BYTES: usize = 4 << 10;
 
 /// The unreserved part of the memory budget. It is negative while a connection that was told to
 /// release memory has not done so yet.

@@ -13,10 +13,6 @@ use super::record::{CloseReason, CloseSignal, ConnectionPhase};
 use super::stream::{Stream, has_input, poll_send, poll_sent};
 use super::worker_state::ConnectionSlot;
 use super::{ConnectionHandler, Next, Output, Progress, tls};
-use crate::limits::{
-    INPUT_BEFORE_BULK_BYTES, INPUT_JOINED_BYTES_MAX, INPUT_KEPT_BYTES_MAX,
-    LINGERING_CLOSE_BYTES_MAX,
-};
 use std::future::Future;
 use std::io;
 use std::pin::{Pin, pin};
@@ -25,6 +21,23 @@ use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
 use tokio::io::ReadBuf;
 use tokio::task::yield_now;
+
+/// Maximum bytes of one read from a client that sends large values. The part of a value that
+/// arrives with its command line is copied; the rest is read in place. With a small first read most
+/// of the value is not copied.
+const INPUT_BEFORE_BULK_BYTES: usize = 16 << 10;
+
+/// Maximum bytes of an unfinished request that are copied in front of the next input. With a longer
+/// one only the new input is copied. A client that sends single bytes therefore costs little.
+const INPUT_JOINED_BYTES_MAX: usize = 4 << 10;
+
+/// Maximum bytes of input that one connection keeps for an unfinished request: the longest line and
+/// one full read. The protocols refuse longer requests before that.
+pub const INPUT_KEPT_BYTES_MAX: usize = 2 << 20;
+
+/// Maximum bytes that are read and discarded from a refused client: some large values that were in
+/// flight.
+pub const LINGERING_CLOSE_BYTES_MAX: usize = 64 << 20;
 
 /// Large values of this many bytes together end a batch, so that other connections are served.
 const BULK_BYTES: usize = 256 << 10;

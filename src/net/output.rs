@@ -1,10 +1,13 @@
 //! The output buffer for replies. Large values are shared with the store and not copied.
 
-use crate::limits::OUTPUT_KEPT_BYTES_MAX;
 use crate::store::{SharedValue, StoredItem};
 use std::collections::VecDeque;
 use std::iter;
 use std::ops::Range;
+
+/// Maximum bytes of a worker's reply buffer that are kept between batches. A larger buffer is
+/// freed.
+pub const OUTPUT_KEPT_BYTES_MAX: usize = 512 << 10;
 
 /// Replies to be sent, in order.
 #[derive(Debug, Default)]

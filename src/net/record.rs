@@ -2,7 +2,7 @@
 //!
 //! The connection updates it with plain atomic stores, and other threads only read it.
 
-use crate::limits::{BUDGET_STEP_BYTES, UNREAD_REPLIES_S};
+use crate::net::budget::BUDGET_STEP_BYTES;
 use std::fmt;
 use std::net::{SocketAddr, SocketAddrV4, SocketAddrV6};
 use std::sync::atomic::{AtomicU8, AtomicU32, Ordering};
@@ -10,6 +10,11 @@ use std::sync::{Arc, OnceLock};
 use std::task::Waker;
 
 use Ordering::Relaxed;
+
+/// Seconds without progress after which a client that does not read its replies may be
+/// disconnected. That happens only when a large value needs the memory. Retransmissions on a bad
+/// link take less time, and a client that reads slowly is not affected.
+const UNREAD_REPLIES_S: u32 = 2;
 
 /// The phase of a connection, which decides the timeout that applies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -3,15 +3,20 @@
 //! All nodes of a cluster know the secret. It makes a process a node: with it, a process can sign
 //! certificates that the other nodes trust, and write gossip that they accept.
 
-use crate::limits::SECRET_BYTES_MAX;
 use crate::ring::NodeId;
 use crate::wire::NodeGeneration;
 use ring::hkdf::{HKDF_SHA256, KeyType, Prk, Salt};
+use std::fmt;
 use std::fs::{self, File, Metadata};
-use std::io::Read;
+use std::io::{self, Read};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::{fmt, io};
+
+/// Maximum bytes of a file with certificates, a key or passwords.
+pub const SECRETS_FILE_BYTES_MAX: u64 = 4 << 20;
+
+/// Maximum bytes of a cluster secret. A key fits in any encoding.
+const SECRET_BYTES_MAX: usize = 4 << 10;
 
 /// Separates these keys from those that other programs derive from the same string. The salt and
 /// the labels below must never change, because nodes with other keys are another cluster.

@@ -1,7 +1,6 @@
 //! The interface of a connection to its socket, with or without TLS.
 
 use super::Output;
-use crate::limits::WRITE_PIECES_MAX;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use socket2::SockRef;
 use std::io::ErrorKind::WouldBlock;
@@ -11,6 +10,10 @@ use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite, Interest};
 use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
+
+/// Maximum pieces of one vectored write. A large value takes two, and a batch of large values is
+/// soon full.
+const WRITE_PIECES_MAX: usize = 32;
 
 /// A socket, or TLS over one.
 pub(super) trait Stream: AsyncRead + AsyncWrite + Unpin + 'static {

@@ -5,8 +5,16 @@
 
 use super::record::{CloseReason, ConnectionPhase, ConnectionRecord};
 use super::registry::ConnectionCounts;
-use crate::limits::{CLIENT_BYTES_PER_S_MIN, CLOSE_S};
 use std::sync::atomic::Ordering;
+
+/// Minimum bytes per second that a client must send of a large value, or read of its replies, after
+/// an initial grace period. Every link in use is faster. The limit ends connections that hold
+/// memory by sending single bytes.
+const CLIENT_BYTES_PER_S_MIN: u64 = 4 << 10;
+
+/// Seconds that a closing connection may take for its last bytes: a few round trips. Input of a
+/// refused client is read for as long, because its system might discard the refusal otherwise.
+const CLOSE_S: u32 = 2;
 
 /// The timeouts of client connections in seconds. Zero means no timeout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,7 +1,7 @@
 //! TLS for clients: the certificates of the node, the check of client certificates, and the TLS
 //! configuration of this program's own commands.
 
-use crate::limits::SECRETS_FILE_BYTES_MAX;
+use crate::net::secret::SECRETS_FILE_BYTES_MAX;
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};

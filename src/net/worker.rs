@@ -2,7 +2,6 @@
 //!
 //! Workers share nothing on the path of a request.
 
-use super::HandlerFactory;
 use super::accept::Accepted;
 use super::budget::Budget;
 use super::connection::Connection;
@@ -10,9 +9,8 @@ use super::record::{CloseReason, CloseSignal};
 use super::registry::ConnectionRegistry;
 use super::stop::{Stop, StopListener};
 use super::timeouts::ClientTimeouts;
-use super::tls;
 use super::worker_state::{ConnectionSlot, WorkerState};
-use crate::limits::HANDSHAKE_S;
+use super::{HandlerFactory, tls};
 use std::convert::Infallible;
 use std::future::{Future, poll_fn};
 use std::io;
@@ -29,6 +27,9 @@ use tokio::sync::mpsc;
 use tokio::task::spawn_local;
 use tokio::time::{Interval, MissedTickBehavior, interval, timeout};
 use tokio_rustls::TlsAcceptor;
+
+/// Maximum seconds of a TLS handshake: a few round trips on the worst link.
+pub const HANDSHAKE_S: u64 = 10;
 
 /// How often a worker reads the clock and checks the timeouts of its connections.
 const TICK: Duration = Duration::from_secs(1);

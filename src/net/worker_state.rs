@@ -6,7 +6,6 @@ use super::output::Output;
 use super::record::{CloseReason, CloseSignal, ConnectionRecord, NewConnection};
 use super::registry::{ConnectionCounts, ConnectionPermit, ConnectionRegistry, WorkerConnections};
 use super::timeouts::ClientTimeouts;
-use crate::limits::INPUT_BYTES;
 use std::cell::{Cell, RefCell};
 use std::fmt;
 use std::rc::Rc;
@@ -14,6 +13,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::runtime::{Handle, RuntimeMetrics};
 use tokio::sync::Notify;
+
+/// Maximum bytes of one read from a client. A worker has one input buffer for all its connections.
+/// A whole pipeline fits, and answering a full buffer takes well under a millisecond, so other
+/// connections do not wait long.
+pub const INPUT_BYTES: usize = 64 << 10;
 
 /// Seconds between two ticks, at most, unless the worker stalled. A tick that is slightly late may
 /// count as two on a clock of whole seconds.

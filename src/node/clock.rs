@@ -5,10 +5,13 @@
 //! memcached. Only the log shows the current wall clock.
 
 use crate::item::Timestamp;
-use crate::limits::START_UNIX_MS_MAX;
 use rustix::time::{ClockId, clock_gettime};
 use std::sync::LazyLock;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+/// Latest start time of a node, in milliseconds since 1970. A clock after the year 2090 is wrong,
+/// and versions last until 2109.
+const START_UNIX_MS_MAX: u64 = 3_786_912_000_000;
 
 #[cfg(target_os = "linux")]
 const SINCE_BOOT: ClockId = ClockId::Boottime;

@@ -2,8 +2,7 @@
 
 use super::clock;
 use crate::cluster::{Member, NodeState};
-use crate::item::{Timestamp, Version};
-use crate::limits::VERSION_UNIX_MS_MAX;
+use crate::item::{Timestamp, VERSION_UNIX_MS_MAX, Version};
 use crate::lock::Locked;
 use crate::net::gossip::ClusterTime;
 use crate::net::peers::LinkRefusal;
@@ -26,12 +25,11 @@ use crate::node::shared_view::SharedView;
 use crate::report::LargeKey;
 use crate::ring::NodeId;
 use crate::store::Store;
-use std::fmt;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
-use std::thread;
 use std::time::Duration;
+use std::{fmt, thread};
 use tokio::sync::Semaphore;
 use tracing::debug;
 

@@ -4,8 +4,11 @@ use super::{
     ClusterReport, Event, EventLevel, Failures, Health, MemberReport, NodeReport, Problem, Severity,
 };
 use crate::item::readable_key;
-use crate::limits::CLOCK_OFF_MS;
 use std::collections::{BTreeMap, BTreeSet};
+
+/// Difference in milliseconds between a machine's clock and that of most others from which
+/// operators are warned.
+pub const CLOCK_OFF_MS: u64 = 2000;
 
 /// Events older than this explain nothing any more.
 const EVENTS_MS: u64 = 600_000;

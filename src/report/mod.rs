@@ -14,6 +14,7 @@ mod seen;
 mod summary;
 
 pub use cluster::{ClusterReport, MemberReport, RingReport, TransferReport};
+pub use diagnosis::CLOCK_OFF_MS;
 pub use key::{CopyReport, ItemReport, KeyReport, RingMap};
 pub use latency::{LATENCY_BOUNDS_US, latency_quantile};
 pub use node::{

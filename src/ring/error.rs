@@ -1,10 +1,10 @@
 //! Errors of building or comparing rings.
 
 use super::NodeId;
-use crate::limits::{
-    BOUND_PERMILLE_MAX, COPIES_MAX, NODES_MAX, POINTS_MAX, SLOT_BITS_MAX, SLOT_BITS_MIN,
-    VNODES_MAX, WEIGHT_MAX,
-};
+use crate::ring::layout::{BOUND_PERMILLE_MAX, SLOT_BITS_MAX, SLOT_BITS_MIN, VNODES_MAX};
+use crate::ring::node::WEIGHT_MAX;
+use crate::ring::owners::{COPIES_MAX, NODES_MAX};
+use crate::ring::points::POINTS_MAX;
 use std::fmt;
 
 /// A ring could not be built or compared, because the input is invalid.

@@ -1,7 +1,22 @@
 //! The parameters of a cluster's ring. All nodes need equal parameters to compute equal rings.
 
 use super::RingError;
-use crate::limits::{BOUND_PERMILLE_MAX, COPIES_MAX, SLOT_BITS_MAX, SLOT_BITS_MIN, VNODES_MAX};
+use crate::ring::owners::COPIES_MAX;
+
+/// Maximum virtual nodes per unit of weight. Balance does not improve above 4096; the laboratory
+/// may show that.
+pub const VNODES_MAX: u32 = 1 << 14;
+
+/// Minimum slots of a ring, as a power of two.
+pub const SLOT_BITS_MIN: u8 = 8;
+
+/// Maximum slots of a ring, as a power of two. A table of 2^20 slots takes 4 or 8 MiB; in a larger
+/// one, each lookup would miss the CPU caches.
+pub const SLOT_BITS_MAX: u8 = 20;
+
+/// Maximum load bound above the fair share, in thousandths: ten times the fair share. A higher
+/// bound is as good as none.
+pub const BOUND_PERMILLE_MAX: u32 = 9000;
 
 /// How far a node may be filled above its fair share before the placement skips it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

@@ -45,15 +45,15 @@ pub use batch::{Batch, KeyOwners};
 pub use diff::{Change, Diff, Move};
 pub use error::RingError;
 pub use hash::KeyHash;
-pub use layout::{Bound, Layout};
+pub use layout::{BOUND_PERMILLE_MAX, Bound, Layout, SLOT_BITS_MAX, SLOT_BITS_MIN, VNODES_MAX};
 pub use movement::{Moved, Movement, Tally};
-pub use node::{Node, NodeId, ZoneId};
-pub use owners::{Owners, OwnersIter};
+pub use node::{Node, NodeId, WEIGHT_MAX, ZoneId};
+pub use owners::{COPIES_MAX, NODES_MAX, Owners, OwnersIter};
+pub use points::POINTS_MAX;
 pub use table::Table;
 
 use cells::{Cells, SlotDraft};
 
-use crate::limits::{NODES_MAX, POINTS_MAX, WEIGHT_MAX};
 use xxhash_rust::xxh3::Xxh3;
 
 /// The owners of all slots, for one set of nodes. A ring never changes.

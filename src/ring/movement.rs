@@ -113,7 +113,7 @@ impl Tally {
     /// Counts one slot or key. The owners are indexes into the old and the new list of nodes,
     /// primary first.
     pub fn compare(&mut self, old: &[u16], new: &[u16]) {
-        const MOST: usize = crate::limits::COPIES_MAX as usize;
+        const MOST: usize = crate::ring::owners::COPIES_MAX as usize;
         let mut from = [0; MOST];
         let mut to = [0; MOST];
         from.iter_mut().zip(old).for_each(|(place, &node)| *place = self.old[node as usize]);

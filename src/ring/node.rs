@@ -4,6 +4,10 @@
 
 use xxhash_rust::xxh3::xxh3_64;
 
+/// Maximum weight of one node. A node a thousand times as large as another is a typing error, and
+/// each unit of weight costs virtual nodes.
+pub const WEIGHT_MAX: u32 = 1000;
+
 /// The identity of a node, equal on all machines and after every restart. A [`Ring`] sorts its
 /// nodes by it.
 ///
@@ -47,7 +51,7 @@ pub struct Node {
     /// The node's zone.
     pub zone: ZoneId,
     /// The node's capacity in units of the smallest node: 1 to
-    /// [`WEIGHT_MAX`](crate::limits::WEIGHT_MAX).
+    /// [`WEIGHT_MAX`](WEIGHT_MAX).
     pub weight: u32,
 }
 

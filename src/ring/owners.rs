@@ -1,6 +1,11 @@
 //! The owners of a slot, packed into one word.
 
-use crate::limits::COPIES_MAX;
+/// Maximum copies of a key. Four owners of 16 bits fit in one 64-bit word, so a lookup is one load
+/// for any number of copies.
+pub const COPIES_MAX: u8 = 4;
+
+/// Maximum nodes in one ring. An owner is a 16-bit index, and the last value means "no owner".
+pub const NODES_MAX: usize = u16::MAX as usize;
 
 /// The distinct nodes that own a slot, primary first, as indexes into the node list of their ring.
 ///

@@ -3,6 +3,10 @@
 use super::Node;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+/// Maximum points on one ring. Building a ring sorts them, and 2^26 points take 512 MiB. That is
+/// 32,768 nodes of weight 1 with 2048 virtual nodes each; more nodes need fewer virtual nodes.
+pub const POINTS_MAX: u64 = 1 << 26;
+
 /// Upper bits of a point that are its position; the other bits are the index of its node.
 const POSITION_BITS: u32 = 48;
 

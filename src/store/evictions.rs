@@ -1,11 +1,14 @@
 //! Records evicted items while a client watches them.
 
 use crate::item::{Expiry, Meta};
-use crate::limits::EVICTIONS_KEPT_MAX;
 use crate::lock::Locked;
 use std::collections::VecDeque;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
+
+/// Maximum evicted items that are kept for watchers. Watchers get them ten times a second, and
+/// cannot follow more than ten thousand evictions per second anyway.
+const EVICTIONS_KEPT_MAX: usize = 1024;
 
 /// An item that was evicted to make room.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -7,10 +7,14 @@ use super::record::{NewRecord, Payload, Record};
 use super::shared::StoreShared;
 use super::stripe::{ExistingRecord, StoreRequest, Stripe, Written, item_bytes};
 use crate::item::{
-    Expiry, ItemDraft, NewValue, RecacheState, ReplicatedBody, ReplicatedItem, Version,
+    Expiry, ItemDraft, NewValue, RecacheState, ReplicatedBody, ReplicatedItem, VERSION_UNIX_MS_MAX,
+    Version,
 };
-use crate::limits::{TOMBSTONE_S, VERSION_UNIX_MS_MAX};
 use std::cmp::Ordering;
+
+/// Seconds that a tombstone is kept. That is longer than a failed node stays a member, plus the
+/// time to bring its copies up to date when it returns.
+pub const TOMBSTONE_S: u32 = 600;
 
 /// What happened to an item that another node sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

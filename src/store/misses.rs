@@ -3,8 +3,7 @@
 
 use super::figures::MissCounts;
 use crate::item::Timestamp;
-use crate::limits::SLOT_BITS_MAX;
-use crate::ring::KeyHash;
+use crate::ring::{KeyHash, SLOT_BITS_MAX};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 

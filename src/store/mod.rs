@@ -39,14 +39,16 @@ pub use evictions::Evicted;
 pub use figures::{Crawled, MissCounts, StoreStats};
 pub use found::StoredItem;
 pub use large_values::SharedValue;
-pub use merge::MergeOutcome;
+pub use merge::{MergeOutcome, TOMBSTONE_S};
 pub use purge::Purged;
+pub use recent_reads::RECENT_READS_MAX;
 pub use record::INLINE_VALUE_BYTES_MAX;
 pub use state::{Store, WalkPosition, lock_wait};
 pub use walk::FullWalk;
 
-use crate::item::{HashedKey, Key, Op, Outcome, ReplicatedItem, Timestamp, Version};
-use crate::limits::{FLUSH_AHEAD_MS, STORE_BYTES_MIN, STRIPE_BYTES_MIN, STRIPES_MAX};
+use crate::item::{
+    FLUSH_AHEAD_MS, HashedKey, Key, Op, Outcome, ReplicatedItem, Timestamp, Version,
+};
 use crate::ring::KeyHash;
 use arena::Place;
 use record::{KeyRoom, Record};
@@ -56,6 +58,17 @@ use std::mem;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use stripe::{StoreRequest, Stripe};
+
+/// Minimum bytes of a store. A smaller one has too few segments for eviction to choose from.
+const STORE_BYTES_MIN: u64 = 4 << 20;
+
+/// Minimum bytes of one stripe of the store: thirty segments, of which one or two hold new items on
+/// probation.
+const STRIPE_BYTES_MIN: u64 = 8 << 20;
+
+/// Maximum stripes of a store. With 64 stripes and eight threads that write at once, two threads
+/// collide in every third write.
+const STRIPES_MAX: u32 = 64;
 
 /// Whether a read keeps its item in memory for longer, and appears in the statistics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

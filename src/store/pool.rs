@@ -6,11 +6,18 @@
 //! memory of the store. A block may also serve a value that is a little shorter than the last one.
 
 use super::record::INLINE_VALUE_BYTES_MAX;
-use crate::limits::{POOL_BYTES_MAX, POOL_SHARE};
 use crate::lock::Locked;
 use std::collections::VecDeque;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
+
+/// Share of the store's memory that may be kept from freed large values for later ones: at most one
+/// part in this many. Eviction has to make up for it, so the share is small.
+const POOL_SHARE: u64 = 32;
+
+/// Maximum bytes kept from freed large values for later ones. They cover more values of a megabyte
+/// than a busy node receives at once.
+const POOL_BYTES_MAX: u64 = 32 << 20;
 
 /// The system's page size.
 const PAGE_BYTES: usize = 4096;

@@ -1,9 +1,12 @@
 //! Records which items were read, so that the other owners do not evict their copies.
 
-use crate::limits::RECENT_READS_MAX;
 use crate::ring::KeyHash;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+
+/// Maximum reads that one message reports to another owner. It is sent every 5 milliseconds while
+/// there are many, so up to 800,000 items a second are reported.
+pub const RECENT_READS_MAX: usize = 4096;
 
 /// The hashes of the last items read. The oldest ones are overwritten when nobody takes them in
 /// time: they only influence eviction.

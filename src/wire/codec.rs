@@ -3,13 +3,21 @@
 
 use super::frame::append_frame;
 use super::message::{Execute, Executed, Message, ReplicaBody, ReplicaItem, Replicate};
-use crate::limits::{EXECUTE_REQUESTS_MAX, FRAME_BYTES_MAX, KEY_BYTES_MAX, REPLICATE_ITEMS_MAX};
+use crate::item::KEY_BYTES_MAX;
+use crate::wire::frame::FRAME_BYTES_MAX;
 use bincode::config::{Configuration, Limit, LittleEndian, Varint};
 use bincode::de::BorrowDecoder;
 use bincode::enc::write::Writer;
 use bincode::error::{DecodeError as BincodeError, EncodeError};
 use bincode::{BorrowDecode, Encode};
 use std::fmt;
+
+/// Maximum requests in one message between nodes. The longest multiget line has about as many keys
+/// of maximum length.
+pub const EXECUTE_REQUESTS_MAX: usize = 4096;
+
+/// Maximum items in one message that replicates them.
+pub const REPLICATE_ITEMS_MAX: usize = 4096;
 
 /// The encoding of all messages between nodes.
 pub(super) const CODEC: Configuration<LittleEndian, Varint, Limit<FRAME_BYTES_MAX>> =

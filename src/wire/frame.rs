@@ -3,6 +3,14 @@
 
 use std::fmt;
 
+/// Maximum bytes of one frame between nodes: the largest item that a node can be configured to
+/// accept, and [`FRAME_HEADROOM_BYTES`].
+pub const FRAME_BYTES_MAX: usize = (1 << 30) + FRAME_HEADROOM_BYTES;
+
+/// Maximum bytes of a frame beside its largest item: earlier replies, the key and the message
+/// header. Older versions send more than `REPLY_BYTES_HIGH`.
+pub const FRAME_HEADROOM_BYTES: usize = (4 << 20) + (64 << 10);
+
 /// Bytes of the length before each frame.
 pub const FRAME_PREFIX_BYTES: usize = 4;
 

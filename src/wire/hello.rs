@@ -3,12 +3,22 @@
 
 use super::codec::{CODEC, append};
 use super::version::Versions;
-use crate::cluster::Incompatibility;
-use crate::limits::{CLUSTER_NAME_BYTES_MAX, HELLO_BYTES_MAX, LANES_MAX, NODE_NAME_BYTES_MAX};
+use crate::cluster::{Incompatibility, NODE_NAME_BYTES_MAX};
 use crate::ring::{Bound, Layout, NodeId};
 use bincode::{BorrowDecode, Encode};
 use std::fmt;
 use xxhash_rust::xxh3::xxh3_64;
+
+/// Maximum bytes of a cluster name: the length of a DNS label.
+pub const CLUSTER_NAME_BYTES_MAX: usize = 63;
+
+/// Maximum lanes of a node. Each lane costs every other node a connection, and no present machine
+/// forwards more than this many threads can. Further threads share a lane.
+pub const LANES_MAX: usize = 64;
+
+/// Maximum bytes of the first frame of a peer connection: two names, the lane ports, some numbers,
+/// and room for later versions. At this point the peer has only shown a certificate.
+pub const HELLO_BYTES_MAX: usize = 1 << 10;
 
 /// The lane number of links for slot transfers. Each of two nodes may dial one, when it has data to
 /// send.

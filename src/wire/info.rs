@@ -1,10 +1,11 @@
 //! The encoding of a node info: one format byte, then the fields. Newer versions add fields to the
 //! end.
 
-use crate::cluster::{NodeInfo, NodeState};
+use crate::cluster::{
+    ADDRESS_BYTES_MAX, NODE_NAME_BYTES_MAX, NodeInfo, NodeState, ZONE_NAME_BYTES_MAX,
+};
 use crate::item::Version;
-use crate::limits::{ADDRESS_BYTES_MAX, NODE_NAME_BYTES_MAX, WEIGHT_MAX, ZONE_NAME_BYTES_MAX};
-use crate::ring::NodeId;
+use crate::ring::{NodeId, WEIGHT_MAX};
 use bincode::{BorrowDecode, Decode, Encode, config};
 use std::net::SocketAddr;
 

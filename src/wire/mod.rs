@@ -13,10 +13,13 @@ mod message;
 mod rings;
 mod version;
 
-pub use codec::DecodeError;
-pub use frame::{FRAME_PREFIX_BYTES, FrameTooLong, Frames, append_frame};
+pub use codec::{DecodeError, EXECUTE_REQUESTS_MAX, REPLICATE_ITEMS_MAX};
+pub use frame::{
+    FRAME_BYTES_MAX, FRAME_HEADROOM_BYTES, FRAME_PREFIX_BYTES, FrameTooLong, Frames, append_frame,
+};
 pub use hello::{
-    BULK_LANE, HandshakeError, HandshakeRefusal, Hello, NodeGeneration, layout_fingerprint,
+    BULK_LANE, CLUSTER_NAME_BYTES_MAX, HELLO_BYTES_MAX, HandshakeError, HandshakeRefusal, Hello,
+    LANES_MAX, NodeGeneration, layout_fingerprint,
 };
 pub use info::{NODE_INFO_BYTES_MAX, NodeInfoError, decode_info, encode_info};
 pub use message::{

@@ -1,8 +1,7 @@
 //! The encoding of a ring change: one format byte, then the fields.
 
 use crate::cluster::{ClusterId, Participant, RingPhase, RingState};
-use crate::limits::{NODES_MAX, WEIGHT_MAX};
-use crate::ring::{Node, NodeId, ZoneId};
+use crate::ring::{NODES_MAX, Node, NodeId, WEIGHT_MAX, ZoneId};
 use bincode::config::{Configuration, Fixint, Limit, LittleEndian};
 use bincode::{Decode, Encode};
 

@@ -5,7 +5,7 @@ use super::net::{Net, PEER_PORT};
 use crate::node::{Node, wait_until};
 use crate::nodes::all_serve;
 use crate::strange::all_is_written;
-use ringcached::limits::PEER_IDLE_MS;
+use ringcached::net::peers::PEER_IDLE_MS;
 use std::net::SocketAddr;
 use std::thread;
 use std::time::{Duration, Instant};

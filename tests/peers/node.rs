@@ -1,6 +1,6 @@
 //! A node that only has links to peers, on a thread of its own, and a record of all its events.
 
-use ringcached::limits::NODE_NAME_BYTES_MAX;
+use ringcached::cluster::NODE_NAME_BYTES_MAX;
 use ringcached::net::Secret;
 use ringcached::net::peers::{
     Lane, LaneConfig, LaneLinks, Link, LinkRefusal, NodeCertificate, PeerHandler,

@@ -1,15 +1,13 @@
 //! The encoding of every message, and the handling of invalid bytes.
 
 use proptest::prelude::*;
-use ringcached::limits::{
-    EXECUTE_REQUESTS_MAX, FRAME_BYTES_MAX, KEY_BYTES_MAX, REPLICATE_ITEMS_MAX,
-};
+use ringcached::item::KEY_BYTES_MAX;
 use ringcached::wire::{
     Ack, Announce, ApplyPhase, ClientProtocol, CompareDigests, ComparedDigests, DecodeError,
-    Execute, ExecuteAs, Executed, Flush, Frames, Hello, Inspect, Inspected, KeyListState,
-    LeaseRequest, ListKeys, ListedKeys, Message, PhaseApplied, RecentReads, RecoverWrites,
-    RecoveryStatus, ReplicaBody, ReplicaItem, Replicate, Reply, Request, StaleCopy, SyncDone,
-    TransferKeys, WallClockNotice, append_frame,
+    EXECUTE_REQUESTS_MAX, Execute, ExecuteAs, Executed, FRAME_BYTES_MAX, Flush, Frames, Hello,
+    Inspect, Inspected, KeyListState, LeaseRequest, ListKeys, ListedKeys, Message, PhaseApplied,
+    REPLICATE_ITEMS_MAX, RecentReads, RecoverWrites, RecoveryStatus, ReplicaBody, ReplicaItem,
+    Replicate, Reply, Request, StaleCopy, SyncDone, TransferKeys, WallClockNotice, append_frame,
 };
 use std::time::{Duration, Instant};
 

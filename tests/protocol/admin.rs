@@ -1,8 +1,7 @@
 //! Administrative commands, dumps and watchers.
 
 use crate::client::{Client, START_S, transcript};
-use ringcached::limits::{CACHEDUMP_BYTES_MAX, OUTPUT_BYTES_HIGH};
-use ringcached::node::{Settings, ShutdownMode};
+use ringcached::node::{CACHEDUMP_BYTES_MAX, OUTPUT_BYTES_HIGH, Settings, ShutdownMode};
 use std::sync::mpsc;
 
 #[test]

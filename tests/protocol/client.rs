@@ -2,9 +2,10 @@
 
 use ringcached::cluster::ClusterView;
 use ringcached::item::Timestamp;
-use ringcached::limits::OUTPUT_BYTES_HIGH;
 use ringcached::net::{ConnectionHandler, Next, Output};
-use ringcached::node::{Password, Rights, Session, Settings, Shared, SharedView, User, Users};
+use ringcached::node::{
+    OUTPUT_BYTES_HIGH, Password, Rights, Session, Settings, Shared, SharedView, User, Users,
+};
 use ringcached::ring::{Layout, Node, NodeId, Ring};
 use ringcached::store::{Store, StoreConfig};
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,8 +1,9 @@
 //! Invalid input gives an error that names the problem, and no ring.
 
 use crate::clusters::{plain, ring};
-use ringcached::limits::{NODES_MAX, WEIGHT_MAX};
-use ringcached::ring::{Bound, Diff, Layout, Movement, Node, NodeId, Ring, RingError};
+use ringcached::ring::{
+    Bound, Diff, Layout, Movement, NODES_MAX, Node, NodeId, Ring, RingError, WEIGHT_MAX,
+};
 
 fn refusal(layout: Layout, nodes: &[Node]) -> RingError {
     Ring::new(&layout, nodes).expect_err("a cluster that cannot be")

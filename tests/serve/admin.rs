@@ -3,8 +3,7 @@
 
 use crate::http::{address, ask, connect, get, parse_reply, raw, reasons, rest};
 use crate::node::{Node, program, secret_file};
-use ringcached::admin::Token;
-use ringcached::limits::{ADMIN_HEAD_BYTES_MAX, ADMIN_REQUEST_MS, ADMIN_WAIT_MS};
+use ringcached::admin::{ADMIN_HEAD_BYTES_MAX, ADMIN_REQUEST_MS, ADMIN_WAIT_MS, Token};
 use ringcached::net::Secret;
 use serde_json::Value;
 use std::env;

@@ -2,7 +2,7 @@
 #![cfg(target_os = "linux")]
 
 use crate::node::{Client, Node, wait_until};
-use ringcached::limits::ACCEPT_PAUSE_MS;
+use ringcached::net::ACCEPT_PAUSE_MS;
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
 use std::fs;
 use std::time::{Duration, Instant};

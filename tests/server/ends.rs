@@ -2,8 +2,7 @@
 
 use crate::house::{Client, TestServer, config};
 use crate::{PATIENCE, wait_until};
-use ringcached::limits::INPUT_KEPT_BYTES_MAX;
-use ringcached::net::{ClientsConfig, ConnectionPhase, Stop};
+use ringcached::net::{ClientsConfig, ConnectionPhase, INPUT_KEPT_BYTES_MAX, Stop};
 use socket2::{Domain, Socket, Type};
 use std::io::Read;
 use std::net::TcpStream;

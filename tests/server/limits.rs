@@ -3,8 +3,10 @@
 use crate::echo::Value;
 use crate::house::{Client, TestServer, config};
 use crate::{PATIENCE, wait_until};
-use ringcached::limits::{INPUT_KEPT_BYTES_MAX, LINGERING_CLOSE_BYTES_MAX};
-use ringcached::net::{ClientTimeouts, ClientsConfig, Listener, OverLimit};
+use ringcached::net::{
+    ClientTimeouts, ClientsConfig, INPUT_KEPT_BYTES_MAX, LINGERING_CLOSE_BYTES_MAX, Listener,
+    OverLimit,
+};
 use std::io::{BufRead, Read, Write};
 use std::os::unix::net::UnixStream;
 use std::time::Duration;

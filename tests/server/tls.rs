@@ -4,16 +4,15 @@ use crate::echo::Value;
 use crate::house::{Client, TestServer, config};
 use crate::wait_until;
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
-use ringcached::limits::HANDSHAKE_S;
 use ringcached::net::{
-    ClientCertificates, ClientTimeouts, ClientsConfig, Stop, Tls, TlsFiles, TlsVersion,
+    ClientCertificates, ClientTimeouts, ClientsConfig, HANDSHAKE_S, Stop, Tls, TlsFiles, TlsVersion,
 };
-use std::io::Write;
+use std::fs;
+use std::io::{self, Write};
 use std::net::TcpStream;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use std::{fs, io};
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned, crypto};

@@ -4,8 +4,7 @@
 use crate::echo::Gate;
 use crate::house::{TestServer, config};
 use crate::wait_until;
-use ringcached::limits::INPUT_BYTES;
-use ringcached::net::ClientsConfig;
+use ringcached::net::{ClientsConfig, INPUT_BYTES};
 use std::io::Write;
 use std::net::Shutdown;
 use std::thread;

@@ -5,7 +5,7 @@ use crate::plans::coordinator;
 use crate::run::{Plan, wait_until_settled};
 use crate::world::{World, id};
 use ringcached::cluster::{Cause, LivenessNotice, MemberEvent, RingPhase};
-use ringcached::limits::HAND_OVER_MS;
+use ringcached::node::HAND_OVER_MS;
 use ringcached::ring::NodeId;
 
 /// A node returns to the old owners once the coordinator has noticed the timeout and its message

@@ -7,7 +7,7 @@ use crate::run::{Plan, ask, wait_until_settled};
 use crate::world::{World, id};
 use ringcached::cluster::RingPhase;
 use ringcached::item::{HashedKey, Key};
-use ringcached::limits::PEER_IDLE_MS;
+use ringcached::net::peers::PEER_IDLE_MS;
 use ringcached::ring::NodeId;
 use std::collections::BTreeSet;
 use std::sync::Arc;

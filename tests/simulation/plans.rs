@@ -4,8 +4,7 @@ use crate::client::Client;
 use crate::run::{Plan, advance, ask, wait_until_settled};
 use crate::world::{World, id};
 use ringcached::cluster::{BuiltRings, PlanFlaw, RingPhase};
-use ringcached::limits::PHASE_WAIT_LOG_MS;
-use ringcached::node::ControlEffect;
+use ringcached::node::{ControlEffect, PHASE_WAIT_LOG_MS};
 use ringcached::ring::NodeId;
 
 const KEYS: usize = 50;

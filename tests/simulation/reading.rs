@@ -7,8 +7,8 @@ use crate::{FIVE, FIVE_BY_NEAREST, FIVE_BY_QUORUM};
 use ringcached::item::{
     Expiry, HashedKey, Key, RecacheState, ReplicatedBody, ReplicatedItem, Timestamp, Version,
 };
-use ringcached::limits::BATCH_BYTES_HIGH;
 use ringcached::net::{ConnectionHandler, Output};
+use ringcached::node::BATCH_BYTES_HIGH;
 use ringcached::wire::{ClientProtocol, Execute, ExecuteAs, Message, Reply, Request, StaleCopy};
 use std::sync::Arc;
 

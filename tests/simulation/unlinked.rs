@@ -6,7 +6,7 @@ use crate::client::{BatchResult, Client};
 use crate::run::{Plan, advance, ask, wait_until_settled};
 use crate::world::{World, id};
 use ringcached::cluster::NodeState;
-use ringcached::limits::PEER_IDLE_MS;
+use ringcached::net::peers::PEER_IDLE_MS;
 use std::collections::BTreeSet;
 
 /// How long until a missing link counts, including the idle timeout of the last one: twice the time

@@ -11,9 +11,8 @@ use ringcached::cluster::{
 };
 use ringcached::item::{Timestamp, Version};
 use ringcached::lab::Random;
-use ringcached::limits::PEER_IDLE_MS;
 use ringcached::net::gossip::{Agent, ClusterTime, GossipConfig};
-use ringcached::net::peers::Link;
+use ringcached::net::peers::{Link, PEER_IDLE_MS};
 use ringcached::node::{
     ControlEffect, Controller, ControllerConfig, Session, Settings, Shared, SharedView,
     SlotTransfer, WriteAck,

@@ -3,9 +3,8 @@
 use super::{Caller, NOW, SEED, delete, expiring};
 use ringcached::item::{
     Expiry, HashedKey, Key, Op, Outcome, RecacheState, ReplicatedBody, ReplicatedItem, Timestamp,
-    Version,
+    VERSION_AHEAD_MS, VERSION_UNIX_MS_MAX, Version,
 };
-use ringcached::limits::{VERSION_AHEAD_MS, VERSION_UNIX_MS_MAX};
 use ringcached::ring::KeyHash;
 use ringcached::store::{FullWalk, MergeOutcome};
 use std::collections::BTreeSet;

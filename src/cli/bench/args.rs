@@ -5,15 +5,25 @@ use super::super::numbers;
 use super::super::output::Format;
 use super::super::units::{self, Suffix, within};
 use super::CliError;
+use crate::item::KEY_BYTES_MAX;
 use crate::lab::Distribution;
 use crate::lab::load::{
-    Address, Data, Extent, LoadPlan, LoadProtocol, Mix, NodeChoice, Scrutiny, Wait,
-};
-use crate::limits::{
-    KEY_BYTES_MAX, LOAD_CONNECTIONS_MAX, LOAD_MULTIGET_MAX, LOAD_PIPELINE_MAX, LOAD_VALUE_BYTES_MAX,
+    Address, Data, Extent, LOAD_VALUE_BYTES_MAX, LoadPlan, LoadProtocol, Mix, NodeChoice, Scrutiny,
+    Wait,
 };
 use std::ops::RangeInclusive;
 use std::time::Duration;
+
+/// Maximum connections that the load generator opens, and maximum idle ones. A client has fewer
+/// ports than this towards one server.
+const LOAD_CONNECTIONS_MAX: usize = 65_535;
+
+/// Maximum pipelined requests of the load generator on one connection. All replies of a pipeline
+/// share one deadline.
+const LOAD_PIPELINE_MAX: usize = 10_000;
+
+/// Maximum keys in one read request of the load generator.
+const LOAD_MULTIGET_MAX: usize = 10_000;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct BenchArgs {

@@ -2,8 +2,8 @@
 
 use crate::cli::CliError;
 use crate::client::{Client, ClientBuilder};
-use crate::limits::CREDENTIALS_BYTES_MAX;
 use crate::net::{self, ClientFiles};
+use crate::node::CREDENTIALS_BYTES_MAX;
 use clap::Args;
 use std::env;
 use std::fs::File;

@@ -3,7 +3,7 @@
 use super::http;
 use crate::admin::ADMIN_PORT;
 use crate::cli::{CliError, Exit, reach};
-use crate::limits::PORTS_TRIED;
+use crate::node::PORTS_TRIED;
 use axum::http::Method;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::time::Duration;

@@ -1,11 +1,15 @@
 //! Sends one request to an admin port and reads the answer. The code is blocking: such a small
 //! client needs no runtime.
 
+use crate::admin::ADMIN_REQUEST_MS;
 use crate::cli::{CliError, Exit, reach};
-use crate::limits::{ADMIN_ANSWER_BYTES_MAX, ADMIN_REQUEST_MS};
 use axum::http::Method;
 use std::io::{self, Read, Write};
 use std::time::Duration;
+
+/// Maximum bytes of an admin reply that a command reads: the node info of `NODES_MAX` nodes in
+/// JSON.
+const ADMIN_ANSWER_BYTES_MAX: u64 = 128 << 20;
 
 /// Read timeout, longer than the node's own limit for a request.
 const READ_TIMEOUT: Duration = Duration::from_millis(ADMIN_REQUEST_MS + 2000);

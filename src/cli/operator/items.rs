@@ -2,10 +2,9 @@
 
 use super::access::Access;
 use super::{AdminArgs, Operator, discovery};
-use crate::cli::output;
-use crate::cli::{CliError, Exit, units};
+use crate::cli::{CliError, Exit, output, units};
 use crate::client::{Client, ClientBuilder, ClientError};
-use crate::limits::FRAME_BYTES_MAX;
+use crate::wire::FRAME_BYTES_MAX;
 use clap::Args;
 use std::ffi::OsString;
 use std::io::{self, IsTerminal, Read};

@@ -1,22 +1,23 @@
 //! `ring bench`: compares ringcached's own ring with other algorithms on clusters of several sizes,
 //! and draws the results.
 
-use super::super::chart;
 use super::super::check::{self, Check};
 use super::super::numbers::{percent, tenths, thousands, thousandths};
 use super::super::output::{self, Cell, Format, TableBuilder, TextTable};
 use super::super::progress::ProgressDisplay;
 use super::super::units::{self, within};
-use super::super::{CliError, Exit};
+use super::super::{CliError, Exit, chart};
 use super::{pictures, show};
 use crate::lab::{
     Algorithm, Case, Conditions, Distribution, Figure, Keys, Row, Scenario, Unit, algorithms,
 };
-use crate::limits::{COPIES_MAX, KEYS_MAX, NODES_MAX};
-use crate::ring::{Bound, Layout, ZoneId};
+use crate::ring::{Bound, COPIES_MAX, Layout, NODES_MAX, ZoneId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::slice;
+
+/// Maximum keys that the laboratory looks up. More would take gigabytes of memory.
+const KEYS_MAX: usize = 100_000_000;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct RingBenchArgs {
@@ -44,7 +45,7 @@ pub(crate) struct RingBenchArgs {
     copies: u8,
     /// Weights, assigned to the nodes in turn
     #[arg(long, value_name = "N,...", value_delimiter = ',', default_value = "1")]
-    #[arg(value_parser = clap::value_parser!(u32).range(1..=i64::from(crate::limits::WEIGHT_MAX)))]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=i64::from(crate::ring::WEIGHT_MAX)))]
     weights: Vec<u32>,
     /// Number of zones, or a list of zone numbers, assigned to the nodes in turn
     #[arg(long, value_name = "N,...", value_delimiter = ',', default_value = "1")]

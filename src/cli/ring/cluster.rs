@@ -4,13 +4,15 @@ pub(crate) use super::cluster_file::NamedNode;
 
 use super::cluster_file::Description;
 use crate::cli::{CliError, output, units};
-use crate::limits::{NAME_BYTES_MAX, NODES_MAX, WEIGHT_MAX};
-use crate::ring::{Bound, Layout, Load, Node, Ring};
+use crate::ring::{Bound, Layout, Load, NODES_MAX, Node, Ring, WEIGHT_MAX};
 use clap::{ArgGroup, Args};
 use serde::Serialize;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::str::FromStr;
+
+/// Maximum bytes of a node or zone name in a cluster file: the length of a DNS name.
+pub(crate) const NAME_BYTES_MAX: usize = 255;
 
 /// Maximum number of names in an error message, which must stay readable.
 const NAMES_SHOWN_MAX: usize = 10;

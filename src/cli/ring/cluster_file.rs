@@ -3,13 +3,15 @@
 //! `Cluster` and the ring check whether the description makes sense.
 
 use crate::cli::{CliError, units};
-use crate::limits::FILE_BYTES_MAX;
 use crate::ring::{Bound, Node, NodeId, ZoneId};
 use serde::{Deserialize, Deserializer, de};
 use std::ffi::OsStr;
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
+
+/// Maximum bytes of a cluster file. `NODES_MAX` nodes fit, with 256 bytes for each.
+const FILE_BYTES_MAX: u64 = 16 << 20;
 
 /// The content of a cluster file.
 #[derive(Debug, Default, Deserialize)]

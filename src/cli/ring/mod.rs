@@ -4,7 +4,7 @@
 #[cfg(feature = "lab")]
 mod bench;
 mod change;
-mod cluster;
+pub(super) mod cluster;
 mod cluster_file;
 mod export;
 mod owner;

@@ -6,7 +6,7 @@ use crate::cli::numbers::{percent, thousands};
 use crate::cli::operator::{AdminArgs, show_copies};
 use crate::cli::output::{self, Format, TableBuilder, TextTable};
 use crate::cli::{CliError, Exit};
-use crate::limits::KEY_BYTES_MAX;
+use crate::item::KEY_BYTES_MAX;
 use crate::ring::{KeyHash, Ring};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use clap::Args;

@@ -1,10 +1,12 @@
 //! Parses the listen addresses of `-l`.
 
 use crate::cli::CliError;
-use crate::limits::LISTENERS_MAX;
 use crate::net::ClientCertificates;
 use crate::node::{ListenAt, ListenerTls};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, ToSocketAddrs};
+
+/// Maximum addresses at which one node listens for clients.
+const LISTENERS_MAX: usize = 64;
 
 /// Resolves all addresses of `-l`. Addresses without a port get `port`; without any address the
 /// node listens on the loopback address.

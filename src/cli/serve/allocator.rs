@@ -1,7 +1,8 @@
 //! Configures the allocator of the C library before a node allocates its memory.
 
+use crate::net::peers::LINK_PIECE_BYTES;
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
-use crate::limits::{BULK_TURN_ROOM_BYTES, LINK_PIECE_BYTES};
+use crate::node::BULK_TURN_ROOM_BYTES;
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 use crate::store::INLINE_VALUE_BYTES_MAX;
 

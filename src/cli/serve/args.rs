@@ -1,7 +1,6 @@
 //! The command line options of a node: memcached's flags, each with a long name too.
 
 use crate::cli::units;
-use crate::limits::RATE_PER_S_MAX;
 use crate::net::gossip::Seed;
 use crate::node::{Binding, HandOverScope, LogFormat, RequestsPerS, TransferLimit, WriteAck};
 use clap::{ArgAction, Args, ValueEnum};
@@ -9,6 +8,10 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::num::NonZeroU32;
 use std::path::PathBuf;
 use std::time::Duration;
+
+/// Maximum requests per second of a rate limit. No node serves more, and a limit is counted in
+/// nanoseconds per request.
+const RATE_PER_S_MAX: u32 = 10_000_000;
 
 /// The options of a node. All flags of memcached are accepted: unsupported ones are refused or
 /// reported, see `config.rs`.

@@ -2,12 +2,12 @@
 
 use super::args::{ClusterArgs, ListenOrOff, ProfileName, ServeArgs};
 use crate::cli::CliError;
-use crate::limits::{CLUSTER_NAME_BYTES_MAX, COPIES_MAX, NODES_MAX};
 use crate::net::Secret;
 use crate::net::gossip::{GossipConfig, Seed};
 use crate::net::peers::{PeerCertificates, PeerFiles};
 use crate::node::ClusterConfig;
-use crate::ring::Node;
+use crate::ring::{COPIES_MAX, NODES_MAX, Node};
+use crate::wire::CLUSTER_NAME_BYTES_MAX;
 use std::env;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;

@@ -10,14 +10,18 @@ use super::secrets::UsersFile;
 use crate::cli::CliError;
 use crate::cli::numbers::binary_bytes;
 use crate::cli::options::unknown_variables;
+use crate::cli::ring::cluster::NAME_BYTES_MAX;
 use crate::cluster::ReadFrom;
-use crate::limits::{MEMORY_BYTES_MAX, NAME_BYTES_MAX, WEIGHT_MAX, WORKERS_MAX};
 use crate::net::{ClientCertificates, ClientTimeouts, TlsFiles};
 use crate::node::{
-    GRACE, ListenerTls, ServerConfig, Settings, TakenPort, Users, WarmFile, random_id,
+    GRACE, ListenerTls, MEMORY_BYTES_MAX, ServerConfig, Settings, TakenPort, Users, WarmFile,
+    random_id,
 };
-use crate::ring::{Node, NodeId, ZoneId};
+use crate::ring::{Node, NodeId, WEIGHT_MAX, ZoneId};
 use std::path::Path;
+
+/// Maximum worker threads. memcached warns above 64, and more threads than cores do not help.
+const WORKERS_MAX: usize = 1024;
 
 /// memcached's default port.
 const PORT: u16 = 11_211;

@@ -1,15 +1,15 @@
 //! Sets up the process: its user, its limits for open files and core dumps, and the files that
 //! announce it.
 
+use crate::admin::ADMIN_CONNECTIONS_MAX;
 use crate::cli::CliError;
-use crate::limits::{ADMIN_CONNECTIONS_MAX, LIVENESS_UNPROVEN_MAX};
+use crate::net::peers::LIVENESS_UNPROVEN_MAX;
 use rustix::process::{Resource, Rlimit, getrlimit, getuid, setrlimit};
 use std::fmt::Display;
-use std::io;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::Command;
-use std::{env, fs, process};
+use std::process::{self, Command};
+use std::{env, fs, io};
 
 /// File descriptors for everything but clients: admin connections, other nodes, listeners, runtimes
 /// and the log.

@@ -3,9 +3,8 @@
 
 use super::users_file;
 use crate::cli::CliError;
-use crate::limits::SECRETS_FILE_BYTES_MAX;
 use crate::net::peers::PeerCertificates;
-use crate::net::{self, Tls};
+use crate::net::{self, SECRETS_FILE_BYTES_MAX, Tls};
 use crate::node::{User, Users};
 use std::fs::{self, File};
 use std::io::Read;

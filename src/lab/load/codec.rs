@@ -2,8 +2,15 @@
 //! piece answers the request.
 
 use super::items::Items;
-use crate::limits::{LOAD_LINE_BYTES_MAX, LOAD_VALUE_BYTES_MAX};
 use clap::ValueEnum;
+
+/// Maximum bytes of a line that the load generator reads. memcached's own lines have at most 2048;
+/// error messages of other servers may be longer.
+const LOAD_LINE_BYTES_MAX: usize = 4 << 10;
+
+/// Maximum bytes of a value that the load generator writes or reads. It allocates the length that a
+/// reply claims, so a wrong length must stay cheap.
+pub const LOAD_VALUE_BYTES_MAX: u64 = 64 << 20;
 
 /// The protocol of the requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

@@ -6,11 +6,15 @@ use super::items::Items;
 use super::slots::RedisSlots;
 use super::{Address, LoadError, LoadPlan, LoadProtocol, NodeChoice, question};
 use crate::client::ClusterRing;
-use crate::limits::{LOAD_RING_KEYS_MAX, NODES_MAX};
+use crate::ring::NODES_MAX;
 use crate::wire::NODE_INFO_BYTES_MAX;
 use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
+
+/// Maximum keys that the load generator assigns to the nodes of a ring. Each takes four bytes per
+/// node that it is read from.
+const LOAD_RING_KEYS_MAX: u64 = 100_000_000;
 
 /// The servers of a run.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -27,7 +27,7 @@ mod worker;
 mod zipf;
 
 pub use address::{Address, AddressError};
-pub use codec::LoadProtocol;
+pub use codec::{LOAD_VALUE_BYTES_MAX, LoadProtocol};
 pub use report::{Report, Servers};
 pub use run::{RunStage, run};
 pub use tally::LoadStats;

@@ -1,7 +1,7 @@
 //! Checks of what an algorithm supports. Each check returns the first violation.
 
 use crate::lab::placement::Setup;
-use crate::limits::{NODES_MAX, POINTS_MAX, WEIGHT_MAX};
+use crate::ring::{NODES_MAX, POINTS_MAX, WEIGHT_MAX};
 use std::collections::HashSet;
 
 /// Checks what every algorithm needs: at least one node, no more than an index can name, no

@@ -5,7 +5,7 @@
 
 use super::{ORIGIN, fit};
 use crate::lab::placement::{Algorithm, Family, Placement, Setup};
-use crate::limits::COPIES_MAX;
+use crate::ring::COPIES_MAX;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 pub(super) const ALGORITHM: Algorithm = Algorithm {

@@ -1,8 +1,7 @@
 //! Parses binary requests up to their value.
 
 use super::{HEADER_BYTES, Header, REQUEST_MAGIC, Status};
-use crate::item::{CountKind, Key, StoreMode};
-use crate::limits::KEY_BYTES_MAX;
+use crate::item::{CountKind, KEY_BYTES_MAX, Key, StoreMode};
 use crate::memcache::text::store_name;
 
 /// The command of a request.

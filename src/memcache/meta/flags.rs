@@ -1,10 +1,15 @@
 //! Parses the flags of meta commands, once for all flags.
 
 use crate::item::{Expiry, Timestamp};
-use crate::limits::{META_FLAGS_MAX, OPAQUE_BYTES_MAX};
 use crate::memcache::Tokens;
 use crate::memcache::number::{client_flags, exptime, unsigned};
 use crate::memcache::text::Refusal;
+
+/// Maximum flags of a meta command: memcached's limit.
+const META_FLAGS_MAX: usize = 20;
+
+/// Maximum bytes of the opaque token of a meta command, with the flag's letter.
+const OPAQUE_BYTES_MAX: usize = 32;
 
 /// The flags of a meta command. Every command accepts all letters, and ignores those without a
 /// meaning for it.

@@ -1,8 +1,7 @@
 //! Parses the lines of meta commands.
 
 use super::Flags;
-use crate::item::{CountKind, StoreMode};
-use crate::limits::KEY_BYTES_MAX;
+use crate::item::{CountKind, KEY_BYTES_MAX, StoreMode};
 use crate::memcache::Tokens;
 use crate::memcache::number::length;
 use crate::memcache::text::Refusal;

@@ -2,8 +2,7 @@
 
 use super::limits::{INFO_DATAGRAMS_MAX, VERSION_DATAGRAMS_MAX};
 use crate::cluster::NodeInfo;
-use crate::limits::NODES_MAX;
-use crate::ring::NodeId;
+use crate::ring::{NODES_MAX, NodeId};
 use crate::wire::encode_info;
 use crate::wire::gossip::{GOSSIP_BYTES_MAX, NodeInfoVersion};
 use std::collections::BTreeMap;

@@ -23,7 +23,7 @@
 //! take three years to send as many.
 
 use super::limits::{DATAGRAM_BYTES_MAX, REPLAYS_MAX};
-use crate::limits::VERSION_UNIX_MS_MAX;
+use crate::item::VERSION_UNIX_MS_MAX;
 use crate::wire::gossip::GOSSIP_BYTES_MAX;
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::error::Unspecified;

@@ -7,7 +7,6 @@
 //! The names in certificates are only for people. A certificate signed by the authority proves that
 //! the peer is a node of the cluster, and the peer's hello identifies the node.
 
-use crate::limits::PEER_CLOCK_S_MAX;
 use crate::net::secret::Secret;
 use crate::net::tls::{TlsError, certificates, expires_s, private_key};
 use crate::ring::NodeId;
@@ -39,6 +38,10 @@ use tokio_rustls::rustls::{
     self, CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName, RootCertStore,
     ServerConfig, SignatureScheme,
 };
+
+/// Seconds by which a node's clock may be wrong and still accept the certificates of other nodes.
+/// Its clock may be set to the wrong time zone.
+const PEER_CLOCK_S_MAX: u64 = 24 * 3600;
 
 /// The ALPN protocol of links between nodes.
 const ALPN: &[u8] = b"ringcached/1";

@@ -3,8 +3,8 @@
 use super::certificate::Proof;
 use super::link::ENDED;
 use super::refusal::LinkRefusal;
-use crate::limits::{HELLO_BYTES_MAX, PEER_CLOSE_MS};
-use crate::wire::{Frames, Hello, append_frame};
+use crate::net::peers::PEER_CLOSE_MS;
+use crate::wire::{Frames, HELLO_BYTES_MAX, Hello, append_frame};
 use quinn::{Connection, ReadError, RecvStream, SendStream, WriteError};
 use std::time::Duration;
 use tokio::time::timeout;

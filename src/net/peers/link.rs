@@ -4,16 +4,20 @@
 //! takes all frames at once and sends them. So a busy link sends many frames in one packet, and an
 //! idle link sends each frame at once.
 
-use crate::limits::{OUTBOX_KEPT_BYTES_MAX, OUTBOX_LATER_BYTES_MAX};
 use crate::lock::Locked;
 use crate::ring::NodeId;
 use crate::wire::{FRAME_PREFIX_BYTES, knows_message};
 use quinn::VarInt;
-use std::fmt;
-use std::mem;
 use std::net::SocketAddr;
 use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
+use std::{fmt, mem};
+
+/// Maximum bytes of a link's send buffer that are kept between two bursts.
+const OUTBOX_KEPT_BYTES_MAX: usize = 256 << 10;
+
+/// Maximum bytes that a link holds back until it sends something else, or until the next tick.
+const OUTBOX_LATER_BYTES_MAX: usize = 32 << 10;
 
 /// A connection to another node. A link that has ended is never reused: the next connection to that
 /// node is a new link.

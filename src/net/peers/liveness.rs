@@ -10,11 +10,8 @@
 //! connections does not close existing ones. A proxy between two nodes could do both, so the
 //! controller probes the node once more.
 
-use crate::limits::{
-    LIVENESS_CONFIRM_MS, LIVENESS_CONNECTIONS_MAX, LIVENESS_UNPROVEN_MAX, PEER_HELLO_MS,
-    PEER_REDIAL_MS,
-};
 use crate::net::Secret;
+use crate::net::peers::run::{PEER_HELLO_MS, PEER_REDIAL_MS};
 use crate::ring::NodeId;
 use crate::wire::NodeGeneration;
 use socket2::{SockRef, TcpKeepalive};
@@ -32,6 +29,17 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::spawn_local;
 use tokio::time::{sleep, timeout};
+
+/// Maximum TCP connections by which a node watches the processes of other nodes, and by which
+/// others watch it. Further nodes are watched by the failure detector alone.
+const LIVENESS_CONNECTIONS_MAX: usize = 1024;
+
+/// Maximum incoming watch connections whose other end has not proved yet that it is a node.
+pub const LIVENESS_UNPROVEN_MAX: usize = 32;
+
+/// Milliseconds in which a closed process must refuse a new connection on its port, so that it
+/// counts as ended.
+const LIVENESS_CONFIRM_MS: u64 = 500;
 
 /// Eight bytes for the node id, eight for the generation, and 32 for the proof.
 const GREETING_BYTES: usize = 16 + 32;

@@ -25,25 +25,32 @@ mod transport;
 
 pub use certificate::{NodeCertificate, PeerFiles};
 pub use link::{Link, SendRefused};
-pub use liveness::ProcessWatch;
+pub use liveness::{LIVENESS_UNPROVEN_MAX, ProcessWatch};
 pub use refusal::LinkRefusal;
 pub use renewal::PeerCertificates;
+pub use run::LINK_PIECE_BYTES;
+pub use transport::PEER_IDLE_MS;
 
-use crate::limits::{FRAME_BYTES_MAX, PEER_CLOSE_MS, PEER_IDLE_MS};
 use crate::ring::NodeId;
-use crate::wire::{BULK_LANE, Hello};
+use crate::wire::{BULK_LANE, FRAME_BYTES_MAX, Hello};
 use certificate::Proof;
 use registry::{PeerRegistry, Target, Wakeup};
-use std::fmt;
-use std::io;
 use std::net::{SocketAddr, UdpSocket};
 use std::rc::Rc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 use std::time::Duration;
+use std::{fmt, io};
 use tokio::sync::mpsc;
 use tokio::task::spawn_local;
 use tokio::time::timeout;
+
+/// Milliseconds that a stopping node gives its peers to read its last messages.
+pub const PEER_CLOSE_MS: u64 = 500;
+
+/// The deadline of a call in milliseconds. It is longer than the detection of a failed primary, so a
+/// client that retries after it reaches the next primary.
+pub const CALL_MS: u64 = 5000;
 
 /// Receives the events of all links of a lane. The methods run on the lane's thread, where all its
 /// other links wait, so they must never block.

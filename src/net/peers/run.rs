@@ -5,10 +5,6 @@ use super::link::{Link, LinkParts};
 use super::refusal::LinkRefusal;
 use super::registry::{RegisteredLink, Target};
 use super::{BULK_IN, Dial, LaneShared, PeerHandler, RunningLane};
-use crate::limits::{
-    LINK_PIECE_BYTES, PEER_HANDSHAKES_BEFORE_RETRY, PEER_HANDSHAKES_MAX, PEER_HELLO_MS,
-    PEER_REDIAL_MS,
-};
 use crate::ring::NodeId;
 use crate::wire::{BULK_LANE, Frames};
 use quinn::{Incoming, ReadError, RecvStream, SendStream, WriteError};
@@ -19,6 +15,26 @@ use tokio::sync::{Notify, Semaphore, watch};
 use tokio::task::{JoinSet, spawn_local, yield_now};
 use tokio::time::{sleep, timeout};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+/// Maximum peer connections in their handshake. When a large cluster starts at once, all its nodes
+/// get through within seconds. Unknown clients can hold only a few megabytes.
+const PEER_HANDSHAKES_MAX: usize = 256;
+
+/// Number of handshakes in progress from which a new peer must first prove its address. The proof
+/// costs a round trip.
+const PEER_HANDSHAKES_BEFORE_RETRY: usize = 64;
+
+/// Milliseconds that a new peer connection may take to identify itself. An idle machine needs one
+/// millisecond, and three round trips on the worst link take less than a second.
+pub(super) const PEER_HELLO_MS: u64 = 2000;
+
+/// Shortest and longest pause in milliseconds between two dials of a node that does not answer. A
+/// restarted node is found soon, and a node that is down costs almost nothing.
+pub(super) const PEER_REDIAL_MS: std::ops::RangeInclusive<u64> = 50..=2000;
+
+/// Bytes that a link hands to its connection at a time. Larger blocks would be mapped and unmapped
+/// by the system for each write.
+pub const LINK_PIECE_BYTES: usize = 32 << 10;
 
 /// The server name for TLS. The peer does not check it.
 const SERVER_NAME: &str = "node.ringcached";

@@ -4,6 +4,7 @@
 use super::LaneConfig;
 use super::certificate::NodeCertificate;
 use super::datagrams::LaneRuntime;
+use crate::net::peers::CALL_MS;
 use crate::wire::BULK_LANE;
 use quinn::congestion::CubicConfig;
 use quinn::{
@@ -18,6 +19,13 @@ use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::time::Duration;
 use tracing::warn;
+
+/// Milliseconds of silence after which a link ends, and its calls fail.
+///
+/// A stalled replica is declared down before that in a local network, so writes that wait for it
+/// succeed. It is less than `CALL_MS`, so a primary that has lost a replica still answers the
+/// node that forwarded the write.
+pub const PEER_IDLE_MS: u64 = CALL_MS - 500;
 
 /// Streams that a peer may open: one, for all frames.
 const STREAMS: u32 = 1;

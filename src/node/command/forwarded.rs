@@ -4,7 +4,6 @@
 use super::accounting::CountedRequest;
 use super::{Executor, NotPrimary, refuse};
 use crate::item::Version;
-use crate::limits::WAITED_BODY_BYTES_MAX;
 use crate::memcache::ItemRequest;
 use crate::memcache::binary::Status;
 use crate::memcache::text::reply;
@@ -12,6 +11,10 @@ use crate::net::Output;
 use crate::node::peers::completion::CallSet;
 use crate::node::router::Route;
 use crate::store::ReadMode;
+
+/// Maximum bytes of a request body that is collected in the connection's input buffer. A larger one
+/// is read separately, so that it is not copied.
+pub(crate) const WAITED_BODY_BYTES_MAX: usize = 64 << 10;
 
 /// The version information that an owner adds to the reply to a read.
 #[derive(Clone, Copy, Debug)]

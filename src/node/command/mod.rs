@@ -3,7 +3,7 @@
 
 pub(in crate::node) mod accounting;
 mod binary;
-mod forwarded;
+pub(in crate::node) mod forwarded;
 mod meta;
 mod text;
 

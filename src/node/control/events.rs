@@ -2,7 +2,6 @@
 //! thread takes them out.
 
 use crate::cluster::{BuiltRings, Incompatibility, MemberEvent};
-use crate::limits::FRAMES_WAITING_BYTES_MAX;
 use crate::lock::Locked;
 use crate::net::gossip::IdInUse;
 use crate::net::peers::{Link, LinkRefusal, PeerHandler};
@@ -15,6 +14,9 @@ use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use tokio::sync::Notify;
+
+/// Maximum bytes of received frames that wait to be handled. A link that exceeds it is closed.
+const FRAMES_WAITING_BYTES_MAX: usize = 256 << 20;
 
 /// An event for the controller.
 pub(in crate::node) enum ControlEvent {

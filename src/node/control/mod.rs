@@ -10,3 +10,7 @@ pub(in crate::node) mod seeds;
 pub(in crate::node) mod stop_risk;
 pub(in crate::node) mod thread;
 pub(in crate::node) mod transfer_thread;
+
+/// Nice value of background threads, such as slot transfers and ring builds, for which no client
+/// waits. When all threads are busy, Linux gives them a tenth of the time of a normal thread.
+const BACKGROUND_NICE: i32 = 10;

@@ -5,11 +5,18 @@
 //! much more often than gossip searches for lost nodes.
 
 use crate::item::Timestamp;
-use crate::limits::{REDISCOVERY_NODES_MAX, REDISCOVERY_S};
 use crate::ring::NodeId;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
+
+/// Maximum failed nodes that are greeted in case they restart, so that they find the cluster at
+/// once. Each costs an occasional packet.
+const REDISCOVERY_NODES_MAX: usize = 64;
+
+/// Seconds for which a failed node is greeted. Later, the slower gossip search finds it, or it has
+/// been given up.
+const REDISCOVERY_S: u64 = 3600;
 
 /// About how many live nodes contact a lost one in each period. With more nodes, each contacts it
 /// less often.

@@ -2,7 +2,7 @@
 
 use super::events::{ControlEvent, EventQueue};
 use crate::cluster::RingBuild;
-use crate::limits::BACKGROUND_NICE;
+use crate::node::control::BACKGROUND_NICE;
 use crate::node::shared::StopOnPanic;
 use std::sync::Arc;
 use std::thread;

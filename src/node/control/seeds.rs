@@ -7,7 +7,6 @@
 
 use super::config::ClusterConfig;
 use crate::cluster::Seeds;
-use crate::limits::{JOIN_LOG_S, JOIN_PROBED_MAX, JOIN_TIMEOUT_S};
 use crate::net::gossip::{Seed, SeedsFound, TcpService};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -15,6 +14,17 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::spawn_local;
 use tokio::time::sleep;
+
+/// Seconds that nodes wait for their remaining seeds before they bootstrap a cluster, once they
+/// have reached most of them. A slow seed may know of a cluster.
+const JOIN_TIMEOUT_S: u64 = 10;
+
+/// Shortest and longest pause in seconds between two log lines that say why a node cannot join.
+const JOIN_LOG_S: std::ops::RangeInclusive<u64> = 5..=60;
+
+/// Maximum seeds that a node which cannot join probes for other services. A wrong port shows at the
+/// first seeds already.
+const JOIN_PROBED_MAX: usize = 4;
 
 /// How many probe periods a cluster needs to find a node at an address that it knows. The failure
 /// detector probes each node about once per period.

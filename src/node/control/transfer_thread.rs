@@ -1,9 +1,9 @@
 //! The thread for bulk transfers: it sends slots to other nodes and receives theirs. It has a
 //! socket of its own, so that no request waits behind them.
 
-use crate::limits::BACKGROUND_NICE;
 use crate::net::peers::{Lane, LaneLinks};
 use crate::node::clock::now;
+use crate::node::control::BACKGROUND_NICE;
 use crate::node::peer_server::lane;
 use crate::node::replication::transfer::{NextStep, SlotTransfer};
 use crate::node::shared::{Shared, StopOnPanic};

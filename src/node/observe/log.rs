@@ -3,19 +3,16 @@
 //! Logging never blocks: a thread of its own writes the lines. Lines that come faster than stderr
 //! takes them are dropped. The last events are also kept in memory, for operators.
 
-use crate::limits::{EVENT_CHARS_MAX, EVENTS_KEPT, LOG_LINES_MAX};
 use crate::lock::Locked;
 use crate::node::clock::wall_ms;
 use crate::report::{self, EventLevel};
 use clap::ValueEnum;
 use rustix::fs::fstat;
 use std::collections::VecDeque;
-use std::env;
-use std::fmt;
-use std::io;
 use std::os::fd::AsFd;
 use std::sync::{Arc, Mutex};
 use std::time::SystemTime;
+use std::{env, fmt, io};
 use time::OffsetDateTime;
 use tracing::field::{Field, Visit};
 use tracing::{Event, Level, Subscriber};
@@ -28,6 +25,15 @@ use tracing_subscriber::layer::{Context, SubscriberExt};
 use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{Layer, Registry, reload};
+
+/// Maximum log lines that wait to be written to stderr.
+const LOG_LINES_MAX: usize = 1024;
+
+/// Events of the log that a node keeps for operators: those of a bad day.
+const EVENTS_KEPT: usize = 256;
+
+/// Maximum characters of such an event. No message of the node itself is as long.
+const EVENT_CHARS_MAX: usize = 500;
 
 /// The format of log lines.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]

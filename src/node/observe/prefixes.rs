@@ -1,11 +1,14 @@
 //! Counts requests by the prefix of their keys, for `stats detail`.
 
-use crate::limits::PREFIXES_MAX;
 use crate::lock::Locked;
 use std::collections::BTreeMap;
 use std::io::Write;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
+
+/// Maximum key prefixes with statistics of their own. Clients choose the prefixes, so they must be
+/// bounded.
+const PREFIXES_MAX: usize = 4096;
 
 /// Request counts by prefix. While counting is off, it costs each request one load.
 #[derive(Debug)]

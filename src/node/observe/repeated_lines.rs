@@ -2,7 +2,6 @@
 //! lines are counted and left out, so that no machine can fill the log.
 
 use crate::item::Timestamp;
-use crate::limits::REPEATED_LINES_MAX;
 use crate::lock::Locked;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -10,6 +9,10 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tracing::warn;
+
+/// Maximum machines and causes that the log remembers, so that repeated lines about them are not
+/// logged each time.
+const REPEATED_LINES_MAX: usize = 256;
 
 /// How log lines about refused connections begin.
 pub(in crate::node) const REFUSED_CONNECTION: &str = "refused a connection from";

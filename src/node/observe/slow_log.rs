@@ -1,12 +1,18 @@
 //! The slow log: the latest requests of this node's clients that took long.
 
-use crate::limits::{SLOW_REQUESTS_KEPT, SLOW_REQUESTS_PER_S};
 use crate::lock::Locked;
 use crate::report::SlowRequest;
 use std::collections::VecDeque;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
+
+/// Slow requests that a node remembers. Each takes less than a kilobyte.
+const SLOW_REQUESTS_KEPT: usize = 128;
+
+/// Slow requests of one second that a node remembers, so that an overload does not replace all
+/// earlier ones.
+const SLOW_REQUESTS_PER_S: usize = 16;
 
 /// In a second with many slow requests, one replaces another only if it took this many times as
 /// long.

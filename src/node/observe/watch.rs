@@ -3,7 +3,6 @@
 
 use super::tracked_reads::TrackedReads;
 use crate::item::Timestamp;
-use crate::limits::{WATCHER_BYTES_MAX, WATCHERS_MAX};
 use crate::lock::Locked;
 use crate::memcache::{ChangeNotice, KeyBucket};
 use std::fmt;
@@ -11,6 +10,13 @@ use std::io::Write;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::task::Waker;
+
+/// Maximum connections that watch the log: memcached's limit.
+const WATCHERS_MAX: usize = 20;
+
+/// Maximum bytes of log that wait for one watcher: memcached's default. Further lines are dropped
+/// and counted.
+pub(crate) const WATCHER_BYTES_MAX: usize = 256 << 10;
 
 /// The topics that clients can watch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

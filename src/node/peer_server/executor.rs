@@ -4,28 +4,27 @@ use crate::cluster::{NodeInfo, RingState, RingVersion};
 use crate::item::{
     Expiry, HashedKey, Key, RecacheState, ReplicatedBody, ReplicatedItem, Timestamp, Version,
 };
-use crate::limits::{
-    COMPARE_SLOTS_MAX, LIST_ITEMS_MAX, LIST_SLOTS_MAX, NODES_MAX, OUTPUT_KEPT_BYTES_MAX,
-    PEER_REPLY_BYTES_FREE, PEER_REPLY_BYTES_HIGH, RECENT_READS_MAX, REPLY_BYTES_HIGH,
-};
 use crate::lock::Locked;
 use crate::memcache::binary::{self, Head, InvalidRequest, Status};
 use crate::memcache::text::Refusal;
 use crate::memcache::{ItemRequest, Protocol};
-use crate::net::Output;
 use crate::net::peers::Link;
+use crate::net::{OUTPUT_KEPT_BYTES_MAX, Output};
 use crate::node::command::accounting::Accounting;
 use crate::node::command::{Executor, NotPrimary, OwnerAnswer};
 use crate::node::peers::batch::SentBatch;
 use crate::node::peers::completion::{CallOutcome, CallSet};
+use crate::node::peers::digests::COMPARE_SLOTS_MAX;
 use crate::node::peers::overview::InfoVersion;
 use crate::node::peers::replies::{PeerDigests, Replies};
+use crate::node::peers::reply_memory::REPLY_BYTES_HIGH;
 use crate::node::replication::anti_entropy::AntiEntropyMessage;
+use crate::node::replication::key_lists::{LIST_ITEMS_MAX, LIST_SLOTS_MAX};
 use crate::node::replication::merge_plan::KeyVersion;
 use crate::node::router::Router;
 use crate::node::statistics::node_report;
-use crate::ring::{KeyHash, NodeId};
-use crate::store::{MergeOutcome, PREFETCH_MAX};
+use crate::ring::{KeyHash, NODES_MAX, NodeId};
+use crate::store::{MergeOutcome, PREFETCH_MAX, RECENT_READS_MAX};
 use crate::wire::{
     self, Ack, Announce, ApplyPhase, CompareDigests, ComparedDigests, Execute, Executed, Inspect,
     Inspected, LeaseRequest, ListKeys, ListedKeys, Message, NodeGeneration, PhaseApplied,
@@ -40,6 +39,14 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::task::{Wake, Waker};
 use std::time::Duration;
+
+/// Bytes of replies queued on a link above which replies longer than [`PEER_REPLY_BYTES_FREE`] are
+/// postponed, and the other node requests them again. A link of ten gigabits sends this much in a
+/// millisecond, and small replies wait behind it.
+const PEER_REPLY_BYTES_HIGH: usize = 1 << 20;
+
+/// Maximum bytes of a reply that is sent even if the link has [`PEER_REPLY_BYTES_HIGH`] queued.
+const PEER_REPLY_BYTES_FREE: usize = 4 << 10;
 
 /// Executes the requests of other nodes. Belongs to the thread that receives the frames of the
 /// links.

@@ -4,16 +4,24 @@
 use super::completion::{BatchQuorums, CallSet, Completion, RequiredCalls};
 use super::reply_memory::ReplyShare;
 use crate::item::{Expiry, Timestamp, Version};
-use crate::limits::{
-    BATCH_BYTES_HIGH, BULK_TURN_BYTES, BULK_TURN_ROOM_BYTES, EXECUTE_REQUESTS_MAX,
-    REPLICATE_ITEMS_MAX,
-};
 use crate::memcache::Protocol;
 use crate::ring::NodeId;
 use crate::store::StoredItem;
-use crate::wire;
+use crate::wire::{self, EXECUTE_REQUESTS_MAX, REPLICATE_ITEMS_MAX};
 use smallvec::SmallVec;
 use std::sync::Arc;
+
+/// Bytes that a batch collects for other nodes before it sends them.
+pub const BATCH_BYTES_HIGH: usize = 256 << 10;
+
+/// Bytes after which one bulk transfer message takes no more items. The buffers stay in a core's
+/// cache and below the allocator's threshold for mapping new memory. The message header is still
+/// negligible.
+const BULK_TURN_BYTES: usize = 56 << 10;
+
+/// Bytes that are allocated at once for a bulk transfer message, so that its last item usually
+/// fits. The allocator maps new memory from 64 KiB on.
+pub const BULK_TURN_ROOM_BYTES: usize = BULK_TURN_BYTES + (4 << 10);
 
 /// Everything that one batch sends, gathered until the batch ends: one message for each node and
 /// purpose.

@@ -3,12 +3,22 @@
 //! decides where they go.
 
 use crate::item::Timestamp;
-use crate::limits::{BREAKER_FAILURES, BREAKER_PAUSE_MS, BREAKER_SPAN_MS};
 use crate::lock::Locked;
 use crate::ring::NodeId;
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+
+/// Number of unanswered reads in a row after which a node gets no more reads. Each of them has
+/// delayed a client until a hedged read was sent.
+pub(super) const BREAKER_FAILURES: u32 = 4;
+
+/// Minimum milliseconds from the first to the last of the [`BREAKER_FAILURES`] unanswered reads.
+/// Many failures at one moment only show that a process was stalled.
+const BREAKER_SPAN_MS: u64 = 50;
+
+/// Milliseconds between two reads that test whether a node that gets no other reads answers again.
+const BREAKER_PAUSE_MS: u64 = 1000;
 
 /// The recent failures of one node. A plain value; the caller passes the time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

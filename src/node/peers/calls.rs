@@ -2,8 +2,11 @@
 
 use super::completion::{CallOutcome, Completion};
 use crate::item::Timestamp;
-use crate::limits::CALLS_MAX;
 use std::sync::Arc;
+
+/// Maximum unfinished calls to one peer. Each belongs to one batch of a connection, and the low
+/// bits of a call number address this many places.
+const CALLS_MAX: usize = 1 << 16;
 
 /// One call in flight.
 #[derive(Debug)]

@@ -76,7 +76,7 @@ pub(in crate::node) struct CallSet {
 }
 
 impl CallSet {
-    const MOST: usize = 2 * crate::limits::COPIES_MAX as usize;
+    const MOST: usize = 2 * crate::ring::COPIES_MAX as usize;
 
     fn one(call: u16) -> Self {
         let mut calls = Self::default();

@@ -24,11 +24,21 @@ use super::ClusterPeers;
 use super::completion::{CallOutcome, Completion};
 use super::replies::PeerDigests;
 use crate::item::Timestamp;
-use crate::limits::{COMPARE_MS, COMPARE_SLOTS_MAX, COMPARES_MAX};
 use crate::ring::NodeId;
 use crate::wire::{CompareDigests, Message};
 use std::sync::Arc;
 use std::task::Waker;
+
+/// Maximum slots whose digests one message requests. The reply takes eight bytes for each slot, 32
+/// KiB in all.
+pub(crate) const COMPARE_SLOTS_MAX: usize = 4096;
+
+/// Maximum digest requests to one node at a time. A ring of 2^20 slots takes 16 round trips.
+const COMPARES_MAX: usize = 16;
+
+/// Milliseconds that a node has to send its digests. After that it is sent the data of all slots
+/// without a digest. It is less than the timeout of a call, and a few round trips around the world.
+const COMPARE_MS: u64 = 4000;
 
 /// Asks another node for its digests of some slots, and compares them with this node's.
 #[derive(Debug)]

@@ -5,8 +5,12 @@
 //! answers the value stays.
 
 use crate::item::Timestamp;
-use crate::limits::HEDGE_MS;
 use std::sync::atomic::{AtomicU64, Ordering};
+
+/// Shortest and longest delay in milliseconds before a hedged read goes to another owner. The delay
+/// is twice the usual response time. The minimum allows for a busy machine, and the maximum is
+/// twice a round trip around the earth.
+pub(crate) const HEDGE_MS: std::ops::RangeInclusive<u64> = 25..=800;
 
 /// The length of a measuring window. Older answers are forgotten once there are newer ones, because
 /// the network path may have become longer. Every live node answers something within this time.

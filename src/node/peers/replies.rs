@@ -1,7 +1,6 @@
 //! The replies of other nodes to calls.
 
-use crate::limits::BUDGET_STEP_BYTES;
-use crate::net::Reserved;
+use crate::net::{BUDGET_STEP_BYTES, Reserved};
 use crate::wire::{Executed, Reply};
 use smallvec::SmallVec;
 use std::ops::Range;

@@ -1,13 +1,26 @@
 //! Memory for the replies of other nodes, from their arrival until they are written to the client.
 //! Batches whose replies exceed one message wait in a queue for the rest.
 
-use crate::limits::{BUFFERS_BYTES_MIN, REPLIES_AT_ONCE, REPLY_BYTES_HIGH};
 use crate::net::{Budget, Reserved};
 use std::fmt;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+/// Minimum memory for requests and replies in progress. It covers some tens of clients that send
+/// items of a megabyte at once, or read them slowly.
+pub(crate) const BUFFERS_BYTES_MIN: u64 = 64 << 20;
+
+/// Bytes of replies after which a message between nodes takes no further reply. The remaining
+/// requests are not executed until the next call. A message may exceed this by one reply of any
+/// length. The requesting node holds the replies until its client has read the earlier ones.
+pub const REPLY_BYTES_HIGH: usize = 512 << 10;
+
+/// Approximate number of reply messages that a batch requests from other nodes at a time, once its
+/// replies have not fitted into the first ones. Two nodes prepare theirs while the third one's
+/// arrive.
+pub(crate) const REPLIES_AT_ONCE: usize = 3;
 
 /// The memory for replies of other nodes. It is a part of the budget for all connections.
 #[derive(Debug)]

@@ -4,13 +4,19 @@
 use super::slots::SlotSet;
 use super::transfers::{RecordKind, TransferOutcome, TransferScope};
 use crate::item::Timestamp;
-use crate::limits::{REPAIR_PAUSE_MS, REPAIR_TRIES};
 use crate::lock::Locked;
 use crate::ring::NodeId;
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::{iter, mem};
+
+/// Milliseconds between two attempts to send a node data that it refused.
+pub(crate) const REPAIR_PAUSE_MS: u64 = 1000;
+
+/// Number of attempts to send a node data that it refuses, because it lacks room or a version is
+/// far ahead. After that the transfer counts as done.
+pub(crate) const REPAIR_TRIES: u32 = 3;
 
 /// The slots whose copies on other nodes may be older than this node's.
 #[derive(Debug, Default)]

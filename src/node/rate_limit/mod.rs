@@ -3,7 +3,6 @@
 
 pub(in crate::node) mod bucket;
 
-use crate::limits::RATED_CLIENTS_MAX;
 use crate::lock::Locked;
 use crate::net::ClientAddress;
 use bucket::{FillRate, FullAt};
@@ -13,6 +12,10 @@ use std::num::NonZeroU32;
 use std::sync::atomic::{AtomicU16, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
+
+/// Maximum clients with a rate limit of their own, including clients that disconnected within the
+/// last second. They take some megabytes. All further clients share one limit.
+const RATED_CLIENTS_MAX: usize = 1 << 16;
 
 /// The pause between two removals of disconnected clients. A client's bucket is full again after
 /// this time.

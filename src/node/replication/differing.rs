@@ -6,11 +6,22 @@
 //! Changes that both copies got leave the difference as it was, and changes on one side alter it.
 
 use crate::item::Timestamp;
-use crate::limits::{
-    ANTI_ENTROPY_KNOWN_MAX, ANTI_ENTROPY_SETTLE_MS, ANTI_ENTROPY_SUSPECTS_MAX, ANTI_ENTROPY_TRIES,
-};
 use crate::ring::NodeId;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+/// Milliseconds after which differing slots are compared again. Writes in flight have arrived by
+/// then.
+pub(super) const ANTI_ENTROPY_SETTLE_MS: u64 = 5000;
+
+/// Maximum slots that have differed once and wait for a second comparison, and maximum slots that
+/// have differed twice. The next round finds the others.
+const ANTI_ENTROPY_SUSPECTS_MAX: usize = 4096;
+
+/// Maximum slots with a known permanent difference: some 60 bytes each.
+const ANTI_ENTROPY_KNOWN_MAX: usize = 64 << 10;
+
+/// Number of attempts to repair a slot whose two digests do not change.
+const ANTI_ENTROPY_TRIES: u8 = 3;
 
 /// The exclusive or of the two digests of a slot.
 pub(in crate::node) type SlotDifference = u64;

@@ -18,8 +18,7 @@
 
 use super::in_flight::InFlight;
 use crate::cluster::{AfterFailure, MemberChange, MemberChangeKind, Members, NodeState};
-use crate::item::Timestamp;
-use crate::limits::{RECOVERY_SCANS_MAX, RECOVERY_STEP_MS, VERSION_AHEAD_MS};
+use crate::item::{Timestamp, VERSION_AHEAD_MS};
 use crate::node::peers::batch::OutgoingBatch;
 use crate::node::router::Router;
 use crate::ring::NodeId;
@@ -29,6 +28,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::task::Waker;
 use std::time::Duration;
+
+/// Maximum store regions that one step of a failover catch-up scans. The limit is high because
+/// requests wait for the catch-up.
+const RECOVERY_SCANS_MAX: usize = 256;
+
+/// Maximum milliseconds of one step of a failover catch-up.
+const RECOVERY_STEP_MS: u64 = 4;
 
 /// The interval between two requests to a node that has not finished sending.
 const REQUEST_MS: u64 = 100;

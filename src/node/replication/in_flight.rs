@@ -1,12 +1,15 @@
 //! The messages in flight of one scan over the memory.
 
-use crate::limits::BULK_WINDOW_BYTES;
 use crate::node::peers::batch::SentBatch;
 use crate::node::peers::completion::CallOutcome;
 use crate::node::peers::transfers::TransferOutcome;
 use crate::ring::NodeId;
 use std::collections::VecDeque;
 use std::task::Waker;
+
+/// Maximum bytes that one transfer pass has in flight: a little more than a link of ten gigabits
+/// holds.
+const BULK_WINDOW_BYTES: usize = 2 << 20;
 
 /// The messages in flight, with the bytes of each.
 #[derive(Debug, Default)]

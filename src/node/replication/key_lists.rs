@@ -3,13 +3,25 @@
 
 use super::merge_plan::{KeyList, KeyVersion};
 use crate::item::Timestamp;
-use crate::limits::{LIST_ITEMS_MAX, LIST_MS, LISTINGS_MAX};
 use crate::node::router::Router;
 use crate::ring::NodeId;
 use crate::store::FullWalk;
 use crate::wire::KeyListState;
 use std::collections::BTreeMap;
 use std::mem;
+
+/// Maximum slots in one key list request.
+pub(crate) const LIST_SLOTS_MAX: usize = 64;
+
+/// Maximum items in one key list: 16 bytes each, 64 KiB.
+pub(crate) const LIST_ITEMS_MAX: usize = 4096;
+
+/// Maximum key lists that a node makes at a time, for itself and for others.
+pub(super) const LISTINGS_MAX: usize = 3;
+
+/// Milliseconds that a node waits for a key list without a sign of progress. The other node reports
+/// progress four times in that period.
+pub(super) const LIST_MS: u64 = 60_000;
 
 /// The lists that this node makes, by the node that asked.
 #[derive(Debug, Default)]

@@ -14,8 +14,9 @@
 //! and deleting a missing key leaves no tombstone.
 
 use crate::item::{Timestamp, Version};
-use crate::limits::{STALE_COPY_GRACE_MS, TOMBSTONE_S};
+use crate::node::router::read_routing::STALE_COPY_GRACE_MS;
 use crate::ring::{KeyHash, NodeId};
+use crate::store::TOMBSTONE_S;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The version of a key on one node. The greater one wins. Of equal versions the delete wins, as it

@@ -4,7 +4,7 @@
 //! values are recorded, because they cannot be computed from the current one.
 
 use crate::item::Timestamp;
-use crate::limits::CALL_MS;
+use crate::net::peers::CALL_MS;
 use std::collections::VecDeque;
 
 /// The longest time between taking the version of a write and the sending of its copies.

@@ -4,9 +4,9 @@
 //! evicted first. After a failure or restart of the primary, clients would then miss the items that
 //! they read most.
 
-use crate::limits::RECENT_READS_MAX;
 use crate::node::shared::Shared;
 use crate::ring::NodeId;
+use crate::store::RECENT_READS_MAX;
 use crate::wire::{Message, RecentReads};
 use std::collections::BTreeMap;
 

@@ -6,7 +6,6 @@
 //! that were in flight have ended, and only then sends the notice.
 
 use crate::item::Timestamp;
-use crate::limits::STALE_NOTICES_MAX;
 use crate::node::peers::barrier::Barrier;
 use crate::node::peers::slots::SlotSet;
 use crate::node::router::Router;
@@ -14,6 +13,9 @@ use crate::ring::NodeId;
 use crate::wire::{Message, StaleCopy};
 use std::collections::BTreeMap;
 use std::rc::Rc;
+
+/// Maximum messages about stale copies that a node sends to other owners in one step.
+const STALE_NOTICES_MAX: usize = 4096;
 
 /// Sends stale notices to the other owners. Belongs to the control thread.
 pub(in crate::node) struct StaleNotices {

@@ -131,10 +131,10 @@ impl SlotSync {
 mod tests {
     use super::*;
     use crate::item::{Expiry, Key, RecacheState, ReplicatedBody, ReplicatedItem, Version};
-    use crate::limits::{REPAIR_PAUSE_MS, REPAIR_TRIES};
     use crate::net::peers::Link;
     use crate::node::peers::completion::CallOutcome;
     use crate::node::peers::replies::PeerDigests;
+    use crate::node::peers::stale_slots::{REPAIR_PAUSE_MS, REPAIR_TRIES};
     use crate::node::peers::transfers::RecordKind;
     use crate::node::test_nodes::{START_MS, node_of};
     use crate::wire::{CompareDigests, Frames, Message};

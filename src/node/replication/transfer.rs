@@ -14,7 +14,6 @@
 use super::in_flight::InFlight;
 use super::transfer_rate::TransferRate;
 use crate::item::Timestamp;
-use crate::limits::{BULK_LINK_MS, BULK_LINK_PAUSE_MS, PASSES_MAX, TRANSFER_SCANS_MAX};
 use crate::net::peers::LaneLinks;
 use crate::node::peers::batch::OutgoingBatch;
 use crate::node::peers::transfers::{RecordKind, TransferOutcome, TransferProgress, TransferScope};
@@ -27,6 +26,19 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::task::Waker;
 use std::time::Duration;
+
+/// Maximum store regions that one step of a slot transfer scans to find something to send: some
+/// milliseconds.
+const TRANSFER_SCANS_MAX: usize = 32;
+
+/// Maximum transfer passes over the memory at a time.
+const PASSES_MAX: usize = 4;
+
+/// Milliseconds that a transfer waits for a link of its own. After that it shares the main link.
+const BULK_LINK_MS: u64 = 1000;
+
+/// Milliseconds that an idle transfer link is kept.
+const BULK_LINK_PAUSE_MS: u64 = 10_000;
 
 /// When to call [`SlotTransfer::step`] again. Earlier times are less.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

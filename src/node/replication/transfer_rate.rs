@@ -1,14 +1,28 @@
 //! The rate of slot transfers: as fast as possible without slowing clients down, or as configured.
 
-use crate::limits::{
-    BATCH_BYTES_HIGH, SLOT_TRANSFER_ADJUST_MS, SLOT_TRANSFER_ADJUST_MS_MAX,
-    SLOT_TRANSFER_BYTES_PER_S_INITIAL, SLOT_TRANSFER_BYTES_PER_S_MAX,
-    SLOT_TRANSFER_BYTES_PER_S_MIN,
-};
+use crate::node::peers::batch::BATCH_BYTES_HIGH;
 use crate::node::peers::wait_times::{WaitHistogram, WaitTimes};
 use crate::node::rate_limit::bucket::FullAt;
 use crate::node::settings::transfer_limit::TransferLimit;
 use std::time::Duration;
+
+/// Initial bytes per second of slot transfers, if the node finds the rate by itself. It adapts to
+/// the latency that clients see.
+const SLOT_TRANSFER_BYTES_PER_S_INITIAL: u64 = 8 << 20;
+
+/// Minimum bytes per second of slot transfers, so that a node that is always busy makes progress
+/// too: a hundred gigabytes in a day.
+const SLOT_TRANSFER_BYTES_PER_S_MIN: u64 = 1 << 20;
+
+/// Maximum bytes per second of slot transfers.
+const SLOT_TRANSFER_BYTES_PER_S_MAX: u64 = 2 << 30;
+
+/// Milliseconds after which the transfer rate is adapted to the latency of clients.
+const SLOT_TRANSFER_ADJUST_MS: u64 = 100;
+
+/// Maximum milliseconds after which the transfer rate is adapted, if there are few requests to
+/// measure.
+const SLOT_TRANSFER_ADJUST_MS_MAX: u64 = 500;
 
 /// The number of batches from which on their waiting times are meaningful.
 const BATCHES_MIN: u64 = 20;

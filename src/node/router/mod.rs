@@ -8,7 +8,6 @@ pub(in crate::node) mod timing;
 
 use crate::cluster::ClusterView;
 use crate::item::{HashedKey, Op, Outcome, StoreOp, Timestamp};
-use crate::limits::{HEDGE_MS, LATE_CHECK_MS};
 use crate::memcache::Protocol;
 use crate::node::observe::counters::Counters;
 use crate::node::observe::hot_keys::{REQUESTS_PER_SAMPLE, SampledOp};
@@ -17,6 +16,7 @@ use crate::node::observe::watch::Topic;
 use crate::node::peers::ClusterPeers;
 use crate::node::peers::batch::{OutgoingBatch, RequestRef, SentBatch};
 use crate::node::peers::completion::{CallSet, Completion};
+use crate::node::peers::latency::HEDGE_MS;
 use crate::node::peers::slots::SlotSet;
 use crate::node::shared::Shared;
 use crate::node::shared_view::ViewReader;
@@ -24,12 +24,15 @@ use crate::ring::{KeyHash, NodeId, Owners};
 use crate::store::{PREFETCH_MAX, ReadMode, SharedValue, StoredItem};
 use crate::wire::ExecuteAs;
 use std::cell::{Cell, RefCell, RefMut};
-use std::fmt;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::thread;
 use std::time::Instant;
+use std::{fmt, thread};
+
+/// A node that checks for an answer this many milliseconds late was busy itself. The answer may
+/// have arrived already, and wait to be read.
+pub(super) const LATE_CHECK_MS: u64 = 10;
 
 /// Routes requests by key, for all sessions of one worker. Every request for an item passes through
 /// the router. No other type knows the primary and the other owners of a key.

@@ -4,12 +4,15 @@
 use super::{Route, Router};
 use crate::cluster::{ClusterView, ReadCandidate, ReadFrom, majority, nearest};
 use crate::item::{Timestamp, Version};
-use crate::limits::STALE_COPY_GRACE_MS;
 use crate::node::peers::ClusterPeers;
 use crate::node::settings::write_ack::WriteAck;
 use crate::ring::{KeyHash, NodeId};
 use crate::wire::{Message, StaleCopy};
 use std::time::Duration;
+
+/// Milliseconds for which a stale copy found by a read may still have its write in flight. An older
+/// write was acknowledged by all owners, or its slot is marked stale.
+pub(crate) const STALE_COPY_GRACE_MS: u64 = 10_000;
 
 /// The owners of a key other than its primary.
 pub(in crate::node) struct OtherOwners {

@@ -9,13 +9,18 @@
 //! they may wait.
 
 use super::{ListenAt, ListenerTls, ServerConfig, StartError, TakenPort};
-use crate::limits::{PEER_PORTS_APART, PORTS_TRIED};
 use crate::net::{Listener, Tls};
 use crate::node::control::thread::PeerSocket;
-use std::fs;
-use std::io;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::sync::Arc;
+use std::{fs, io};
+
+/// Number of ports that are tried when the default one is taken.
+pub const PORTS_TRIED: u16 = 100;
+
+/// Distance between two peer ports that are tried. A node with the usual four threads also uses the
+/// six ports after its own.
+const PEER_PORTS_APART: u16 = 10;
 
 /// The addresses that a node listens at.
 #[derive(Debug)]

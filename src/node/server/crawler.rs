@@ -1,7 +1,6 @@
 //! The background thread that removes expired items, and reports evictions and flushes to watchers.
 
 use crate::item::{Timestamp, Version};
-use crate::limits::{CRAWL_ITEMS_PER_S, CRAWL_STEP_ITEMS};
 use crate::memcache::ChangeNotice;
 use crate::node::shared::Shared;
 use crate::node::statistics::node_report::{find_large_keys, sample_counters};
@@ -13,6 +12,12 @@ use std::sync::mpsc::{self, RecvTimeoutError, Sender};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 use tracing::error;
+
+/// Maximum items that one step of the crawler visits: well under a millisecond.
+const CRAWL_STEP_ITEMS: u64 = 2_000;
+
+/// Maximum items that the crawler visits per second: a few percent of one core.
+const CRAWL_ITEMS_PER_S: u64 = 200_000;
 
 /// The crawler thread, which ends when this is dropped.
 #[derive(Debug)]

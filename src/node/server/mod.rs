@@ -7,7 +7,6 @@ pub(in crate::node) mod panel;
 pub(in crate::node) mod sessions;
 
 use crate::cluster::ClusterView;
-use crate::limits::{BUFFERS_BYTES_MIN, BUFFERS_SHARE};
 use crate::lock::Locked;
 use crate::net::{
     ClientCertificates, ClientTimeouts, Clients, ClientsConfig, OverLimit, ServerHandle, Stop,
@@ -19,6 +18,7 @@ use crate::node::control::thread::ControlThread;
 use crate::node::local_reads::LocalReads;
 use crate::node::observe::log::Log;
 use crate::node::peers::draining::DrainHandle;
+use crate::node::peers::reply_memory::BUFFERS_BYTES_MIN;
 use crate::node::settings::{Settings, random_id};
 use crate::node::shared::Shared;
 use crate::node::shared_view::SharedView;
@@ -36,6 +36,10 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use std::{error, fmt, io};
 use tracing::{info, warn};
+
+/// Default memory for requests and replies in progress on all connections: the item memory divided
+/// by this, and at least `BUFFERS_BYTES_MIN`.
+const BUFFERS_SHARE: u64 = 8;
 
 /// The configuration of a node.
 #[derive(Clone, Debug)]

@@ -3,15 +3,17 @@
 
 use super::state::{RequestStep, Session};
 use super::tuning::{lru, slabs};
-use crate::limits::{MEMORY_BYTES_MAX, MEMORY_BYTES_MIN};
 use crate::memcache::text::{AdminCommand, reply};
 use crate::net::Output;
 use crate::node::command::answer;
 use crate::node::observe::repeated_lines::Requester;
-use crate::node::settings::VERSION;
+use crate::node::settings::{MEMORY_BYTES_MAX, VERSION};
 use crate::node::shared::ShutdownMode;
 use std::fmt;
 use tracing::info;
+
+/// Minimum bytes of item memory: memcached's lower bound for `cache_memlimit`.
+const MEMORY_BYTES_MIN: u64 = 8 << 20;
 
 /// A larger limit is refused: the client probably gave bytes instead of mebibytes.
 const MEBIBYTES_PLAUSIBLE_MAX: u32 = 1_000_000_000;

@@ -2,7 +2,6 @@
 
 use super::login::{PendingLogin, credentials};
 use super::state::{RequestStep, Session, UnfinishedRequest};
-use crate::limits::CREDENTIALS_BYTES_MAX;
 use crate::memcache::Tokens;
 use crate::memcache::binary::{BinaryRequest, Header, Status, reply as binary};
 use crate::memcache::text::{claimed_body, reply};
@@ -10,6 +9,9 @@ use crate::net::{ClientAddress, Output};
 use crate::node::users::{ActiveUser, LoginResult};
 use std::sync::Arc;
 use tracing::warn;
+
+/// Maximum bytes of a user name and password together, with their separator.
+pub const CREDENTIALS_BYTES_MAX: usize = 2048;
 
 impl Session {
     /// Handles a line of a client that has not logged in yet. Only a `set` is accepted, of any key,

@@ -1,11 +1,11 @@
 //! Requests of the binary protocol that concern no item, and invalid ones.
 
 use super::state::{RequestStep, Session};
-use crate::limits::WAITED_BODY_BYTES_MAX;
 use crate::memcache::binary::{
     BinaryRequest, HEADER_BYTES, Head, Header, InvalidRequest, Status, Verb, reply,
 };
 use crate::net::Output;
+use crate::node::command::forwarded::WAITED_BODY_BYTES_MAX;
 use crate::node::settings::VERSION;
 
 impl Session {

@@ -1,9 +1,8 @@
 //! Requests that other nodes may answer: how to handle them, count them and send them again.
 
-use crate::limits::LINE_BYTES_MAX;
 use crate::memcache::binary::Verb;
 use crate::memcache::text::{Command, store_name};
-use crate::memcache::{ItemCommand, ItemRequest, Protocol, meta};
+use crate::memcache::{ItemCommand, ItemRequest, LINE_BYTES_MAX, Protocol, meta};
 use crate::node::command::accounting::CountedRequest;
 use crate::ring::NodeId;
 

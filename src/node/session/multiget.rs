@@ -1,11 +1,11 @@
 //! `get`, `gets`, `gat` and `gats` with several keys. Each key has a route of its own.
 
 use super::state::{RequestStep, Session};
-use crate::item::{HashedKey, Key};
-use crate::limits::{KEY_BYTES_MAX, OUTPUT_BYTES_HIGH};
+use crate::item::{HashedKey, KEY_BYTES_MAX, Key};
 use crate::memcache::Tokens;
 use crate::memcache::text::{Read, Refusal, reply};
 use crate::net::Output;
+use crate::node::session::OUTPUT_BYTES_HIGH;
 use crate::store::PREFETCH_MAX;
 use crate::wire::ExecuteAs;
 use smallvec::SmallVec;

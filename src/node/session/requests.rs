@@ -1,10 +1,10 @@
 //! Finds the requests in a connection's input, and sends each on its way.
 
 use super::state::{RequestStep, Session, UnfinishedRequest};
-use crate::limits::WAITED_BODY_BYTES_MAX;
 use crate::memcache::text::{self, Command, Refusal};
 use crate::memcache::{ItemRequest, Line, Protocol, meta};
 use crate::net::Output;
+use crate::node::command::forwarded::WAITED_BODY_BYTES_MAX;
 use crate::store::PREFETCH_MAX;
 use crate::wire::ExecuteAs;
 use smallvec::SmallVec;

@@ -6,18 +6,21 @@ use super::peer_reply::trim_partial;
 use super::pending::PendingBatch;
 use super::pending_reply::{AwaitedAcks, PendingReply, ReplyState};
 use super::state::Session;
-use crate::limits::{REPLIES_AT_ONCE, REPLY_QUEUE_MS};
 use crate::memcache::{ItemRequest, Protocol};
 use crate::net::{Next, Output, Progress};
 use crate::node::command::Executor;
 use crate::node::command::accounting::Accounting;
 use crate::node::observe::latency::RequestPath;
-use crate::node::peers::reply_memory::ReplyShare;
+use crate::node::peers::reply_memory::{REPLIES_AT_ONCE, ReplyShare};
 use crate::node::router::Route;
 use crate::ring::KeyHash;
 use crate::wire::ExecuteAs;
 use std::collections::BTreeSet;
 use std::task::Waker;
+
+/// Maximum milliseconds that a request queues for permission to fetch more replies than fit in one
+/// message.
+const REPLY_QUEUE_MS: u64 = 30_000;
 
 /// Milliseconds between two attempts while the nodes do not agree on the primary.
 const RETRY_PAUSE_MS: u64 = 5;

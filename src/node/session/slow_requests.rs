@@ -2,8 +2,7 @@
 
 use super::state::Session;
 use super::timing::LocalPart;
-use crate::item::{Timestamp, UriEncoded};
-use crate::limits::KEY_BYTES_MAX;
+use crate::item::{KEY_BYTES_MAX, Timestamp, UriEncoded};
 use crate::memcache::binary::{Head, REQUEST_MAGIC};
 use crate::memcache::text::{self, Command};
 use crate::memcache::{ItemRequest, Protocol, Tokens, line_of};

@@ -4,7 +4,6 @@ pub(in crate::node) mod transfer_limit;
 pub(in crate::node) mod write_ack;
 
 use crate::cluster::ReadFrom;
-use crate::limits::SLOW_REQUEST_MS;
 use crate::net::{OverLimit, TlsFiles};
 use crate::node::rate_limit::RequestsPerS;
 use crate::node::users::Users;
@@ -14,6 +13,13 @@ use std::collections::hash_map::RandomState;
 use std::hash::BuildHasher;
 use std::time::SystemTime;
 use transfer_limit::TransferLimit;
+
+/// Maximum bytes of item memory. No machine has 16 TiB, so a higher limit is a typing error.
+pub const MEMORY_BYTES_MAX: u64 = 16 << 40;
+
+/// Milliseconds from which on a request is slow, unless `--slow-request` says otherwise. Most
+/// requests take less than one.
+const SLOW_REQUEST_MS: u64 = 10;
 
 /// The release of ringcached that this node runs.
 pub(in crate::node) const BUILD: &str = env!("CARGO_PKG_VERSION");

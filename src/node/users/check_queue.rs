@@ -5,7 +5,6 @@
 //! thousands of logins delays the others by one check each.
 
 use super::ActiveUser;
-use crate::limits::LOGIN_NICE;
 use crate::lock::Locked;
 use crate::node::rate_limit::LimitedClient;
 use std::collections::VecDeque;
@@ -13,6 +12,10 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use tokio::sync::oneshot;
 use tracing::warn;
+
+/// Nice value of the thread that checks passwords. Clients wait for it, but while the node is busy, a
+/// flood of logins takes only a quarter of one core from the others.
+const LOGIN_NICE: i32 = 5;
 
 /// A password to check.
 pub(super) struct PasswordCheck {

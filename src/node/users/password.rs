@@ -1,11 +1,15 @@
 //! Passwords of users: hashed by argon2id, or as plain text in memcached's files.
 
-use crate::limits::PASSWORD_HASH_KIB_MAX;
 use argon2::password_hash::phc::PasswordHash;
 use argon2::password_hash::{self, PasswordHasher, PasswordVerifier};
 use argon2::{Algorithm, Argon2, Params};
 use std::fmt;
 use subtle::ConstantTimeEq;
+
+/// Maximum KiB that the check of one password may write: the memory of its hash times the passes over
+/// it. Usual hashes take 38 MiB. A hash at the limit takes a second, in which no other login is
+/// checked.
+const PASSWORD_HASH_KIB_MAX: u64 = 1 << 20;
 
 /// The password of a user, as the node knows it.
 #[derive(Clone, PartialEq, Eq)]

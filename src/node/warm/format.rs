@@ -14,12 +14,16 @@
 //! another file, or from another place in the same file, is refused.
 
 use crate::item::{
-    Expiry, Key, Meta, RecacheState, ReplicatedBody, ReplicatedItem, Timestamp, Version,
+    Expiry, KEY_BYTES_MAX, Key, Meta, RecacheState, ReplicatedBody, ReplicatedItem, Timestamp,
+    Version,
 };
-use crate::limits::KEY_BYTES_MAX;
 use crate::ring::NodeId;
 use std::{fmt, io};
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
+
+/// Bytes of items in one chunk of a warm restart file. Reading or writing the file takes this much
+/// memory, plus the size of the largest item.
+pub(super) const WARM_CHUNK_BYTES: usize = 1 << 20;
 
 /// The first bytes of every warm file, in all formats.
 const MAGIC: [u8; 8] = *b"ringwarm";

@@ -19,13 +19,12 @@ pub(in crate::node) mod write;
 use super::clock;
 use crate::cluster::NodeState;
 use crate::item::{Key, Timestamp};
-use crate::limits::WARM_AGE_S_MAX;
 use crate::net::{Stop, Stopper};
 use crate::node::control::config::ClusterConfig;
 use crate::node::shared::Shared;
 use crate::node::shared_view::ViewReader;
 use crate::ring::{Layout, NodeId};
-use crate::store::Store;
+use crate::store::{Store, TOMBSTONE_S};
 use crate::wire::layout_fingerprint;
 use draft::{Draft, with_path, with_suffix};
 use format::{FileHeader, FileOrigin, ReadError};
@@ -34,6 +33,10 @@ use std::fs::{self, File};
 use std::io::{self, BufReader};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
+
+/// Maximum age in seconds at which a cluster node still reads its warm restart file: half the
+/// lifetime of a tombstone. The other half is left for the nodes to exchange missing data.
+const WARM_AGE_S_MAX: u64 = TOMBSTONE_S as u64 / 2;
 
 /// The file that keeps a node's memory over a restart.
 #[derive(Clone, Debug, PartialEq, Eq)]

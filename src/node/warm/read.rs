@@ -6,12 +6,15 @@ use super::format::{
     HEADER_BYTES, Item, ReadError, item,
 };
 use crate::item::{HashedKey, ReplicatedItem, Timestamp};
-use crate::limits::{WARM_CHUNK_BYTES, WARM_PIECE_BYTES};
+use crate::node::warm::format::WARM_CHUNK_BYTES;
 use crate::store::{INLINE_VALUE_BYTES_MAX, MergeOutcome, Store};
 use std::io::Read;
 use std::mem;
 use std::time::Duration;
 use xxhash_rust::xxh3::Xxh3;
+
+/// Bytes that are read at a time to skip an item that is larger than the limit.
+pub(super) const WARM_PIECE_BYTES: usize = 64 << 10;
 
 /// The conditions that a file must fulfil to be read.
 #[derive(Clone, Copy, Debug)]

@@ -2,7 +2,7 @@
 
 use super::format::{ChecksumSeeds, ChunkHead, FileHeader, ItemHead};
 use crate::item::{Key, Meta, Timestamp};
-use crate::limits::WARM_CHUNK_BYTES;
+use crate::node::warm::format::WARM_CHUNK_BYTES;
 use crate::store::{FullWalk, Store, StoredItem};
 use std::io::{self, Write};
 use std::mem;

@@ -3,8 +3,11 @@
 
 use super::state::{ControlEffect, Controller};
 use crate::item::Timestamp;
-use crate::limits::{CLOCK_OFF_MS, CLOCK_SEND_MS};
+use crate::report::CLOCK_OFF_MS;
 use crate::ring::NodeId;
+
+/// Milliseconds between two messages by which nodes compare their wall clocks.
+const CLOCK_SEND_MS: u64 = 10_000;
 
 /// The number of checks in a row after which a wrong clock is logged. A single message may just
 /// have been late.

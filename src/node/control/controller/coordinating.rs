@@ -9,11 +9,27 @@ use crate::cluster::{
     RingState, choose_coordinator,
 };
 use crate::item::Timestamp;
-use crate::limits::{HAND_OVER_DOUBLINGS, HAND_OVER_MS, HAND_OVER_TRIES, PHASE_WAIT_LOG_MS};
 use crate::ring::{Node, NodeId};
 use crate::wire::{self, ApplyPhase, Message};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
+
+/// Maximum milliseconds that slots have no primary during `hand_over`. That is four round trips
+/// between nodes 12 ms apart, and clients hardly notice it.
+pub const HAND_OVER_MS: u64 = 50;
+
+/// Number of late attempts after which the limit of `hand_over` doubles with each attempt, up to
+/// eight times its value.
+const HAND_OVER_TRIES: u32 = 4;
+
+/// Number of times that the pause before the next attempt doubles after a late `hand_over`. The
+/// first pause is as long as the limit.
+const HAND_OVER_DOUBLINGS: u32 = 7;
+
+/// Milliseconds after which the coordinator logs the nodes that a ring phase waits for. The
+/// interval doubles after each line. Phases with little data to transfer take some tenths of a
+/// second.
+pub const PHASE_WAIT_LOG_MS: u64 = 5000;
 
 /// A phase that waits longer is logged: a node has trouble, or much data to transfer.
 const PHASE_WAIT: Duration = Duration::from_millis(PHASE_WAIT_LOG_MS);

@@ -2,13 +2,22 @@
 
 use crate::cluster::{RingPhase, RingVersion};
 use crate::item::Timestamp;
-use crate::limits::{PHASE_ANNOUNCE_DOUBLINGS, PHASE_ANNOUNCE_MS, PHASE_ANNOUNCE_SOON_MS};
 use crate::node::peers::completion::{CallOutcome, Completion};
 use crate::ring::NodeId;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::task::Waker;
 use std::time::Duration;
+
+/// Milliseconds before a ring phase is announced again to a node that has not followed it. Some
+/// slots may have no primary until then.
+const PHASE_ANNOUNCE_SOON_MS: u64 = 20;
+
+/// Milliseconds before a ring phase is announced again to a node that has data to transfer first.
+const PHASE_ANNOUNCE_MS: u64 = 100;
+
+/// Number of times that the interval [`PHASE_ANNOUNCE_MS`] doubles.
+const PHASE_ANNOUNCE_DOUBLINGS: u32 = 3;
 
 /// What this node has sent as the coordinator, and which peers have applied it.
 #[derive(Debug, Default)]

@@ -8,7 +8,6 @@ use crate::cluster::{
     BuiltRings, FollowerInput, Member, NodeState, PendingStep, PhaseCondition, RingAnswer,
     RingBuild, RingPhase, RingState, RingVersion,
 };
-use crate::limits::PURGES_MAX;
 use crate::net::peers::Link;
 use crate::node::peer_server::executor::{acknowledge, respond};
 use crate::node::peers::barrier::Barrier;
@@ -18,6 +17,9 @@ use crate::store::FullWalk;
 use crate::wire::{self, ApplyPhase, Message, PhaseApplied};
 use std::sync::Arc;
 use std::time::Duration;
+
+/// Maximum store regions that one step scans for items that the node no longer owns.
+const PURGES_MAX: usize = 4;
 
 /// How long a coordinator's call stays open before it is answered with "not yet". A call that stays
 /// open longer would count as unanswered.

@@ -4,12 +4,16 @@ use super::lifecycle::{Lifecycle, LifecycleInput};
 use super::state::Controller;
 use crate::cluster::{Member, NodeInfo, NodeState, RingPhase, Seeds, SeedsMet};
 use crate::item::Timestamp;
-use crate::limits::JOIN_LINK_S;
 use crate::net::gossip::IdInUse;
 use crate::node::peer_server::executor::SyncedBy;
 use crate::ring::{NodeId, RingError};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
+
+/// Seconds that a joining node waits for the link to another joining node. An answering node is
+/// reached after a few dials. A longer wait would let one unreachable node keep others from
+/// serving.
+const JOIN_LINK_S: u64 = 10;
 
 impl Controller {
     /// Tells the lifecycle of a joining node what the cluster looks like now.

@@ -8,11 +8,14 @@
 use super::lifecycle::{Lifecycle, LifecycleInput};
 use super::state::Controller;
 use crate::cluster::{NodeInfo, NodeState, RingPhase};
-use crate::limits::RETURN_MS;
 use crate::node::control::stop_risk::StopRisk;
 use crate::node::peers::draining::{DrainHandle, DrainOutcome, HandOverScope};
 use crate::ring::{NodeId, RingError};
 use std::time::Duration;
+
+/// Milliseconds that a stopping node waits for nodes that stopped just before it. If they restart
+/// in time, no data has to be transferred.
+const RETURN_MS: u64 = 2000;
 
 /// How long nodes that are down count as about to return.
 const RETURN: Duration = Duration::from_millis(RETURN_MS);

@@ -5,12 +5,14 @@
 
 use crate::cluster::{NodeState, RingPhase};
 use crate::item::Timestamp;
-use crate::limits::JOIN_ANNOUNCE_MS_MAX;
 use crate::node::peer_server::executor::SyncedBy;
 use crate::node::peers::draining::HandOverScope;
 use crate::node::peers::overview::InfoVersion;
 use crate::ring::NodeId;
 use std::collections::BTreeMap;
+
+/// Longest pause in milliseconds before a joining node announces itself again.
+const JOIN_ANNOUNCE_MS_MAX: u64 = 16_000;
 
 /// A joining node that was not fully synced after this time announces again that it joins.
 const REANNOUNCE_WAIT_MS: u64 = 2000;

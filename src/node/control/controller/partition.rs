@@ -5,7 +5,7 @@ use super::lifecycle::{Lifecycle, LifecycleInput};
 use super::state::{ControlEffect, Controller};
 use crate::cluster::{Liveness, Member, PartitionClaim};
 use crate::item::Timestamp;
-use crate::limits::CALL_MS;
+use crate::net::peers::CALL_MS;
 use crate::ring::{NodeId, RingError};
 use std::sync::atomic::Ordering;
 

@@ -11,10 +11,16 @@
 //! call each other, at most one continues to serve.
 
 use crate::item::Timestamp;
-use crate::limits::{UNLINKED_LOG_S, UNLINKED_MS_MIN};
 use crate::ring::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
+
+/// Minimum milliseconds for which a node is reachable by gossip but not by calls before it counts
+/// as unlinked. A lost link is usually back by then, even on a busy machine.
+const UNLINKED_MS_MIN: u64 = 5000;
+
+/// Seconds between two log lines about a node that cannot be linked.
+const UNLINKED_LOG_S: u64 = 60;
 
 /// How often the links are checked.
 pub(super) const CHECK_PERIOD: Duration = Duration::from_millis(100);

@@ -1,11 +1,10 @@
 //! Binds the QUIC endpoints of a node.
 
-use crate::limits::{FRAME_HEADROOM_BYTES, LANES_MAX};
 use crate::net::TlsError;
 use crate::net::peers::{Lane, LaneConfig, LaneLinks, NodeCertificate};
 use crate::node::control::config::ClusterConfig;
 use crate::node::settings::Settings;
-use crate::wire::{BULK_LANE, Hello};
+use crate::wire::{BULK_LANE, FRAME_HEADROOM_BYTES, Hello, LANES_MAX};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;

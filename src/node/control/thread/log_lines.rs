@@ -3,11 +3,13 @@
 use crate::cluster::{
     Cause, MemberChange, MemberChangeKind, Members, NodeInfo, NodeState, RingPhase,
 };
-use crate::limits::PHASE_WAIT_NAMES_MAX;
 use crate::node::control::controller::coordinator::PhaseWait;
 use crate::ring::NodeId;
 use std::collections::BTreeMap;
 use tracing::{debug, info, warn};
+
+/// Maximum nodes that a log line about a waiting ring phase names.
+const PHASE_WAIT_NAMES_MAX: usize = 10;
 
 /// Logs the events of all nodes, each once.
 #[derive(Debug)]

@@ -21,18 +21,40 @@ use super::differing::{DifferingSlots, SuspectSlots};
 use super::key_lists::KeyListings;
 use super::merge_plan::{KeyList, MergePlan};
 use crate::item::Timestamp;
-use crate::limits::{
-    ANTI_ENTROPY_GATHER_SLOTS, ANTI_ENTROPY_PAUSE_MS, ANTI_ENTROPY_ROUND_MS,
-    ANTI_ENTROPY_SETTLE_MS, ANTI_ENTROPY_SLOTS_MAX, LIST_BUSY_MS, LIST_GATHERS_MAX, LIST_MS,
-    LIST_SLOTS_MAX,
-};
 use crate::node::peers::batch::OutgoingBatch;
 use crate::node::peers::digests::{ComparisonState, DigestComparison, DigestDifferences};
+use crate::node::replication::differing::ANTI_ENTROPY_SETTLE_MS;
+use crate::node::replication::key_lists::{LIST_MS, LIST_SLOTS_MAX};
 use crate::node::router::Router;
 use crate::ring::{KeyHash, NodeId};
 use crate::wire::{KeyListState, ListKeys, ListedKeys, Message, TransferKeys};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
+
+/// Milliseconds of one anti-entropy round, in which a primary compares each of its slots with each
+/// other owner. It is well below the lifetime of tombstones.
+const ANTI_ENTROPY_ROUND_MS: u64 = 240_000;
+
+/// Maximum slots that anti-entropy compares at a time.
+const ANTI_ENTROPY_SLOTS_MAX: usize = 256;
+
+/// Shortest and longest pause in milliseconds before a node requests key lists from other owners
+/// again. Each list costs them a walk over their memory. The pause doubles after a list that
+/// repaired nothing, and halves with each round.
+///
+/// The longest pause keeps the time to a repair below 540 s, the greatest age of an item that an
+/// empty copy may be sent. That time is at most 425 s: a round of 240 s, 5 s until the second
+/// comparison, this pause, and 60 s for a list.
+const ANTI_ENTROPY_PAUSE_MS: std::ops::RangeInclusive<u64> = 1000..=120_000;
+
+/// Maximum slots whose other owners one step of anti-entropy looks up: less than a millisecond.
+const ANTI_ENTROPY_GATHER_SLOTS: u32 = 8192;
+
+/// Maximum store regions that one step of all key lists scans together: about a millisecond.
+const LIST_GATHERS_MAX: usize = 64;
+
+/// Milliseconds before a key list is requested again from a node that was busy with others.
+const LIST_BUSY_MS: u64 = 1000;
 
 /// A message between the owners of a slot about anti-entropy.
 #[derive(Debug)]

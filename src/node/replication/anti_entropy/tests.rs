@@ -2,9 +2,11 @@
 
 use super::*;
 use crate::item::{Expiry, Key, RecacheState, ReplicatedBody, ReplicatedItem, Version};
-use crate::limits::{BATCH_BYTES_HIGH, LISTINGS_MAX, TOMBSTONE_S};
 use crate::net::peers::Link;
+use crate::node::peers::batch::BATCH_BYTES_HIGH;
+use crate::node::replication::key_lists::LISTINGS_MAX;
 use crate::node::test_nodes::{START_MS, node_of};
+use crate::store::TOMBSTONE_S;
 use crate::wire::Frames;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
