@@ -6,19 +6,20 @@
 //!
 //! `cargo bench --bench client` prints the median and the range of the rounds.
 
-use ringcached::client::{Client, ClientError, LocalNode};
-use ringcached::item::Key;
-use ringcached::lab::Random;
-use ringcached::store::Store;
+use ringcached::LocalNode;
+use ringcached_client::{Client, ClientError};
+use ringcached_protocol::item::Key;
+use ringcached_random::Random;
+use ringcached_store::Store;
 use rustix::time::{ClockId, clock_gettime};
 use std::error::Error;
-use std::io::Write;
+use std::io::{self, Write};
 use std::ops::Range;
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::process::{self, Child, Command, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use std::{env, fs, io, process, thread};
+use std::{env, fs, thread};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
@@ -39,6 +40,12 @@ struct Cluster {
     nodes: Vec<(Child, String)>,
 }
 
+/// The server, which cargo puts into the folder above that of the benchmarks.
+fn server() -> Result<PathBuf, Failed> {
+    let server = std::env::current_exe()?.with_file_name("../ringcached");
+    if server.exists() { Ok(server) } else { Err("run `cargo build --release` first".into()) }
+}
+
 impl Cluster {
     fn start() -> Result<Self, Failed> {
         let mut cluster = Self { nodes: Vec::new() };
@@ -47,7 +54,7 @@ impl Cluster {
             let ready =
                 PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(format!("bench-client-{number}"));
             let _ = fs::remove_file(&ready);
-            let mut command = Command::new(env!("CARGO_BIN_EXE_ringcached"));
+            let mut command = Command::new(server()?);
             let flags = "-p 0 -t 1 -m 256 --peer-listen 127.0.0.1:0 --admin-listen off";
             command.args(flags.split(' '));
             command.arg("--ready-file").arg(&ready).stderr(Stdio::null());

@@ -4,13 +4,14 @@
 //! on `LOOKUPS`, so two runs differ only by their lookups. Without the variables, as under `cargo
 //! bench`, the program does nothing.
 
-use ringcached::cluster::ClusterView;
-use ringcached::item::Timestamp;
-use ringcached::lab::{Distribution, Keys};
-use ringcached::net::{ConnectionHandler, Next, Output};
-use ringcached::node::{Session, Settings, Shared, SharedView};
-use ringcached::ring::{Batch, Layout, Node, NodeId, Ring};
-use ringcached::store::{Store, StoreConfig};
+use ringcached_bench::{Distribution, Keys};
+use ringcached_cluster::ClusterView;
+use ringcached_net::{ConnectionHandler, Next, Output};
+use ringcached_node::Settings;
+use ringcached_node::testing::{Session, Shared, SharedView};
+use ringcached_protocol::item::Timestamp;
+use ringcached_ring::{Batch, Layout, Node, NodeId, Ring};
+use ringcached_store::{Store, StoreConfig};
 use std::hint::black_box;
 use std::sync::Arc;
 use std::{env, process};

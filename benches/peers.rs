@@ -4,12 +4,12 @@
 //! Both nodes run in this process, each on its own thread, so the process's CPU time covers both.
 //! The nodes do nothing with a frame but answer it.
 
-use ringcached::net::Secret;
-use ringcached::net::peers::{
+use ringcached_ring::NodeId;
+use ringcached_transport::Secret;
+use ringcached_transport::peers::{
     LaneConfig, LaneLinks, Link, LinkRefusal, NodeCertificate, PeerHandler,
 };
-use ringcached::ring::NodeId;
-use ringcached::wire::{Hello, Versions, append_frame};
+use ringcached_wire::{Hello, Versions, append_frame};
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::atomic::{AtomicU64, Ordering};

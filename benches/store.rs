@@ -1,9 +1,11 @@
 //! The cost of single store operations, without network or protocol.
 
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
-use ringcached::item::{Expiry, HashedKey, Key, Op, StoreMode, StoreOp as Write, Timestamp};
-use ringcached::ring::KeyHash;
-use ringcached::store::{Store, StoreConfig};
+use ringcached_protocol::item::{
+    Expiry, HashedKey, Key, Op, StoreMode, StoreOp as Write, Timestamp,
+};
+use ringcached_ring::KeyHash;
+use ringcached_store::{Store, StoreConfig};
 use std::hint::black_box;
 
 const NOW: Timestamp = Timestamp::from_unix_ms(1_800_000_000_000);

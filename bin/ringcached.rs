@@ -1,7 +1,7 @@
-//! The `ringcached` program. The command line is implemented in `ringcached::cli`.
+//! The `ringcached` program. The command line is implemented in `ringcached_cli`.
 
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    ringcached::cli::run(std::env::args_os()).into()
+    ringcached_cli::run(std::env::args_os()).into()
 }

@@ -3,8 +3,8 @@
 use crate::clusters::Size;
 use crate::keys::{Runs, each, hash_only};
 use criterion::{BenchmarkId, Criterion};
-use ringcached::cluster::{SlotSource, TransferPlan};
-use ringcached::ring::{Diff, Ring};
+use ringcached_cluster::{SlotSource, TransferPlan};
+use ringcached_ring::{Diff, Ring};
 use std::cell::LazyCell;
 use std::hint::black_box;
 

@@ -1,6 +1,6 @@
 //! The clusters for the lookup benchmarks.
 
-use ringcached::ring::{Layout, Node, NodeId, Ring};
+use ringcached_ring::{Layout, Node, NodeId, Ring};
 use std::fmt;
 
 /// The seed is not zero, because xxh3 has a faster path for that seed and keys of more than 240

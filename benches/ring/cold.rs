@@ -10,7 +10,7 @@
 use crate::clusters::Size;
 use crate::keys::{KEY_BYTES, Runs, hash_only};
 use criterion::{Bencher, BenchmarkId, Criterion};
-use ringcached::ring::Ring;
+use ringcached_ring::Ring;
 use std::cell::LazyCell;
 use std::hint::black_box;
 use std::time::{Duration, Instant};

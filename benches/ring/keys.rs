@@ -3,8 +3,8 @@
 use crate::clusters::SEED;
 use criterion::measurement::WallTime;
 use criterion::{Bencher, BenchmarkGroup, Criterion, Throughput};
-use ringcached::lab::{Distribution, Keys};
-use ringcached::ring::KeyHash;
+use ringcached_bench::{Distribution, Keys};
+use ringcached_ring::KeyHash;
 use std::hint::black_box;
 use std::iter::Cycle;
 use std::slice::ChunksExact;

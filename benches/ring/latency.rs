@@ -3,7 +3,7 @@
 use crate::clusters::Size;
 use crate::keys::{BLOCK, KEY_BYTES, bytes, hash_only};
 use criterion::{Bencher, BenchmarkId, Criterion, Throughput};
-use ringcached::ring::Ring;
+use ringcached_ring::Ring;
 use std::cell::LazyCell;
 use std::hint::black_box;
 

@@ -3,7 +3,7 @@
 use crate::clusters::Size;
 use crate::keys::{self, BLOCK, Runs, hash_only, time};
 use criterion::{BenchmarkId, Criterion, Throughput};
-use ringcached::ring::{Owners, Ring};
+use ringcached_ring::{Owners, Ring};
 use std::cell::LazyCell;
 
 /// Rings from a few nodes to as many as one cluster is likely to have.

@@ -3,7 +3,7 @@
 use crate::clusters::Size;
 use crate::keys::{Group, KEY_BYTES, bytes, hash_only};
 use criterion::{Bencher, BenchmarkId, Criterion, Throughput};
-use ringcached::ring::{Batch, Ring};
+use ringcached_ring::{Batch, Ring};
 use std::hint::black_box;
 
 /// Compares a ring table that fits the L2 cache of a core with one that does not.

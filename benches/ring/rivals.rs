@@ -1,10 +1,10 @@
-//! `lookup/rivals`: every algorithm of `ringcached::lab` on the same keys. The group compares only
-//! lookup times; `ring bench` also compares balance and movement.
+//! `lookup/rivals`: every algorithm of `ringcached_bench` on the same keys. The group compares only
+//! lookup times; `ringcached-bench ring` also compares balance and movement.
 
 use crate::clusters::Size;
 use crate::keys::{BLOCK, BLOCKS, Runs, hash_only};
 use criterion::{Bencher, BenchmarkId, Criterion, Throughput};
-use ringcached::lab::{Keys, Setup, algorithms};
+use ringcached_bench::{Keys, Setup, algorithms};
 use std::hint::black_box;
 
 /// As many virtual nodes as the algorithm with the slowest build can handle.

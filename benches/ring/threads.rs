@@ -4,8 +4,8 @@
 use crate::clusters::Size;
 use crate::keys::{BLOCK, Group, Runs, each, hash_only};
 use criterion::{BenchmarkId, Criterion, Throughput};
-use ringcached::cluster::ClusterView;
-use ringcached::node::SharedView;
+use ringcached_cluster::ClusterView;
+use ringcached_node::testing::SharedView;
 use std::hint::black_box;
 use std::sync::Barrier;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};

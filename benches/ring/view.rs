@@ -3,8 +3,8 @@
 use crate::clusters::Size;
 use crate::keys::{self, Runs, time};
 use criterion::Criterion;
-use ringcached::cluster::ClusterView;
-use ringcached::node::SharedView;
+use ringcached_cluster::ClusterView;
+use ringcached_node::testing::SharedView;
 
 /// The owners that answer a read and those that take a write, next to the ring without a view.
 pub(crate) fn view(criterion: &mut Criterion) {

@@ -3,25 +3,8 @@
 use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE, WWW_AUTHENTICATE, X_CONTENT_TYPE_OPTIONS};
 use axum::http::{HeaderName, HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
+use ringcached_report::Versioned;
 use serde::Serialize;
-
-/// The version of all JSON, also of the commands. It increases when a field is removed or changes
-/// its meaning.
-const SCHEMA_VERSION: u32 = 2;
-
-/// A JSON object that begins with the version.
-#[derive(Serialize)]
-pub(crate) struct Versioned<'a, T> {
-    schema_version: u32,
-    #[serde(flatten)]
-    body: &'a T,
-}
-
-impl<'a, T> Versioned<'a, T> {
-    pub(crate) fn new(body: &'a T) -> Self {
-        Self { schema_version: SCHEMA_VERSION, body }
-    }
-}
 
 #[derive(Serialize)]
 struct ErrorBody<'a> {

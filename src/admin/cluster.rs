@@ -1,11 +1,11 @@
 //! Endpoints that show the whole cluster, and parts of it.
 
 use super::{AdminState, answer};
-use crate::item::{Key, uri_decoded};
-use crate::report::{ClusterReport, KeyReport, RingMap};
 use axum::extract::State;
 use axum::http::{StatusCode, Uri};
 use axum::response::Response;
+use ringcached_protocol::item::{Key, uri_decoded};
+use ringcached_report::ClusterReport;
 use std::sync::Arc;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
@@ -33,24 +33,24 @@ impl AdminState {
 }
 
 /// The cluster: health, problems, members, traffic, hot keys, slow requests and events.
-#[utoipa::path(get, path = "/v1/cluster", responses((status = 200, body = ClusterReport)))]
+#[cfg_attr(test, utoipa::path(get, path = "/v1/cluster", responses((status = 200, body = ClusterReport))))]
 pub(super) async fn cluster(State(state): State<AdminState>) -> Response {
     answer::json(StatusCode::OK, &*state.cluster_report().await)
 }
 
 /// The owners of evenly spaced slots, to draw the ring.
-#[utoipa::path(get, path = "/v1/ring", responses((status = 200, body = RingMap)))]
+#[cfg_attr(test, utoipa::path(get, path = "/v1/ring", responses((status = 200, body = ringcached_report::RingMap))))]
 pub(super) async fn ring(State(state): State<AdminState>) -> Response {
     answer::json(StatusCode::OK, &state.status.ring_map())
 }
 
 /// Where a key lives, and which copy each of its owners has.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get,
     path = "/v1/keys/{key}",
     params(("key" = String, Path, description = "The key, encoded as in a URI")),
-    responses((status = 200, body = KeyReport), (status = 400, description = "No valid key"))
-)]
+    responses((status = 200, body = ringcached_report::KeyReport), (status = 400, description = "No valid key"))
+))]
 pub(super) async fn key(State(state): State<AdminState>, uri: Uri) -> Response {
     let key = uri.path().strip_prefix(KEYS_PATH).and_then(uri_decoded);
     match key.filter(|key| Key::new(key).is_ok()) {

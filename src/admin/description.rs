@@ -1,39 +1,58 @@
 //! The description of all endpoints, by which programs can use them.
+//!
+//! A test generates `openapi.json` from the endpoints' own attributes, so the server is built without
+//! the generator.
 
-use super::{cluster, drain, events, health, metrics, rebalance, reload};
-use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
-use utoipa::OpenApi;
 
-/// All endpoints, as their own code describes them.
-#[derive(OpenApi)]
-#[openapi(
-    info(title = "ringcached", description = "The admin port of a node"),
-    paths(
-        health::live,
-        health::ready,
-        health::safe_to_stop,
-        metrics::metrics,
-        cluster::cluster,
-        cluster::ring,
-        cluster::key,
-        events::events,
-        rebalance::state,
-        rebalance::pause,
-        rebalance::resume,
-        drain::begin,
-        drain::state,
-        reload::reload,
-    )
-)]
-struct AdminApi;
+const OPENAPI: &str = include_str!("openapi.json");
 
 /// Describes all endpoints in the `OpenAPI` format.
 pub(super) async fn openapi() -> Response {
-    match AdminApi::openapi().to_json() {
-        Ok(text) => ([(CONTENT_TYPE, "application/json")], text).into_response(),
-        // A description of constants can always be written.
-        Err(_) => StatusCode::INTERNAL_SERVER_ERROR.into_response(),
+    ([(CONTENT_TYPE, "application/json")], OPENAPI).into_response()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::OPENAPI;
+    use crate::{cluster, drain, events, health, metrics, rebalance, reload};
+    use utoipa::OpenApi;
+
+    /// All endpoints, as their own code describes them.
+    #[derive(OpenApi)]
+    #[openapi(
+        info(title = "ringcached", description = "The admin port of a node"),
+        paths(
+            health::live,
+            health::ready,
+            health::safe_to_stop,
+            metrics::metrics,
+            cluster::cluster,
+            cluster::ring,
+            cluster::key,
+            events::events,
+            rebalance::state,
+            rebalance::pause,
+            rebalance::resume,
+            drain::begin,
+            drain::state,
+            reload::reload,
+        )
+    )]
+    struct AdminApi;
+
+    #[test]
+    fn the_shipped_description_matches_the_endpoints() {
+        let generated = AdminApi::openapi().to_pretty_json().unwrap() + "\n";
+        if std::env::var_os("UPDATE_OPENAPI").is_some() {
+            std::fs::write(concat!(env!("CARGO_MANIFEST_DIR"), "/openapi.json"), generated)
+                .unwrap();
+        } else {
+            assert!(
+                generated == OPENAPI,
+                "outdated: run `UPDATE_OPENAPI=1 cargo test -p ringcached-admin`"
+            );
+        }
     }
 }

@@ -2,17 +2,17 @@
 
 use super::guard::Caller;
 use super::{AdminState, DrainReport, answer};
-use crate::admin::serve::ADMIN_WAIT_MS;
-use crate::node::{DrainOutcome, Transfers};
+use crate::serve::ADMIN_WAIT_MS;
 use axum::Extension;
 use axum::extract::{RawQuery, State};
 use axum::http::StatusCode;
 use axum::response::Response;
+use ringcached_node::{DrainOutcome, Transfers};
 use serde::Serialize;
 use std::time::Duration;
-use utoipa::ToSchema;
 
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(super) struct DrainStatus {
     /// The node's ID.
     node_id: String,
@@ -24,11 +24,11 @@ pub(super) struct DrainStatus {
 }
 
 /// Has the node hand over all its slots, and then stop.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post,
     path = "/v1/drain",
     responses((status = 202, body = DrainStatus), (status = 409, description = "It cannot"))
-)]
+))]
 pub(super) async fn begin(
     State(state): State<AdminState>,
     Extension(Caller(by)): Extension<Caller>,
@@ -50,12 +50,12 @@ pub(super) async fn begin(
 
 /// Reports the progress. With `?wait_ms=N` the response waits until the node has left, but no
 /// longer than `N` milliseconds.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get,
     path = "/v1/drain",
     params(("wait_ms" = Option<u64>, Query, description = "Waits so long for the end")),
     responses((status = 200, body = DrainStatus))
-)]
+))]
 pub(super) async fn state(State(state): State<AdminState>, RawQuery(query): RawQuery) -> Response {
     let wait_ms = match query.as_deref().map(|query| query.strip_prefix("wait_ms=")) {
         None => Ok(0),

@@ -4,25 +4,25 @@
 //! it has seen. So no response lasts longer than any other, and none is lost between two.
 
 use super::AdminState;
-use crate::admin::serve::ADMIN_WAIT_MS;
-use crate::report::{Event, SeenEvents};
+use crate::serve::ADMIN_WAIT_MS;
 use axum::extract::State;
 use axum::http::HeaderMap;
 use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use axum::response::{IntoResponse, Response};
+use ringcached_report::SeenEvents;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 /// The interval between two reports that are searched for new events.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The events of the cluster, as server-sent events. Each has an [`Event`] in JSON as its data.
-#[utoipa::path(
+/// The events of the cluster, as server-sent events. Each has an `Event` in JSON as its data.
+#[cfg_attr(test, utoipa::path(
     get,
     path = "/v1/events",
     params(("Last-Event-ID" = Option<String>, Header, description = "The last event seen")),
-    responses((status = 200, body = Event, content_type = "text/event-stream"))
-)]
+    responses((status = 200, body = ringcached_report::Event, content_type = "text/event-stream"))
+))]
 pub(super) async fn events(State(state): State<AdminState>, headers: HeaderMap) -> Response {
     let last = headers.get("last-event-id").and_then(|last| last.to_str().ok()?.parse().ok());
     let mut seen: SeenEvents = last.unwrap_or_default();

@@ -1,20 +1,21 @@
 //! Health endpoints: whether a node is alive, is ready for clients, and can be stopped safely.
 
 use super::{AdminState, answer};
-use crate::node::{NotReady, StopRisk};
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::Response;
+use ringcached_node::{NotReady, StopRisk};
 use serde::Serialize;
-use utoipa::ToSchema;
 
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(super) struct Live {
     /// Always true: a dead node does not answer.
     live: bool,
 }
 
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(super) struct Ready {
     /// Whether load balancers should send clients to the node.
     ready: bool,
@@ -22,7 +23,8 @@ pub(super) struct Ready {
     reasons: Vec<NotReadyReason>,
 }
 
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(super) struct NotReadyReason {
     /// `joining`, `leaving`, `stepping_back` or `stopping`.
     reason: &'static str,
@@ -34,7 +36,8 @@ pub(super) struct NotReadyReason {
     troubles: Vec<Box<str>>,
 }
 
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(super) struct SafeToStop {
     /// Whether no key would lose its last copy.
     safe: bool,
@@ -51,17 +54,17 @@ pub(super) struct SafeToStop {
 }
 
 /// Any response proves that the node is alive.
-#[utoipa::path(get, path = "/livez", responses((status = 200, body = Live)))]
+#[cfg_attr(test, utoipa::path(get, path = "/livez", responses((status = 200, body = Live))))]
 pub(super) async fn live() -> Response {
     answer::json(StatusCode::OK, &Live { live: true })
 }
 
 /// Whether a load balancer should send clients to the node, and why not.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get,
     path = "/readyz",
     responses((status = 200, body = Ready), (status = 503, body = Ready))
-)]
+))]
 pub(super) async fn ready(State(state): State<AdminState>) -> Response {
     let reasons: Vec<NotReadyReason> = state.status.not_ready().into_iter().map(reason).collect();
     let ready = reasons.is_empty();
@@ -81,11 +84,11 @@ fn reason(not_ready: NotReady) -> NotReadyReason {
 }
 
 /// Whether nothing would be lost if the node stopped now.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get,
     path = "/safe-to-stop",
     responses((status = 200, body = SafeToStop), (status = 503, body = SafeToStop))
-)]
+))]
 pub(super) async fn safe_to_stop(State(state): State<AdminState>) -> Response {
     let risk = state.status.stop_risk();
     let StopRisk { impact: parting, items, owners_change } = risk;

@@ -1,6 +1,6 @@
 //! Binds the address of the admin interface before the node announces it.
 
-use crate::node::{PORTS_TRIED, TakenPort};
+use ringcached_node::{PORTS_TRIED, TakenPort};
 use std::io;
 use std::net::{SocketAddr, TcpListener};
 

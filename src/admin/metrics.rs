@@ -9,11 +9,11 @@ use axum::response::IntoResponse;
 const TEXT_FORMAT: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// The metrics of this node, in Prometheus' text format.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get,
     path = "/metrics",
     responses((status = 200, body = String, content_type = "text/plain"))
-)]
+))]
 pub(super) async fn metrics(State(state): State<AdminState>) -> impl IntoResponse {
     let headers = [(CONTENT_TYPE, TEXT_FORMAT), (CACHE_CONTROL, "no-store")];
     (headers, state.status.metrics())

@@ -2,16 +2,16 @@
 
 use super::guard::Caller;
 use super::{AdminState, answer};
-use crate::node::Transfers;
-use crate::report::TransferReport;
 use axum::Extension;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::Response;
+use ringcached_node::Transfers;
+use ringcached_report::TransferReport;
 use serde::Serialize;
-use utoipa::ToSchema;
 
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(super) struct RebalanceStatus {
     /// The node's ID.
     node_id: String,
@@ -22,17 +22,17 @@ pub(super) struct RebalanceStatus {
 }
 
 /// The slot transfers of this node.
-#[utoipa::path(get, path = "/v1/rebalance", responses((status = 200, body = RebalanceStatus)))]
+#[cfg_attr(test, utoipa::path(get, path = "/v1/rebalance", responses((status = 200, body = RebalanceStatus))))]
 pub(super) async fn state(State(state): State<AdminState>) -> Response {
     rebalance_status(&state)
 }
 
 /// Pauses the slot transfers of this node.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post,
     path = "/v1/rebalance/pause",
     responses((status = 200, body = RebalanceStatus), (status = 409, description = "No cluster"))
-)]
+))]
 pub(super) async fn pause(
     State(state): State<AdminState>,
     Extension(Caller(by)): Extension<Caller>,
@@ -41,11 +41,11 @@ pub(super) async fn pause(
 }
 
 /// Resumes the slot transfers of this node.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post,
     path = "/v1/rebalance/resume",
     responses((status = 200, body = RebalanceStatus), (status = 409, description = "No cluster"))
-)]
+))]
 pub(super) async fn resume(
     State(state): State<AdminState>,
     Extension(Caller(by)): Extension<Caller>,

@@ -2,11 +2,11 @@
 
 use super::guard::Caller;
 use super::{AdminState, answer};
-use crate::report::ReloadReport;
 use axum::Extension;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::Response;
+use ringcached_report::ReloadReport;
 use std::fmt;
 use std::sync::Arc;
 use tracing::info;
@@ -33,14 +33,14 @@ impl fmt::Debug for Reload {
 }
 
 /// Reads the options and secrets of this node again. If anything is wrong, nothing changes.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post,
     path = "/v1/reload",
     responses(
         (status = 200, body = ReloadReport),
         (status = 409, description = "An option or a secret is wrong")
     )
-)]
+))]
 pub(super) async fn reload(
     State(state): State<AdminState>,
     Extension(Caller(by)): Extension<Caller>,

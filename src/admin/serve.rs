@@ -9,12 +9,12 @@
 
 use super::guard::Caller;
 use super::{CLOSE_TIMEOUT, DrainReport};
-use crate::net::ACCEPT_PAUSE_MS;
 use axum::{Extension, Router};
 use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
 use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
+use ringcached_net::ACCEPT_PAUSE_MS;
 use std::collections::VecDeque;
 use std::pin::pin;
 use std::sync::Arc;

@@ -1,6 +1,6 @@
 //! The token that authorizes admin requests.
 
-use crate::net::Secret;
+use ringcached_transport::Secret;
 use std::fmt;
 use subtle::ConstantTimeEq;
 

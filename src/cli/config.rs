@@ -1,9 +1,10 @@
 //! `config`: shows and checks the options of a node.
 
 use super::options::{self, NodeOption};
-use super::output::{self, Format, TableBuilder};
-use super::{Arguments, CliError, Exit, node_options, serve};
+use super::{Arguments, node_options, serve};
 use clap::{Arg, ArgAction, Command, CommandFactory, Subcommand};
+use ringcached_terminal::output::{self, Format, TableBuilder};
+use ringcached_terminal::{CliError, Exit};
 use std::ffi::OsString;
 use std::fmt::Write;
 use std::path::PathBuf;

@@ -2,15 +2,14 @@
 
 use super::options::VARIABLE_PREFIX;
 use super::serve::SECRET_VARIABLE;
-use super::{CliError, Exit, output};
 use clap::Args;
+use ringcached_terminal::{CliError, Exit, output};
 use serde_json::Value;
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::process::{self, Child, Command, Stdio};
 use std::time::{Duration, Instant};
+use std::{fs, io};
 use tokio::runtime::Builder;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::sleep;

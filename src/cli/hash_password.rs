@@ -2,8 +2,8 @@
 //!
 //! The password comes from stdin, for other users of the machine can read arguments.
 
-use super::{CliError, Exit, output};
-use crate::node::{CREDENTIALS_BYTES_MAX, hash_password};
+use ringcached_node::{CREDENTIALS_BYTES_MAX, hash_password};
+use ringcached_terminal::{CliError, Exit, output};
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
 use std::io::{self, BufRead, IsTerminal, Read, Stdin, Write};
 

@@ -3,9 +3,10 @@
 //! Options from the environment and from the file are added to the command line. So each one is
 //! parsed and checked as if it stood there.
 
-use super::{Arguments, CliError};
+use super::Arguments;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Command, CommandFactory};
+use ringcached_terminal::CliError;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::ops::Range;

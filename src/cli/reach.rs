@@ -1,6 +1,6 @@
 //! Connects to nodes, with uniform timeouts and error messages for all commands.
 
-use super::CliError;
+use ringcached_terminal::CliError;
 use std::io;
 use std::net::{TcpStream, ToSocketAddrs};
 use std::time::Duration;

@@ -4,7 +4,7 @@ use super::near::NearCache;
 use super::node::{ClientTls, Options, Redacted};
 use super::request::RELATIVE_S_MAX;
 use super::topology::Topology;
-use super::{Client, ClientError};
+use super::{Client, ClientError, ClientOptionError};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio_rustls::rustls::ClientConfig;
@@ -12,7 +12,7 @@ use tokio_rustls::rustls::ClientConfig;
 /// Sets the options of a [`Client`], and connects it.
 ///
 /// ```no_run
-/// # use ringcached::client::{Client, ClientError};
+/// # use ringcached_client::{Client, ClientError};
 /// # use std::time::Duration;
 /// # async fn example() -> Result<(), ClientError> {
 /// let cache = Client::builder()
@@ -79,7 +79,7 @@ impl ClientBuilder {
     /// Encrypts all connections.
     ///
     /// ```no_run
-    /// # use ringcached::client::{Client, ClientError};
+    /// # use ringcached_client::{Client, ClientError};
     /// use std::sync::Arc;
     /// use tokio_rustls::rustls::pki_types::{CertificateDer, pem::PemObject};
     /// use tokio_rustls::rustls::{ClientConfig, RootCertStore};
@@ -117,11 +117,12 @@ impl ClientBuilder {
     /// If no node answers in time, or the options are wrong.
     pub async fn connect(self) -> Result<Client, ClientError> {
         if self.nodes.is_empty() {
-            return Err(ClientError::InvalidOption("no node is named".to_owned()));
+            return Err(ClientOptionError::NoNodes.into());
         }
         if self.options.timeout.is_zero() {
-            return Err(ClientError::InvalidOption("the timeout is zero".to_owned()));
+            return Err(ClientOptionError::ZeroTimeout.into());
         }
-        Topology::discover(self.nodes, Arc::new(self.options)).await.map(Client::new)
+        let topology = Topology::discover(self.nodes, Arc::new(self.options)).await?;
+        Ok(Client::new(topology, None))
     }
 }

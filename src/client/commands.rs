@@ -1,16 +1,16 @@
 //! The commands of the client.
 
+use super::embedded::EmbeddedNode;
 use super::near::NearCache;
 use super::node::{RequestFailure, ServerNode};
 use super::reply::{MetaReply, ReplyStatus};
 use super::request::{WireKey, ttl_s};
 use super::topology::{RoutedNodes, Topology};
 use super::{ClientBuilder, ClientError};
-#[cfg(feature = "server")]
-use crate::node::LocalReads;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::join_all;
+use ringcached_protocol::item::Key;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -32,8 +32,7 @@ const TRIES: u32 = 4;
 pub struct Client {
     topology: Arc<Topology>,
     /// Reads items in place if a node in this process is their primary.
-    #[cfg(feature = "server")]
-    pub(super) local_reads: Option<Arc<LocalReads>>,
+    embedded: Option<Arc<dyn EmbeddedNode>>,
 }
 
 /// A value with its version, for [`Client::compare_and_set`].
@@ -72,12 +71,8 @@ impl Client {
         ClientBuilder::default()
     }
 
-    pub(super) fn new(topology: Arc<Topology>) -> Self {
-        Self {
-            topology,
-            #[cfg(feature = "server")]
-            local_reads: None,
-        }
+    pub(super) fn new(topology: Arc<Topology>, embedded: Option<Arc<dyn EmbeddedNode>>) -> Self {
+        Self { topology, embedded }
     }
 
     /// Whether the servers are one cluster, and not several memcacheds.
@@ -129,15 +124,15 @@ impl Client {
         }
     }
 
-    /// Without the feature `server`, there is no node to read from.
-    #[cfg(not(feature = "server"))]
-    #[allow(clippy::unused_self, reason = "with the feature, the client knows the node")]
-    pub(super) fn read_in_place(
+    fn read_in_place(
         &self,
-        _: WireKey<'_>,
-        _: Option<u64>,
+        key: WireKey<'_>,
+        recache_s: Option<u64>,
     ) -> ControlFlow<Option<Bytes>> {
-        ControlFlow::Continue(())
+        match (&self.embedded, Key::new(key.key)) {
+            (Some(node), Ok(key)) => node.read(key, recache_s.map(|seconds| seconds as i64)),
+            _ => ControlFlow::Continue(()),
+        }
     }
 
     /// The value of an item.
@@ -268,7 +263,7 @@ impl Client {
         let reply = self.change(key, Repeat::IfNotSent, write).await?;
         let number = reply.value.as_deref().and_then(|text| std::str::from_utf8(text).ok());
         let number = number.and_then(|text| text.trim_end().parse().ok());
-        number.ok_or_else(|| ClientError::InvalidReply(format!("{reply:?}")))
+        number.ok_or_else(|| ClientError::InvalidReply(reply.value.unwrap_or_default()))
     }
 
     /// Gives an item a new time to live. Returns whether there is one.
@@ -335,7 +330,7 @@ impl Client {
     ) -> Result<MetaReply, ClientError> {
         let nodes = self.topology.nodes();
         let reply = self.send_to(&nodes, nodes.owner(key.key), 1, repeat, write).await?.pop();
-        reply.ok_or_else(|| ClientError::InvalidReply(String::new()))?.accepted()
+        reply.ok_or(ClientError::UnmatchedReply)?.accepted()
     }
 
     /// Sends requests to the node that has the index `owner` in `routed`, and to others if that fails.
@@ -388,7 +383,7 @@ impl Client {
             };
             self.topology.note_failure();
             if repeat == Repeat::IfNotSent && failure.was_sent {
-                return Err(ClientError::Unconfirmed(failure.why.to_string()));
+                return Err(ClientError::Unconfirmed(Box::new(failure.why)));
             }
             attempts += 1;
             if nodes.were_all_asked(attempts) {

@@ -4,11 +4,11 @@
 use super::ClientError;
 use super::near::NearCache;
 use super::reply::{MetaReply, invalid};
-use crate::lock::Locked;
-use crate::memcache::ChangeNotice;
 use bytes::{Buf, BytesMut};
+use ringcached_protocol::memcache::ChangeNotice;
+use ringcached_sync::Locked;
 use std::collections::VecDeque;
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, split};
@@ -140,7 +140,7 @@ impl PipelinedConnection {
     }
 
     fn end_or(&self, why: &str) -> ClientError {
-        self.end().unwrap_or_else(|| ClientError::Disconnected(why.to_owned()))
+        self.end().unwrap_or_else(|| ClientError::disconnected(io::Error::other(why)))
     }
 }
 
@@ -149,7 +149,7 @@ struct OpenQueue(Arc<RequestQueue>);
 
 impl Drop for OpenQueue {
     fn drop(&mut self) {
-        self.0.finish(ClientError::Disconnected("its task has ended".to_owned()));
+        self.0.finish(ClientError::disconnected(io::Error::other("its task has ended")));
     }
 }
 
@@ -172,7 +172,7 @@ impl RequestQueue {
                 stream.flush().await
             };
             if let Err(why) = sent.await {
-                return ClientError::disconnected(&why);
+                return ClientError::disconnected(why);
             }
             output.clear();
             output.shrink_to(OUTPUT_BYTES_KEPT);
@@ -186,11 +186,11 @@ impl RequestQueue {
             input.reserve(READ_BYTES);
             match stream.read_buf(&mut input).await {
                 Ok(0) if input.is_empty() => {
-                    return ClientError::disconnected(&ErrorKind::UnexpectedEof.into());
+                    return ClientError::disconnected(ErrorKind::UnexpectedEof.into());
                 }
                 Ok(0) => return invalid(&input),
                 Ok(_) => {}
-                Err(why) => return ClientError::disconnected(&why),
+                Err(why) => return ClientError::disconnected(why),
             }
             if let Err(why) = self.pass_on(&mut input) {
                 return why;
@@ -207,7 +207,7 @@ impl RequestQueue {
             let Some(reply) = MetaReply::take(input)? else { return Ok(()) };
             let mut state = self.state.locked();
             let Some(first) = state.waiting.front_mut() else {
-                return Err(ClientError::InvalidReply(format!("{reply:?} to no request")));
+                return Err(ClientError::UnmatchedReply);
             };
             first.replies.push(reply);
             if first.replies.len() == first.count as usize

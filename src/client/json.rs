@@ -52,9 +52,9 @@ impl Client {
 }
 
 fn encode<T: Serialize + ?Sized>(value: &T) -> Result<Vec<u8>, ClientError> {
-    serde_json::to_vec(value).map_err(|why| ClientError::InvalidValue(why.to_string()))
+    serde_json::to_vec(value).map_err(|why| ClientError::InvalidValue(why.into()))
 }
 
 fn decode<T: DeserializeOwned>(value: &[u8]) -> Result<T, ClientError> {
-    serde_json::from_slice(value).map_err(|why| ClientError::InvalidValue(why.to_string()))
+    serde_json::from_slice(value).map_err(|why| ClientError::InvalidValue(why.into()))
 }

@@ -132,7 +132,7 @@ impl Client {
         for (key, _) in keys.iter().zip(are_free).filter(|(_, is_free)| *is_free) {
             // The task goes on if the caller does not wait any more, and then releases the lock.
             let taken = tokio::spawn(self.clone().take(key.clone(), ttl)).await;
-            let taken = taken.map_err(|why| ClientError::Disconnected(why.to_string()))?;
+            let taken = taken.map_err(|why| ClientError::disconnected(why.into()))?;
             if let Some(lock) = taken? {
                 return Ok(Some(lock));
             }
@@ -160,7 +160,7 @@ impl Client {
         };
         let held = HeldLock { key: name.as_str().into(), holder: holder.into(), token, ttl_s };
         // An item that was read once is not evicted soon. If the read fails, the lock is still taken.
-        let is_here = self.get_versioned(&name).await != Ok(None);
+        let is_here = !matches!(self.get_versioned(&name).await, Ok(None));
         let until = began + held.safe();
         if !is_here || Instant::now() >= until {
             held.release(&self).await?;

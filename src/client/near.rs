@@ -1,10 +1,10 @@
 //! The near cache: items that the client keeps in its own memory until their nodes announce a change.
 
 use super::reply::MetaReply;
-use crate::memcache::{ChangeNotice, KeyBucket};
 use bytes::Bytes;
 use quick_cache::Weighter;
 use quick_cache::sync::Cache;
+use ringcached_protocol::memcache::{ChangeNotice, KeyBucket};
 use std::fmt;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};

@@ -4,7 +4,7 @@ use super::ClientError;
 use super::connection::PipelinedConnection;
 use super::near::NearCache;
 use super::reply::{MetaReply, ReplyStatus};
-use crate::memcache::ChangeNotice;
+use ringcached_protocol::memcache::ChangeNotice;
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
@@ -148,12 +148,15 @@ impl ServerNode {
                 }
             }
         });
-        opened.await.map_err(|why| ClientError::Disconnected(why.to_string()))?
+        opened.await.map_err(|why| ClientError::disconnected(why.into()))?
     }
 
     async fn connect(&self, number: usize) -> Result<PipelinedConnection, ClientError> {
         let near = self.options.near.clone().filter(|_| number > self.options.connections);
-        let failed = |why: io::Error| ClientError::Disconnected(format!("{}: {why}", self.address));
+        let failed = |why: io::Error| ClientError::Unreachable {
+            address: self.address.clone(),
+            cause: why.into(),
+        };
         let stream = TcpStream::connect(&self.address).await.map_err(failed)?;
         stream.set_nodelay(true).map_err(failed)?;
         let reply_timeout = self.options.timeout;
@@ -161,7 +164,7 @@ impl ServerNode {
             None => PipelinedConnection::start(stream, reply_timeout, near.clone()),
             Some(tls) => {
                 let stream = tls.connect(&self.tls_name, stream).await;
-                let stream = stream.map_err(|why| ClientError::Tls(why.to_string()))?;
+                let stream = stream.map_err(|why| ClientError::Tls(why.into()))?;
                 PipelinedConnection::start(stream, reply_timeout, near.clone())
             }
         };
@@ -171,13 +174,13 @@ impl ServerNode {
             let login = format!("set auth 0 -1 {}\r\n{pair}\r\n", pair.len());
             let replies = connection.request(1, |out| out.extend_from_slice(login.as_bytes()));
             if let Some(ReplyStatus::Refused(why)) = replies.await?.pop().map(|it| it.status) {
-                return Err(ClientError::Refused(why));
+                return Err(ClientError::refused(why));
             }
         }
         if let Some(near) = near {
             let replies = connection.request(1, |out| out.extend_from_slice(b"watch changes\r\n"));
             if let Some(ReplyStatus::Refused(why)) = replies.await?.pop().map(|it| it.status) {
-                return Err(ClientError::Refused(why));
+                return Err(ClientError::refused(why));
             }
             // Changes of what was read before were not announced to this client.
             near.note(ChangeNotice::All);
@@ -200,7 +203,7 @@ pub(super) struct Options {
 
 /// A password or secret, which debug output does not show.
 #[derive(Clone)]
-pub(super) struct Redacted(pub(super) String);
+pub struct Redacted(pub String);
 
 impl std::fmt::Debug for Redacted {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {

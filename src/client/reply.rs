@@ -1,8 +1,8 @@
 //! Parses replies to meta commands.
 
 use super::ClientError;
-use crate::memcache::text::reply::CRLF;
 use bytes::{Buf, Bytes, BytesMut};
+use ringcached_protocol::memcache::text::reply::CRLF;
 
 /// Longest line of a reply. Only error messages come near it.
 const LINE_BYTES_MAX: usize = 4096;
@@ -58,7 +58,7 @@ impl MetaReply {
     /// The reply, or the error if the node refused the request.
     pub(super) fn accepted(self) -> Result<Self, ClientError> {
         match self.status {
-            ReplyStatus::Refused(why) => Err(ClientError::Refused(why)),
+            ReplyStatus::Refused(why) => Err(ClientError::refused(why)),
             _ => Ok(self),
         }
     }
@@ -71,7 +71,7 @@ impl MetaReply {
     /// Why the cluster could not answer now, if another try may succeed.
     pub(super) fn transient_refusal(&self) -> Option<ClientError> {
         let ReplyStatus::Refused(why) = &self.status else { return None };
-        Some(ClientError::Refused(why.clone())).filter(|why| !why.is_lasting())
+        Some(ClientError::refused(why.clone())).filter(|why| !why.is_lasting())
     }
 
     /// Takes the next reply out of the input. Returns none if it is incomplete.
@@ -160,9 +160,9 @@ fn number(digits: &[u8]) -> Option<u64> {
 /// The error for bytes that are no reply.
 pub(super) fn invalid(bytes: &[u8]) -> ClientError {
     if bytes.starts_with(TLS_ALERT) {
-        ClientError::Tls("the node accepts only TLS".to_owned())
+        ClientError::TlsRequired
     } else {
-        ClientError::InvalidReply(bytes.escape_ascii().to_string())
+        ClientError::InvalidReply(Bytes::copy_from_slice(bytes))
     }
 }
 
@@ -207,7 +207,7 @@ mod tests {
         let whole = b"VA 3 f1\r\nabc\r\n";
         for length in 0..whole.len() {
             let mut input = BytesMut::from(&whole[..length]);
-            assert_eq!(MetaReply::take(&mut input), Ok(None), "{length}");
+            assert_eq!(MetaReply::take(&mut input).unwrap(), None, "{length}");
             assert_eq!(input, whole[..length]);
         }
     }

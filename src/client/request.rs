@@ -1,9 +1,9 @@
 //! Writes meta commands.
 
 use super::ClientError;
-use crate::item::Key;
-use crate::memcache::KeyText;
-use crate::memcache::text::reply::CRLF;
+use ringcached_protocol::item::Key;
+use ringcached_protocol::memcache::KeyText;
+use ringcached_protocol::memcache::text::reply::CRLF;
 use std::collections::hash_map::RandomState;
 use std::hash::BuildHasher;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -89,8 +89,8 @@ mod tests {
         WireKey::new(b"plain").unwrap().command("mg", " v", &mut out);
         WireKey::new(b"a b").unwrap().store(" T5", b"value", &mut out);
         assert_eq!(out, b"mg plain v\r\nms YSBi 5 b T5\r\nvalue\r\n");
-        assert_eq!(WireKey::new(b"").unwrap_err(), ClientError::InvalidKey);
-        assert_eq!(WireKey::new(&[b'k'; 251]).unwrap_err(), ClientError::InvalidKey);
+        assert!(matches!(WireKey::new(b""), Err(ClientError::InvalidKey)));
+        assert!(matches!(WireKey::new(&[b'k'; 251]), Err(ClientError::InvalidKey)));
     }
 
     #[test]

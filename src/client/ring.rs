@@ -1,25 +1,28 @@
 //! Reads `stats ring` and rebuilds the cluster's ring with the server's own code. Also reads the
 //! list of `config get cluster`.
 
-use crate::cluster::{Capability, ClusterView};
-use crate::ring::{Bound, Layout, Node, NodeId, Ring, RingError, ZoneId};
+use ringcached_cluster::{Capability, ClusterView};
+use ringcached_ring::{Bound, Layout, Node, NodeId, Ring, RingError, ZoneId};
 use std::collections::BTreeMap;
 use std::str::FromStr;
 
 /// A ring, and the addresses of its nodes.
 #[derive(Debug)]
-pub(crate) struct ClusterRing {
+pub struct ClusterRing {
     view: ClusterView,
     /// The nodes that execute requests, and the addresses for their clients. The node that gave the
     /// answer comes first.
     nodes: Vec<(NodeId, String)>,
     /// Whether the nodes use exactly this ring. Otherwise its owners are about to change.
-    pub(crate) is_settled: bool,
+    pub is_settled: bool,
 }
 
 impl ClusterRing {
-    /// Reads the answer of a node to `stats ring`. The error says why it contains no ring.
-    pub(crate) fn read(answer: &str) -> Result<Self, String> {
+    /// Reads the answer of a node to `stats ring`.
+    ///
+    /// # Errors
+    /// With the reason why the answer contains no ring.
+    pub fn read(answer: &str) -> Result<Self, String> {
         let (cluster_stats, nodes) = group_by_node(answer);
         if cluster_stats.get("cluster") != Some(&"yes") {
             let first = answer.lines().next().unwrap_or_default();
@@ -67,12 +70,13 @@ impl ClusterRing {
     }
 
     /// The addresses of the nodes that execute requests.
-    pub(crate) fn servers(&self) -> impl Iterator<Item = &str> {
+    pub fn servers(&self) -> impl Iterator<Item = &str> {
         self.nodes.iter().map(|(_, server)| &**server)
     }
 
     /// The index of the server that executes requests for a key.
-    pub(crate) fn primary(&self, key: &[u8]) -> Option<usize> {
+    #[must_use]
+    pub fn primary(&self, key: &[u8]) -> Option<usize> {
         let primary = self.view.primary(self.view.hash(key))?;
         self.nodes.iter().position(|&(node, _)| node == primary)
     }

@@ -1,9 +1,9 @@
 //! The nodes of a cluster as the client knows them, and which of them owns a key.
 
-use super::ClientError;
 use super::node::{Options, ServerNode};
 use super::reply::{MetaReply, ReplyStatus};
 use super::ring::{ClusterRing, listed_servers};
+use super::{ClientError, ClientOptionError};
 use std::net::IpAddr;
 use std::sync::{Arc, PoisonError, RwLock, Weak};
 use std::time::{Duration, Instant};
@@ -51,12 +51,9 @@ impl Topology {
         let first = read(&seeds, &seeds, &options, false).await?;
         if options.near.is_some() && !first.is_cluster {
             for server in &first.servers {
-                if let Err(ClientError::Refused(why)) = server.watch_changes().await {
-                    let why = format!(
-                        "{} cannot announce changes for a near cache: {why}",
-                        server.address
-                    );
-                    return Err(ClientError::InvalidOption(why));
+                if let Err(ClientError::Refused(reply)) = server.watch_changes().await {
+                    let address = server.address.clone();
+                    return Err(ClientOptionError::NearCacheUnsupported { address, reply }.into());
                 }
             }
         }
@@ -72,7 +69,6 @@ impl Topology {
     }
 
     /// A single server that answers for all keys, whatever happens to the cluster.
-    #[cfg(feature = "server")]
     pub(super) fn of_server(address: String, options: Options) -> Result<Arc<Self>, ClientError> {
         let options = Arc::new(options);
         let seeds = vec![ServerNode::new(address, None, &options)];
@@ -193,7 +189,7 @@ async fn of_endpoint(
 fn of_servers(servers: &[Arc<ServerNode>]) -> Result<RoutedNodes, ClientError> {
     let addresses: Vec<_> = servers.iter().map(|server| server.address.clone()).collect();
     let ring = ClusterRing::of_servers(&addresses);
-    let ring = ring.map_err(|why| ClientError::InvalidOption(why.to_string()))?;
+    let ring = ring.map_err(ClientOptionError::Servers)?;
     Ok(RoutedNodes { ring, servers: servers.to_vec(), is_cluster: false })
 }
 
@@ -221,7 +217,7 @@ fn of_cluster(
 async fn statistics(node: &Arc<ServerNode>, limit: Duration) -> Result<String, ClientError> {
     let reply = ask(node, b"stats ring\r\n", limit).await?;
     match reply.status {
-        ReplyStatus::Refused(why) if why != "ERROR" => Err(ClientError::Refused(why)),
+        ReplyStatus::Refused(why) if why != "ERROR" => Err(ClientError::refused(why)),
         _ => Ok(text(reply)),
     }
 }

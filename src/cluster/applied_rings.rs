@@ -3,7 +3,7 @@
 use super::checking::{CheckedPlan, PlanFlaw};
 use super::plan::{SlotSource, TransferPlan};
 use super::rings::{RingPhase, RingState};
-use crate::ring::{Layout, Node, NodeId, Ring, RingError};
+use ringcached_ring::{Layout, Node, NodeId, Ring, RingError};
 
 /// The rings that a node follows. Building a ring takes milliseconds, so it happens once per ring
 /// phase.
@@ -111,7 +111,7 @@ impl AppliedRings {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::{ClusterId, Participant};
+    use crate::{ClusterId, Participant};
 
     fn nodes(ids: &[u64]) -> Box<[Node]> {
         ids.iter().map(|&id| Node::new(NodeId(id))).collect()

@@ -3,7 +3,7 @@
 
 use super::RingPhase;
 use super::plan::{SlotSource, TransferPlan};
-use crate::ring::{Move, NodeId, Ring};
+use ringcached_ring::{Move, NodeId, Ring};
 use std::collections::BTreeMap;
 use std::fmt;
 
@@ -373,7 +373,7 @@ impl PlannedChange<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ring::{Layout, Node};
+    use ringcached_ring::{Layout, Node};
 
     const A: NodeId = NodeId(1);
     const B: NodeId = NodeId(2);

@@ -1,7 +1,7 @@
 //! Decides which side of a network partition survives after the partition ends.
 
 use super::ClusterId;
-use crate::ring::NodeId;
+use ringcached_ring::NodeId;
 use std::cmp::Ordering;
 
 /// A node's claim to keep its data when two nodes meet that consider each other down. The node with

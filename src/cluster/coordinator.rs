@@ -2,7 +2,7 @@
 //! which nodes should own slots.
 
 use super::{Members, NodeInfo, NodeState, RingPhase, RingState};
-use crate::ring::{Node, NodeId};
+use ringcached_ring::{Node, NodeId};
 use std::collections::BTreeMap;
 
 /// The node that leads ring changes, of live nodes with these infos: the one that has served

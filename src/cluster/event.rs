@@ -1,7 +1,7 @@
 //! Membership events from gossip.
 
 use super::info::NodeInfo;
-use crate::ring::NodeId;
+use ringcached_ring::NodeId;
 
 /// One event about a member. Each event carries its own order, so events may arrive twice or in any
 /// order.

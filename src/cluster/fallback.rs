@@ -2,7 +2,7 @@
 //! slots have new owners.
 
 use super::{ClusterView, Members, NodeInfo};
-use crate::ring::{KeyHash, NodeId, Owners};
+use ringcached_ring::{KeyHash, NodeId, Owners};
 
 /// The nodes that serve in place of owners that are down.
 #[derive(Clone, Debug)]

@@ -2,7 +2,7 @@
 //! finished a phase.
 
 use super::{EpochOrder, Members, NodeInfo, NodeState, RingPhase, RingState};
-use crate::ring::NodeId;
+use ringcached_ring::NodeId;
 
 /// A node's answer to a ring that a coordinator sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -178,8 +178,8 @@ impl RingState {
 mod tests {
     use super::super::members::tests::info;
     use super::*;
-    use crate::cluster::{ClusterId, CoordinatorInput, MemberEvent};
-    use crate::ring::Node;
+    use crate::{ClusterId, CoordinatorInput, MemberEvent};
+    use ringcached_ring::Node;
     use std::time::Duration;
 
     const A: NodeId = NodeId(1);

@@ -1,7 +1,7 @@
 //! Node info: what one node announces about itself.
 
-use crate::item::Version;
-use crate::ring::{Node, NodeId, WEIGHT_MAX, ZoneId};
+use ringcached_protocol::item::Version;
+use ringcached_ring::{Node, NodeId, WEIGHT_MAX, ZoneId};
 use std::fmt;
 use std::net::SocketAddr;
 

@@ -2,7 +2,7 @@
 
 use super::event::{Cause, LivenessNotice, MemberEvent};
 use super::info::NodeInfo;
-use crate::ring::{NODES_MAX, NodeId};
+use ringcached_ring::{NODES_MAX, NodeId};
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::time::Duration;
@@ -340,11 +340,11 @@ impl Members {
 pub(super) mod tests {
     use super::super::info::NodeState;
     use super::*;
-    use crate::item::Version;
+    use ringcached_protocol::item::Version;
 
     const NOW: Duration = Duration::from_secs(10);
 
-    pub(in crate::cluster) fn info(node: u64, generation: u64, sequence: u64) -> NodeInfo {
+    pub(crate) fn info(node: u64, generation: u64, sequence: u64) -> NodeInfo {
         NodeInfo {
             node: NodeId(node),
             name: format!("{node}").into(),

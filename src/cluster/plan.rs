@@ -2,7 +2,7 @@
 //! plan without any knowledge of how it was computed.
 
 use super::checking::{CheckedPlan, PlanFlaw};
-use crate::ring::{Move, NodeId, Ring};
+use ringcached_ring::{Move, NodeId, Ring};
 use std::ops::Range;
 
 /// What an old owner of a slot can send to new owners.
@@ -147,7 +147,7 @@ fn runs(slots: Vec<u32>) -> Vec<Range<u32>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ring::{Layout, Node};
+    use ringcached_ring::{Layout, Node};
     use std::collections::{BTreeMap, BTreeSet};
 
     const SLOT_BITS: u8 = 10;

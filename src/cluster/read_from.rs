@@ -1,6 +1,6 @@
 //! Which owners of a key answer a read that need not go to the primary.
 
-use crate::ring::NodeId;
+use ringcached_ring::NodeId;
 use std::fmt;
 use std::time::Duration;
 
@@ -117,7 +117,7 @@ mod tests {
 
     #[test]
     fn two_majorities_have_one_in_common() {
-        for of in 1..=usize::from(crate::ring::COPIES_MAX) {
+        for of in 1..=usize::from(ringcached_ring::COPIES_MAX) {
             assert!(2 * majority(of) > of && majority(of) <= of, "of {of}");
         }
     }

@@ -5,7 +5,7 @@
 //! thread can work on.
 
 use super::{AppliedRings, PlanFlaw, RingPhase, RingState};
-use crate::ring::{Layout, NodeId, RingError};
+use ringcached_ring::{Layout, NodeId, RingError};
 
 /// The input of one build.
 #[derive(Clone, Debug)]
@@ -63,8 +63,8 @@ impl RingBuild {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::{ClusterId, Participant, TransferPlan};
-    use crate::ring::Node;
+    use crate::{ClusterId, Participant, TransferPlan};
+    use ringcached_ring::Node;
 
     const ME: NodeId = NodeId(1);
 

@@ -1,7 +1,7 @@
 //! Ring tables whose owners are indexes into one common list of nodes.
 
 use super::AppliedRings;
-use crate::ring::{NodeId, Ring, RingError, Table};
+use ringcached_ring::{NodeId, Ring, RingError, Table};
 
 /// Caches the tables of the rings that a node follows, indexed by all nodes that it knows.
 ///
@@ -50,8 +50,8 @@ impl RingTables {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::{ClusterId, RingPhase, RingState};
-    use crate::ring::{Layout, Node, Owners};
+    use crate::{ClusterId, RingPhase, RingState};
+    use ringcached_ring::{Layout, Node, Owners};
 
     fn ids(ids: &[u64]) -> Vec<NodeId> {
         ids.iter().copied().map(NodeId).collect()

@@ -19,7 +19,7 @@
 
 use super::NodeState;
 use super::members::Members;
-use crate::ring::{Node, NodeId};
+use ringcached_ring::{Node, NodeId};
 use std::collections::BTreeMap;
 use std::fmt;
 

@@ -1,7 +1,7 @@
 //! What happens to a node's slots if it stops now.
 
 use super::ClusterView;
-use crate::ring::NodeId;
+use ringcached_ring::NodeId;
 
 /// What happens to a node's slots if it stops now, without a hand-over.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -61,8 +61,8 @@ impl ClusterView {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::Capability;
-    use crate::ring::{Layout, Node, Ring};
+    use crate::Capability;
+    use ringcached_ring::{Layout, Node, Ring};
 
     const ME: NodeId = NodeId(1);
 

@@ -2,7 +2,7 @@
 
 use super::fallback::FallbackOwners;
 use super::{AppliedRings, Member, Members, NodeInfo, NodeState, RingPhase, RingState, RingTables};
-use crate::ring::{KeyHash, NodeId, Owners, Ring, RingError, Table, ZoneId};
+use ringcached_ring::{KeyHash, NodeId, Owners, Ring, RingError, Table, ZoneId};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// What one node knows of the cluster. A view never changes; a new one replaces it.
@@ -491,8 +491,8 @@ impl ClusterView {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::{Cause, LivenessNotice, MemberEvent};
-    use crate::ring::{Layout, Node};
+    use crate::{Cause, LivenessNotice, MemberEvent};
+    use ringcached_ring::{Layout, Node};
     use std::time::Duration;
 
     fn ring(ids: std::ops::Range<u64>) -> Ring {

@@ -15,7 +15,7 @@ pub const BUDGET_STEP_BYTES: usize = 4 << 10;
 /// The unreserved part of the memory budget. It is negative while a connection that was told to
 /// release memory has not done so yet.
 #[derive(Debug)]
-pub(crate) struct Budget {
+pub struct Budget {
     free: AtomicIsize,
     bytes: usize,
     /// The largest reservation that failed since the last [`Budget::take_largest_failed`].
@@ -24,7 +24,7 @@ pub(crate) struct Budget {
 
 /// A reservation in the memory budget, released on drop.
 #[derive(Debug)]
-pub(crate) struct Reserved {
+pub struct Reserved {
     budget: Arc<Budget>,
     bytes: usize,
 }
@@ -38,24 +38,25 @@ impl Drop for Reserved {
 }
 
 impl Budget {
-    pub(crate) fn new(bytes: usize) -> Arc<Self> {
+    /// A budget of which nothing is used yet.
+    pub fn new(bytes: usize) -> Arc<Self> {
         let free = AtomicIsize::new(isize::try_from(bytes).unwrap_or(isize::MAX));
         Arc::new(Self { free, bytes, largest_failed: AtomicUsize::new(0) })
     }
 
     /// The size of the whole budget.
-    pub(crate) fn bytes(&self) -> usize {
+    pub fn bytes(&self) -> usize {
         self.bytes
     }
 
     /// The reserved part of the budget.
-    pub(crate) fn used(&self) -> usize {
+    pub fn used(&self) -> usize {
         self.bytes.saturating_add_signed(-self.free.load(Ordering::Relaxed))
     }
 
     /// Reserves memory for a reply of another node, if at least `keep_free` bytes remain free
     /// afterwards.
-    pub(crate) fn reserve(self: &Arc<Self>, bytes: usize, keep_free: usize) -> Option<Reserved> {
+    pub fn reserve(self: &Arc<Self>, bytes: usize, keep_free: usize) -> Option<Reserved> {
         let bytes = round_to_step(bytes);
         if bytes > 0 && self.take(bytes, -(keep_free as isize)).is_err() {
             self.largest_failed.fetch_max(bytes, Ordering::Relaxed);
@@ -65,7 +66,7 @@ impl Budget {
     }
 
     /// Whether this many bytes are free.
-    pub(crate) fn has(&self, bytes: usize) -> bool {
+    pub fn has(&self, bytes: usize) -> bool {
         self.free.load(Ordering::Relaxed) >= bytes as isize
     }
 

@@ -52,7 +52,7 @@ pub struct ServerHandle {
     /// Stops the node.
     pub stopper: Stopper,
     /// The memory budget for requests and replies in progress.
-    pub(crate) budget: Arc<Budget>,
+    pub budget: Arc<Budget>,
 }
 
 impl ServerHandle {
@@ -61,7 +61,7 @@ impl ServerHandle {
     pub fn new(config: &ClientsConfig) -> Self {
         Self {
             registry: ConnectionRegistry::new(config.workers),
-            stopper: Stopper::new(),
+            stopper: Stopper::default(),
             budget: Budget::new(config.buffers_bytes),
         }
     }

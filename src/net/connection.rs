@@ -12,7 +12,7 @@ use super::buffers::{ConnectionBuffers, PartialValue};
 use super::record::{CloseReason, CloseSignal, ConnectionPhase};
 use super::stream::{Stream, has_input, poll_send, poll_sent};
 use super::worker_state::ConnectionSlot;
-use super::{ConnectionHandler, Next, Output, Progress, tls};
+use super::{ConnectionHandler, Next, Output, Progress};
 use std::future::Future;
 use std::io;
 use std::pin::{Pin, pin};
@@ -477,7 +477,7 @@ impl<S: Stream, A: ConnectionHandler + Unpin> Future for Connection<S, A> {
         // A socket error ends the connection; no client is left to receive a reply.
         self.poll_batches(cx).map(|result| {
             if let Err(error) = result {
-                if tls::is_violation(&error) {
+                if ringcached_transport::is_tls_violation(&error) {
                     self.slot.worker.counts().tls_errors.fetch_add(1, Ordering::Relaxed);
                 }
                 self.slot.record.set_close_reason(CloseReason::Error);

@@ -1,16 +1,15 @@
 //! Listeners for clients: TCP addresses and Unix socket paths.
 
 use super::record::ClientAddress;
-use super::tls::Tls;
+use ringcached_transport::Tls;
 use socket2::{Domain, SockAddr, SockRef, Type};
-use std::fs;
-use std::io;
 use std::net::{self, SocketAddr, TcpStream};
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::{fs, io};
 
 /// A listener for client connections.
 #[derive(Debug)]

@@ -1,6 +1,6 @@
 //! The output buffer for replies. Large values are shared with the store and not copied.
 
-use crate::store::{SharedValue, StoredItem};
+use ringcached_store::{SharedValue, StoredItem};
 use std::collections::VecDeque;
 use std::iter;
 use std::ops::Range;
@@ -47,7 +47,7 @@ impl Output {
     }
 
     /// Bytes of memory that are not shared with the store.
-    pub(crate) fn own_bytes(&self) -> usize {
+    pub fn own_bytes(&self) -> usize {
         self.bytes.len()
     }
 
@@ -146,7 +146,7 @@ impl Output {
     }
 
     /// Moves the unsent bytes into a new output of exactly their size, and clears this one.
-    pub(crate) fn take_rest(&mut self) -> Self {
+    pub fn take_rest(&mut self) -> Self {
         let sent = self.bytes_sent;
         let moved = self.shared.drain(..).map(|(at, value)| (at - sent, value));
         let rest = Self {
@@ -163,7 +163,7 @@ impl Output {
 
 impl Output {
     /// Copies all large values into the byte buffer. None of them may stand before `from`.
-    pub(crate) fn flatten(&mut self, from: usize) {
+    pub fn flatten(&mut self, from: usize) {
         if self.shared.is_empty() {
             return;
         }
@@ -180,7 +180,7 @@ impl Output {
 
     /// Splits off everything after a position. Large values directly before it stay. Nothing may
     /// have been sent yet.
-    pub(crate) fn split_off(&mut self, from: usize) -> Self {
+    pub fn split_off(&mut self, from: usize) -> Self {
         debug_assert_eq!((self.bytes_sent, self.first_sent), (0, 0), "nothing is sent yet");
         let first = self.shared.partition_point(|(at, _)| *at <= from);
         let shared = self.shared.split_off(first).into_iter();
@@ -202,9 +202,11 @@ impl Output {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::item::{Expiry, HashedKey, Key, Op, StoreMode, StoreOp as Write, Timestamp};
-    use crate::ring::{Layout, Node, NodeId, Ring};
-    use crate::store::{Store, StoreConfig};
+    use ringcached_protocol::item::{
+        Expiry, HashedKey, Key, Op, StoreMode, StoreOp as Write, Timestamp,
+    };
+    use ringcached_ring::{Layout, Node, NodeId, Ring};
+    use ringcached_store::{Store, StoreConfig};
 
     const NOW: Timestamp = Timestamp::from_unix_ms(1_800_000_000_000);
 

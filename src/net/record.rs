@@ -2,7 +2,7 @@
 //!
 //! The connection updates it with plain atomic stores, and other threads only read it.
 
-use crate::net::budget::BUDGET_STEP_BYTES;
+use crate::budget::BUDGET_STEP_BYTES;
 use std::fmt;
 use std::net::{SocketAddr, SocketAddrV4, SocketAddrV6};
 use std::sync::atomic::{AtomicU8, AtomicU32, Ordering};

@@ -5,7 +5,7 @@
 
 use super::events::{ConnectionEvent, EventListener};
 use super::record::{CloseSignal, ConnectionRecord};
-use crate::lock::Locked;
+use ringcached_sync::Locked;
 use std::cmp::Reverse;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};

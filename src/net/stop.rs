@@ -17,11 +17,13 @@ pub enum Stop {
 #[derive(Clone, Debug)]
 pub struct Stopper(watch::Sender<Option<Stop>>);
 
-impl Stopper {
-    pub(crate) fn new() -> Self {
+impl Default for Stopper {
+    fn default() -> Self {
         Self(watch::Sender::new(None))
     }
+}
 
+impl Stopper {
     /// Stops the node. Returns at once.
     pub fn stop(&self, stop: Stop) {
         self.0.send_if_modified(|current| {
@@ -78,7 +80,7 @@ mod tests {
 
     #[test]
     fn urgency_only_rises() {
-        let stopper = Stopper::new();
+        let stopper = Stopper::default();
         assert_eq!(stopper.requested(), None);
         stopper.stop(Stop::Now);
         stopper.clone().stop(Stop::Graceful);

@@ -2,6 +2,7 @@
 //!
 //! Workers share nothing on the path of a request.
 
+use super::HandlerFactory;
 use super::accept::Accepted;
 use super::budget::Budget;
 use super::connection::Connection;
@@ -10,7 +11,6 @@ use super::registry::ConnectionRegistry;
 use super::stop::{Stop, StopListener};
 use super::timeouts::ClientTimeouts;
 use super::worker_state::{ConnectionSlot, WorkerState};
-use super::{HandlerFactory, tls};
 use std::convert::Infallible;
 use std::future::{Future, poll_fn};
 use std::io;
@@ -127,7 +127,7 @@ async fn serve_tls<A>(
         None => {}
         Some(Ok(Ok(stream))) => {
             if let Some([own, ..]) = stream.get_ref().1.peer_certificates() {
-                handler.identify(tls::names_of(own));
+                handler.identify(ringcached_transport::certificate_names(own));
             }
             Connection::new(stream, handler, slot).await;
         }

@@ -4,7 +4,7 @@
 //! Deadlines, leases and expiry therefore do not notice when the machine's clock is set, as in
 //! memcached. Only the log shows the current wall clock.
 
-use crate::item::Timestamp;
+use ringcached_protocol::item::Timestamp;
 use rustix::time::{ClockId, clock_gettime};
 use std::sync::LazyLock;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -23,19 +23,19 @@ static START: LazyLock<(Duration, u64)> =
     LazyLock::new(|| (since_boot(), wall_ms().min(START_UNIX_MS_MAX)));
 
 /// The current time: the wall clock at the start plus the time that has passed since.
-pub(in crate::node) fn now() -> Timestamp {
+pub(crate) fn now() -> Timestamp {
     let (_, unix_ms) = *START;
     Timestamp::from_unix_ms(unix_ms + elapsed().as_millis() as u64)
 }
 
 /// The time since the first use of this clock.
-pub(in crate::node) fn elapsed() -> Duration {
+pub(crate) fn elapsed() -> Duration {
     let (since, _) = *START;
     since_boot().saturating_sub(since)
 }
 
 /// The machine's wall clock in milliseconds since 1970. It may be wrong, and it may jump.
-pub(in crate::node) fn wall_ms() -> u64 {
+pub(crate) fn wall_ms() -> u64 {
     // A clock before 1970 counts as zero.
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     since.as_millis() as u64

@@ -1,12 +1,14 @@
 //! Reads the items of a node from other threads of its process, without a connection.
 
-use crate::cluster::ClusterView;
-use crate::item::{Get, HashedKey, Key, RecacheState, RecacheTerms, Timestamp, reads_only};
-use crate::node::shared::Shared;
-use crate::node::shared_view::ViewReader;
-use crate::ring::KeyHash;
-use crate::store::{ReadMode, StoredItem};
+use crate::shared::Shared;
+use crate::shared_view::ViewReader;
 use bytes::Bytes;
+use ringcached_cluster::ClusterView;
+use ringcached_protocol::item::{
+    Get, HashedKey, Key, RecacheState, RecacheTerms, Timestamp, reads_only,
+};
+use ringcached_ring::KeyHash;
+use ringcached_store::{ReadMode, StoredItem};
 use std::ops::ControlFlow;
 use std::sync::atomic::{Ordering, fence};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, Weak};
@@ -23,7 +25,7 @@ pub struct LocalReads {
 }
 
 impl LocalReads {
-    pub(in crate::node) fn new(shared: &Arc<Shared>) -> Self {
+    pub(crate) fn new(shared: &Arc<Shared>) -> Self {
         Self { shared: Arc::downgrade(shared), view: RwLock::new(shared.view.reader()) }
     }
 
@@ -103,11 +105,11 @@ fn value(found: &StoredItem<'_>) -> Bytes {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::item::{Expiry, Op, StoreMode, StoreOp};
-    use crate::node::peers::leases::PrimaryLeases;
-    use crate::node::shared_view::SharedView;
-    use crate::node::test_nodes::{START_MS, node_of};
-    use crate::ring::{Layout, Node, NodeId, Ring};
+    use crate::peers::leases::PrimaryLeases;
+    use crate::shared_view::SharedView;
+    use crate::test_nodes::{START_MS, node_of};
+    use ringcached_protocol::item::{Expiry, Op, StoreMode, StoreOp};
+    use ringcached_ring::{Layout, Node, NodeId, Ring};
     use std::sync::atomic::AtomicU64;
     use std::time::Duration;
 

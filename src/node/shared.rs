@@ -1,30 +1,30 @@
 //! The state that all sessions of a node share.
 
 use super::clock;
-use crate::cluster::{Member, NodeState};
-use crate::item::{Timestamp, VERSION_UNIX_MS_MAX, Version};
-use crate::lock::Locked;
-use crate::net::gossip::ClusterTime;
-use crate::net::peers::LinkRefusal;
-use crate::node::observe::connections::{ConnectionCount, ConnectionLines};
-use crate::node::observe::counters::{Counters, Sums};
-use crate::node::observe::hot_keys::HotKeys;
-use crate::node::observe::latency::Latencies;
-use crate::node::observe::log::Log;
-use crate::node::observe::prefixes::Prefixes;
-use crate::node::observe::recent::RecentCounters;
-use crate::node::observe::repeated_lines::{RecentRequesters, RefusalLog};
-use crate::node::observe::slow_log::SlowLog;
-use crate::node::observe::watch::Watchers;
-use crate::node::peers::ClusterPeers;
-use crate::node::peers::transfers::Transfers;
-use crate::node::rate_limit::RateLimits;
-use crate::node::settings::Settings;
-use crate::node::settings::write_ack::WriteAck;
-use crate::node::shared_view::SharedView;
-use crate::report::LargeKey;
-use crate::ring::NodeId;
-use crate::store::Store;
+use crate::observe::connections::{ConnectionCount, ConnectionLines};
+use crate::observe::counters::{Counters, Sums};
+use crate::observe::hot_keys::HotKeys;
+use crate::observe::latency::Latencies;
+use crate::observe::log::Log;
+use crate::observe::prefixes::Prefixes;
+use crate::observe::recent::RecentCounters;
+use crate::observe::repeated_lines::{RecentRequesters, RefusalLog};
+use crate::observe::slow_log::SlowLog;
+use crate::observe::watch::Watchers;
+use crate::peers::ClusterPeers;
+use crate::peers::transfers::Transfers;
+use crate::rate_limit::RateLimits;
+use crate::settings::Settings;
+use crate::settings::write_ack::WriteAck;
+use crate::shared_view::SharedView;
+use ringcached_cluster::{Member, NodeState};
+use ringcached_protocol::item::{Timestamp, VERSION_UNIX_MS_MAX, Version};
+use ringcached_report::LargeKey;
+use ringcached_ring::NodeId;
+use ringcached_store::Store;
+use ringcached_sync::Locked;
+use ringcached_transport::gossip::ClusterTime;
+use ringcached_transport::peers::LinkRefusal;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -34,16 +34,16 @@ use tokio::sync::Semaphore;
 use tracing::debug;
 
 /// Returns the current time.
-pub type Ticks = Box<dyn Fn() -> Timestamp + Send + Sync>;
+pub(crate) type Ticks = Box<dyn Fn() -> Timestamp + Send + Sync>;
 
 /// Returns how long a node has been running. Setting the machine's clock does not change it.
-pub type Elapsed = Box<dyn Fn() -> Duration + Send + Sync>;
+pub(crate) type Elapsed = Box<dyn Fn() -> Duration + Send + Sync>;
 
 /// Returns the machine's wall clock in milliseconds since 1970. It may be wrong.
-pub type WallClock = Box<dyn Fn() -> u64 + Send + Sync>;
+pub(crate) type WallClock = Box<dyn Fn() -> u64 + Send + Sync>;
 
 /// Reloads the TLS certificates. Returns false if the new ones are invalid.
-pub type RefreshCertificates = Box<dyn Fn() -> bool + Send + Sync>;
+pub(crate) type RefreshCertificates = Box<dyn Fn() -> bool + Send + Sync>;
 
 /// How a client asked the node to shut down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,7 +56,7 @@ pub enum ShutdownMode {
 
 /// Held by each part that the node needs. If one panics, the node stops: it would look healthy to
 /// others without it.
-pub(in crate::node) struct StopOnPanic(pub(in crate::node) Arc<Shared>);
+pub(crate) struct StopOnPanic(pub(crate) Arc<Shared>);
 
 impl Drop for StopOnPanic {
     fn drop(&mut self) {
@@ -74,25 +74,25 @@ pub struct Shared {
     /// The current owners of every key.
     pub view: SharedView,
     /// The other nodes.
-    pub(in crate::node) cluster: Arc<ClusterPeers>,
+    pub(crate) cluster: Arc<ClusterPeers>,
     /// Whether other nodes can join this one.
     is_joinable: bool,
     /// The settings that the node was started with.
     pub settings: Settings,
     /// Request counts by key prefix.
     pub prefixes: Prefixes,
-    pub(in crate::node) rates: RateLimits,
+    pub(crate) rates: RateLimits,
     /// The clients that watch the log.
     pub watch: Watchers,
     /// Allows one client at a time to list all items, as in memcached: each list walks through all
     /// of the memory.
-    pub(in crate::node) dump_permits: Arc<Semaphore>,
+    pub(crate) dump_permits: Arc<Semaphore>,
     /// The client connections; `None` without a server.
-    pub(in crate::node) connections: Option<ConnectionLines>,
+    pub(crate) connections: Option<ConnectionLines>,
     /// Called when a client sends `shutdown`. It must return at once.
     pub on_shutdown: Box<dyn Fn(ShutdownMode) + Send + Sync>,
     /// Whether the node stops because a part of it has panicked.
-    pub(in crate::node) has_panicked: AtomicBool,
+    pub(crate) has_panicked: AtomicBool,
     /// Reloads the certificates and returns whether they are valid. `None` without TLS.
     pub on_refresh_certificates: Option<RefreshCertificates>,
     /// Host name, address and port at which clients find this node, as `config get cluster` writes
@@ -100,14 +100,14 @@ pub struct Shared {
     pub address: Option<String>,
     /// The log of the process, whose verbosity clients may change.
     pub log: Option<Arc<Log>>,
-    pub(in crate::node) refusals: Arc<RefusalLog>,
+    pub(crate) refusals: Arc<RefusalLog>,
     /// The clients that changed this node lately.
-    pub(in crate::node) requesters: RecentRequesters,
+    pub(crate) requesters: RecentRequesters,
     /// The clients that lately sent requests without the right to. They are apart, so that they leave
     /// no line about a change out of the log.
-    pub(in crate::node) denials: RecentRequesters,
+    pub(crate) denials: RecentRequesters,
     /// Whether the first eviction was logged.
-    pub(in crate::node) logged_first_eviction: AtomicBool,
+    pub(crate) logged_first_eviction: AtomicBool,
     /// The log level. Clients may change it.
     pub verbosity: AtomicU8,
     /// The memory limit in bytes. Clients may change it.
@@ -116,22 +116,22 @@ pub struct Shared {
     pub elapsed: Elapsed,
     /// The machine's wall clock. This node only announces it, so that peers can find a wrong clock.
     pub wall_ms: WallClock,
-    pub(in crate::node) ticks: Ticks,
+    pub(crate) ticks: Ticks,
     started: Timestamp,
     /// Counters of each worker, for requests of this node's own clients.
     workers: Box<[Counters]>,
     /// Counts the reads that this process answers without a connection.
-    pub(in crate::node) local_reads: Counters,
+    pub(crate) local_reads: Counters,
     /// The latencies of each worker's requests.
-    pub(in crate::node) latencies: Box<[Latencies]>,
+    pub(crate) latencies: Box<[Latencies]>,
     /// The hot keys of each worker.
-    pub(in crate::node) hot_keys: Box<[HotKeys]>,
+    pub(crate) hot_keys: Box<[HotKeys]>,
     /// The largest values when the crawler looked for them last.
-    pub(in crate::node) large_keys: Mutex<Vec<LargeKey>>,
+    pub(crate) large_keys: Mutex<Vec<LargeKey>>,
     /// The counters of the last seconds, for rates.
-    pub(in crate::node) recent: RecentCounters,
+    pub(crate) recent: RecentCounters,
     /// The latest slow requests of this node's clients.
-    pub(in crate::node) slow_log: SlowLog,
+    pub(crate) slow_log: SlowLog,
     /// Counters of each worker, for requests that other nodes forwarded.
     peer_counters: Box<[Counters]>,
     /// The sums at the last reset: first for clients of this node, then for other nodes.
@@ -187,7 +187,7 @@ impl Shared {
 
     /// Logs why this node cannot connect to another. One that starts or stops is out of reach for a
     /// moment, which is no trouble. Returns whether this was logged as trouble.
-    pub(in crate::node) fn log_failed_connection(
+    pub(crate) fn log_failed_connection(
         &self,
         node: NodeId,
         addr: SocketAddr,
@@ -232,7 +232,7 @@ impl Shared {
     }
 
     /// The cluster that this node is in, or may be in later; `None` if no other node can join it.
-    pub(in crate::node) fn joinable_cluster(&self) -> Option<&Arc<ClusterPeers>> {
+    pub(crate) fn joinable_cluster(&self) -> Option<&Arc<ClusterPeers>> {
         self.is_joinable.then_some(&self.cluster)
     }
 
@@ -264,18 +264,18 @@ impl Shared {
     }
 
     /// The latencies of one worker's requests.
-    pub(in crate::node) fn latencies(&self, worker: usize) -> &Latencies {
+    pub(crate) fn latencies(&self, worker: usize) -> &Latencies {
         &self.latencies[worker]
     }
 
     /// Counts the connections, open and closed.
-    pub(in crate::node) fn connection_count(&self) -> ConnectionCount {
+    pub(crate) fn connection_count(&self) -> ConnectionCount {
         let none = ConnectionCount { accepting: true, ..ConnectionCount::default() };
         self.connections.as_ref().map_or(none, ConnectionLines::count)
     }
 
     /// The sums of all requests since the start: for clients, and for other nodes.
-    pub(in crate::node) fn totals(&self) -> [Sums; 2] {
+    pub(crate) fn totals(&self) -> [Sums; 2] {
         let for_clients = self.workers.iter().chain([&self.local_reads]);
         [Sums::of(for_clients), Sums::of(&self.peer_counters)]
     }
@@ -287,18 +287,18 @@ impl Shared {
     }
 
     /// The worker number under which the control thread counts.
-    pub(in crate::node) fn control_worker(&self) -> usize {
+    pub(crate) fn control_worker(&self) -> usize {
         self.settings.threads.max(1)
     }
 
     /// The worker number under which the transfer thread counts.
-    pub(in crate::node) fn transfer_worker(&self) -> usize {
+    pub(crate) fn transfer_worker(&self) -> usize {
         self.settings.threads.max(1) + 1
     }
 
     /// The lane number of a worker. The control thread has the first lane, the transfer thread the
     /// last.
-    pub(in crate::node) fn lane(&self, worker: usize) -> usize {
+    pub(crate) fn lane(&self, worker: usize) -> usize {
         if worker == self.control_worker() { 0 } else { (worker + 1).min(self.transfer_worker()) }
     }
 
@@ -326,7 +326,7 @@ impl Shared {
 
     /// Applies a flush that another node announced. Returns false if no valid clock can have made
     /// its version.
-    pub(in crate::node) fn apply_flush(&self, floor: Version) -> bool {
+    pub(crate) fn apply_flush(&self, floor: Version) -> bool {
         if floor.unix_ms() > VERSION_UNIX_MS_MAX {
             return false;
         }

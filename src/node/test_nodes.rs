@@ -1,20 +1,20 @@
 //! Nodes for tests. They run no background work, and the test sets their clock.
 
-use crate::cluster::ClusterView;
-use crate::item::Timestamp;
-use crate::node::settings::Settings;
-use crate::node::settings::write_ack::WriteAck;
-use crate::node::shared::Shared;
-use crate::node::shared_view::SharedView;
-use crate::ring::{Layout, Node, NodeId, Ring};
-use crate::store::{Store, StoreConfig};
+use crate::settings::Settings;
+use crate::settings::write_ack::WriteAck;
+use crate::shared::Shared;
+use crate::shared_view::SharedView;
+use ringcached_cluster::ClusterView;
+use ringcached_protocol::item::Timestamp;
+use ringcached_ring::{Layout, Node, NodeId, Ring};
+use ringcached_store::{Store, StoreConfig};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-pub(in crate::node) const START_MS: u64 = 1_800_000_000_000;
+pub(crate) const START_MS: u64 = 1_800_000_000_000;
 
 /// The first of `nodes`, in a cluster where every node is alive and owns every key.
-pub(in crate::node) fn node_of(nodes: &[NodeId], clock_ms: &Arc<AtomicU64>) -> Arc<Shared> {
+pub(crate) fn node_of(nodes: &[NodeId], clock_ms: &Arc<AtomicU64>) -> Arc<Shared> {
     let layout = Layout { copies: nodes.len() as u8, ..Layout::default() };
     let all: Vec<Node> = nodes.iter().copied().map(Node::new).collect();
     let ring = Ring::new(&layout, &all).unwrap();

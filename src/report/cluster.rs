@@ -2,10 +2,10 @@
 
 use super::{ActivityLists, Failures, Health, Latency, Misses, NodeReport, Problem, Traffic};
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 /// A cluster as one of its nodes sees it, with what all members report about themselves.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(default)]
 pub struct ClusterReport {
     /// The node that sends this report.
@@ -40,7 +40,8 @@ pub struct ClusterReport {
 }
 
 /// The hash ring, and its change if there is one.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(default)]
 pub struct RingReport {
     /// The phase of the ring change; `settled` if there is none.
@@ -60,7 +61,8 @@ pub struct RingReport {
 }
 
 /// The slots that one node sends to another.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(default)]
 pub struct TransferReport {
     /// Name of the sending node.
@@ -82,7 +84,8 @@ pub struct TransferReport {
 }
 
 /// A member of the cluster. Fields are null until the node that reports it has received them.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(default)]
 pub struct MemberReport {
     /// The node's ID.

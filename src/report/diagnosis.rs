@@ -3,7 +3,7 @@
 use super::{
     ClusterReport, Event, EventLevel, Failures, Health, MemberReport, NodeReport, Problem, Severity,
 };
-use crate::item::readable_key;
+use ringcached_protocol::item::readable_key;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Difference in milliseconds between a machine's clock and that of most others from which

@@ -1,10 +1,10 @@
 //! Reports on one key, and on the owners of the slots.
 
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 /// A key with all its copies.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(default)]
 pub struct KeyReport {
     /// The key, encoded as in a URI.
@@ -20,7 +20,8 @@ pub struct KeyReport {
 }
 
 /// The copy of a key on one of its owners.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(default)]
 pub struct CopyReport {
     /// The name of the node.
@@ -34,7 +35,8 @@ pub struct CopyReport {
 }
 
 /// An item without its value.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(default)]
 pub struct ItemReport {
     /// The version of the last write, in 16 hexadecimal digits. A newer item has a greater one.
@@ -48,7 +50,8 @@ pub struct ItemReport {
 }
 
 /// The owners of some slots, evenly spaced over the ring, to draw it.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(default)]
 pub struct RingMap {
     /// Slots of the ring.

@@ -2,10 +2,10 @@
 
 use super::TransferReport;
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 /// The report of one node. Rates and latencies are those of the last ten seconds.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(default)]
 pub struct NodeReport {
     /// Seconds since the start.
@@ -56,7 +56,8 @@ pub struct NodeAnswer {
 }
 
 /// Keys, requests and events of interest, of one node or of a cluster.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(default)]
 pub struct ActivityLists {
     /// The keys with the most requests or traffic in the last minutes.
@@ -72,7 +73,8 @@ pub struct ActivityLists {
 }
 
 /// The memory of a node's items.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(default)]
 pub struct MemoryReport {
     /// Bytes in use, with all overhead.
@@ -84,7 +86,8 @@ pub struct MemoryReport {
 }
 
 /// Requests of clients in the last seconds.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(default)]
 pub struct Traffic {
     /// Requests per second. Each key counts.
@@ -106,7 +109,8 @@ pub struct Traffic {
 }
 
 /// The latency of a group of commands.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(default)]
 pub struct Latency {
     /// The commands, such as `get`.
@@ -126,7 +130,8 @@ pub struct Latency {
 }
 
 /// Failed requests per second by reason.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(default)]
 pub struct Failures {
     /// All nodes that keep the key are down.
@@ -148,7 +153,8 @@ pub struct Failures {
 }
 
 /// Misses per second by reason.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(default)]
 pub struct Misses {
     /// The key was never written, was deleted, or left too long ago.
@@ -166,7 +172,8 @@ pub struct Misses {
 }
 
 /// A key with its share of the requests.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(default)]
 pub struct HotKey {
     /// The key, encoded as in a URI.
@@ -178,7 +185,8 @@ pub struct HotKey {
 }
 
 /// A key with a large value.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(default)]
 pub struct LargeKey {
     /// The key, encoded as in a URI.
@@ -188,7 +196,8 @@ pub struct LargeKey {
 }
 
 /// The reads of all keys with one prefix.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(default)]
 pub struct KeyPrefix {
     /// The keys up to the delimiter, encoded as in a URI.
@@ -200,7 +209,8 @@ pub struct KeyPrefix {
 }
 
 /// A request that took long, with the time spent in each place.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(default)]
 pub struct SlowRequest {
     /// When the reply was ready, in milliseconds since 1970.
@@ -233,9 +243,8 @@ pub struct SlowRequest {
 }
 
 /// How serious an event is.
-#[derive(
-    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema,
-)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum EventLevel {
     /// Something happened as planned.
@@ -248,7 +257,8 @@ pub enum EventLevel {
 }
 
 /// A line of a node's log.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(default)]
 pub struct Event {
     /// Grows with each event of a node, over restarts too.

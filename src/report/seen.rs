@@ -1,7 +1,7 @@
 //! The events that a reader has seen.
 
 use super::Event;
-use crate::item::UriEncoded;
+use ringcached_protocol::item::UriEncoded;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;

@@ -65,7 +65,7 @@ impl Batch {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ring::{Layout, Node, NodeId, Ring};
+    use crate::{Layout, Node, NodeId, Ring};
 
     /// Covers a small table and one larger than the cache.
     #[test]

@@ -5,7 +5,7 @@
 //! 2^16 slots takes 256 KiB.
 
 use super::owners::Owners;
-use crate::ring::owners::COPIES_MAX;
+use crate::owners::COPIES_MAX;
 use std::sync::Arc;
 
 /// The owners of one slot while the ring is being built.

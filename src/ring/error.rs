@@ -1,10 +1,10 @@
 //! Errors of building or comparing rings.
 
 use super::NodeId;
-use crate::ring::layout::{BOUND_PERMILLE_MAX, SLOT_BITS_MAX, SLOT_BITS_MIN, VNODES_MAX};
-use crate::ring::node::WEIGHT_MAX;
-use crate::ring::owners::{COPIES_MAX, NODES_MAX};
-use crate::ring::points::POINTS_MAX;
+use crate::layout::{BOUND_PERMILLE_MAX, SLOT_BITS_MAX, SLOT_BITS_MIN, VNODES_MAX};
+use crate::node::WEIGHT_MAX;
+use crate::owners::{COPIES_MAX, NODES_MAX};
+use crate::points::POINTS_MAX;
 use std::fmt;
 
 /// A ring could not be built or compared, because the input is invalid.

@@ -17,7 +17,8 @@ impl KeyHash {
 
     /// The slot: the hash without its lowest `shift` bits.
     #[inline]
-    pub(crate) fn slot(self, shift: u32) -> usize {
+    #[must_use]
+    pub fn slot(self, shift: u32) -> usize {
         (self.0 >> shift) as usize
     }
 }

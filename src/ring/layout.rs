@@ -1,7 +1,7 @@
 //! The parameters of a cluster's ring. All nodes need equal parameters to compute equal rings.
 
 use super::RingError;
-use crate::ring::owners::COPIES_MAX;
+use crate::owners::COPIES_MAX;
 
 /// Maximum virtual nodes per unit of weight. Balance does not improve above 4096; the laboratory
 /// may show that.

@@ -21,8 +21,8 @@ pub struct Owners {
 }
 
 impl Owners {
-    /// A placeholder to be overwritten.
-    pub(crate) const NONE: Self = Self { word: 0, bits: 0, len: 0 };
+    /// No owners: a placeholder, which no lookup returns.
+    pub const NONE: Self = Self { word: 0, bits: 0, len: 0 };
 
     #[inline]
     pub(super) fn new(word: u64, bits: u8, len: u8) -> Self {

@@ -21,7 +21,7 @@ pub(super) struct Choices {
 struct Claim(u64);
 
 impl Claim {
-    const SLOT_BITS: u32 = crate::ring::layout::SLOT_BITS_MAX as u32;
+    const SLOT_BITS: u32 = crate::layout::SLOT_BITS_MAX as u32;
 
     fn new(rounds: u8, distance: u64, slot: u32) -> Self {
         let rounds_missing = u64::from(ROUNDS_MAX - 1 - rounds);

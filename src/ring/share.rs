@@ -5,7 +5,7 @@
 
 use super::cells::SlotDraft;
 use super::{Bound, Layout, Node, ZoneId};
-use crate::ring::owners::COPIES_MAX;
+use crate::owners::COPIES_MAX;
 use std::collections::BTreeMap;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 

@@ -3,9 +3,9 @@
 //! A segment holds records of any size. Space freed by one workload therefore serves any other, and
 //! value sizes cause no fragmentation.
 
-use crate::item::Expiry;
-use crate::lock::Locked;
 use prefetch_index::prefetch_index;
+use ringcached_protocol::item::Expiry;
+use ringcached_sync::Locked;
 use std::ops::Deref;
 use std::sync::atomic::{AtomicU8, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, RwLockReadGuard};

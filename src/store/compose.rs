@@ -4,7 +4,7 @@ use super::arena::{Place, SEGMENT_WORDS};
 use super::found::StoredItem;
 use super::record::Record;
 use super::shared::StoreShared;
-use crate::item::{NewValue, parse_number};
+use ringcached_protocol::item::{NewValue, parse_number};
 
 /// Capacity of the scratch buffer that a stripe keeps between writes. A larger buffer is freed
 /// after use.

@@ -7,8 +7,8 @@ use super::record::Record;
 use super::shared::StoreShared;
 use super::state::{CrawlPosition, Store, WalkPosition, lock};
 use super::stripe::Stripe;
-use crate::item::Timestamp;
-use crate::lock::Locked;
+use ringcached_protocol::item::Timestamp;
+use ringcached_sync::Locked;
 use std::sync::atomic::Ordering;
 
 /// Index tables checked in one step. A store of 64 GiB has all its tables checked within 30

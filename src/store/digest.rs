@@ -1,9 +1,9 @@
 //! One digest word for each slot of the ring. Two nodes compare digests to see whether their copies
 //! of a slot differ.
 
-use crate::item::{RecacheState, Version};
-use crate::ring::KeyHash;
 use prefetch_index::prefetch_index;
+use ringcached_protocol::item::{RecacheState, Version};
+use ringcached_ring::KeyHash;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The state of an item that enters the digest, beside its hash: its version, and in the top bit

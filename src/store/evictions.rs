@@ -1,7 +1,7 @@
 //! Records evicted items while a client watches them.
 
-use crate::item::{Expiry, Meta};
-use crate::lock::Locked;
+use ringcached_protocol::item::{Expiry, Meta};
+use ringcached_sync::Locked;
 use std::collections::VecDeque;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};

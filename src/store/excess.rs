@@ -8,7 +8,7 @@ use super::arena::{SEGMENT_BYTES, SEGMENT_WORDS};
 use super::reclaim::{ReclaimReason, SEGMENTS_BYTES_MIN, Step};
 use super::shared::StoreShared;
 use super::stripe::Stripe;
-use crate::item::Timestamp;
+use ringcached_protocol::item::Timestamp;
 
 /// Words scanned for each word written while the stripe exceeds its share.
 const SCANNED_PER_WORD_OVER_LIMIT: usize = 12;

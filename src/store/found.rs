@@ -2,7 +2,7 @@
 
 use super::large_values::SharedValue;
 use super::record::Record;
-use crate::item::Meta;
+use ringcached_protocol::item::Meta;
 
 /// A stored item, or a tombstone, as the store shows it to a callback.
 #[derive(Debug)]

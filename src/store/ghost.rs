@@ -1,7 +1,7 @@
 //! Fingerprints of keys that were evicted from the small queue (the ghost queue of S3-FIFO). A key
 //! that returns soon goes directly to the main queue.
 
-use crate::ring::KeyHash;
+use ringcached_ring::KeyHash;
 
 /// Fingerprints in one bucket. A new one replaces the oldest.
 const WAYS: usize = 4;

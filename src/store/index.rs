@@ -1,10 +1,10 @@
 //! The index: maps the hash of a key to the place of its item in a segment.
 
 use super::arena::Place;
-use crate::ring::KeyHash;
 use dashmap::DashMap;
 use dashmap::mapref::one::{Ref, RefMut};
 use prefetch_index::prefetch_index;
+use ringcached_ring::KeyHash;
 use std::hash::{BuildHasher, Hash, Hasher};
 
 /// Least bytes that the index takes for one item, on average over the fill of its tables.

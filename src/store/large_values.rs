@@ -2,7 +2,7 @@
 //! never copies the value.
 
 use super::pool::{Pool, memory_of};
-use crate::lock::Locked;
+use ringcached_sync::Locked;
 use std::mem;
 use std::sync::{Arc, Mutex};
 

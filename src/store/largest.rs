@@ -6,7 +6,7 @@
 use super::record::{KeyRoom, Record};
 use super::state::{Store, WalkPosition};
 use super::walk::WALK_ITEMS;
-use crate::item::Timestamp;
+use ringcached_protocol::item::Timestamp;
 use std::collections::{BTreeSet, BinaryHeap};
 use std::sync::atomic::Ordering;
 use std::thread;

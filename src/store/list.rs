@@ -7,8 +7,8 @@ use super::shared::StoreShared;
 use super::state::{Store, WalkPosition};
 use super::stripe::Stripe;
 use super::walk::{FullWalk, WALK_ITEMS};
-use crate::item::Timestamp;
-use crate::ring::KeyHash;
+use ringcached_protocol::item::Timestamp;
+use ringcached_ring::KeyHash;
 
 impl Store {
     /// Shows some items and tombstones of the slots that `is_wanted` selects, continuing where the

@@ -6,7 +6,7 @@ use super::misses::MissReason;
 use super::record::{NewRecord, Payload, Record};
 use super::shared::StoreShared;
 use super::stripe::{ExistingRecord, StoreRequest, Stripe, Written, item_bytes};
-use crate::item::{
+use ringcached_protocol::item::{
     Expiry, ItemDraft, NewValue, RecacheState, ReplicatedBody, ReplicatedItem, VERSION_UNIX_MS_MAX,
     Version,
 };

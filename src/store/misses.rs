@@ -2,8 +2,8 @@
 //! keys that were removed, each with the reason.
 
 use super::figures::MissCounts;
-use crate::item::Timestamp;
-use crate::ring::{KeyHash, SLOT_BITS_MAX};
+use ringcached_protocol::item::Timestamp;
+use ringcached_ring::{KeyHash, SLOT_BITS_MAX};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 

@@ -7,7 +7,7 @@ use super::digest::DigestEntry;
 use super::record::{NewRecord, Record, USES_MAX};
 use super::shared::StoreShared;
 use super::stripe::{ExistingRecord, Stripe, Written};
-use crate::ring::KeyHash;
+use ringcached_ring::KeyHash;
 
 /// Words of the longest record that is overwritten in place. Readers of the index shard wait
 /// meanwhile; 4 KiB take a tenth of a microsecond.

@@ -6,7 +6,7 @@
 //! memory of the store. A block may also serve a value that is a little shorter than the last one.
 
 use super::record::INLINE_VALUE_BYTES_MAX;
-use crate::lock::Locked;
+use ringcached_sync::Locked;
 use std::collections::VecDeque;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -1,6 +1,6 @@
 //! Records which items were read, so that the other owners do not evict their copies.
 
-use crate::ring::KeyHash;
+use ringcached_ring::KeyHash;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 

@@ -21,8 +21,8 @@ use super::queue::{Front, NumberedSegment, VICTIM_SEARCH_WORDS, Victim};
 use super::record::{KeyRoom, Record};
 use super::shared::StoreShared;
 use super::stripe::Stripe;
-use crate::item::Timestamp;
-use crate::ring::KeyHash;
+use ringcached_protocol::item::Timestamp;
+use ringcached_ring::KeyHash;
 use std::sync::atomic::Ordering;
 
 /// The small queue's part of all segments: 1 / 20. With 1 / 10 the hit ratio for zipf 0.99 is 0.2
@@ -490,8 +490,8 @@ impl Stripe {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::item::{Expiry, HashedKey, Key, Op, StoreMode, StoreOp as Write};
-    use crate::store::{Store, StoreConfig};
+    use crate::{Store, StoreConfig};
+    use ringcached_protocol::item::{Expiry, HashedKey, Key, Op, StoreMode, StoreOp as Write};
 
     const NOW: Timestamp = Timestamp::from_unix_ms(1_800_000_000_000);
     const VALUE: [u8; 8000] = [7; 8000];

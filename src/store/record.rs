@@ -13,7 +13,7 @@
 //! | … | value, padded to a word, unless it is a large one |
 
 use super::arena::Segment;
-use crate::item::{Expiry, KEY_BYTES_MAX, Key, Meta, RecacheState, Version};
+use ringcached_protocol::item::{Expiry, KEY_BYTES_MAX, Key, Meta, RecacheState, Version};
 use std::sync::atomic::{AtomicU32, Ordering};
 
 const KEY_LEN: u32 = 0xff;

@@ -11,8 +11,8 @@ use super::misses::MissTracker;
 use super::pool::Pool;
 use super::recent_reads::ReadLog;
 use super::record::{KeyRoom, Record};
-use crate::item::{COUNTS_GRANTED, HashedKey, Timestamp, VERSION_AHEAD_MS, Version};
-use crate::ring::KeyHash;
+use ringcached_protocol::item::{COUNTS_GRANTED, HashedKey, Timestamp, VERSION_AHEAD_MS, Version};
+use ringcached_ring::KeyHash;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 

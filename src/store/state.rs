@@ -3,8 +3,8 @@
 use super::arena::Segment;
 use super::shared::StoreShared;
 use super::stripe::Stripe;
-use crate::lock::Locked;
-use crate::ring::KeyHash;
+use ringcached_ring::KeyHash;
+use ringcached_sync::Locked;
 use std::cell::Cell;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, TryLockError};

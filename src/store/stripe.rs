@@ -16,11 +16,11 @@ use super::misses::MissReason;
 use super::queue::{NumberedSegment, Queue, VICTIM_SEARCH_WORDS, Victim};
 use super::record::{INLINE_VALUE_BYTES_MAX, NewRecord, Payload, Record};
 use super::shared::StoreShared;
-use crate::item::{
+use ringcached_protocol::item::{
     Delete, Effect, ExistingItem, Expiry, HashedKey, ItemDraft, NewValue, Op, Outcome,
     RecacheState, Timestamp, Version, VersionClock, decide,
 };
-use crate::ring::KeyHash;
+use ringcached_ring::KeyHash;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 

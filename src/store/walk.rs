@@ -3,7 +3,7 @@
 use super::found::StoredItem;
 use super::record::{KeyRoom, Record};
 use super::state::{Store, WalkPosition};
-use crate::item::{Key, Timestamp};
+use ringcached_protocol::item::{Key, Timestamp};
 
 /// Maximum items that one step of a walk visits, with their stripe locked.
 pub(super) const WALK_ITEMS: usize = 500;

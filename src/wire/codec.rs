@@ -3,13 +3,13 @@
 
 use super::frame::append_frame;
 use super::message::{Execute, Executed, Message, ReplicaBody, ReplicaItem, Replicate};
-use crate::item::KEY_BYTES_MAX;
-use crate::wire::frame::FRAME_BYTES_MAX;
+use crate::frame::FRAME_BYTES_MAX;
 use bincode::config::{Configuration, Limit, LittleEndian, Varint};
 use bincode::de::BorrowDecoder;
 use bincode::enc::write::Writer;
 use bincode::error::{DecodeError as BincodeError, EncodeError};
 use bincode::{BorrowDecode, Encode};
+use ringcached_protocol::item::KEY_BYTES_MAX;
 use std::fmt;
 
 /// Maximum requests in one message between nodes. The longest multiget line has about as many keys

@@ -1,8 +1,8 @@
 //! Gossip messages before they are sealed, that is encrypted and authenticated. One datagram
 //! carries one message.
 
-use crate::ring::NodeId;
 use bincode::{BorrowDecode, Decode, Encode, config};
+use ringcached_ring::NodeId;
 use std::net::SocketAddr;
 
 /// Maximum memory in bytes for decoding one SWIM header or member, before the rest of the message
@@ -33,6 +33,25 @@ impl Identity {
     #[must_use]
     pub fn node(&self) -> NodeId {
         NodeId(self.node)
+    }
+}
+
+impl foca::Identity for Identity {
+    /// The node id, so that a node that restarts at another address replaces its old entry.
+    type Addr = NodeId;
+
+    /// The agent decides when to rejoin, because it knows all generations that were seen and limits
+    /// the rate.
+    fn renew(&self) -> Option<Self> {
+        None
+    }
+
+    fn addr(&self) -> NodeId {
+        self.node()
+    }
+
+    fn win_addr_conflict(&self, adversary: &Self) -> bool {
+        (self.generation, self.address) > (adversary.generation, adversary.address)
     }
 }
 

@@ -3,9 +3,9 @@
 
 use super::codec::{CODEC, append};
 use super::version::Versions;
-use crate::cluster::{Incompatibility, NODE_NAME_BYTES_MAX};
-use crate::ring::{Bound, Layout, NodeId};
 use bincode::{BorrowDecode, Encode};
+use ringcached_cluster::{Incompatibility, NODE_NAME_BYTES_MAX};
+use ringcached_ring::{Bound, Layout, NodeId};
 use std::fmt;
 use xxhash_rust::xxh3::xxh3_64;
 

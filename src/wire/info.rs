@@ -1,12 +1,12 @@
 //! The encoding of a node info: one format byte, then the fields. Newer versions add fields to the
 //! end.
 
-use crate::cluster::{
+use bincode::{BorrowDecode, Decode, Encode, config};
+use ringcached_cluster::{
     ADDRESS_BYTES_MAX, NODE_NAME_BYTES_MAX, NodeInfo, NodeState, ZONE_NAME_BYTES_MAX,
 };
-use crate::item::Version;
-use crate::ring::{NodeId, WEIGHT_MAX};
-use bincode::{BorrowDecode, Decode, Encode, config};
+use ringcached_protocol::item::Version;
+use ringcached_ring::{NodeId, WEIGHT_MAX};
 use std::net::SocketAddr;
 
 /// The format of the bytes after the first.

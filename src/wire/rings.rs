@@ -1,9 +1,9 @@
 //! The encoding of a ring change: one format byte, then the fields.
 
-use crate::cluster::{ClusterId, Participant, RingPhase, RingState};
-use crate::ring::{NODES_MAX, Node, NodeId, WEIGHT_MAX, ZoneId};
 use bincode::config::{Configuration, Fixint, Limit, LittleEndian};
 use bincode::{Decode, Encode};
+use ringcached_cluster::{ClusterId, Participant, RingPhase, RingState};
+use ringcached_ring::{NODES_MAX, Node, NodeId, WEIGHT_MAX, ZoneId};
 
 /// The format of the bytes after the first.
 const FORMAT: u8 = 1;

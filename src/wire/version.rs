@@ -12,7 +12,7 @@
 //! | to change | do this |
 //! |---|---|
 //! | a [`Message`](super::Message) | Leave it and the types in it as they are, and add a new one to the end. Count it in `MESSAGES`, under a new version. |
-//! | the [`Hello`](super::Hello) or the [`NodeInfo`](crate::cluster::NodeInfo) | Add fields to the end. Older nodes ignore them, and pass those of a node info on. |
+//! | the [`Hello`](super::Hello) or the [`NodeInfo`](ringcached_cluster::NodeInfo) | Add fields to the end. Older nodes ignore them, and pass those of a node info on. |
 //! | a [`GossipMessage`](super::gossip::GossipMessage) | Add a new one to the end. Older nodes drop it, so none may depend on it. |
 //! | a rule by which nodes decide alike, such as who coordinates or owns a key | Let each node announce its version in its info. Apply the new rule once all members have the version. |
 //! | the warm file | Read the new format in one release, and write it from the next one on. |

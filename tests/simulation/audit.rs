@@ -5,7 +5,7 @@ use crate::digests::stat;
 use crate::run::{Plan, advance, ask, wait_until_settled};
 use crate::world::{World, id};
 use crate::{FIVE, THREE};
-use ringcached::item::{
+use ringcached_protocol::item::{
     Expiry, HashedKey, Key, RecacheState, ReplicatedBody, ReplicatedItem, Version,
 };
 

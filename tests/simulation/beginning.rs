@@ -4,7 +4,7 @@ use crate::client::Client;
 use crate::run::{Plan, ask, wait_until_settled};
 use crate::strangers::Incompatibility;
 use crate::world::{World, id};
-use ringcached::cluster::{Cause, LivenessNotice, MemberEvent, NodeState};
+use ringcached_cluster::{Cause, LivenessNotice, MemberEvent, NodeState};
 
 /// A restarted node that is known to be alive, and has sent no node info yet.
 const SILENT: usize = 3;

@@ -5,8 +5,8 @@ use crate::changing_node::{
     ChangingNode, Health, NODES, NodeSet, Peer, bit, id, index, others, set_of,
 };
 use crate::slot_views::SlotSet;
-use ringcached::cluster::{ClusterId, NodeState, PartitionClaim, RingState};
-use ringcached::ring::NodeId;
+use ringcached_cluster::{ClusterId, NodeState, PartitionClaim, RingState};
+use ringcached_ring::NodeId;
 use std::cmp::Ordering;
 use std::hash::{Hash, Hasher};
 

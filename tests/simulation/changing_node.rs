@@ -1,13 +1,13 @@
 //! One node of the model in `ring_changes`: what it knows of the others and of rings. Its decisions
-//! are those of the program, in `ringcached::cluster`.
+//! are those of the program, in `ringcached_cluster`.
 
-use ringcached::cluster::{
+use ringcached_cluster::{
     Cause, CoordinatorInput, EpochOrder, FollowerInput, LivenessNotice, MemberEvent, Members,
     NodeInfo, NodeState, OwnerInput, PartitionClaim, PendingStep, RingAnswer, RingPhase, RingState,
     choose_coordinator,
 };
-use ringcached::item::Version;
-use ringcached::ring::{Node, NodeId};
+use ringcached_protocol::item::Version;
+use ringcached_ring::{Node, NodeId};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;

@@ -1,8 +1,8 @@
 //! A client of one node that sends one batch of requests at a time.
 
 use crate::world::World;
-use ringcached::net::{ConnectionHandler, Next, Output};
-use ringcached::node::Session;
+use ringcached_net::{ConnectionHandler, Next, Output};
+use ringcached_node::testing::Session;
 use std::rc::Rc;
 use std::task::Waker;
 

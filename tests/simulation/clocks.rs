@@ -3,7 +3,7 @@
 use crate::client::Client;
 use crate::run::{Plan, advance, ask, wait_until_settled};
 use crate::world::{World, id};
-use ringcached::node::ControlEffect;
+use ringcached_node::testing::ControlEffect;
 use std::sync::atomic::Ordering;
 
 const HOUR_MS: u64 = 3_600_000;

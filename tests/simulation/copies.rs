@@ -1,8 +1,8 @@
 //! Compares the copies of all owners.
 
 use crate::world::{Up, World, id};
-use ringcached::ring::NodeId;
-use ringcached::store::WalkPosition;
+use ringcached_ring::NodeId;
+use ringcached_store::WalkPosition;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Version and value of each key on one node.

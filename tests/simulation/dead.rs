@@ -4,7 +4,7 @@ use crate::client::{BatchResult, Client};
 use crate::faults::GRACE_MS;
 use crate::run::{Plan, advance, ask, wait_until_settled};
 use crate::world::{World, id};
-use ringcached::cluster::{Liveness, NodeState};
+use ringcached_cluster::{Liveness, NodeState};
 
 /// The errors of a read and of a write when all owners of the key are down.
 const READ: &str = "SERVER_ERROR node does not answer\r\n";
@@ -112,9 +112,9 @@ fn who_joins_says_of_nobody_that_it_is_dead() {
         all_are(world, |it| matches!(it, Liveness::Down { .. }))
     });
     let now = world.now_at(0);
-    let renewed = ringcached::cluster::MemberEvent::Renewed {
+    let renewed = ringcached_cluster::MemberEvent::Renewed {
         generation: now.unix_ms(),
-        cause: ringcached::cluster::Cause::Itself,
+        cause: ringcached_cluster::Cause::Itself,
     };
     let controller = &mut world.nodes[0].up.as_mut().unwrap().controller;
     controller.handle_event(&renewed, now).unwrap();

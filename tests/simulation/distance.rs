@@ -4,8 +4,8 @@
 use crate::client::Client;
 use crate::run::{Plan, ask, wait_until_settled};
 use crate::world::World;
-use ringcached::net::gossip::GossipConfig;
-use ringcached::node::Sums;
+use ringcached_node::testing::Sums;
+use ringcached_transport::gossip::GossipConfig;
 
 /// One-way delay between continents.
 const FAR_MS: u64 = 80;

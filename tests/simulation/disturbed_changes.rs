@@ -6,12 +6,12 @@ use crate::changing_node::NodeSet;
 use crate::checker::wander;
 use crate::protocol::Protocol;
 use crate::ring_changes::Step::{
-    ClientsWrite, Crashes, HearsOf, IsCutOff, Joins, Leaves, NetworkHeals, PartitionIsNoticed,
-    ReceivesRing, Restarts, SendsData,
+    self, ClientsWrite, Crashes, HearsOf, IsCutOff, Joins, Leaves, NetworkHeals,
+    PartitionIsNoticed, ReceivesRing, Restarts, SendsData,
 };
-use crate::ring_changes::{ALL, ClientWrite, FIRST_TWO, LAST_TWO, RingChanges, Step, TWO};
+use crate::ring_changes::{ALL, ClientWrite, FIRST_TWO, LAST_TWO, RingChanges, TWO};
 use crate::slot_views::SlotViews;
-use ringcached::cluster::CoordinatorInput;
+use ringcached_cluster::CoordinatorInput;
 
 type Distort = fn(&mut CoordinatorInput);
 

@@ -5,7 +5,7 @@ use crate::memory::Memory;
 use crate::minority::Cut;
 use crate::strangers::Incompatibility;
 use crate::world::World;
-use ringcached::cluster::RingPhase;
+use ringcached_cluster::RingPhase;
 
 /// The faults of a run; the seed draws the details.
 #[derive(Clone, Copy, Debug)]

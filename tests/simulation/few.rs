@@ -3,7 +3,7 @@
 use crate::client::{BatchResult, Client};
 use crate::run::{Plan, ask, wait_until_settled};
 use crate::world::{World, id};
-use ringcached::node::ControlEffect;
+use ringcached_node::testing::ControlEffect;
 
 const KEYS: usize = 40;
 

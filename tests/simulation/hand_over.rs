@@ -4,9 +4,9 @@
 use crate::plans::coordinator;
 use crate::run::{Plan, wait_until_settled};
 use crate::world::{World, id};
-use ringcached::cluster::{Cause, LivenessNotice, MemberEvent, RingPhase};
-use ringcached::node::HAND_OVER_MS;
-use ringcached::ring::NodeId;
+use ringcached_cluster::{Cause, LivenessNotice, MemberEvent, RingPhase};
+use ringcached_node::testing::HAND_OVER_MS;
+use ringcached_ring::NodeId;
 
 /// A node returns to the old owners once the coordinator has noticed the timeout and its message
 /// has arrived.

@@ -5,9 +5,9 @@ use crate::client::Client;
 use crate::run::{Plan, advance, ask, wait_until_settled};
 use crate::world::{World, id};
 use crate::{FIVE_BY_QUORUM, THREE};
-use ringcached::item::KEY_BYTES_MAX;
-use ringcached::net::{ConnectionHandler, Next, Output};
-use ringcached::node::{BATCH_BYTES_HIGH, REPLY_BYTES_HIGH, Session};
+use ringcached_net::{ConnectionHandler, Next, Output};
+use ringcached_node::testing::{BATCH_BYTES_HIGH, REPLY_BYTES_HIGH, Session};
+use ringcached_protocol::item::KEY_BYTES_MAX;
 
 const VALUE_BYTES: usize = 60_000;
 

@@ -2,7 +2,7 @@
 //! nodes hand over only what no other node has.
 
 use crate::world::{Delivery, World};
-use ringcached::node::HandOverScope;
+use ringcached_node::HandOverScope;
 use std::rc::Rc;
 
 /// How far a leaving node has come.

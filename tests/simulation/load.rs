@@ -1,7 +1,7 @@
 //! Draws the requests of clients from the seed.
 
 use crate::words::{Command, Form, Request};
-use ringcached::lab::Random;
+use ringcached_random::Random;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Keys that all clients write.

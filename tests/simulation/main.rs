@@ -51,8 +51,8 @@ mod world;
 use faults::{Faults, Kind};
 use history::History;
 use minority::Cut;
-use ringcached::cluster::ReadFrom;
-use ringcached::node::WriteAck;
+use ringcached_cluster::ReadFrom;
+use ringcached_node::WriteAck;
 use run::{Plan, run};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 

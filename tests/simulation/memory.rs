@@ -1,12 +1,12 @@
 //! The content of a node's store, kept over a restart as in a warm file.
 
 use crate::world::World;
-use ringcached::cluster::NodeState;
-use ringcached::item::{
+use ringcached_cluster::NodeState;
+use ringcached_protocol::item::{
     Expiry, HashedKey, Key, RecacheState, ReplicatedBody, ReplicatedItem, Timestamp, Version,
 };
 
-use ringcached::store::{FullWalk, Store};
+use ringcached_store::{FullWalk, Store};
 
 /// The content of a node's store.
 #[derive(Default)]

@@ -4,7 +4,7 @@
 use crate::client::Client;
 use crate::run::{Plan, advance, ask, wait_until_settled};
 use crate::world::World;
-use ringcached::net::gossip::GossipConfig;
+use ringcached_transport::gossip::GossipConfig;
 
 /// How the minority is cut off.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -5,10 +5,10 @@ use crate::digests;
 use crate::plans::coordinator;
 use crate::run::{Plan, ask, wait_until_settled};
 use crate::world::{World, id};
-use ringcached::cluster::RingPhase;
-use ringcached::item::{HashedKey, Key};
-use ringcached::net::peers::PEER_IDLE_MS;
-use ringcached::ring::NodeId;
+use ringcached_cluster::RingPhase;
+use ringcached_protocol::item::{HashedKey, Key};
+use ringcached_ring::NodeId;
+use ringcached_transport::peers::PEER_IDLE_MS;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 

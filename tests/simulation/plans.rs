@@ -3,9 +3,9 @@
 use crate::client::Client;
 use crate::run::{Plan, advance, ask, wait_until_settled};
 use crate::world::{World, id};
-use ringcached::cluster::{BuiltRings, PlanFlaw, RingPhase};
-use ringcached::node::{ControlEffect, PHASE_WAIT_LOG_MS};
-use ringcached::ring::NodeId;
+use ringcached_cluster::{BuiltRings, PlanFlaw, RingPhase};
+use ringcached_node::testing::{ControlEffect, PHASE_WAIT_LOG_MS};
+use ringcached_ring::NodeId;
 
 const KEYS: usize = 50;
 

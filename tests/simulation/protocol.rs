@@ -5,7 +5,7 @@ use crate::changing_node::{
     ChangingNode, Health, Life, NODES, NodeSet, bit, has, id, index, others, set_of,
 };
 use crate::slot_views::{SlotSet, SlotView, SlotViews};
-use ringcached::cluster::{
+use ringcached_cluster::{
     CoordinatorInput, NodeState, PendingStep, PhaseCondition, RingAnswer, RingPhase, RingState,
 };
 use std::rc::Rc;

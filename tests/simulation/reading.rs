@@ -4,12 +4,12 @@ use crate::client::{BatchResult, Client};
 use crate::run::{Plan, advance, ask, wait_until_settled};
 use crate::world::{World, id};
 use crate::{FIVE, FIVE_BY_NEAREST, FIVE_BY_QUORUM};
-use ringcached::item::{
+use ringcached_net::{ConnectionHandler, Output};
+use ringcached_node::testing::BATCH_BYTES_HIGH;
+use ringcached_protocol::item::{
     Expiry, HashedKey, Key, RecacheState, ReplicatedBody, ReplicatedItem, Timestamp, Version,
 };
-use ringcached::net::{ConnectionHandler, Output};
-use ringcached::node::BATCH_BYTES_HIGH;
-use ringcached::wire::{ClientProtocol, Execute, ExecuteAs, Message, Reply, Request, StaleCopy};
+use ringcached_wire::{ClientProtocol, Execute, ExecuteAs, Message, Reply, Request, StaleCopy};
 use std::sync::Arc;
 
 fn world(plan: &Plan) -> World {
@@ -33,7 +33,7 @@ fn unsent(world: &World, node: usize) -> usize {
 }
 
 /// The sum of a counter over all nodes.
-fn count(world: &World, what: impl Fn(&ringcached::node::Sums) -> u64) -> u64 {
+fn count(world: &World, what: impl Fn(&ringcached_node::testing::Sums) -> u64) -> u64 {
     let up = world.nodes.iter().filter_map(|node| node.up.as_ref());
     up.map(|up| what(&up.shared.sums())).sum()
 }

@@ -1,7 +1,7 @@
 //! A model of ring changes, checked in every state that it can reach.
 //!
 //! The coordinator and the other nodes decide by the functions of the program, in
-//! `ringcached::cluster`. Around them is the simplest environment that keeps its promises. Node
+//! `ringcached_cluster`. Around them is the simplest environment that keeps its promises. Node
 //! infos, rings and data may take any time, and troubles may happen at every step. A node is
 //! declared down only after its leases have ended, which takes longer than news of a new node. A
 //! request ends at once.
@@ -13,8 +13,8 @@ use crate::changing_node::{
 use crate::checker::{Model, visit_all};
 use crate::protocol::Protocol;
 use crate::slot_views::{SlotSet, SlotViews};
-use ringcached::cluster::{CoordinatorInput, NodeState, RingPhase, RingState};
-use ringcached::ring::Node;
+use ringcached_cluster::{CoordinatorInput, NodeState, RingPhase, RingState};
+use ringcached_ring::Node;
 use std::cmp::Ordering;
 use std::fmt::Write;
 use std::rc::Rc;

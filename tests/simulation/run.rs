@@ -6,8 +6,8 @@ use crate::history::{Batch, History};
 use crate::load::Load;
 use crate::words::Request;
 use crate::world::World;
-use ringcached::cluster::ReadFrom;
-use ringcached::node::WriteAck;
+use ringcached_cluster::ReadFrom;
+use ringcached_node::WriteAck;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The parameters of a run.

@@ -1,8 +1,8 @@
 //! What each node of the model does for its slots, by the views that the program builds.
 
 use crate::changing_node::{ChangingNode, Health, NODES, NodeSet, id, ring_node, set_of};
-use ringcached::cluster::{AppliedRings, ClusterView, Participant, RingState, RingTables};
-use ringcached::ring::{KeyHash, Layout, Node, NodeId, Ring};
+use ringcached_cluster::{AppliedRings, ClusterView, Participant, RingState, RingTables};
+use ringcached_ring::{KeyHash, Layout, Node, NodeId, Ring};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, HashMap};
 use std::rc::Rc;

@@ -6,9 +6,9 @@ use crate::client::Client;
 use crate::run::{Plan, advance, ask, wait_until_settled};
 use crate::world::{Delivery, World, id};
 use crate::{FIVE, FIVE_BY_NEAREST, FIVE_BY_QUORUM, THREE};
-use ringcached::cluster::{NodeState, ReadFrom};
-use ringcached::net::gossip::GossipConfig;
-use ringcached::net::{ConnectionHandler, Next, Output};
+use ringcached_cluster::{NodeState, ReadFrom};
+use ringcached_net::{ConnectionHandler, Next, Output};
+use ringcached_transport::gossip::GossipConfig;
 use std::task::Waker;
 
 fn world(plan: &Plan, gossip: GossipConfig) -> World {
@@ -32,7 +32,7 @@ fn said_of_all(keys: &[String], said: impl Fn(&String) -> String) -> String {
 /// Whether node 0 considers another node live.
 fn is_live(world: &World, node: usize) -> bool {
     let members = world.nodes[0].up.as_ref().unwrap().controller.members();
-    members.find(id(node)).is_some_and(ringcached::cluster::Member::is_live)
+    members.find(id(node)).is_some_and(ringcached_cluster::Member::is_live)
 }
 
 /// Ends all links of a node in the next millisecond.

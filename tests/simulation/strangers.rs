@@ -3,9 +3,8 @@
 //! Nodes with another secret are not simulated: their packets are ignored, as if they sent nothing.
 
 use crate::world::{Node, World, id};
-use ringcached::cluster;
-use ringcached::ring::Layout;
-use ringcached::wire::NodeGeneration;
+use ringcached_ring::Layout;
+use ringcached_wire::NodeGeneration;
 
 /// Why a node cannot take part.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,7 +71,7 @@ impl World {
                 let instance =
                     NodeGeneration { node: id(peer), generation: self.nodes[peer].generation };
                 let up = self.nodes[at].up.as_mut().unwrap();
-                let why = cluster::Incompatibility::Layout;
+                let why = ringcached_cluster::Incompatibility::Layout;
                 up.controller.handle_incompatible(instance, why).unwrap();
                 self.process_effects(at);
             }

@@ -4,7 +4,7 @@ use crate::breaker::key_of;
 use crate::client::Client;
 use crate::run::{Plan, ask, wait_until_settled};
 use crate::world::{World, id};
-use ringcached::cluster::MemberEvent;
+use ringcached_cluster::MemberEvent;
 
 /// Whether `node` counts `other` among the nodes that take copies.
 fn counts(world: &World, node: usize, other: usize) -> bool {

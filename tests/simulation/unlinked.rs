@@ -5,8 +5,8 @@ use crate::breaker::key_of;
 use crate::client::{BatchResult, Client};
 use crate::run::{Plan, advance, ask, wait_until_settled};
 use crate::world::{World, id};
-use ringcached::cluster::NodeState;
-use ringcached::net::peers::PEER_IDLE_MS;
+use ringcached_cluster::NodeState;
+use ringcached_transport::peers::PEER_IDLE_MS;
 use std::collections::BTreeSet;
 
 /// How long until a missing link counts, including the idle timeout of the last one: twice the time

@@ -6,20 +6,20 @@ use crate::memory::Memory;
 use crate::plans::spoil_plan;
 use crate::run::Plan;
 use crate::strangers::Incompatibility;
-use ringcached::cluster::{
+use ringcached_cluster::{
     BuiltRings, ClusterView, NodeInfo, NodeState, ReadFrom, RingPhase, Seeds,
 };
-use ringcached::item::{Timestamp, Version};
-use ringcached::lab::Random;
-use ringcached::net::gossip::{Agent, ClusterTime, GossipConfig};
-use ringcached::net::peers::{Link, PEER_IDLE_MS};
-use ringcached::node::{
-    ControlEffect, Controller, ControllerConfig, Session, Settings, Shared, SharedView,
-    SlotTransfer, WriteAck,
+use ringcached_node::testing::{
+    ControlEffect, Controller, ControllerConfig, Session, Shared, SharedView, SlotTransfer,
 };
-use ringcached::ring::{Layout, NodeId, Ring};
-use ringcached::store::{Store, StoreConfig};
-use ringcached::wire::{Frames, NodeGeneration};
+use ringcached_node::{Settings, WriteAck};
+use ringcached_protocol::item::{Timestamp, Version};
+use ringcached_random::Random;
+use ringcached_ring::{Layout, NodeId, Ring};
+use ringcached_store::{Store, StoreConfig};
+use ringcached_transport::gossip::{Agent, ClusterTime, GossipConfig};
+use ringcached_transport::peers::{Link, PEER_IDLE_MS};
+use ringcached_wire::{Frames, NodeGeneration};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 use std::net::SocketAddr;

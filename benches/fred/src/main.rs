@@ -9,14 +9,14 @@
 use bytes::Bytes;
 use fred::prelude::{Builder, ClientLike, Config, KeysInterface, ServerConfig};
 use futures_util::future::try_join_all;
-use ringcached::client::Client;
+use ringcached_client::Client;
 use std::collections::BTreeSet;
 use std::error::Error;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command, Stdio, self};
 use std::time::{Duration, Instant};
-use std::{env, fs, process};
+use std::{env, fs};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 

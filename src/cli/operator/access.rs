@@ -1,10 +1,10 @@
 //! Options for TLS and a login, for the commands that connect to a node as a client.
 
-use crate::cli::CliError;
-use crate::client::{Client, ClientBuilder};
-use crate::net::{self, ClientFiles};
-use crate::node::CREDENTIALS_BYTES_MAX;
 use clap::Args;
+use ringcached_client::{Client, ClientBuilder};
+use ringcached_node::CREDENTIALS_BYTES_MAX;
+use ringcached_terminal::CliError;
+use ringcached_transport::ClientFiles;
 use std::env;
 use std::fs::File;
 use std::io::Read;
@@ -98,7 +98,10 @@ impl Access {
 fn password_of(path: &Path) -> Result<String, CliError> {
     let wrong = |why: String| CliError::usage(format!("--password-file {}: {why}", path.display()));
     let file = File::open(path).map_err(|why| wrong(why.to_string()))?;
-    if net::is_public(path, &file.metadata().map_err(|why| wrong(why.to_string()))?) {
+    if ringcached_transport::is_public(
+        path,
+        &file.metadata().map_err(|why| wrong(why.to_string()))?,
+    ) {
         return Err(wrong("everyone on this machine can read it: chmod o-r it".to_owned()));
     }
     let mut text = String::new();

@@ -1,8 +1,8 @@
 //! `hotkeys` and `slowlog`: keys and requests that stand out in the whole cluster.
 
 use super::{Operator, ReportArgs, tables};
-use crate::cli::{CliError, Exit, output};
 use clap::{Args, ValueEnum};
+use ringcached_terminal::{CliError, Exit, output};
 use serde_json::json;
 
 /// The options of `hotkeys`.

@@ -1,10 +1,11 @@
 //! Finds the admin port of a node by its client port.
 
 use super::http;
-use crate::admin::ADMIN_PORT;
-use crate::cli::{CliError, Exit, reach};
-use crate::node::PORTS_TRIED;
+use crate::reach;
 use axum::http::Method;
+use ringcached_admin::ADMIN_PORT;
+use ringcached_node::PORTS_TRIED;
+use ringcached_terminal::{CliError, Exit};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::time::Duration;
 
@@ -40,7 +41,7 @@ pub(super) fn admin_port(address: String) -> Result<String, CliError> {
 pub(super) fn is_admin_port(address: &str) -> Result<bool, CliError> {
     http::answers_at(address).map_err(|error| {
         let is_default = address == format!("127.0.0.1:{ADMIN_PORT}");
-        let is_down = is_default && error.exit == Exit::CannotConnect;
+        let is_down = is_default && error.exit() == Exit::CannotConnect;
         match is_down.then(|| neighbour(ADMIN_PORT)).flatten() {
             Some(other) => {
                 error.reworded(format_args!("{error}. Another node answers: add --admin {other}"))

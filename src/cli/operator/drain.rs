@@ -2,10 +2,10 @@
 
 use super::rebalance::paused_nodes;
 use super::{AdminArgs, Operator, name};
-use crate::cli::progress::ProgressDisplay;
-use crate::cli::{CliError, Exit, output, units};
-use crate::report::ClusterReport;
 use clap::Args;
+use ringcached_report::ClusterReport;
+use ringcached_terminal::progress::ProgressDisplay;
+use ringcached_terminal::{CliError, Exit, output, units};
 use serde::Deserialize;
 use std::net::{TcpStream, ToSocketAddrs};
 use std::sync::mpsc::{Receiver, channel};
@@ -131,11 +131,11 @@ fn wait_for_outcome(
         let path = format!("/v1/drain?wait_ms={}", POLL_MS.min(left_ms));
         let poll = || operator.get(&path);
         // A single lost answer is retried; a second failure in a row is unlikely to be an accident.
-        let response = poll().or_else(|error| match error.exit {
+        let response = poll().or_else(|error| match error.exit() {
             Exit::TimedOut => Err(error),
             _ => poll(),
         });
-        latest = response.map_err(|error| match error.exit {
+        latest = response.map_err(|error| match error.exit() {
             Exit::TimedOut => error,
             // The node answered before, so it has ended.
             _ if wait_until_stopped(&operator.address, Instant::now() + STOP_TIMEOUT) => {

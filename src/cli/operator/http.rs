@@ -1,9 +1,10 @@
 //! Sends one request to an admin port and reads the answer. The code is blocking: such a small
 //! client needs no runtime.
 
-use crate::admin::ADMIN_REQUEST_MS;
-use crate::cli::{CliError, Exit, reach};
+use crate::reach;
 use axum::http::Method;
+use ringcached_admin::ADMIN_REQUEST_MS;
+use ringcached_terminal::{CliError, Exit};
 use std::io::{self, Read, Write};
 use std::time::Duration;
 
@@ -55,7 +56,7 @@ pub(super) fn answers_at(address: &str) -> Result<bool, CliError> {
     match answer.and_then(|()| stream.read_exact(&mut begin)) {
         Ok(()) => Ok(&begin == b"HTTP/"),
         Err(error) => match reach::failed(address, &error) {
-            timeout if timeout.exit == Exit::TimedOut => Err(timeout),
+            timeout if timeout.exit() == Exit::TimedOut => Err(timeout),
             // Other servers close the connection.
             _ => Ok(false),
         },

@@ -2,10 +2,10 @@
 
 use super::access::Access;
 use super::{AdminArgs, Operator, discovery};
-use crate::cli::{CliError, Exit, output, units};
-use crate::client::{Client, ClientBuilder, ClientError};
-use crate::wire::FRAME_BYTES_MAX;
 use clap::Args;
+use ringcached_client::{Client, ClientBuilder, ClientError, ErrorReplyKind};
+use ringcached_terminal::{CliError, Exit, output, units};
+use ringcached_wire::FRAME_BYTES_MAX;
 use std::ffi::OsString;
 use std::io::{self, IsTerminal, Read};
 use std::time::Duration;
@@ -169,11 +169,12 @@ fn explained(address: &str, why: ClientError) -> CliError {
     match why {
         ClientError::InvalidKey => CliError::usage(why),
         ClientError::TimedOut => CliError::timed_out(format!("{address} does not answer")),
-        ClientError::Tls(why) if why.ends_with("only TLS") => {
-            CliError::failed(format!("{address} uses TLS: add --tls"))
-        }
-        ClientError::Refused(why) if why.ends_with("unauthenticated") => {
+        ClientError::TlsRequired => CliError::failed(format!("{address} uses TLS: add --tls")),
+        ClientError::Refused(reply) if reply.kind() == ErrorReplyKind::Unauthenticated => {
             CliError::failed(format!("{address} requires a login: add --user"))
+        }
+        ClientError::Unreachable { address, cause } => {
+            CliError::cannot_connect(format!("{address}: {cause}"))
         }
         ClientError::Disconnected(why) => CliError::cannot_connect(why),
         why => CliError::failed(format!("{address}: {why}")),

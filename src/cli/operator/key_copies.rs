@@ -1,15 +1,15 @@
 //! `ring owner` without a described cluster: the copies of keys in a running one.
 
 use super::{AdminArgs, Operator};
-use crate::cli::numbers::{binary_bytes, seconds, thousands};
-use crate::cli::output::{self, Cell, Format, TableBuilder, TextTable};
-use crate::cli::{CliError, Exit};
-use crate::item::{UriEncoded, readable_key};
-use crate::report::{CopyReport, KeyReport};
+use ringcached_protocol::item::{UriEncoded, readable_key};
+use ringcached_report::{CopyReport, KeyReport};
+use ringcached_terminal::numbers::{binary_bytes, seconds, thousands};
+use ringcached_terminal::output::{self, Cell, Format, TableBuilder, TextTable};
+use ringcached_terminal::{CliError, Exit};
 use serde_json::json;
 
 /// Shows all copies of each key. Copies with different versions are pointed out.
-pub(in crate::cli) fn show_copies(
+pub(crate) fn show_copies(
     args: &AdminArgs,
     keys: &[Vec<u8>],
     format: Format,
@@ -68,7 +68,7 @@ fn differ(copies: &[CopyReport]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::report::ItemReport;
+    use ringcached_report::ItemReport;
 
     #[test]
     fn only_copies_that_answered_can_differ() {

@@ -1,9 +1,9 @@
 //! `lock` and `lead`: run a command while holding a lock of the cluster.
 
 use super::items::ClientArgs;
-use crate::cli::{CliError, Exit, output, units};
-use crate::client::{Client, Lock};
 use clap::Args;
+use ringcached_client::{Client, Lock};
+use ringcached_terminal::{CliError, Exit, output, units};
 use rustix::io::Errno;
 use rustix::process::{
     Pid, Signal, WaitOptions, getppid, kill_process, kill_process_group, test_kill_process_group,
@@ -106,7 +106,7 @@ fn run(args: &LockArgs, again: bool) -> Result<Exit, CliError> {
                 )),
                 Err(why) => why,
             };
-            if !again || stopped.exit == Exit::Usage {
+            if !again || stopped.exit() == Exit::Usage {
                 return Err(stopped);
             }
             output::note(format_args!("{stopped}; trying to get it again"));
@@ -127,7 +127,7 @@ fn run(args: &LockArgs, again: bool) -> Result<Exit, CliError> {
 async fn connect(args: &LockArgs, again: bool) -> Result<Client, CliError> {
     loop {
         match args.client.client_for_locks().await {
-            Err(why) if again && matches!(why.exit, Exit::CannotConnect | Exit::TimedOut) => {
+            Err(why) if again && matches!(why.exit(), Exit::CannotConnect | Exit::TimedOut) => {
                 output::note(format_args!("{why}; trying again"));
                 sleep(RETRY_PAUSE).await;
             }

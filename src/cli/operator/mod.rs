@@ -29,13 +29,14 @@ pub(super) use status::{STATUS_EXIT_CODES, members, status};
 pub(super) use token::{TokenArgs, admin_token};
 pub(super) use watch::{WatchArgs, watch};
 
-use super::output::{self, Format};
-use super::{CliError, serve};
-use crate::admin::{ADMIN_PORT, Token};
-use crate::report::{ClusterReport, MemberReport};
+use super::serve;
 use axum::http::Method;
 use clap::Args;
 use http::AdminResponse;
+use ringcached_admin::{ADMIN_PORT, Token};
+use ringcached_report::{ClusterReport, MemberReport};
+use ringcached_terminal::CliError;
+use ringcached_terminal::output::{self, Format};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use std::env;

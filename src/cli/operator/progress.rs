@@ -4,9 +4,9 @@ use super::Operator;
 use super::rebalance::{
     SilentMember, note_silent, paused_nodes, phase, request_progress, silent_members, state,
 };
-use crate::cli::progress::ProgressDisplay;
-use crate::cli::{CliError, Exit, numbers, output};
-use crate::report::{RingReport, TransferReport};
+use ringcached_report::{RingReport, TransferReport};
+use ringcached_terminal::progress::ProgressDisplay;
+use ringcached_terminal::{CliError, Exit, numbers, output};
 use std::collections::BTreeMap;
 use std::thread;
 use std::time::Duration;

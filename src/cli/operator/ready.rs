@@ -2,8 +2,8 @@
 
 use super::http::{self, AdminResponse};
 use super::{AdminArgs, Operator};
-use crate::cli::{CliError, Exit, output};
 use axum::http::Method;
+use ringcached_terminal::{CliError, Exit, output};
 use serde::Deserialize;
 
 /// The body of the answer while the node does not serve.

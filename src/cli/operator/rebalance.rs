@@ -2,11 +2,11 @@
 
 use super::progress::watch_progress;
 use super::{Operator, ReportArgs, name};
-use crate::cli::numbers::{binary_bytes, percent, seconds, thousands};
-use crate::cli::output::{self, Format, TableBuilder, TextTable};
-use crate::cli::{CliError, Exit};
-use crate::report::{ClusterReport, MemberReport, RingReport};
 use clap::{Args, Subcommand};
+use ringcached_report::{ClusterReport, MemberReport, RingReport};
+use ringcached_terminal::numbers::{binary_bytes, percent, seconds, thousands};
+use ringcached_terminal::output::{self, Format, TableBuilder, TextTable};
+use ringcached_terminal::{CliError, Exit};
 use serde::{Deserialize, Serialize};
 use std::thread;
 

@@ -1,9 +1,9 @@
 //! `reload`: makes a node read its options and secrets again.
 
 use super::{AdminArgs, Operator};
-use crate::cli::{CliError, Exit, output};
-use crate::report::ReloadReport;
 use clap::Args;
+use ringcached_report::ReloadReport;
+use ringcached_terminal::{CliError, Exit, output};
 
 /// The options of `reload`.
 #[derive(Clone, Debug, Args)]

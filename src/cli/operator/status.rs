@@ -1,14 +1,14 @@
 //! `status` and `members`: the health of a cluster and its nodes.
 
 use super::{Operator, ReportArgs, tables};
-use crate::cli::output::{self, Format};
-use crate::cli::{CliError, Exit, numbers};
-use crate::report::{ClusterReport, Health, Problem, Severity};
 use axum::http::Method;
+use ringcached_report::{ClusterReport, Health, Problem, Severity};
+use ringcached_terminal::output::{self, Format};
+use ringcached_terminal::{CliError, Exit, numbers};
 use std::io::{self, Write};
 
 /// The exit codes of `status`, for its help.
-pub(in crate::cli) const STATUS_EXIT_CODES: &str = "\
+pub(crate) const STATUS_EXIT_CODES: &str = "\
 Exit codes: 0 healthy, 5 rebalancing, 6 degraded, 7 critical, 1 failed, 2 the command line or a \
 file is wrong, 3 cannot connect, 4 timed out.";
 
@@ -45,7 +45,7 @@ fn show(
 }
 
 /// Writes the verdict, the problems and the members for people.
-pub(in crate::cli) fn write_status(
+pub(crate) fn write_status(
     out: &mut dyn Write,
     report: &ClusterReport,
     format: Format,
@@ -58,7 +58,7 @@ pub(in crate::cli) fn write_status(
 }
 
 /// The health in capitals.
-pub(in crate::cli) fn verdict(health: Health) -> &'static str {
+pub(crate) fn verdict(health: Health) -> &'static str {
     match health {
         Health::Healthy => "HEALTHY",
         Health::Rebalancing => "REBALANCING",
@@ -68,7 +68,7 @@ pub(in crate::cli) fn verdict(health: Health) -> &'static str {
 }
 
 /// The cluster's name, size and settings in one line.
-pub(in crate::cli) fn summary(report: &ClusterReport) -> String {
+pub(crate) fn summary(report: &ClusterReport) -> String {
     let members = numbers::counted(report.members.len().max(1), "member");
     let ClusterReport { copies, write_ack, .. } = report;
     match &report.cluster {
@@ -81,7 +81,7 @@ pub(in crate::cli) fn summary(report: &ClusterReport) -> String {
 }
 
 /// A problem in one line, which begins with its severity.
-pub(in crate::cli) fn describe(problem: &Problem) -> String {
+pub(crate) fn describe(problem: &Problem) -> String {
     let severity = match problem.severity {
         Severity::Notice => "notice",
         Severity::Warning => "warning",

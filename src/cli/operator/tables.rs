@@ -1,17 +1,17 @@
 //! The tables of a cluster's report, for all commands that show them.
 
 use super::name;
-use crate::cli::numbers::{
-    binary_bytes, date_and_time, latency, part_of_bytes, percent, rounded, seconds, thousands,
-};
-use crate::cli::output::{self, Cell, TableBuilder, TextTable};
-use crate::report::{
+use ringcached_report::{
     ClusterReport, Event, EventLevel, HotKey, KeyPrefix, LargeKey, MemberReport, Misses,
     SlowRequest, Traffic,
 };
+use ringcached_terminal::numbers::{
+    binary_bytes, date_and_time, latency, part_of_bytes, percent, rounded, seconds, thousands,
+};
+use ringcached_terminal::output::{self, Cell, TableBuilder, TextTable};
 
 /// The members with their state, load and latency. A star marks the node that sent the report.
-pub(in crate::cli) fn members(report: &ClusterReport) -> TextTable {
+pub(crate) fn members(report: &ClusterReport) -> TextTable {
     let known = |text: &Option<String>| text.clone().filter(|text| !text.is_empty());
     let load = |it: &MemberReport| it.report.as_ref().map(|node| node.traffic);
     let uptime_s = |it: &MemberReport| Some(it.report.as_ref()?.uptime_s as f64);
@@ -62,12 +62,12 @@ fn memory(member: &MemberReport) -> Cell {
 }
 
 /// The part of the reads that found an item. None without reads.
-pub(in crate::cli) fn hit_ratio(traffic: &Traffic) -> Option<f64> {
+pub(crate) fn hit_ratio(traffic: &Traffic) -> Option<f64> {
     (traffic.reads_per_s > 0.0).then(|| traffic.hits_per_s / traffic.reads_per_s)
 }
 
 /// Keys with their requests and traffic.
-pub(in crate::cli) fn hot_keys(keys: &[HotKey]) -> TextTable {
+pub(crate) fn hot_keys(keys: &[HotKey]) -> TextTable {
     let mut table = TableBuilder::new(keys);
     table.numbers("requests_per_s", |it| it.requests_per_s, rounded).headed("REQUESTS/S");
     let bytes_per_s = |it: &HotKey| it.bytes_per_s.round() as u64;
@@ -85,7 +85,7 @@ pub(super) fn large_keys(keys: &[LargeKey]) -> TextTable {
 }
 
 /// Key prefixes with their reads and hit ratios.
-pub(in crate::cli) fn prefixes(prefixes: &[KeyPrefix]) -> TextTable {
+pub(crate) fn prefixes(prefixes: &[KeyPrefix]) -> TextTable {
     let hit_ratio = |it: &KeyPrefix| (it.reads_per_s > 0.0).then(|| it.hits_per_s / it.reads_per_s);
     let mut table = TableBuilder::new(prefixes);
     table.numbers("reads_per_s", |it| it.reads_per_s, rounded).headed("READS/S");
@@ -95,7 +95,7 @@ pub(in crate::cli) fn prefixes(prefixes: &[KeyPrefix]) -> TextTable {
 }
 
 /// Slow requests with the time that each part took.
-pub(in crate::cli) fn slow_requests(requests: &[SlowRequest]) -> TextTable {
+pub(crate) fn slow_requests(requests: &[SlowRequest]) -> TextTable {
     let mut table = TableBuilder::new(requests);
     table.words("time", |it| date_and_time(it.time_ms));
     table.words("node", |it| it.node.clone());
@@ -133,7 +133,7 @@ fn longest_part(request: &SlowRequest) -> String {
 }
 
 /// Why reads found nothing.
-pub(in crate::cli) fn misses(misses: &Misses) -> TextTable {
+pub(crate) fn misses(misses: &Misses) -> TextTable {
     let reasons = [
         (misses.absent_per_s, "absent", "never written, deleted, or gone for long"),
         (misses.expired_per_s, "expired", "the time to live was over"),
@@ -152,7 +152,7 @@ pub(in crate::cli) fn misses(misses: &Misses) -> TextTable {
 }
 
 /// Events with their time, level and node.
-pub(in crate::cli) fn events(events: &[Event]) -> TextTable {
+pub(crate) fn events(events: &[Event]) -> TextTable {
     let mut table = TableBuilder::new(events);
     table.words("time", |it| date_and_time(it.time_ms));
     table.words("level", |it| level_name(it.level).to_owned());
@@ -173,8 +173,8 @@ pub(super) fn level_name(level: EventLevel) -> &'static str {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::output::Format;
-    use crate::report::{MemoryReport, NodeReport};
+    use ringcached_report::{MemoryReport, NodeReport};
+    use ringcached_terminal::output::Format;
 
     fn member(node_id: &str, health: &str, phase: &str, copies_share: f64) -> MemberReport {
         MemberReport {

@@ -1,9 +1,10 @@
 //! `admin-token`: prints the token that other HTTP clients, such as `curl`, need for the admin
 //! port.
 
-use crate::admin::Token;
-use crate::cli::{CliError, Exit, output, serve};
+use crate::serve;
 use clap::Args;
+use ringcached_admin::Token;
+use ringcached_terminal::{CliError, Exit, output};
 use std::path::PathBuf;
 
 /// The cluster whose token to print. This works without a running node.

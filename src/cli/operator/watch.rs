@@ -2,9 +2,9 @@
 
 use super::tables::level_name;
 use super::{AdminArgs, Operator};
-use crate::cli::{CliError, Exit, numbers, output};
-use crate::report::{Event, EventLevel, SeenEvents};
 use clap::{Args, ValueEnum};
+use ringcached_report::{Event, EventLevel, SeenEvents};
+use ringcached_terminal::{CliError, Exit, numbers, output};
 use std::io::{self, Write};
 use std::thread;
 use std::time::Duration;

@@ -2,9 +2,9 @@
 //! computes what they move.
 
 use super::cluster::{Cluster, NamedNode};
-use crate::cli::CliError;
-use crate::ring::Layout;
 use clap::Args;
+use ringcached_ring::Layout;
+use ringcached_terminal::CliError;
 use std::collections::BTreeSet;
 use std::str::FromStr;
 

@@ -3,9 +3,10 @@
 pub(crate) use super::cluster_file::NamedNode;
 
 use super::cluster_file::Description;
-use crate::cli::{CliError, output, units};
-use crate::ring::{Bound, Layout, Load, NODES_MAX, Node, Ring, WEIGHT_MAX};
 use clap::{ArgGroup, Args};
+use ringcached_ring::analysis::Load;
+use ringcached_ring::{Bound, Layout, NODES_MAX, Node, Ring, WEIGHT_MAX};
+use ringcached_terminal::{CliError, output, units};
 use serde::Serialize;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -240,8 +241,8 @@ fn shortened(names: &[&str]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ring::NodeId;
     use clap::{CommandFactory, Parser};
+    use ringcached_ring::NodeId;
 
     #[derive(Debug, Parser)]
     struct Line {

@@ -2,8 +2,8 @@
 //!
 //! `Cluster` and the ring check whether the description makes sense.
 
-use crate::cli::{CliError, units};
-use crate::ring::{Bound, Node, NodeId, ZoneId};
+use ringcached_ring::{Bound, Node, NodeId, ZoneId};
+use ringcached_terminal::{CliError, units};
 use serde::{Deserialize, Deserializer, de};
 use std::ffi::OsStr;
 use std::fs::File;

@@ -2,10 +2,10 @@
 //! as a ring can have a million of them.
 
 use super::cluster::{Cluster, Constants, NamedNode, PlannedClusterArgs};
-use crate::cli::output::{self, Format};
-use crate::cli::{CliError, Exit};
-use crate::ring::Ring;
 use clap::Args;
+use ringcached_ring::Ring;
+use ringcached_terminal::output::{self, Format};
+use ringcached_terminal::{CliError, Exit};
 use serde::{Serialize, Serializer};
 use std::borrow::Cow;
 use std::io::{self, Write};

@@ -1,25 +1,18 @@
 //! `ring`: answers questions about the hash ring of a described cluster. Everything is computed
 //! locally; no cluster has to run. Only `ring owner` can also ask a running cluster.
 
-#[cfg(feature = "lab")]
-mod bench;
 mod change;
 pub(super) mod cluster;
 mod cluster_file;
 mod export;
 mod owner;
-#[cfg(feature = "lab")]
-mod pictures;
 mod plan;
-#[cfg(feature = "lab")]
-mod scale;
-#[cfg(feature = "lab")]
-mod scale_pictures;
 mod show;
 
-use super::output::Format;
-use super::{CliError, Exit};
+use crate::moved::{MovedArgs, to_bench_program};
 use clap::{Args, Subcommand};
+use ringcached_terminal::output::Format;
+use ringcached_terminal::{CliError, Exit};
 
 #[derive(Debug, Args)]
 pub(crate) struct RingArgs {
@@ -40,12 +33,10 @@ enum RingCommand {
     Plan(plan::PlanArgs),
     /// Write the owners of every slot
     Export(export::ExportArgs),
-    /// Measure the ring, and compare it with other placement algorithms
-    #[cfg(feature = "lab")]
-    Bench(bench::RingBenchArgs),
-    /// Simulate failures and restarts in clusters of thousands of nodes
-    #[cfg(feature = "lab")]
-    Scale(scale::ScaleArgs),
+    #[command(hide = true)]
+    Bench(MovedArgs),
+    #[command(hide = true)]
+    Scale(MovedArgs),
 }
 
 pub(crate) fn run(args: &RingArgs) -> Result<Exit, CliError> {
@@ -55,9 +46,7 @@ pub(crate) fn run(args: &RingArgs) -> Result<Exit, CliError> {
         RingCommand::Owner(args) => owner::run(args, output),
         RingCommand::Plan(args) => plan::run(args, output),
         RingCommand::Export(args) => export::run(args, output),
-        #[cfg(feature = "lab")]
-        RingCommand::Bench(args) => bench::run(args, output),
-        #[cfg(feature = "lab")]
-        RingCommand::Scale(args) => scale::run(args, output),
+        RingCommand::Bench(_) => Err(to_bench_program("ring bench", "ring")),
+        RingCommand::Scale(_) => Err(to_bench_program("ring scale", "scale")),
     }
 }

@@ -2,14 +2,14 @@
 //! one.
 
 use super::cluster::{Cluster, NamedNode, PlannedClusterArgs};
-use crate::cli::numbers::{percent, thousands};
-use crate::cli::operator::{AdminArgs, show_copies};
-use crate::cli::output::{self, Format, TableBuilder, TextTable};
-use crate::cli::{CliError, Exit};
-use crate::item::KEY_BYTES_MAX;
-use crate::ring::{KeyHash, Ring};
+use crate::operator::{AdminArgs, show_copies};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use clap::Args;
+use ringcached_protocol::item::KEY_BYTES_MAX;
+use ringcached_ring::{KeyHash, Ring};
+use ringcached_terminal::numbers::{percent, thousands};
+use ringcached_terminal::output::{self, Format, TableBuilder, TextTable};
+use ringcached_terminal::{CliError, Exit};
 use serde::Serialize;
 use std::ffi::{OsStr, OsString};
 use std::io::{self, Write};

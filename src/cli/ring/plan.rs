@@ -3,13 +3,14 @@
 
 use super::change::ChangeArgs;
 use super::cluster::{Cluster, Constants, NamedNode, PlannedClusterArgs};
-use crate::cli::check::{self, Check};
-use crate::cli::numbers::{binary_bytes, percent, rounded, thousands, thousandths};
-use crate::cli::output::{self, Format, TableBuilder, TextTable};
-use crate::cli::{CliError, Exit, units};
-use crate::cluster::{self, PlanFlaw, SlotSource};
-use crate::ring::{Balance, Load, Move, Moved, Movement, NodeId, Ring};
 use clap::{ArgGroup, Args};
+use ringcached_cluster::{PlanFlaw, SlotSource};
+use ringcached_ring::analysis::{Balance, Load, Moved, Movement};
+use ringcached_ring::{Move, NodeId, Ring};
+use ringcached_terminal::check::{self, Check};
+use ringcached_terminal::numbers::{binary_bytes, percent, rounded, thousands, thousandths};
+use ringcached_terminal::output::{self, Format, TableBuilder, TextTable};
+use ringcached_terminal::{CliError, Exit, units};
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -328,7 +329,7 @@ fn moves(before: &Ring, after: &Ring) -> Result<Vec<Move>, PlanFlaw> {
         None => SlotSource::CompleteButLeaving,
         Some(_) => SlotSource::Complete,
     };
-    let plan = cluster::TransferPlan::new(before, after, brings)?;
+    let plan = ringcached_cluster::TransferPlan::new(before, after, brings)?;
     let checked = plan.check(before, after, brings)?;
     Ok(checked.into_plan().moves)
 }

@@ -1,11 +1,14 @@
 //! `ring show`: shows how evenly a ring loads its nodes.
 
 use super::cluster::{Cluster, Constants, NamedNode, PlannedClusterArgs};
-use crate::cli::numbers::{counted, percent, thousands, thousandths};
-use crate::cli::output::{self, Format, TableBuilder, TextTable};
-use crate::cli::{CliError, Exit};
-use crate::ring::{Balance, Load, Ring};
 use clap::Args;
+use ringcached_ring::Ring;
+use ringcached_ring::analysis::{Balance, Load};
+use ringcached_terminal::histogram;
+use ringcached_terminal::numbers::BAR_WIDTH;
+use ringcached_terminal::numbers::{counted, percent, thousands, thousandths};
+use ringcached_terminal::output::{self, Format, TableBuilder, TextTable};
+use ringcached_terminal::{CliError, Exit};
 use serde::Serialize;
 use std::io::{self, Write};
 
@@ -22,8 +25,6 @@ pub(crate) struct ShowArgs {
 const ROWS_MAX: usize = 40;
 /// Number of rows each for the most and the least loaded nodes.
 const EXTREMES: usize = 5;
-const BUCKETS: u16 = 20;
-const BAR_WIDTH: u16 = 20;
 
 const NEXT: &str = "
 next: `ring plan` with the same options and `--add zone=ZONE` shows what one more node would move;
@@ -143,28 +144,6 @@ fn copies_text(ring: &Ring) -> String {
 
 fn zones_text(zones: usize) -> String {
     if zones == 0 { "no zones".to_owned() } else { counted(zones, "zone") }
-}
-
-/// Counts the values in buckets of equal width, from the least to the greatest value.
-pub(super) fn histogram(values: &[f64]) -> TextTable {
-    let Balance { min, max, .. } = Balance::of(values.iter().copied());
-    let step = (max - min) / f64::from(BUCKETS);
-    let edge = |bucket: u16| min + step * f64::from(bucket);
-    let mut counts = [0_u32; BUCKETS as usize];
-    for value in values {
-        // The greatest value belongs to the last bucket, not behind it. If all values are equal,
-        // they are in the first.
-        let bucket = ((value - min) / step) as usize;
-        counts[bucket.min(counts.len() - 1)] += 1;
-    }
-    let most = counts.into_iter().max().unwrap_or(0).max(1);
-    let buckets: Vec<(u16, u32)> = (0..BUCKETS).zip(counts).collect();
-    let mut table = TableBuilder::new(&buckets);
-    table.numbers("from", |&(bucket, _)| edge(bucket), thousandths);
-    table.numbers("to", |&(bucket, _)| edge(bucket + 1), thousandths);
-    table.numbers("nodes", |&(_, count)| u64::from(count), thousands);
-    table.bars("bar", |&(_, count)| f64::from(count) / f64::from(most), 2 * BAR_WIDTH);
-    table.finish()
 }
 
 #[derive(Serialize)]

@@ -1,8 +1,8 @@
 //! Parses the listen addresses of `-l`.
 
-use crate::cli::CliError;
-use crate::net::ClientCertificates;
-use crate::node::{ListenAt, ListenerTls};
+use ringcached_node::{ListenAt, ListenerTls};
+use ringcached_terminal::CliError;
+use ringcached_transport::ClientCertificates;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, ToSocketAddrs};
 
 /// Maximum addresses at which one node listens for clients.

@@ -2,10 +2,10 @@
 
 use super::args::{ListenOrOff, ServeArgs};
 use super::cluster::SECRET_VARIABLE;
-use crate::admin::{ADMIN_PORT, AdminListener, Token};
-use crate::cli::CliError;
-use crate::net::Secret;
-use crate::node::{ServerConfig, TakenPort};
+use ringcached_admin::{ADMIN_PORT, AdminListener, Token};
+use ringcached_node::{ServerConfig, TakenPort};
+use ringcached_terminal::CliError;
+use ringcached_transport::Secret;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 

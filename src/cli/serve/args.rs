@@ -1,9 +1,9 @@
 //! The command line options of a node: memcached's flags, each with a long name too.
 
-use crate::cli::units;
-use crate::net::gossip::Seed;
-use crate::node::{Binding, HandOverScope, LogFormat, RequestsPerS, TransferLimit, WriteAck};
 use clap::{ArgAction, Args, ValueEnum};
+use ringcached_node::{Binding, HandOverScope, LogFormat, RequestsPerS, TransferLimit, WriteAck};
+use ringcached_terminal::units;
+use ringcached_transport::gossip::Seed;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::num::NonZeroU32;
 use std::path::PathBuf;

@@ -1,13 +1,13 @@
 //! Converts the cluster flags to a cluster configuration.
 
 use super::args::{ClusterArgs, ListenOrOff, ProfileName, ServeArgs};
-use crate::cli::CliError;
-use crate::net::Secret;
-use crate::net::gossip::{GossipConfig, Seed};
-use crate::net::peers::{PeerCertificates, PeerFiles};
-use crate::node::ClusterConfig;
-use crate::ring::{COPIES_MAX, NODES_MAX, Node};
-use crate::wire::CLUSTER_NAME_BYTES_MAX;
+use ringcached_node::ClusterConfig;
+use ringcached_ring::{COPIES_MAX, NODES_MAX, Node};
+use ringcached_terminal::CliError;
+use ringcached_transport::Secret;
+use ringcached_transport::gossip::{GossipConfig, Seed};
+use ringcached_transport::peers::{PeerCertificates, PeerFiles};
+use ringcached_wire::CLUSTER_NAME_BYTES_MAX;
 use std::env;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;

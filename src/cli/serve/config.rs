@@ -7,17 +7,18 @@ use super::cluster::PeerPlan;
 use super::extended::Extended;
 use super::process::memory_available;
 use super::secrets::UsersFile;
-use crate::cli::CliError;
-use crate::cli::numbers::binary_bytes;
-use crate::cli::options::unknown_variables;
-use crate::cli::ring::cluster::NAME_BYTES_MAX;
-use crate::cluster::ReadFrom;
-use crate::net::{ClientCertificates, ClientTimeouts, TlsFiles};
-use crate::node::{
+use crate::options::unknown_variables;
+use crate::ring::cluster::NAME_BYTES_MAX;
+use ringcached_cluster::ReadFrom;
+use ringcached_net::ClientTimeouts;
+use ringcached_node::{
     GRACE, ListenerTls, MEMORY_BYTES_MAX, ServerConfig, Settings, TakenPort, Users, WarmFile,
     random_id,
 };
-use crate::ring::{Node, NodeId, WEIGHT_MAX, ZoneId};
+use ringcached_ring::{Node, NodeId, WEIGHT_MAX, ZoneId};
+use ringcached_terminal::CliError;
+use ringcached_terminal::numbers::binary_bytes;
+use ringcached_transport::{ClientCertificates, TlsFiles};
 use std::path::Path;
 
 /// Maximum worker threads. memcached warns above 64, and more threads than cores do not help.

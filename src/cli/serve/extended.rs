@@ -1,7 +1,8 @@
 //! Parses `-o`, memcached's extended options: each is a name or `name=value`.
 
-use crate::cli::CliError;
-use crate::net::{ClientCertificates, OverLimit, TlsVersion};
+use ringcached_net::OverLimit;
+use ringcached_terminal::CliError;
+use ringcached_transport::{ClientCertificates, TlsVersion};
 use std::path::PathBuf;
 
 /// The extended options that have an effect here.

@@ -5,7 +5,7 @@
 
 use super::JOIN_PATIENCE;
 use super::args::ServeArgs;
-use crate::cli::{CliError, output};
+use ringcached_terminal::{CliError, output};
 use rustix::time::{ClockId, clock_gettime};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;

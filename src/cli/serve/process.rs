@@ -1,9 +1,9 @@
 //! Sets up the process: its user, its limits for open files and core dumps, and the files that
 //! announce it.
 
-use crate::admin::ADMIN_CONNECTIONS_MAX;
-use crate::cli::CliError;
-use crate::net::peers::LIVENESS_UNPROVEN_MAX;
+use ringcached_admin::ADMIN_CONNECTIONS_MAX;
+use ringcached_terminal::CliError;
+use ringcached_transport::peers::LIVENESS_UNPROVEN_MAX;
 use rustix::process::{Resource, Rlimit, getrlimit, getuid, setrlimit};
 use std::fmt::Display;
 use std::os::unix::process::CommandExt;

@@ -3,11 +3,12 @@
 use super::args::ServeArgs;
 use super::config;
 use super::secrets::Secrets;
-use crate::cli::options::{self, OptionValues};
-use crate::cli::{CliError, node_options};
-use crate::lock::Locked;
-use crate::node::NodeStatus;
-use crate::report::ReloadReport;
+use crate::node_options;
+use crate::options::{self, OptionValues};
+use ringcached_node::NodeStatus;
+use ringcached_report::ReloadReport;
+use ringcached_sync::Locked;
+use ringcached_terminal::CliError;
 use std::ffi::OsString;
 use std::sync::Mutex;
 

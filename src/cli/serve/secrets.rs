@@ -2,10 +2,10 @@
 //! clients, and certificates for other nodes.
 
 use super::users_file;
-use crate::cli::CliError;
-use crate::net::peers::PeerCertificates;
-use crate::net::{self, SECRETS_FILE_BYTES_MAX, Tls};
-use crate::node::{User, Users};
+use ringcached_node::{User, Users};
+use ringcached_terminal::CliError;
+use ringcached_transport::peers::PeerCertificates;
+use ringcached_transport::{SECRETS_FILE_BYTES_MAX, Tls};
 use std::fs::{self, File};
 use std::io::Read;
 use std::path::{Path, PathBuf};
@@ -32,7 +32,8 @@ impl UsersFile {
     /// Warnings about what the file may not be meant to do. memcached reads public files too.
     pub(super) fn warnings(&self) -> Vec<String> {
         let path = self.path.display();
-        let is_public = fs::metadata(&self.path).is_ok_and(|it| net::is_public(&self.path, &it));
+        let is_public = fs::metadata(&self.path)
+            .is_ok_and(|it| ringcached_transport::is_public(&self.path, &it));
         let public = is_public
             .then(|| format!("warning: -Y {path}: every user can read it; run `chmod o= {path}`"));
         let idle = self.users.needs_certificate().filter(|_| !self.has_certificates);

@@ -2,12 +2,11 @@
 
 use super::notify::ServiceManager;
 use super::reload::Reloader;
-use crate::net::{Stop, Stopper};
-use crate::node::{DrainHandle, DrainOutcome, HandOverScope};
-use std::io;
+use ringcached_net::{Stop, Stopper};
+use ringcached_node::{DrainHandle, DrainOutcome, HandOverScope};
 use std::sync::Arc;
-use std::thread;
 use std::time::{Duration, Instant};
+use std::{io, thread};
 use tokio::runtime::{Builder, Runtime};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tracing::{info, warn};

@@ -4,8 +4,10 @@
 //! Messages never quote the file, for it contains secrets.
 
 use super::args;
-use crate::cli::options::{line_number, nearest};
-use crate::node::{CommandGroup, CommandGroups, DEFAULT_USER, KeyPrefixes, Password, Rights, User};
+use crate::options::{line_number, nearest};
+use ringcached_node::{
+    CommandGroup, CommandGroups, DEFAULT_USER, KeyPrefixes, Password, Rights, User,
+};
 use std::num::NonZeroU32;
 use std::ops::Range;
 use std::path::Path;

@@ -4,12 +4,12 @@ mod view;
 
 use super::operator::status::write_status;
 use super::operator::{AdminArgs, Operator, tables};
-use super::output::{self, Format};
-use super::{CliError, Exit, units};
-use crate::report::{ClusterReport, Traffic};
 use clap::Args;
 use ratatui::DefaultTerminal;
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyEvent, KeyModifiers};
+use ringcached_report::{ClusterReport, Traffic};
+use ringcached_terminal::output::{self, Format};
+use ringcached_terminal::{CliError, Exit, units};
 use std::collections::VecDeque;
 use std::io::{self, IsTerminal};
 use std::sync::mpsc::{Receiver, sync_channel};

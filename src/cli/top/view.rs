@@ -1,16 +1,16 @@
 //! Draws the screen of `top`.
 
 use super::{ORDERS, PANELS, TopState};
-use crate::cli::numbers;
-use crate::cli::operator::status::{describe, summary, verdict};
-use crate::cli::operator::tables::{self, hit_ratio};
-use crate::cli::output::{self, Format};
-use crate::report::{ClusterReport, Health, NodeReport, Severity, Traffic};
+use crate::operator::status::{describe, summary, verdict};
+use crate::operator::tables::{self, hit_ratio};
 use ratatui::Frame;
 use ratatui::layout::{Constraint, Layout, Rect};
 use ratatui::style::{Color, Modifier, Style, Stylize};
 use ratatui::text::{Line, Span};
 use ratatui::widgets::{Paragraph, RenderDirection, Sparkline, Wrap};
+use ringcached_report::{ClusterReport, Health, NodeReport, Severity, Traffic};
+use ringcached_terminal::numbers;
+use ringcached_terminal::output::{self, Format};
 
 const HELP: &str = "\
 s            sort the members by the next column
@@ -170,9 +170,9 @@ fn draw_panel(frame: &mut Frame<'_>, state: &TopState, area: Rect) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::report::{ActivityLists, HotKey, MemberReport, Problem};
     use ratatui::Terminal;
     use ratatui::backend::TestBackend;
+    use ringcached_report::{ActivityLists, HotKey, MemberReport, Problem};
 
     fn sample() -> TopState {
         let member = |number: usize| MemberReport {

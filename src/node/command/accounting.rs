@@ -1,18 +1,18 @@
 //! Counts requests, and reports them to watchers and prefix counts.
 
-use crate::item::{CountKind, Expiry, Outcome, StoreMode, StoreOp, UriEncoded};
-use crate::memcache::binary::{BinaryRequest, Verb};
-use crate::memcache::text::{Command, Read};
-use crate::memcache::{ItemCommand, meta};
-use crate::node::observe::counters::Counters;
-use crate::node::observe::prefixes::Counts;
-use crate::node::observe::watch::Topic;
-use crate::node::router::Router;
-use crate::store::StoredItem;
+use crate::observe::counters::Counters;
+use crate::observe::prefixes::Counts;
+use crate::observe::watch::Topic;
+use crate::router::Router;
+use ringcached_protocol::item::{CountKind, Expiry, Outcome, StoreMode, StoreOp, UriEncoded};
+use ringcached_protocol::memcache::binary::{BinaryRequest, Verb};
+use ringcached_protocol::memcache::text::{Command, Read};
+use ringcached_protocol::memcache::{ItemCommand, meta};
+use ringcached_store::StoredItem;
 
 /// Counts and reports the requests of one origin.
 #[derive(Clone, Copy)]
-pub(in crate::node) struct Accounting<'a> {
+pub(crate) struct Accounting<'a> {
     pub(super) router: &'a Router,
     pub(super) counters: &'a Counters,
     /// The client's connection. Without one, the node that has it reports the request by its reply.
@@ -22,23 +22,23 @@ pub(in crate::node) struct Accounting<'a> {
 impl<'a> Accounting<'a> {
     /// For the requests of a connection to this node.
     #[inline]
-    pub(in crate::node) fn of_client(router: &'a Router, connection: u64) -> Self {
+    pub(crate) fn of_client(router: &'a Router, connection: u64) -> Self {
         Self { router, counters: router.counters(), connection: Some(connection) }
     }
 
     /// For requests that other nodes have forwarded.
-    pub(in crate::node) fn of_peers(router: &'a Router) -> Self {
+    pub(crate) fn of_peers(router: &'a Router) -> Self {
         Self { router, counters: router.counters_for_peers(), connection: None }
     }
 
     /// For requests that had to wait. They are counted later, by their replies.
-    pub(in crate::node) fn deferred(router: &'a Router) -> Self {
+    pub(crate) fn deferred(router: &'a Router) -> Self {
         Self { router, counters: &router.discarded_counts, connection: None }
     }
 
     /// Counts reads. A read that also touches counts as a touch only.
     #[inline]
-    pub(in crate::node) fn count_reads(&self, hits: u64, misses: u64, touched: bool) {
+    pub(crate) fn count_reads(&self, hits: u64, misses: u64, touched: bool) {
         let counters = self.counters;
         let (of_all, of_hits, of_misses) = if touched {
             (&counters.cmd_touch, &counters.touch_hits, &counters.touch_misses)
@@ -53,13 +53,13 @@ impl<'a> Accounting<'a> {
     /// Reports a read to watchers and prefix counts. `len` is the length of the value, if one was
     /// found.
     #[inline]
-    pub(in crate::node) fn note_read(&self, key: &[u8], len: Option<usize>) {
+    pub(crate) fn note_read(&self, key: &[u8], len: Option<usize>) {
         self.count_prefix_read(key, len.is_some());
         self.report_read_if_watched(key, len);
     }
 
     #[inline]
-    pub(in crate::node) fn count_prefix_read(&self, key: &[u8], hit: bool) {
+    pub(crate) fn count_prefix_read(&self, key: &[u8], hit: bool) {
         self.count_prefix(key, |counts| {
             counts.gets += 1;
             counts.hits += u64::from(hit);
@@ -68,7 +68,7 @@ impl<'a> Accounting<'a> {
 
     /// Reports a read to watchers only: meta commands are not counted by prefix.
     #[inline]
-    pub(in crate::node) fn report_read_if_watched(&self, key: &[u8], len: Option<usize>) {
+    pub(crate) fn report_read_if_watched(&self, key: &[u8], len: Option<usize>) {
         if self.is_watched(Topic::Fetchers) {
             self.report_read(key, len);
         }
@@ -76,7 +76,7 @@ impl<'a> Accounting<'a> {
 
     /// Counts a write by its outcome. It `compares` if it depends on a CAS token.
     #[inline]
-    pub(in crate::node) fn count_write(&self, compares: bool, outcome: Outcome) {
+    pub(crate) fn count_write(&self, compares: bool, outcome: Outcome) {
         let counters = self.counters;
         counters.cmd_set.add(u64::from(outcome != Outcome::NoRoom));
         match outcome {
@@ -89,21 +89,21 @@ impl<'a> Accounting<'a> {
     }
 
     /// Counts a write whose value does not end where the client said.
-    pub(in crate::node) fn count_bad_value(&self) {
+    pub(crate) fn count_bad_value(&self) {
         self.counters.set_errors.add(1);
         self.counters.requests_invalid.add(1);
     }
 
     /// Counts a write for its key's prefix, whatever its outcome.
-    pub(in crate::node) fn count_prefix_write(&self, key: &[u8]) {
+    pub(crate) fn count_prefix_write(&self, key: &[u8]) {
         self.count_prefix(key, |counts| counts.sets += 1);
     }
 
-    pub(in crate::node) fn count_prefix_delete(&self, key: &[u8]) {
+    pub(crate) fn count_prefix_delete(&self, key: &[u8]) {
         self.count_prefix(key, |counts| counts.deletes += 1);
     }
 
-    pub(in crate::node) fn note_delete(&self, key: &[u8], outcome: Outcome) {
+    pub(crate) fn note_delete(&self, key: &[u8], outcome: Outcome) {
         let counters = self.counters;
         match outcome {
             Outcome::Deleted => counters.delete_hits.add(1),
@@ -117,7 +117,7 @@ impl<'a> Accounting<'a> {
     }
 
     /// Counts an increment or a decrement. A new counter is neither a hit nor a miss.
-    pub(in crate::node) fn note_count(&self, kind: CountKind, outcome: Outcome) {
+    pub(crate) fn note_count(&self, kind: CountKind, outcome: Outcome) {
         let counters = self.counters;
         let (hits, misses, errors) = match kind {
             CountKind::Increment => {
@@ -140,7 +140,7 @@ impl<'a> Accounting<'a> {
     }
 
     /// Counts this many requests that were answered with an error.
-    pub(in crate::node) fn count_errors(&self, counted: CountedRequest, requests: u32) {
+    pub(crate) fn count_errors(&self, counted: CountedRequest, requests: u32) {
         let counters = self.counters;
         let errors = match counted {
             CountedRequest::Nothing => return,
@@ -164,7 +164,7 @@ impl<'a> Accounting<'a> {
 
     /// Whether a watcher wants these requests under this topic.
     #[inline]
-    pub(in crate::node) fn is_watched(&self, topic: Topic) -> bool {
+    pub(crate) fn is_watched(&self, topic: Topic) -> bool {
         self.router.shared.watch.wants(topic) && self.connection.is_some()
     }
 
@@ -189,7 +189,7 @@ impl<'a> Accounting<'a> {
     }
 
     #[cold]
-    pub(in crate::node) fn report_write(
+    pub(crate) fn report_write(
         &self,
         key: &[u8],
         command: &str,
@@ -220,7 +220,7 @@ impl<'a> Accounting<'a> {
     }
 
     #[cold]
-    pub(in crate::node) fn report_delete(&self, key: &[u8]) {
+    pub(crate) fn report_delete(&self, key: &[u8]) {
         let key = UriEncoded(key);
         let client = self.connection.unwrap_or(0);
         let text = format_args!("type=deleted key={key} cmd=delete clsid=1 cfd={client} size=0");
@@ -230,16 +230,16 @@ impl<'a> Accounting<'a> {
 
 /// The item that a write left behind, or would have.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::node) struct WrittenItem {
-    pub(in crate::node) expiry: Expiry,
-    pub(in crate::node) value_len: usize,
+pub(crate) struct WrittenItem {
+    pub(crate) expiry: Expiry,
+    pub(crate) value_len: usize,
 }
 
 impl WrittenItem {
     /// The item after a write. An append or prepend keeps the item's expiry, and the length covers
     /// the whole value.
     #[inline]
-    pub(in crate::node) fn by(
+    pub(crate) fn by(
         store: &StoreOp<'_>,
         outcome: Outcome,
         found: Option<&StoredItem<'_>>,
@@ -256,7 +256,7 @@ impl WrittenItem {
 
 /// How a request is counted that is not executed here at once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::node) enum CountedRequest {
+pub(crate) enum CountedRequest {
     /// Not at all: no client asked for it.
     Nothing,
     /// As a read. A hit or a miss counts as a touch instead if its flag is set.
@@ -280,7 +280,7 @@ pub(in crate::node) enum CountedRequest {
 
 impl CountedRequest {
     /// How a text command is counted.
-    pub(in crate::node) fn of_command(command: &Command<'_>) -> Self {
+    pub(crate) fn of_command(command: &Command<'_>) -> Self {
         match command {
             Command::Read(Read { touch, .. }) => {
                 Self::Read { hit_touches: touch.is_some(), miss_touches: touch.is_some() }
@@ -309,7 +309,7 @@ impl CountedRequest {
     }
 
     /// How a binary request is counted.
-    pub(in crate::node) fn of_request(request: &BinaryRequest<'_>) -> Self {
+    pub(crate) fn of_request(request: &BinaryRequest<'_>) -> Self {
         match request.verb {
             Verb::Get { touch, .. } => Self::Read { hit_touches: touch, miss_touches: touch },
             Verb::Touch => Self::Touch,
@@ -323,7 +323,7 @@ impl CountedRequest {
     }
 
     /// How a request for one item is counted.
-    pub(in crate::node) fn of(command: &ItemCommand<'_>) -> Self {
+    pub(crate) fn of(command: &ItemCommand<'_>) -> Self {
         match command {
             ItemCommand::Text(command) => Self::of_command(command),
             ItemCommand::Binary(request) => Self::of_request(request),

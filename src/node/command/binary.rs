@@ -2,13 +2,13 @@
 
 use super::accounting::WrittenItem;
 use super::{Executor, StoredValue};
-use crate::item::{
+use ringcached_net::Output;
+use ringcached_protocol::item::{
     Count, CountKind, Delete, Expiry, Get, HashedKey, Op, Outcome, StoreMode, StoreOp, Timestamp,
 };
-use crate::memcache::binary::reply::{self, Parts};
-use crate::memcache::binary::{BinaryRequest, Status, Verb};
-use crate::net::Output;
-use crate::store::{ReadMode, StoredItem};
+use ringcached_protocol::memcache::binary::reply::{self, Parts};
+use ringcached_protocol::memcache::binary::{BinaryRequest, Status, Verb};
+use ringcached_store::{ReadMode, StoredItem};
 
 /// The expiry with which a count asks for no new item.
 const NO_AUTO_CREATE: u32 = u32::MAX;

@@ -3,14 +3,14 @@
 
 use super::accounting::CountedRequest;
 use super::{Executor, NotPrimary, refuse};
-use crate::item::Version;
-use crate::memcache::ItemRequest;
-use crate::memcache::binary::Status;
-use crate::memcache::text::reply;
-use crate::net::Output;
-use crate::node::peers::completion::CallSet;
-use crate::node::router::Route;
-use crate::store::ReadMode;
+use crate::peers::completion::CallSet;
+use crate::router::Route;
+use ringcached_net::Output;
+use ringcached_protocol::item::Version;
+use ringcached_protocol::memcache::ItemRequest;
+use ringcached_protocol::memcache::binary::Status;
+use ringcached_protocol::memcache::text::reply;
+use ringcached_store::ReadMode;
 
 /// Maximum bytes of a request body that is collected in the connection's input buffer. A larger one
 /// is read separately, so that it is not copied.
@@ -18,17 +18,17 @@ pub(crate) const WAITED_BODY_BYTES_MAX: usize = 64 << 10;
 
 /// The version information that an owner adds to the reply to a read.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::node) struct OwnerAnswer {
+pub(crate) struct OwnerAnswer {
     /// The version of the item read, or an older one.
-    pub(in crate::node) version: Version,
-    /// As in [`Reply::Versioned`](crate::wire::Reply::Versioned).
-    pub(in crate::node) owners: u8,
+    pub(crate) version: Version,
+    /// As in [`Reply::Versioned`](ringcached_wire::Reply::Versioned).
+    pub(crate) owners: u8,
 }
 
 impl Executor<'_> {
     /// Executes a request as the primary of its key. Returns the calls that copy its writes to
     /// other nodes, and how many of them must be acknowledged.
-    pub(in crate::node) fn execute_as_primary(
+    pub(crate) fn execute_as_primary(
         &self,
         request: &ItemRequest<'_>,
         out: &mut Output,
@@ -58,7 +58,7 @@ impl Executor<'_> {
     }
 
     /// Executes a read on this node's copy, although another node may be the primary.
-    pub(in crate::node) fn read_copy(
+    pub(crate) fn read_copy(
         &self,
         request: &ItemRequest<'_>,
         out: &mut Output,
@@ -74,7 +74,7 @@ impl Executor<'_> {
     }
 
     /// The length of the value that the reply to a request would hold now.
-    pub(in crate::node) fn value_bytes(&self, request: &ItemRequest<'_>) -> usize {
+    pub(crate) fn value_bytes(&self, request: &ItemRequest<'_>) -> usize {
         if !request.returns_value() {
             return 0;
         }

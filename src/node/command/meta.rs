@@ -2,16 +2,16 @@
 
 use super::accounting::WrittenItem;
 use super::{Executor, NotPrimary, StoredValue, end_line};
-use crate::item::{
+use ringcached_net::Output;
+use ringcached_protocol::item::{
     Count, Delete, Expiry, Get, HashedKey, Meta, Op, Outcome, RecacheTerms, StoreMode, StoreOp,
     Timestamp, reads_only,
 };
-use crate::memcache::meta::reply::{self, ItemView, ReaderNotes};
-use crate::memcache::meta::{CountHead, Flags, MetaRequest, SetHead};
-use crate::memcache::text::reply as classic;
-use crate::net::Output;
-use crate::store::{ReadMode, StoredItem};
-use crate::wire::ExecuteAs;
+use ringcached_protocol::memcache::meta::reply::{self, ItemView, ReaderNotes};
+use ringcached_protocol::memcache::meta::{CountHead, Flags, MetaRequest, SetHead};
+use ringcached_protocol::memcache::text::reply as classic;
+use ringcached_store::{ReadMode, StoredItem};
+use ringcached_wire::ExecuteAs;
 
 /// The result of a first look at an item.
 enum FirstLook {

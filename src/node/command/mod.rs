@@ -1,29 +1,29 @@
 //! Executes requests for items on this node, for its clients and for other nodes alike. Each
 //! protocol has a file of its own. Nothing here knows a connection, or waits.
 
-pub(in crate::node) mod accounting;
+pub(crate) mod accounting;
 mod binary;
-pub(in crate::node) mod forwarded;
+pub(crate) mod forwarded;
 mod meta;
 mod text;
 
-pub(in crate::node) use forwarded::OwnerAnswer;
+pub(crate) use forwarded::OwnerAnswer;
 
-use crate::item::{Delete, HashedKey, Op, Outcome, StoreMode, StoreOp};
-use crate::memcache::binary::{Status, Verb, reply as binary_reply};
-use crate::memcache::meta::MetaCommand;
-use crate::memcache::text::{Command, reply, store_name};
-use crate::memcache::{ItemCommand, ItemRequest};
-use crate::net::Output;
-use crate::node::observe::watch::Topic;
-use crate::node::router::Router;
-use crate::store::{SharedValue, Store};
-use crate::wire::ExecuteAs;
+use crate::observe::watch::Topic;
+use crate::router::Router;
 use accounting::{Accounting, WrittenItem};
+use ringcached_net::Output;
+use ringcached_protocol::item::{Delete, HashedKey, Op, Outcome, StoreMode, StoreOp};
+use ringcached_protocol::memcache::binary::{Status, Verb, reply as binary_reply};
+use ringcached_protocol::memcache::meta::MetaCommand;
+use ringcached_protocol::memcache::text::{Command, reply, store_name};
+use ringcached_protocol::memcache::{ItemCommand, ItemRequest};
+use ringcached_store::{SharedValue, Store};
+use ringcached_wire::ExecuteAs;
 
 /// Executes requests on this node's store, and writes their replies.
 #[derive(Clone, Copy)]
-pub(in crate::node) struct Executor<'a> {
+pub(crate) struct Executor<'a> {
     router: &'a Router,
     accounting: Accounting<'a>,
     role: ExecuteAs,
@@ -31,7 +31,7 @@ pub(in crate::node) struct Executor<'a> {
 
 /// Only the primary of its key may execute the request. Nothing was changed, counted or written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::node) struct NotPrimary;
+pub(crate) struct NotPrimary;
 
 /// A value to store.
 #[derive(Clone, Copy)]
@@ -43,14 +43,14 @@ struct StoredValue<'a> {
 
 impl<'a> Executor<'a> {
     #[inline]
-    pub(in crate::node) fn new(accounting: Accounting<'a>, role: ExecuteAs) -> Self {
+    pub(crate) fn new(accounting: Accounting<'a>, role: ExecuteAs) -> Self {
         Self { router: accounting.router, accounting, role }
     }
 
     /// Executes a request whose route ends on this node. The primary executes every request, and
     /// another owner those that change nothing.
     #[inline]
-    pub(in crate::node) fn execute(
+    pub(crate) fn execute(
         &self,
         request: &ItemRequest<'_>,
         body: &[u8],
@@ -95,7 +95,7 @@ impl<'a> Executor<'a> {
     }
 
     /// Executes a write whose body has a buffer of its own. The store keeps that without a copy.
-    pub(in crate::node) fn store_large_value(
+    pub(crate) fn store_large_value(
         &self,
         request: &ItemRequest<'_>,
         mut body: Vec<u8>,
@@ -133,7 +133,7 @@ impl<'a> Executor<'a> {
 
     /// Whether a request has a value that is too large to store.
     #[inline]
-    pub(in crate::node) fn is_too_large(&self, request: &ItemRequest<'_>) -> bool {
+    pub(crate) fn is_too_large(&self, request: &ItemRequest<'_>) -> bool {
         let item_bytes = |len| Store::item_bytes(request.key().key, len);
         request.value_len.map_or(0, item_bytes) > self.router.shared.store.item_bytes_max()
     }
@@ -141,7 +141,7 @@ impl<'a> Executor<'a> {
     /// Counts and answers a write whose value is too large. The caller deletes the old item, if the
     /// request [outdates](ItemRequest::outdates_item) it.
     #[cold]
-    pub(in crate::node) fn refuse_too_large(&self, request: &ItemRequest<'_>, out: &mut Output) {
+    pub(crate) fn refuse_too_large(&self, request: &ItemRequest<'_>, out: &mut Output) {
         self.accounting.counters.store_too_large.add(1);
         if !matches!(request.command, ItemCommand::Text(Command::Meta(_))) {
             self.accounting.count_prefix_write(request.key().bytes());
@@ -150,7 +150,7 @@ impl<'a> Executor<'a> {
     }
 
     /// Deletes an item whose new value cannot be stored: the old value is out of date.
-    pub(in crate::node) fn delete_outdated(&self, key: HashedKey<'_>) {
+    pub(crate) fn delete_outdated(&self, key: HashedKey<'_>) {
         self.router.apply(key, &Op::Delete(Delete::default()), |_, _| ());
     }
 
@@ -189,13 +189,13 @@ fn refuse(request: &ItemRequest<'_>, text: &[u8], status: Status, out: &mut Outp
 }
 
 /// Writes a reply, unless the client wants none.
-pub(in crate::node) fn answer(noreply: bool, text: &[u8], out: &mut Output) {
+pub(crate) fn answer(noreply: bool, text: &[u8], out: &mut Output) {
     if !noreply {
         out.bytes().extend_from_slice(text);
     }
 }
 
 /// Ends a line or a value.
-pub(in crate::node) fn end_line(out: &mut Output) {
+pub(crate) fn end_line(out: &mut Output) {
     out.bytes().extend_from_slice(reply::CRLF);
 }

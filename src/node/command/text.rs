@@ -2,20 +2,17 @@
 
 use super::accounting::WrittenItem;
 use super::{Executor, StoredValue, answer, end_line};
-use crate::item::{Count, CountKind, Delete, Expiry, Get, HashedKey, Op, Outcome, StoreOp};
-use crate::memcache::text::{Read, StoreHead, reply};
-use crate::net::Output;
-use crate::store::{ReadMode, StoredItem};
+use ringcached_net::Output;
+use ringcached_protocol::item::{
+    Count, CountKind, Delete, Expiry, Get, HashedKey, Op, Outcome, StoreOp,
+};
+use ringcached_protocol::memcache::text::{Read, StoreHead, reply};
+use ringcached_store::{ReadMode, StoredItem};
 
 impl Executor<'_> {
     /// Writes the item of one key of a read. Returns whether there is one.
     #[inline]
-    pub(in crate::node) fn read_one(
-        &self,
-        key: HashedKey<'_>,
-        read: &Read<'_>,
-        out: &mut Output,
-    ) -> bool {
+    pub(crate) fn read_one(&self, key: HashedKey<'_>, read: &Read<'_>, out: &mut Output) -> bool {
         let touch =
             read.touch.map(|seconds| Expiry::from_client(seconds.into(), self.router.now()));
         let cas = read.with_cas && self.router.shared.settings.cas_enabled;

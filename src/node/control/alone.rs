@@ -4,12 +4,12 @@
 //! that waits at a socket. When another node contacts it, it becomes the first node of a cluster,
 //! and keeps all data in its memory.
 
-use crate::cluster::NodeState;
-use crate::net::gossip::{ClusterTime, JoinListener};
-use crate::node::control::config::ClusterConfig;
-use crate::node::control::thread::{ControlLoop, NodeStart};
-use crate::node::shared::Shared;
-use crate::wire::gossip::Identity;
+use crate::control::config::ClusterConfig;
+use crate::control::thread::{ControlLoop, NodeStart};
+use crate::shared::Shared;
+use ringcached_cluster::NodeState;
+use ringcached_transport::gossip::{ClusterTime, JoinListener};
+use ringcached_wire::gossip::Identity;
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::{Arc, mpsc};
@@ -17,20 +17,20 @@ use tokio::sync::Notify;
 use tracing::error;
 
 /// Everything that a node alone needs to form a cluster later.
-pub(in crate::node) struct Standalone {
-    pub(in crate::node) config: ClusterConfig,
-    pub(in crate::node) start: NodeStart,
-    pub(in crate::node) socket: UdpSocket,
+pub(crate) struct Standalone {
+    pub(crate) config: ClusterConfig,
+    pub(crate) start: NodeStart,
+    pub(crate) socket: UdpSocket,
     /// The wanted address, if another process has it.
-    pub(in crate::node) taken: Option<SocketAddr>,
-    pub(in crate::node) shared: Arc<Shared>,
+    pub(crate) taken: Option<SocketAddr>,
+    pub(crate) shared: Arc<Shared>,
 }
 
 impl Standalone {
     /// Runs the node until it is stopped: alone at first, and in a cluster once another node joins
     /// it. `ready_tx` receives a message when the node is ready, with the address of a node that it
     /// could join. The node waits for a message from `search_rx` before other nodes can find it.
-    pub(in crate::node) async fn run(
+    pub(crate) async fn run(
         self,
         stop: &Arc<Notify>,
         ready_tx: &mpsc::Sender<io::Result<Option<SocketAddr>>>,

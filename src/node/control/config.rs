@@ -1,10 +1,10 @@
 //! How a node takes part in a cluster.
 
-use crate::net::Secret;
-use crate::net::gossip::{GossipConfig, Seal, Seed};
-use crate::net::peers::PeerCertificates;
-use crate::node::settings::write_ack::WriteAck;
-use crate::ring::Layout;
+use crate::settings::write_ack::WriteAck;
+use ringcached_ring::Layout;
+use ringcached_transport::Secret;
+use ringcached_transport::gossip::{GossipConfig, Seal, Seed};
+use ringcached_transport::peers::PeerCertificates;
 use std::io;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::sync::Arc;
@@ -59,11 +59,11 @@ impl ClusterConfig {
     }
 
     /// The gossip address that other nodes use.
-    pub(in crate::node) fn address(&self, socket: &UdpSocket) -> io::Result<SocketAddr> {
+    pub(crate) fn address(&self, socket: &UdpSocket) -> io::Result<SocketAddr> {
         Ok(SocketAddr::new(self.host, socket.local_addr()?.port()))
     }
 
-    pub(in crate::node) fn seal(&self) -> Seal {
+    pub(crate) fn seal(&self) -> Seal {
         Seal::new(&self.secret.gossip_key(&self.name), &self.name)
     }
 }

@@ -1,15 +1,15 @@
 //! The queue between the network and the controller. Links and gossip add events, and the control
 //! thread takes them out.
 
-use crate::cluster::{BuiltRings, Incompatibility, MemberEvent};
-use crate::lock::Locked;
-use crate::net::gossip::IdInUse;
-use crate::net::peers::{Link, LinkRefusal, PeerHandler};
-use crate::node::clock::now;
-use crate::node::observe::repeated_lines::REFUSED_CONNECTION;
-use crate::node::shared::Shared;
-use crate::ring::NodeId;
-use crate::wire::NodeGeneration;
+use crate::clock::now;
+use crate::observe::repeated_lines::REFUSED_CONNECTION;
+use crate::shared::Shared;
+use ringcached_cluster::{BuiltRings, Incompatibility, MemberEvent};
+use ringcached_ring::NodeId;
+use ringcached_sync::Locked;
+use ringcached_transport::gossip::IdInUse;
+use ringcached_transport::peers::{Link, LinkRefusal, PeerHandler};
+use ringcached_wire::NodeGeneration;
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
@@ -19,7 +19,7 @@ use tokio::sync::Notify;
 const FRAMES_WAITING_BYTES_MAX: usize = 256 << 20;
 
 /// An event for the controller.
-pub(in crate::node) enum ControlEvent {
+pub(crate) enum ControlEvent {
     Linked(Arc<Link>),
     Frame(Arc<Link>, Vec<u8>),
     Unlinked(Arc<Link>),
@@ -37,7 +37,7 @@ pub(in crate::node) enum ControlEvent {
 }
 
 /// The queue of events for the controller.
-pub(in crate::node) struct EventQueue {
+pub(crate) struct EventQueue {
     queue: Mutex<QueuedEvents>,
     added: Notify,
     pub(super) shared: Arc<Shared>,
@@ -50,7 +50,7 @@ struct QueuedEvents {
 }
 
 impl EventQueue {
-    pub(in crate::node) fn new(shared: &Arc<Shared>) -> Self {
+    pub(crate) fn new(shared: &Arc<Shared>) -> Self {
         Self { queue: Mutex::default(), added: Notify::new(), shared: Arc::clone(shared) }
     }
 
@@ -63,7 +63,7 @@ impl EventQueue {
         }
     }
 
-    pub(in crate::node) fn put(&self, event: ControlEvent) {
+    pub(crate) fn put(&self, event: ControlEvent) {
         let mut queue = self.queue.locked();
         if let ControlEvent::Frame(link, frame) = &event {
             queue.frame_bytes += frame.len();
@@ -77,11 +77,11 @@ impl EventQueue {
     }
 
     /// Waits until there is an event.
-    pub(in crate::node) async fn wait(&self) {
+    pub(crate) async fn wait(&self) {
         self.added.notified().await;
     }
 
-    pub(in crate::node) fn take(&self) -> VecDeque<ControlEvent> {
+    pub(crate) fn take(&self) -> VecDeque<ControlEvent> {
         let mut queue = self.queue.locked();
         queue.frame_bytes = 0;
         std::mem::take(&mut queue.events)

@@ -1,15 +1,15 @@
 //! This node's part in its cluster: members, ring changes, joining, leaving and stepping down.
 
-pub(in crate::node) mod alone;
-pub(in crate::node) mod config;
-pub(in crate::node) mod controller;
-pub(in crate::node) mod events;
-pub(in crate::node) mod rediscovery;
-pub(in crate::node) mod ring_builder;
-pub(in crate::node) mod seeds;
-pub(in crate::node) mod stop_risk;
-pub(in crate::node) mod thread;
-pub(in crate::node) mod transfer_thread;
+pub(crate) mod alone;
+pub(crate) mod config;
+pub(crate) mod controller;
+pub(crate) mod events;
+pub(crate) mod rediscovery;
+pub(crate) mod ring_builder;
+pub(crate) mod seeds;
+pub(crate) mod stop_risk;
+pub(crate) mod thread;
+pub(crate) mod transfer_thread;
 
 /// Nice value of background threads, such as slot transfers and ring builds, for which no client
 /// waits. When all threads are busy, Linux gives them a tenth of the time of a normal thread.

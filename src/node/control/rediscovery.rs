@@ -4,8 +4,8 @@
 //! gone. It might then bootstrap a cluster of its own. So live nodes announce themselves to it,
 //! much more often than gossip searches for lost nodes.
 
-use crate::item::Timestamp;
-use crate::ring::NodeId;
+use ringcached_protocol::item::Timestamp;
+use ringcached_ring::NodeId;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -27,7 +27,7 @@ const CONTACT_TIME: Duration = Duration::from_secs(REDISCOVERY_S);
 
 /// The nodes that went down, and when to contact them.
 #[derive(Debug)]
-pub(in crate::node) struct Rediscovery {
+pub(crate) struct Rediscovery {
     interval: Duration,
     next_at: Timestamp,
     /// The number of the current period.
@@ -38,12 +38,12 @@ pub(in crate::node) struct Rediscovery {
 
 impl Rediscovery {
     /// Contacts lost nodes once per `interval`.
-    pub(in crate::node) fn new(interval: Duration) -> Self {
+    pub(crate) fn new(interval: Duration) -> Self {
         Self { interval, next_at: Timestamp::default(), period: 0, down: BTreeMap::new() }
     }
 
     /// Records that a node went down.
-    pub(in crate::node) fn lost(&mut self, node: NodeId, address: SocketAddr, now: Timestamp) {
+    pub(crate) fn lost(&mut self, node: NodeId, address: SocketAddr, now: Timestamp) {
         self.down.insert(node, (address, now));
         if self.down.len() > REDISCOVERY_NODES_MAX {
             let first = self.down.iter().min_by_key(|(_, (_, since))| *since);
@@ -54,17 +54,12 @@ impl Rediscovery {
     }
 
     /// Records that a node is back.
-    pub(in crate::node) fn found(&mut self, node: NodeId) {
+    pub(crate) fn found(&mut self, node: NodeId) {
         self.down.remove(&node);
     }
 
     /// The addresses to contact now. `others` is the number of live nodes that share this work.
-    pub(in crate::node) fn due(
-        &mut self,
-        me: NodeId,
-        others: usize,
-        now: Timestamp,
-    ) -> Vec<SocketAddr> {
+    pub(crate) fn due(&mut self, me: NodeId, others: usize, now: Timestamp) -> Vec<SocketAddr> {
         if now < self.next_at {
             return Vec::new();
         }

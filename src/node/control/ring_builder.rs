@@ -1,15 +1,15 @@
 //! Builds ring tables on a thread of its own.
 
 use super::events::{ControlEvent, EventQueue};
-use crate::cluster::RingBuild;
-use crate::node::control::BACKGROUND_NICE;
-use crate::node::shared::StopOnPanic;
+use crate::control::BACKGROUND_NICE;
+use crate::shared::StopOnPanic;
+use ringcached_cluster::RingBuild;
 use std::sync::Arc;
 use std::thread;
 
 /// Builds ring tables on a low-priority thread, and puts them into `events`. In a ring change all
 /// nodes build at once, while clients still send requests.
-pub(in crate::node) fn start_build(build: RingBuild, events: &Arc<EventQueue>) {
+pub(crate) fn start_build(build: RingBuild, events: &Arc<EventQueue>) {
     let task = build.clone();
     let to = Arc::clone(events);
     let run = move || {
@@ -27,9 +27,9 @@ pub(in crate::node) fn start_build(build: RingBuild, events: &Arc<EventQueue>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::{ClusterId, RingPhase, RingState};
-    use crate::node::test_nodes::node_of;
-    use crate::ring::{Layout, Node, NodeId};
+    use crate::test_nodes::node_of;
+    use ringcached_cluster::{ClusterId, RingPhase, RingState};
+    use ringcached_ring::{Layout, Node, NodeId};
 
     #[test]
     fn the_built_tables_are_reported() {

@@ -6,8 +6,8 @@
 //! each seed why it cannot be joined, so that an operator can fix the cause.
 
 use super::config::ClusterConfig;
-use crate::cluster::Seeds;
-use crate::net::gossip::{Seed, SeedsFound, TcpService};
+use ringcached_cluster::Seeds;
+use ringcached_transport::gossip::{Seed, SeedsFound, TcpService};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -41,15 +41,15 @@ const REJECTION_LASTS: Duration = Duration::from_secs(10);
 
 /// How long a node looks for others, and why it does not find its seeds.
 #[derive(Debug)]
-pub(in crate::node) struct SeedSearch {
+pub(crate) struct SeedSearch {
     /// The nodes to join. Empty if this node may be the first.
     seeds: Vec<Seed>,
     /// The node serves, or has served.
-    pub(in crate::node) is_over: bool,
+    pub(crate) is_over: bool,
     /// How long to look if all seeds were met, or there are none.
-    pub(in crate::node) wait_all_met: Duration,
+    pub(crate) wait_all_met: Duration,
     /// How long to look if most seeds were met.
-    pub(in crate::node) wait_most_met: Duration,
+    pub(crate) wait_most_met: Duration,
     next_log_at: Duration,
     log_interval: Duration,
     /// The causes that were last logged.
@@ -63,7 +63,7 @@ pub(in crate::node) struct SeedSearch {
 impl SeedSearch {
     /// Starts the search. Call it on the control thread, which also runs the task that probes
     /// silent seeds.
-    pub(in crate::node) fn new(config: &ClusterConfig) -> Self {
+    pub(crate) fn new(config: &ClusterConfig) -> Self {
         let seeds = if config.bootstrap { Vec::new() } else { config.join.clone() };
         // No other node can know a port that was just chosen at random.
         let may_be_known = config.listen.port() != 0 || !config.join.is_empty();
@@ -89,7 +89,7 @@ impl SeedSearch {
     }
 
     /// The seeds that this node has to meet, given what their names resolve to.
-    pub(in crate::node) fn expected(&self, found: &SeedsFound) -> Seeds {
+    pub(crate) fn expected(&self, found: &SeedsFound) -> Seeds {
         let has_names = self.seeds.iter().any(Seed::is_name);
         match (self.seeds.is_empty(), found.addresses.is_empty()) {
             (true, _) => Seeds::default(),
@@ -104,12 +104,12 @@ impl SeedSearch {
     }
 
     /// Notes that a seed belongs to another cluster.
-    pub(in crate::node) fn rejected(&mut self, by: SocketAddr, since_start: Duration) {
+    pub(crate) fn rejected(&mut self, by: SocketAddr, since_start: Duration) {
         self.rejected.insert(by, since_start);
     }
 
     /// The cause for each seed that cannot be joined, one sentence each.
-    pub(in crate::node) fn causes(
+    pub(crate) fn causes(
         &self,
         unmet: &[SocketAddr],
         unresolved: &[Box<str>],
@@ -140,11 +140,7 @@ impl SeedSearch {
 
     /// The line to log about these causes, if one is due. New causes are logged at once, and known
     /// ones less and less often.
-    pub(in crate::node) fn line(
-        &mut self,
-        causes: &[Box<str>],
-        since_start: Duration,
-    ) -> Option<String> {
+    pub(crate) fn line(&mut self, causes: &[Box<str>], since_start: Duration) -> Option<String> {
         let is_news = since_start >= FIRST_LOG_AT && self.logged_causes != causes;
         if causes.is_empty() || since_start < self.next_log_at && !is_news {
             return None;

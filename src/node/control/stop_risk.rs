@@ -1,9 +1,9 @@
 //! The risk of data loss if a node stops now.
 
-use crate::cluster::{Liveness, Member, NodeInfo, NodeState, RingPhase, StopImpact};
-use crate::node::peers::slots::SlotSet;
-use crate::node::shared::Shared;
-use crate::ring::NodeId;
+use crate::peers::slots::SlotSet;
+use crate::shared::Shared;
+use ringcached_cluster::{Liveness, Member, NodeInfo, NodeState, RingPhase, StopImpact};
+use ringcached_ring::NodeId;
 use std::collections::BTreeMap;
 
 /// The risk of data loss if a node stops now.
@@ -19,7 +19,7 @@ pub struct StopRisk {
 
 impl StopRisk {
     /// Assesses the stop of this node.
-    pub(in crate::node) fn of(shared: &Shared) -> Self {
+    pub(crate) fn of(shared: &Shared) -> Self {
         let id = shared.cluster.me;
         let mut reader = shared.view.reader();
         let view = reader.view();

@@ -1,12 +1,12 @@
 //! The thread for bulk transfers: it sends slots to other nodes and receives theirs. It has a
 //! socket of its own, so that no request waits behind them.
 
-use crate::net::peers::{Lane, LaneLinks};
-use crate::node::clock::now;
-use crate::node::control::BACKGROUND_NICE;
-use crate::node::peer_server::lane;
-use crate::node::replication::transfer::{NextStep, SlotTransfer};
-use crate::node::shared::{Shared, StopOnPanic};
+use crate::clock::now;
+use crate::control::BACKGROUND_NICE;
+use crate::peer_server::lane;
+use crate::replication::transfer::{NextStep, SlotTransfer};
+use crate::shared::{Shared, StopOnPanic};
+use ringcached_transport::peers::{Lane, LaneLinks};
 use std::io;
 use std::sync::Arc;
 use std::task::{Wake, Waker};
@@ -17,7 +17,7 @@ use tokio::time::timeout;
 use tracing::{error, warn};
 
 /// Starts the thread, which ends when its lane does.
-pub(in crate::node) fn start(
+pub(crate) fn start(
     lane: Lane,
     peers: Arc<LaneLinks>,
     shared: Arc<Shared>,

@@ -1,21 +1,22 @@
 //! The connections of a node, for its statistics.
 
-use crate::net::peers::PeerCertificates;
-use crate::net::{ClientAddress, ConnectionPhase, ServerHandle, Tls};
+use ringcached_net::{ClientAddress, ConnectionPhase, ServerHandle};
+use ringcached_transport::Tls;
+use ringcached_transport::peers::PeerCertificates;
 use std::sync::Arc;
 
 /// The connections of a node, for its statistics.
 #[derive(Debug)]
-pub(in crate::node) struct ConnectionLines {
-    pub(in crate::node) server: ServerHandle,
-    pub(in crate::node) tls: Option<Arc<Tls>>,
+pub(crate) struct ConnectionLines {
+    pub(crate) server: ServerHandle,
+    pub(crate) tls: Option<Arc<Tls>>,
     /// The certificates for other nodes.
-    pub(in crate::node) peers: Option<Arc<PeerCertificates>>,
+    pub(crate) peers: Option<Arc<PeerCertificates>>,
 }
 
 impl ConnectionLines {
     /// Counts the connections, open and closed.
-    pub(in crate::node) fn count(&self) -> ConnectionCount {
+    pub(crate) fn count(&self) -> ConnectionCount {
         let figures = self.server.registry.stats();
         let tls = self.tls.as_ref().map(|tls| TlsCount {
             handshake_errors: figures.handshake_errors,
@@ -40,7 +41,7 @@ impl ConnectionLines {
     }
 
     /// Calls `show` for each connection, as `stats conns` shows them.
-    pub(in crate::node) fn each(&self, mut show: impl FnMut(&ConnectionLine<'_>)) {
+    pub(crate) fn each(&self, mut show: impl FnMut(&ConnectionLine<'_>)) {
         let registry = &self.server.registry;
         let now_s = registry.clock_s();
         for (id, address) in registry.listeners() {
@@ -68,60 +69,60 @@ impl ConnectionLines {
 
 /// How many connections are open, and what happened to earlier ones.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(in crate::node) struct ConnectionCount {
+pub(crate) struct ConnectionCount {
     /// Connections open now.
-    pub(in crate::node) current: u64,
+    pub(crate) current: u64,
     /// Connections opened since the start.
-    pub(in crate::node) total: u64,
+    pub(crate) total: u64,
     /// Connections refused since the start.
-    pub(in crate::node) rejected: u64,
+    pub(crate) rejected: u64,
     /// How often accepting paused because no more connections fit.
-    pub(in crate::node) listening_paused: u64,
+    pub(crate) listening_paused: u64,
     /// Microseconds for which accepting was paused.
-    pub(in crate::node) listening_paused_us: u64,
+    pub(crate) listening_paused_us: u64,
     /// Whether new connections are accepted now.
-    pub(in crate::node) accepting: bool,
+    pub(crate) accepting: bool,
     /// Connections closed since the start because they were idle for too long.
-    pub(in crate::node) idle_kicks: u64,
+    pub(crate) idle_kicks: u64,
     /// Connections closed since the start because memory for their requests was short.
-    pub(in crate::node) out_of_memory: u64,
+    pub(crate) out_of_memory: u64,
     /// Memory in use for requests and replies in progress.
-    pub(in crate::node) buffer_bytes: u64,
+    pub(crate) buffer_bytes: u64,
     /// How often a busy connection let others go first, since the start.
-    pub(in crate::node) yields: u64,
+    pub(crate) yields: u64,
     /// TLS errors and certificates; none if the node has no certificates.
-    pub(in crate::node) tls: Option<TlsCount>,
+    pub(crate) tls: Option<TlsCount>,
     /// When the certificate for other nodes expires, in seconds since 1970. None if the node makes
     /// its own.
-    pub(in crate::node) peer_certificate_expires_s: Option<i64>,
+    pub(crate) peer_certificate_expires_s: Option<i64>,
 }
 
 /// TLS errors since the start, and the age of the certificates.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(in crate::node) struct TlsCount {
+pub(crate) struct TlsCount {
     /// Handshakes that failed or took too long.
-    pub(in crate::node) handshake_errors: u64,
+    pub(crate) handshake_errors: u64,
     /// Connections that broke the TLS protocol after the handshake.
-    pub(in crate::node) protocol_errors: u64,
+    pub(crate) protocol_errors: u64,
     /// Seconds since the current certificates were loaded.
-    pub(in crate::node) certificates_age_s: u64,
+    pub(crate) certificates_age_s: u64,
     /// When the node's certificate expires, in seconds since 1970. None if its date is unreadable.
-    pub(in crate::node) certificate_expires_s: Option<i64>,
+    pub(crate) certificate_expires_s: Option<i64>,
 }
 
 /// One connection in `stats conns`.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::node) struct ConnectionLine<'a> {
+pub(crate) struct ConnectionLine<'a> {
     /// The number of the connection.
-    pub(in crate::node) id: u64,
+    pub(crate) id: u64,
     /// The remote address, such as `tcp:127.0.0.1:4711`. A listening socket shows its own.
-    pub(in crate::node) address: &'a str,
+    pub(crate) address: &'a str,
     /// The local address that accepted the connection; none for a listening socket.
-    pub(in crate::node) listen_address: Option<&'a str>,
+    pub(crate) listen_address: Option<&'a str>,
     /// The state in memcached's words, such as `conn_read`.
-    pub(in crate::node) state: &'a str,
+    pub(crate) state: &'a str,
     /// Seconds since the last request.
-    pub(in crate::node) idle_s: u64,
+    pub(crate) idle_s: u64,
 }
 
 /// memcached's name for a phase.

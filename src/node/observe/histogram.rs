@@ -10,35 +10,35 @@ use std::array;
 /// on the request path, or would wait for idle workers. Its buckets also do not end at the bounds
 /// that Prometheus is given.
 #[derive(Debug)]
-pub(in crate::node) struct Histogram<const N: usize>([Counter; N]);
+pub(crate) struct Histogram<const N: usize>([Counter; N]);
 
 /// The counts of a [`Histogram`] at one moment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::node) struct BucketCounts<const N: usize>(pub(in crate::node) [u64; N]);
+pub(crate) struct BucketCounts<const N: usize>(pub(crate) [u64; N]);
 
 impl<const N: usize> Histogram<N> {
     #[inline]
-    pub(in crate::node) fn bucket(&self, number: usize) -> &Counter {
+    pub(crate) fn bucket(&self, number: usize) -> &Counter {
         &self.0[number]
     }
 
-    pub(in crate::node) fn counts(&self) -> BucketCounts<N> {
+    pub(crate) fn counts(&self) -> BucketCounts<N> {
         BucketCounts(self.0.each_ref().map(Counter::count))
     }
 }
 
 impl<const N: usize> BucketCounts<N> {
     /// The counts since an earlier reading.
-    pub(in crate::node) fn since(&self, earlier: &Self) -> Self {
+    pub(crate) fn since(&self, earlier: &Self) -> Self {
         Self(array::from_fn(|number| self.0[number].saturating_sub(earlier.0[number])))
     }
 
     /// The counts of both histograms.
-    pub(in crate::node) fn and(&self, other: &Self) -> Self {
+    pub(crate) fn and(&self, other: &Self) -> Self {
         Self(array::from_fn(|number| self.0[number] + other.0[number]))
     }
 
-    pub(in crate::node) fn total(&self) -> u64 {
+    pub(crate) fn total(&self) -> u64 {
         self.0.iter().sum()
     }
 }

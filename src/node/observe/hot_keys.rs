@@ -6,16 +6,16 @@
 //! inherits its weight. So a key is never missing if it has more than one in [`KEYS_KEPT`] of the
 //! requests.
 
-use crate::item::{Op, Timestamp, UriEncoded};
-use crate::lock::Locked;
-use crate::report::{HotKey, KeyPrefix};
-use crate::ring::KeyHash;
+use ringcached_protocol::item::{Op, Timestamp, UriEncoded};
+use ringcached_report::{HotKey, KeyPrefix};
+use ringcached_ring::KeyHash;
+use ringcached_sync::Locked;
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The average number of requests for each sample.
-pub(in crate::node) const REQUESTS_PER_SAMPLE: u32 = 128;
+pub(crate) const REQUESTS_PER_SAMPLE: u32 = 128;
 
 const KEYS_KEPT: usize = 256;
 
@@ -30,17 +30,17 @@ const HALF_LIFE_S: u32 = 60;
 
 /// A sampled request.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::node) struct RequestSample<'a> {
-    pub(in crate::node) hash: KeyHash,
-    pub(in crate::node) key: &'a [u8],
+pub(crate) struct RequestSample<'a> {
+    pub(crate) hash: KeyHash,
+    pub(crate) key: &'a [u8],
     /// The length of the value; none if there is no item.
-    pub(in crate::node) value_len: Option<u64>,
-    pub(in crate::node) reads: bool,
+    pub(crate) value_len: Option<u64>,
+    pub(crate) reads: bool,
 }
 
 /// The kind of a sampled request.
 #[derive(Clone, Copy)]
-pub(in crate::node) enum SampledOp {
+pub(crate) enum SampledOp {
     Read,
     /// Writes a value of this length.
     Store(usize),
@@ -48,14 +48,14 @@ pub(in crate::node) enum SampledOp {
 }
 
 impl SampledOp {
-    pub(in crate::node) fn of(op: &Op<'_>) -> Self {
+    pub(crate) fn of(op: &Op<'_>) -> Self {
         if matches!(op, Op::Get(_)) { Self::Read } else { Self::Other }
     }
 }
 
 /// The hot keys of one worker.
 #[derive(Debug, Default)]
-pub(in crate::node) struct HotKeys(Mutex<HotKeySketches>);
+pub(crate) struct HotKeys(Mutex<HotKeySketches>);
 
 #[derive(Clone, Debug, Default)]
 struct HotKeySketches {
@@ -148,7 +148,7 @@ impl Sketch {
 
 impl HotKeys {
     /// Adds a sampled request. A key's prefix ends before the first `delimiter`.
-    pub(in crate::node) fn add(&self, sample: RequestSample<'_>, delimiter: u8, now: Timestamp) {
+    pub(crate) fn add(&self, sample: RequestSample<'_>, delimiter: u8, now: Timestamp) {
         let RequestSample { hash, key, value_len, reads } = sample;
         let reads = u64::from(reads);
         let bytes = value_len.unwrap_or(0);
@@ -198,13 +198,13 @@ impl HotKeySketches {
 
 /// The hot keys of a node.
 #[derive(Clone, Debug, Default)]
-pub(in crate::node) struct HeavyKeys {
+pub(crate) struct HeavyKeys {
     /// The requests per second for all keys.
-    pub(in crate::node) requests_per_s: f64,
+    pub(crate) requests_per_s: f64,
     /// The keys with the most requests or the most bytes, the former first.
-    pub(in crate::node) keys: Vec<HotKey>,
+    pub(crate) keys: Vec<HotKey>,
     /// The prefixes with the most reads.
-    pub(in crate::node) prefixes: Vec<KeyPrefix>,
+    pub(crate) prefixes: Vec<KeyPrefix>,
 }
 
 /// The rates of a key, per second.
@@ -219,7 +219,7 @@ struct KeyRates {
 }
 
 /// The heaviest keys and prefixes of all workers together, at most `count` by each order.
-pub(in crate::node) fn heaviest(workers: &[HotKeys], count: usize, now: Timestamp) -> HeavyKeys {
+pub(crate) fn heaviest(workers: &[HotKeys], count: usize, now: Timestamp) -> HeavyKeys {
     let mut keys = BTreeMap::new();
     let mut prefixes = BTreeMap::new();
     let mut all_per_s = 0.0;

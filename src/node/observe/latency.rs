@@ -5,22 +5,22 @@
 
 use super::counters::{Counter, Counters};
 use super::histogram::{BucketCounts, Histogram};
-use crate::report::{LATENCY_BOUNDS_US, latency_quantile};
+use ringcached_report::{LATENCY_BOUNDS_US, latency_quantile};
 use std::array;
 use std::time::Duration;
 
 /// The groups of commands with a histogram of their own.
-pub(in crate::node) const COMMANDS: [&str; 6] = ["get", "set", "touch", "delete", "incr", "debug"];
+pub(crate) const COMMANDS: [&str; 6] = ["get", "set", "touch", "delete", "incr", "debug"];
 
 const BUCKETS: usize = LATENCY_BOUNDS_US.len() + 1;
 
 /// The number of requests of each group in [`COMMANDS`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(in crate::node) struct RequestCounts([u64; COMMANDS.len()]);
+pub(crate) struct RequestCounts([u64; COMMANDS.len()]);
 
 impl RequestCounts {
     /// The requests that a worker has counted so far. Each key of a line counts.
-    pub(in crate::node) fn of(counters: &Counters) -> Self {
+    pub(crate) fn of(counters: &Counters) -> Self {
         let sum = |counts: &[&Counter]| counts.iter().map(|count| count.count()).sum::<u64>();
         let Counters { cmd_get, get_errors, cmd_touch, touch_errors, cmd_meta, .. } = counters;
         let Counters { cmd_set, set_errors, store_too_large, store_no_memory, .. } = counters;
@@ -38,24 +38,24 @@ impl RequestCounts {
     }
 
     /// The requests since an earlier count.
-    pub(in crate::node) fn since(self, earlier: Self) -> Self {
+    pub(crate) fn since(self, earlier: Self) -> Self {
         Self(array::from_fn(|command| self.0[command].wrapping_sub(earlier.0[command])))
     }
 
     /// The number of all requests.
-    pub(in crate::node) fn total(self) -> u64 {
+    pub(crate) fn total(self) -> u64 {
         self.0.iter().sum()
     }
 
     /// The requests of both counts.
-    pub(in crate::node) fn and(self, others: Self) -> Self {
+    pub(crate) fn and(self, others: Self) -> Self {
         Self(array::from_fn(|command| self.0[command] + others.0[command]))
     }
 }
 
 /// Where requests were answered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::node) enum RequestPath {
+pub(crate) enum RequestPath {
     /// On this node alone.
     Local,
     /// Only after other nodes had executed a request, or had acknowledged a copy.
@@ -64,10 +64,10 @@ pub(in crate::node) enum RequestPath {
 
 impl RequestPath {
     /// Both paths.
-    pub(in crate::node) const ALL: [Self; 2] = [Self::Local, Self::Remote];
+    pub(crate) const ALL: [Self; 2] = [Self::Local, Self::Remote];
 
     /// The name in metrics.
-    pub(in crate::node) fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Local => "local",
             Self::Remote => "remote",
@@ -78,7 +78,7 @@ impl RequestPath {
 /// The latencies of one worker.
 #[derive(Debug, Default)]
 #[repr(align(128))]
-pub(in crate::node) struct Latencies([[GroupLatencies; COMMANDS.len()]; RequestPath::ALL.len()]);
+pub(crate) struct Latencies([[GroupLatencies; COMMANDS.len()]; RequestPath::ALL.len()]);
 
 /// The latencies of one group of commands on one path.
 #[derive(Debug, Default)]
@@ -90,12 +90,7 @@ struct GroupLatencies {
 impl Latencies {
     /// Records a batch of requests. Only the worker itself may call this.
     #[inline]
-    pub(in crate::node) fn record(
-        &self,
-        path: RequestPath,
-        requests: RequestCounts,
-        took: Duration,
-    ) {
+    pub(crate) fn record(&self, path: RequestPath, requests: RequestCounts, took: Duration) {
         let us = took.as_nanos().div_ceil(1000) as u64;
         let bucket = LATENCY_BOUNDS_US.partition_point(|&bound| bound < us);
         for (group, &count) in self.0[path as usize].iter().zip(&requests.0) {
@@ -109,16 +104,16 @@ impl Latencies {
 
 /// The latencies of one group of commands on one path, of all workers together.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(in crate::node) struct LatencySum {
+pub(crate) struct LatencySum {
     /// Requests in each bucket: one more than there are bounds.
-    pub(in crate::node) buckets: BucketCounts<BUCKETS>,
+    pub(crate) buckets: BucketCounts<BUCKETS>,
     /// The sum of all latencies.
-    pub(in crate::node) total: Duration,
+    pub(crate) total: Duration,
 }
 
 impl LatencySum {
     /// Adds up the workers' histograms of one group in [`COMMANDS`].
-    pub(in crate::node) fn of<'a>(
+    pub(crate) fn of<'a>(
         workers: impl IntoIterator<Item = &'a Latencies>,
         path: RequestPath,
         command: usize,
@@ -133,33 +128,33 @@ impl LatencySum {
     }
 
     /// The requests since an earlier sum.
-    pub(in crate::node) fn since(&self, earlier: &Self) -> Self {
+    pub(crate) fn since(&self, earlier: &Self) -> Self {
         let buckets = self.buckets.since(&earlier.buckets);
         Self { buckets, total: self.total.saturating_sub(earlier.total) }
     }
 
     /// The latency that this share of the requests did not exceed; zero without requests.
-    pub(in crate::node) fn quantile(&self, share: f64) -> Duration {
+    pub(crate) fn quantile(&self, share: f64) -> Duration {
         Duration::from_secs_f64(latency_quantile(&self.buckets.0, share).unwrap_or_default())
     }
 
     /// The number of requests.
-    pub(in crate::node) fn count(&self) -> u64 {
+    pub(crate) fn count(&self) -> u64 {
         self.buckets.total()
     }
 }
 
 /// A [`LatencySum`] with its group of commands and its path.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::node) struct CommandLatencies {
-    pub(in crate::node) command: &'static str,
-    pub(in crate::node) path: RequestPath,
-    pub(in crate::node) sum: LatencySum,
+pub(crate) struct CommandLatencies {
+    pub(crate) command: &'static str,
+    pub(crate) path: RequestPath,
+    pub(crate) sum: LatencySum,
 }
 
 impl CommandLatencies {
     /// Adds up the workers' histograms of every group, local requests first.
-    pub(in crate::node) fn all(workers: &[Latencies]) -> impl Iterator<Item = Self> {
+    pub(crate) fn all(workers: &[Latencies]) -> impl Iterator<Item = Self> {
         RequestPath::ALL.into_iter().flat_map(move |path| {
             COMMANDS.into_iter().enumerate().map(move |(number, command)| Self {
                 command,

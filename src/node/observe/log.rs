@@ -3,10 +3,9 @@
 //! Logging never blocks: a thread of its own writes the lines. Lines that come faster than stderr
 //! takes them are dropped. The last events are also kept in memory, for operators.
 
-use crate::lock::Locked;
-use crate::node::clock::wall_ms;
-use crate::report::{self, EventLevel};
-use clap::ValueEnum;
+use crate::clock::wall_ms;
+use ringcached_report::EventLevel;
+use ringcached_sync::Locked;
 use rustix::fs::fstat;
 use std::collections::VecDeque;
 use std::os::fd::AsFd;
@@ -36,7 +35,8 @@ const EVENTS_KEPT: usize = 256;
 const EVENT_CHARS_MAX: usize = 500;
 
 /// The format of log lines.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[cfg_attr(feature = "clap", derive(clap::ValueEnum))]
 pub enum LogFormat {
     /// One line of text for each event.
     #[default]
@@ -94,7 +94,7 @@ impl Log {
     /// The last `count` events of level INFO and above, latest first. Their `node` is empty. There
     /// are none if the program that embeds the node has a log of its own.
     #[must_use]
-    pub fn events(&self, count: usize) -> Vec<report::Event> {
+    pub fn events(&self, count: usize) -> Vec<ringcached_report::Event> {
         self.events.latest(count)
     }
 
@@ -114,22 +114,22 @@ impl Log {
 
 /// The last events of this process, oldest first. Clones share them.
 #[derive(Clone, Debug, Default)]
-struct RecentEvents(Arc<Mutex<VecDeque<report::Event>>>);
+struct RecentEvents(Arc<Mutex<VecDeque<ringcached_report::Event>>>);
 
 impl RecentEvents {
     /// Adds an event and numbers it. The numbers follow the clock, so they also grow when the
     /// process restarts.
-    fn add(&self, event: report::Event) {
+    fn add(&self, event: ringcached_report::Event) {
         let mut events = self.0.locked();
         let next = events.back().map_or(0, |last| last.number + 1);
         if events.len() == EVENTS_KEPT {
             events.pop_front();
         }
-        events.push_back(report::Event { number: next.max(event.time_ms), ..event });
+        events.push_back(ringcached_report::Event { number: next.max(event.time_ms), ..event });
     }
 
     /// The last `count` events, latest first.
-    fn latest(&self, count: usize) -> Vec<report::Event> {
+    fn latest(&self, count: usize) -> Vec<ringcached_report::Event> {
         self.0.locked().iter().rev().take(count).cloned().collect()
     }
 }
@@ -160,12 +160,12 @@ impl<S: Subscriber> Layer<S> for RecentEvents {
         };
         let mut about = AboutNode::default();
         event.record(&mut about);
-        self.add(report::Event {
+        self.add(ringcached_report::Event {
             time_ms: wall_ms(),
             level,
             about: about.0,
             message: text.chars().take(EVENT_CHARS_MAX).collect(),
-            ..report::Event::default()
+            ..ringcached_report::Event::default()
         });
     }
 }
@@ -295,9 +295,10 @@ mod tests {
         let events = RecentEvents::default();
         // The clock is set back after the first event.
         for time_ms in [1000, 10].into_iter().chain([20; EVENTS_KEPT]) {
-            events.add(report::Event { time_ms, ..report::Event::default() });
+            events.add(ringcached_report::Event { time_ms, ..ringcached_report::Event::default() });
         }
-        events.add(report::Event { time_ms: 5000, ..report::Event::default() });
+        events
+            .add(ringcached_report::Event { time_ms: 5000, ..ringcached_report::Event::default() });
         let numbers: Vec<u64> = events.latest(usize::MAX).iter().map(|it| it.number).collect();
         let last = 1001 + EVENTS_KEPT as u64;
         assert_eq!((numbers.len(), &numbers[..2]), (EVENTS_KEPT, &[5000, last][..]));

@@ -1,14 +1,14 @@
 //! Counters, latencies, hot keys, slow requests and the log of a node.
 
-pub(in crate::node) mod connections;
-pub(in crate::node) mod counters;
-pub(in crate::node) mod histogram;
-pub(in crate::node) mod hot_keys;
-pub(in crate::node) mod latency;
-pub(in crate::node) mod log;
-pub(in crate::node) mod prefixes;
-pub(in crate::node) mod recent;
-pub(in crate::node) mod repeated_lines;
-pub(in crate::node) mod slow_log;
-pub(in crate::node) mod tracked_reads;
-pub(in crate::node) mod watch;
+pub(crate) mod connections;
+pub(crate) mod counters;
+pub(crate) mod histogram;
+pub(crate) mod hot_keys;
+pub(crate) mod latency;
+pub(crate) mod log;
+pub(crate) mod prefixes;
+pub(crate) mod recent;
+pub(crate) mod repeated_lines;
+pub(crate) mod slow_log;
+pub(crate) mod tracked_reads;
+pub(crate) mod watch;

@@ -1,6 +1,6 @@
 //! Counts requests by the prefix of their keys, for `stats detail`.
 
-use crate::lock::Locked;
+use ringcached_sync::Locked;
 use std::collections::BTreeMap;
 use std::io::Write;
 use std::sync::Mutex;

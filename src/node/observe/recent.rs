@@ -2,8 +2,8 @@
 
 use super::counters::Sums;
 use super::latency::CommandLatencies;
-use crate::lock::Locked;
-use crate::store::StoreStats;
+use ringcached_store::StoreStats;
+use ringcached_sync::Locked;
 use std::collections::VecDeque;
 use std::sync::Mutex;
 use std::time::Duration;
@@ -19,27 +19,27 @@ const COVERED_MIN: Duration = Duration::from_millis(100);
 
 /// All counters of a node at one moment.
 #[derive(Clone, Debug)]
-pub(in crate::node) struct CounterSample {
+pub(crate) struct CounterSample {
     /// The time since the start of the node.
-    pub(in crate::node) at: Duration,
+    pub(crate) at: Duration,
     /// Requests of this node's clients.
-    pub(in crate::node) clients: Sums,
-    pub(in crate::node) store: StoreStats,
-    pub(in crate::node) latencies: Vec<CommandLatencies>,
+    pub(crate) clients: Sums,
+    pub(crate) store: StoreStats,
+    pub(crate) latencies: Vec<CommandLatencies>,
 }
 
 /// The counters of the last seconds.
 #[derive(Debug, Default)]
-pub(in crate::node) struct RecentCounters(Mutex<VecDeque<CounterSample>>);
+pub(crate) struct RecentCounters(Mutex<VecDeque<CounterSample>>);
 
 impl RecentCounters {
     /// Whether it is time for another sample.
-    pub(in crate::node) fn is_due(&self, now: Duration) -> bool {
+    pub(crate) fn is_due(&self, now: Duration) -> bool {
         self.0.locked().back().is_none_or(|last| now >= last.at + SAMPLE_INTERVAL)
     }
 
     /// Adds a sample, and forgets those that are too old.
-    pub(in crate::node) fn add(&self, sample: CounterSample) {
+    pub(crate) fn add(&self, sample: CounterSample) {
         let mut samples = self.0.locked();
         while samples.get(1).is_some_and(|second| second.at + WINDOW <= sample.at) {
             samples.pop_front();
@@ -48,7 +48,7 @@ impl RecentCounters {
     }
 
     /// The oldest sample that is kept, if rates since then mean anything.
-    pub(in crate::node) fn before(&self, now: Duration) -> Option<CounterSample> {
+    pub(crate) fn before(&self, now: Duration) -> Option<CounterSample> {
         self.0.locked().front().filter(|first| now >= first.at + COVERED_MIN).cloned()
     }
 }

@@ -1,8 +1,8 @@
 //! Log lines that another machine causes: refused nodes, and clients that change this node. Repeated
 //! lines are counted and left out, so that no machine can fill the log.
 
-use crate::item::Timestamp;
-use crate::lock::Locked;
+use ringcached_protocol::item::Timestamp;
+use ringcached_sync::Locked;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
@@ -15,24 +15,24 @@ use tracing::warn;
 const REPEATED_LINES_MAX: usize = 256;
 
 /// How log lines about refused connections begin.
-pub(in crate::node) const REFUSED_CONNECTION: &str = "refused a connection from";
+pub(crate) const REFUSED_CONNECTION: &str = "refused a connection from";
 
 /// How log lines about gossip from strangers begin.
-pub(in crate::node) const IGNORED_GOSSIP: &str = "ignored gossip from";
+pub(crate) const IGNORED_GOSSIP: &str = "ignored gossip from";
 
 /// Milliseconds between two lines about the same machine and reason.
 const REFUSAL_PAUSE_MS: u64 = 60_000;
 
 /// Logs refusals between nodes. A repeated refusal is logged once a minute, with its number.
 #[derive(Debug, Default)]
-pub(in crate::node) struct RefusalLog {
+pub(crate) struct RefusalLog {
     lines: Mutex<RepeatedLines<REFUSAL_PAUSE_MS>>,
     refused: AtomicU64,
 }
 
 impl RefusalLog {
     /// Logs what went wrong with another machine, unless the log said so lately.
-    pub(in crate::node) fn warn(&self, what: &str, with: SocketAddr, why: &str, now: Timestamp) {
+    pub(crate) fn warn(&self, what: &str, with: SocketAddr, why: &str, now: Timestamp) {
         self.refused.fetch_add(1, Ordering::Relaxed);
         let mut refusals = self.lines.locked();
         if let Some(before) = refusals.count(Some(with.ip()), format!("{what} {why}"), now) {
@@ -41,7 +41,7 @@ impl RefusalLog {
     }
 
     /// The number of refusals, logged or not.
-    pub(in crate::node) fn count(&self) -> u64 {
+    pub(crate) fn count(&self) -> u64 {
         self.refused.load(Ordering::Relaxed)
     }
 }
@@ -51,11 +51,11 @@ const REQUESTER_PAUSE_MS: u64 = 10_000;
 
 /// The clients that changed the node lately.
 #[derive(Debug, Default)]
-pub(in crate::node) struct RecentRequesters(Mutex<RepeatedLines<REQUESTER_PAUSE_MS>>);
+pub(crate) struct RecentRequesters(Mutex<RepeatedLines<REQUESTER_PAUSE_MS>>);
 
 /// The client that sent a command, as log lines name it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::node) struct Requester {
+pub(crate) struct Requester {
     address: Option<SocketAddr>,
     /// How often a line about the same command was left out before.
     left_out: u64,
@@ -64,7 +64,7 @@ pub(in crate::node) struct Requester {
 impl RecentRequesters {
     /// The client with this address, for a log line about its command. None if the log named the
     /// same machine and command a moment ago.
-    pub(in crate::node) fn find(
+    pub(crate) fn find(
         &self,
         command: &str,
         address: Option<SocketAddr>,

@@ -1,7 +1,7 @@
 //! The slow log: the latest requests of this node's clients that took long.
 
-use crate::lock::Locked;
-use crate::report::SlowRequest;
+use ringcached_report::SlowRequest;
+use ringcached_sync::Locked;
 use std::collections::VecDeque;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -21,7 +21,7 @@ const SLOWER_BY: f64 = 1.5;
 /// The latest slow requests of this node's clients. If there are many in one second, only the
 /// slowest of them are kept.
 #[derive(Debug)]
-pub(in crate::node) struct SlowLog {
+pub(crate) struct SlowLog {
     threshold_ns: AtomicU64,
     /// The requests, latest last.
     requests: Mutex<VecDeque<SlowRequest>>,
@@ -29,26 +29,26 @@ pub(in crate::node) struct SlowLog {
 
 impl SlowLog {
     /// Creates an empty log of requests that take at least `threshold_ms`.
-    pub(in crate::node) fn new(threshold_ms: u64) -> Self {
+    pub(crate) fn new(threshold_ms: u64) -> Self {
         let log = Self { threshold_ns: AtomicU64::new(0), requests: Mutex::default() };
         log.set_threshold(threshold_ms);
         log
     }
 
     /// Changes the time from which on a request is slow.
-    pub(in crate::node) fn set_threshold(&self, threshold_ms: u64) {
+    pub(crate) fn set_threshold(&self, threshold_ms: u64) {
         self.threshold_ns.store(threshold_ms.saturating_mul(1_000_000), Ordering::Relaxed);
     }
 
     /// Whether a request that took this long is slow.
     #[inline]
-    pub(in crate::node) fn is_slow(&self, took: Duration) -> bool {
+    pub(crate) fn is_slow(&self, took: Duration) -> bool {
         took.as_nanos() as u64 >= self.threshold_ns.load(Ordering::Relaxed)
     }
 
     /// Whether a request that ends now belongs in the log. During an overload this is false for most
     /// requests, so it is asked before they are described.
-    pub(in crate::node) fn has_room(&self, time_ms: u64, took: Duration) -> bool {
+    pub(crate) fn has_room(&self, time_ms: u64, took: Duration) -> bool {
         let requests = self.requests.locked();
         let (count, fastest) = of_last_second(&requests, time_ms);
         count < SLOW_REQUESTS_PER_S
@@ -56,7 +56,7 @@ impl SlowLog {
     }
 
     /// Adds a request. It replaces the oldest one, or the fastest one of the last second.
-    pub(in crate::node) fn add(&self, request: SlowRequest) {
+    pub(crate) fn add(&self, request: SlowRequest) {
         let mut requests = self.requests.locked();
         let (count, fastest) = of_last_second(&requests, request.time_ms);
         if count >= SLOW_REQUESTS_PER_S
@@ -71,7 +71,7 @@ impl SlowLog {
     }
 
     /// At most `count` slow requests, latest first.
-    pub(in crate::node) fn latest(&self, count: usize) -> Vec<SlowRequest> {
+    pub(crate) fn latest(&self, count: usize) -> Vec<SlowRequest> {
         self.requests.locked().iter().rev().take(count).cloned().collect()
     }
 }

@@ -1,6 +1,6 @@
 //! Remembers what clients with copies have read, so that they hear of changes.
 
-use crate::memcache::KeyBucket;
+use ringcached_protocol::memcache::KeyBucket;
 use std::sync::atomic::{AtomicU64, Ordering, fence};
 
 /// One bit for each bucket of keys. It is set while some client may have copies of its items.

@@ -2,9 +2,9 @@
 //! lines.
 
 use super::tracked_reads::TrackedReads;
-use crate::item::Timestamp;
-use crate::lock::Locked;
-use crate::memcache::{ChangeNotice, KeyBucket};
+use ringcached_protocol::item::Timestamp;
+use ringcached_protocol::memcache::{ChangeNotice, KeyBucket};
+use ringcached_sync::Locked;
 use std::fmt;
 use std::io::Write;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};

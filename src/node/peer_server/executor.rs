@@ -1,32 +1,32 @@
 //! Executes the requests of other nodes, and stores the copies that they send.
 
-use crate::cluster::{NodeInfo, RingState, RingVersion};
-use crate::item::{
+use crate::command::accounting::Accounting;
+use crate::command::{Executor, NotPrimary, OwnerAnswer};
+use crate::peers::batch::SentBatch;
+use crate::peers::completion::{CallOutcome, CallSet};
+use crate::peers::digests::COMPARE_SLOTS_MAX;
+use crate::peers::overview::InfoVersion;
+use crate::peers::replies::{PeerDigests, Replies};
+use crate::peers::reply_memory::REPLY_BYTES_HIGH;
+use crate::replication::anti_entropy::AntiEntropyMessage;
+use crate::replication::key_lists::{LIST_ITEMS_MAX, LIST_SLOTS_MAX};
+use crate::replication::merge_plan::KeyVersion;
+use crate::router::Router;
+use crate::statistics::node_report;
+use ringcached_cluster::{NodeInfo, RingState, RingVersion};
+use ringcached_net::{OUTPUT_KEPT_BYTES_MAX, Output};
+use ringcached_protocol::item::{
     Expiry, HashedKey, Key, RecacheState, ReplicatedBody, ReplicatedItem, Timestamp, Version,
 };
-use crate::lock::Locked;
-use crate::memcache::binary::{self, Head, InvalidRequest, Status};
-use crate::memcache::text::Refusal;
-use crate::memcache::{ItemRequest, Protocol};
-use crate::net::peers::Link;
-use crate::net::{OUTPUT_KEPT_BYTES_MAX, Output};
-use crate::node::command::accounting::Accounting;
-use crate::node::command::{Executor, NotPrimary, OwnerAnswer};
-use crate::node::peers::batch::SentBatch;
-use crate::node::peers::completion::{CallOutcome, CallSet};
-use crate::node::peers::digests::COMPARE_SLOTS_MAX;
-use crate::node::peers::overview::InfoVersion;
-use crate::node::peers::replies::{PeerDigests, Replies};
-use crate::node::peers::reply_memory::REPLY_BYTES_HIGH;
-use crate::node::replication::anti_entropy::AntiEntropyMessage;
-use crate::node::replication::key_lists::{LIST_ITEMS_MAX, LIST_SLOTS_MAX};
-use crate::node::replication::merge_plan::KeyVersion;
-use crate::node::router::Router;
-use crate::node::statistics::node_report;
-use crate::ring::{KeyHash, NODES_MAX, NodeId};
-use crate::store::{MergeOutcome, PREFETCH_MAX, RECENT_READS_MAX};
-use crate::wire::{
-    self, Ack, Announce, ApplyPhase, CompareDigests, ComparedDigests, Execute, Executed, Inspect,
+use ringcached_protocol::memcache::binary::{self, Head, InvalidRequest, Status};
+use ringcached_protocol::memcache::text::Refusal;
+use ringcached_protocol::memcache::{ItemRequest, Protocol};
+use ringcached_ring::{KeyHash, NODES_MAX, NodeId};
+use ringcached_store::{MergeOutcome, PREFETCH_MAX, RECENT_READS_MAX};
+use ringcached_sync::Locked;
+use ringcached_transport::peers::Link;
+use ringcached_wire::{
+    Ack, Announce, ApplyPhase, CompareDigests, ComparedDigests, Execute, Executed, Inspect,
     Inspected, LeaseRequest, ListKeys, ListedKeys, Message, NodeGeneration, PhaseApplied,
     RecentReads, RecoverWrites, RecoveryStatus, Replicate, Reply, StaleCopy, SyncDone,
     TransferKeys,
@@ -50,7 +50,7 @@ const PEER_REPLY_BYTES_FREE: usize = 4 << 10;
 
 /// Executes the requests of other nodes. Belongs to the thread that receives the frames of the
 /// links.
-pub(in crate::node) struct PeerExecutor {
+pub(crate) struct PeerExecutor {
     router: Rc<Router>,
     jobs: BTreeMap<u64, Job>,
     /// The bytes of all replies that wait for acknowledgements.
@@ -63,7 +63,7 @@ pub(in crate::node) struct PeerExecutor {
 }
 
 /// A message from another node about the cluster, for the controller.
-pub(in crate::node) enum ControlMessage {
+pub(crate) enum ControlMessage {
     /// A node info. The call is acknowledged when this node has applied it.
     Announce(u32, NodeInfo),
     /// The sender has synced this node, as of the node info that this node had announced.
@@ -85,18 +85,18 @@ pub(in crate::node) enum ControlMessage {
 
 /// The state of a node that has synced another one.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::node) struct SyncedBy {
+pub(crate) struct SyncedBy {
     /// The ring by which the receiver owns its slots; zero if it knows of none.
-    pub(in crate::node) ring: u64,
+    pub(crate) ring: u64,
     /// The sequence number of the sender's own node info.
-    pub(in crate::node) own_sequence: u64,
+    pub(crate) own_sequence: u64,
     /// The nodes that the sender considers alive.
-    pub(in crate::node) live: Vec<NodeId>,
+    pub(crate) live: Vec<NodeId>,
 }
 
 /// The frame is not a valid message.
 #[derive(Debug)]
-pub(in crate::node) struct InvalidMessage;
+pub(crate) struct InvalidMessage;
 
 /// The executed requests of one call, whose replies wait until their copies are acknowledged.
 struct Job {
@@ -152,10 +152,7 @@ impl Wake for JobWaker {
 
 impl PeerExecutor {
     /// `notify` is called, from any thread, when [`PeerExecutor::finish_jobs`] has work to do.
-    pub(in crate::node) fn new(
-        router: Rc<Router>,
-        notify: impl Fn() + Send + Sync + 'static,
-    ) -> Self {
+    pub(crate) fn new(router: Rc<Router>, notify: impl Fn() + Send + Sync + 'static) -> Self {
         let ready = Arc::new(ReadyJobs { jobs: Mutex::default(), notify: Box::new(notify) });
         Self {
             router,
@@ -168,7 +165,7 @@ impl PeerExecutor {
     }
 
     /// Handles a frame. The caller must close the link if the message is invalid.
-    pub(in crate::node) fn frame(
+    pub(crate) fn frame(
         &mut self,
         link: &Arc<Link>,
         frame: &[u8],
@@ -249,7 +246,7 @@ impl PeerExecutor {
     ) -> Result<Option<ControlMessage>, InvalidMessage> {
         Ok(match *message {
             Message::Announce(Announce { call, info }) => {
-                let info = wire::decode_info(info).map_err(|_| InvalidMessage)?;
+                let info = ringcached_wire::decode_info(info).map_err(|_| InvalidMessage)?;
                 Some(ControlMessage::Announce(call, info))
             }
             Message::SyncDone(done) => {
@@ -257,7 +254,7 @@ impl PeerExecutor {
                 Some(decode_sync_done(&done)?)
             }
             Message::ApplyPhase(ApplyPhase { call, rings }) => {
-                let rings = wire::decode_rings(rings).map_err(|_| InvalidMessage)?;
+                let rings = ringcached_wire::decode_rings(rings).map_err(|_| InvalidMessage)?;
                 let is_live = self.router.is_live(link.node());
                 if let Some(call) = call.filter(|_| !is_live) {
                     acknowledge(link, call, false);
@@ -289,7 +286,7 @@ impl PeerExecutor {
     }
 
     /// Sends the replies whose copies were acknowledged.
-    pub(in crate::node) fn finish_jobs(&mut self) {
+    pub(crate) fn finish_jobs(&mut self) {
         let ready = std::mem::take(&mut *self.ready.jobs.locked());
         for number in ready {
             let Some(job) = self.jobs.remove(&number) else { continue };
@@ -320,8 +317,8 @@ impl PeerExecutor {
         // partition also sends copies, which are refused while this node considers it down.
         let in_minority = self.router.cluster().leases.in_minority.load(Ordering::Relaxed);
         let is_allowed = match message.executor {
-            wire::ExecuteAs::Primary if in_minority => self.router.is_live(link.node()),
-            wire::ExecuteAs::Primary => !self.router.is_unavailable(link.node()),
+            ringcached_wire::ExecuteAs::Primary if in_minority => self.router.is_live(link.node()),
+            ringcached_wire::ExecuteAs::Primary => !self.router.is_unavailable(link.node()),
             _ => self.router.is_up_to_date(now),
         };
         let mut out = Output::default();
@@ -331,7 +328,8 @@ impl PeerExecutor {
         let waiting = link.bytes_waiting() + self.jobs_bytes;
         let is_behind = waiting >= PEER_REPLY_BYTES_HIGH;
         let mut is_full = false;
-        let mut execute_one = |sent: &wire::Request<'_>, request: Option<&ItemRequest<'_>>| {
+        let mut execute_one = |sent: &ringcached_wire::Request<'_>,
+                               request: Option<&ItemRequest<'_>>| {
             let mut executed = ExecutedRequest::default();
             let from = out.bytes().len();
             if !is_allowed {
@@ -344,13 +342,13 @@ impl PeerExecutor {
             executed.is_skipped = is_full;
             let result = match (request, message.executor) {
                 _ if is_full => return executed,
-                (Some(request), wire::ExecuteAs::Primary) => executor
+                (Some(request), ringcached_wire::ExecuteAs::Primary) => executor
                     .execute_as_primary(request, &mut out)
                     .map(|copies| (executed.calls, executed.required_acks) = copies),
                 (Some(request), _) => executor
                     .read_copy(request, &mut out)
                     .map(|answer| executed.owner_answer = Some(answer)),
-                (None, wire::ExecuteAs::Primary) => {
+                (None, ringcached_wire::ExecuteAs::Primary) => {
                     refuse_unknown(sent, &mut out);
                     Ok(())
                 }
@@ -445,7 +443,7 @@ impl PeerExecutor {
         &self,
         hash: KeyHash,
         sender_catching_up: bool,
-        item: &wire::ReplicaItem<'_>,
+        item: &ringcached_wire::ReplicaItem<'_>,
         now: Timestamp,
     ) -> bool {
         let Ok(key) = Key::new(item.key) else { return false };
@@ -458,17 +456,20 @@ impl PeerExecutor {
 
 /// Sends an answer. If there is no room for it, the deadline of the call ends it, and the other node
 /// asks again.
-pub(in crate::node) fn respond(link: &Link, answer: &Message<'_>) {
+pub(crate) fn respond(link: &Link, answer: &Message<'_>) {
     let _ = link.send(|frame| answer.encode(frame));
 }
 
 /// Accepts or refuses a call.
-pub(in crate::node) fn acknowledge(link: &Link, call: u32, accepted: bool) {
+pub(crate) fn acknowledge(link: &Link, call: u32, accepted: bool) {
     respond(link, &Message::Ack(Ack { call, accepted }));
 }
 
 /// Converts an item of the wire format for the store.
-fn to_replicated_item<'a>(item: &wire::ReplicaItem<'a>, now: Timestamp) -> ReplicatedItem<'a> {
+fn to_replicated_item<'a>(
+    item: &ringcached_wire::ReplicaItem<'a>,
+    now: Timestamp,
+) -> ReplicatedItem<'a> {
     let body = item.body.map(|body| ReplicatedBody {
         flags: body.flags,
         cas: body.cas,
@@ -529,19 +530,19 @@ fn words(bytes: &[u8], max: usize) -> Result<Vec<u64>, InvalidMessage> {
 
 /// Parses a forwarded request. Returns none unless it is complete, and for exactly one item.
 #[inline]
-fn parse<'a>(request: &wire::Request<'a>, seed: u64) -> Option<ItemRequest<'a>> {
+fn parse<'a>(request: &ringcached_wire::Request<'a>, seed: u64) -> Option<ItemRequest<'a>> {
     let protocol = match request.protocol {
-        wire::ClientProtocol::Text => Protocol::Text,
-        wire::ClientProtocol::Binary => Protocol::Binary,
+        ringcached_wire::ClientProtocol::Text => Protocol::Text,
+        ringcached_wire::ClientProtocol::Binary => Protocol::Binary,
     };
     ItemRequest::parse(protocol, request.bytes, seed).filter(|request| request.body().is_some())
 }
 
 /// Answers a request that this node does not understand. A node of a later version may send one.
 #[cold]
-fn refuse_unknown(request: &wire::Request<'_>, out: &mut Output) {
+fn refuse_unknown(request: &ringcached_wire::Request<'_>, out: &mut Output) {
     let header = match (request.protocol, Head::find(request.bytes)) {
-        (wire::ClientProtocol::Text, _) => {
+        (ringcached_wire::ClientProtocol::Text, _) => {
             return out.bytes().extend_from_slice(Refusal::Unknown.reply());
         }
         (_, Head::Complete(request)) => request.header,
@@ -581,9 +582,9 @@ fn send_replies(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::shared::Shared;
-    use crate::node::test_nodes::{START_MS, node_of};
-    use crate::wire::{ClientProtocol, ExecuteAs, FRAME_PREFIX_BYTES, Request};
+    use crate::shared::Shared;
+    use crate::test_nodes::{START_MS, node_of};
+    use ringcached_wire::{ClientProtocol, ExecuteAs, FRAME_PREFIX_BYTES, Request};
     use std::sync::atomic::AtomicU64;
 
     fn only_primary() -> Arc<Shared> {

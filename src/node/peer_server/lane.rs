@@ -2,12 +2,12 @@
 //! other nodes, and their replies to this worker's clients, on the worker's own thread.
 
 use super::executor::{InvalidMessage, PeerExecutor};
-use crate::net::peers::{Lane, Link, LinkRefusal, PeerHandler};
-use crate::node::clock::now;
-use crate::node::observe::repeated_lines::REFUSED_CONNECTION;
-use crate::node::router::Router;
-use crate::node::shared::{Shared, StopOnPanic};
-use crate::ring::NodeId;
+use crate::clock::now;
+use crate::observe::repeated_lines::REFUSED_CONNECTION;
+use crate::router::Router;
+use crate::shared::{Shared, StopOnPanic};
+use ringcached_ring::NodeId;
+use ringcached_transport::peers::{Lane, Link, LinkRefusal, PeerHandler};
 use std::cell::RefCell;
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -16,7 +16,7 @@ use tokio::sync::Notify;
 use tracing::error;
 
 /// Serves the links of a lane until the control thread ends it.
-pub(in crate::node) async fn serve(lane: Lane, shared: Arc<Shared>, worker: usize) {
+pub(crate) async fn serve(lane: Lane, shared: Arc<Shared>, worker: usize) {
     let _guard = StopOnPanic(Arc::clone(&shared));
     let ready = Arc::new(Notify::new());
     let notify = Arc::clone(&ready);

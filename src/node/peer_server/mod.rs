@@ -1,4 +1,4 @@
 //! Executes the requests of other nodes.
 
-pub(in crate::node) mod executor;
-pub(in crate::node) mod lane;
+pub(crate) mod executor;
+pub(crate) mod lane;

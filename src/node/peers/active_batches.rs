@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering, fence};
 
 /// One number for each worker thread. It is odd while the thread executes a batch.
 #[derive(Debug, Default)]
-pub(in crate::node) struct ActiveBatches(Box<[PaddedCount]>);
+pub(crate) struct ActiveBatches(Box<[PaddedCount]>);
 
 /// On cache lines of its own, so that workers do not slow each other down.
 #[derive(Debug, Default)]
@@ -12,14 +12,14 @@ pub(in crate::node) struct ActiveBatches(Box<[PaddedCount]>);
 struct PaddedCount(AtomicU64);
 
 impl ActiveBatches {
-    pub(in crate::node) fn new(threads: usize) -> Self {
+    pub(crate) fn new(threads: usize) -> Self {
         Self(std::iter::repeat_with(PaddedCount::default).take(threads).collect())
     }
 
     /// Marks the start of a batch. The thread may read the view only between this call and
     /// [`ActiveBatches::end`]. Only the thread itself may call either.
     #[inline]
-    pub(in crate::node) fn begin(&self, thread: usize) {
+    pub(crate) fn begin(&self, thread: usize) {
         let cell = &self.0[thread].0;
         cell.store(cell.load(Ordering::Relaxed) + 1, Ordering::Relaxed);
         // Either this thread sees the view that was published before another thread reads this
@@ -28,7 +28,7 @@ impl ActiveBatches {
     }
 
     #[inline]
-    pub(in crate::node) fn end(&self, thread: usize) {
+    pub(crate) fn end(&self, thread: usize) {
         let cell = &self.0[thread].0;
         cell.store(cell.load(Ordering::Relaxed) + 1, Ordering::Release);
     }

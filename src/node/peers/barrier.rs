@@ -6,12 +6,12 @@
 
 use super::ClusterPeers;
 use super::peer::Peer;
-use crate::ring::NodeId;
+use ringcached_ring::NodeId;
 use std::sync::Arc;
 
 /// Work that began under an older view and has not ended yet.
 #[derive(Debug)]
-pub(in crate::node) struct Barrier {
+pub(crate) struct Barrier {
     batches: Vec<(usize, u64)>,
     /// Calls in flight, collected when the batches have ended.
     calls: Option<Vec<PeerCalls>>,
@@ -31,7 +31,7 @@ struct PeerCalls {
 impl Barrier {
     /// Waits for the batches in progress and the copies that they sent, to one node or to all. Call
     /// it after the new view is published.
-    pub(in crate::node) fn begin(cluster: &ClusterPeers, to: Option<NodeId>) -> Self {
+    pub(crate) fn begin(cluster: &ClusterPeers, to: Option<NodeId>) -> Self {
         Self {
             batches: cluster.active_batches.in_flight(),
             calls: None,
@@ -42,12 +42,12 @@ impl Barrier {
 
     /// Waits for the batches in progress, and for the copies and forwarded requests that they sent
     /// to this node. Call it after the new view is published.
-    pub(in crate::node) fn including_requests(cluster: &ClusterPeers, to: NodeId) -> Self {
+    pub(crate) fn including_requests(cluster: &ClusterPeers, to: NodeId) -> Self {
         Self { includes_requests: true, ..Self::begin(cluster, Some(to)) }
     }
 
     /// Whether all work that the barrier waits for has ended.
-    pub(in crate::node) fn is_over(&mut self, cluster: &ClusterPeers) -> bool {
+    pub(crate) fn is_over(&mut self, cluster: &ClusterPeers) -> bool {
         self.batches.retain(|&(thread, number)| !cluster.active_batches.is_over(thread, number));
         if !self.batches.is_empty() {
             return false;
@@ -70,10 +70,10 @@ impl Barrier {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::item::Timestamp;
-    use crate::net::peers::Link;
-    use crate::node::peers::calls::Call;
-    use crate::node::settings::write_ack::WriteAck;
+    use crate::peers::calls::Call;
+    use crate::settings::write_ack::WriteAck;
+    use ringcached_protocol::item::Timestamp;
+    use ringcached_transport::peers::Link;
 
     const NOW: Timestamp = Timestamp::from_unix_ms(1_800_000_000_000);
     const OTHER: NodeId = NodeId(2);
@@ -96,7 +96,7 @@ mod tests {
 
     fn answer(cluster: &ClusterPeers, number: u32) {
         let link = Link::detached(OTHER, 1, 1 << 20, || {});
-        cluster.answered(&link, number, crate::node::peers::completion::CallOutcome::Accepted, NOW);
+        cluster.answered(&link, number, crate::peers::completion::CallOutcome::Accepted, NOW);
     }
 
     #[test]

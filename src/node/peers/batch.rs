@@ -3,11 +3,11 @@
 
 use super::completion::{BatchQuorums, CallSet, Completion, RequiredCalls};
 use super::reply_memory::ReplyShare;
-use crate::item::{Expiry, Timestamp, Version};
-use crate::memcache::Protocol;
-use crate::ring::NodeId;
-use crate::store::StoredItem;
-use crate::wire::{self, EXECUTE_REQUESTS_MAX, REPLICATE_ITEMS_MAX};
+use ringcached_protocol::item::{Expiry, Timestamp, Version};
+use ringcached_protocol::memcache::Protocol;
+use ringcached_ring::NodeId;
+use ringcached_store::StoredItem;
+use ringcached_wire::{EXECUTE_REQUESTS_MAX, REPLICATE_ITEMS_MAX};
 use smallvec::SmallVec;
 use std::sync::Arc;
 
@@ -26,28 +26,28 @@ pub const BULK_TURN_ROOM_BYTES: usize = BULK_TURN_BYTES + (4 << 10);
 /// Everything that one batch sends, gathered until the batch ends: one message for each node and
 /// purpose.
 #[derive(Debug, Default)]
-pub(in crate::node) struct OutgoingBatch {
+pub(crate) struct OutgoingBatch {
     /// One call for each entry.
-    pub(in crate::node) calls: Vec<OutgoingCall>,
+    pub(crate) calls: Vec<OutgoingCall>,
     required: BatchQuorums,
     /// Calls that carry copies of what the current request wrote.
     copy_calls: CallSet,
     /// The number of requests and items, and their bytes.
-    pub(in crate::node) parts: usize,
-    pub(in crate::node) bytes: usize,
+    pub(crate) parts: usize,
+    pub(crate) bytes: usize,
     /// Whether the batch belongs to a slot transfer. If a copy fails, its slot is marked stale.
     pub(super) is_transfer: bool,
     /// How much of the reply memory the replies may use.
-    pub(in crate::node) share: ReplyShare,
+    pub(crate) share: ReplyShare,
 }
 
 /// One call to one node.
 #[derive(Debug)]
-pub(in crate::node) struct OutgoingCall {
-    pub(in crate::node) to: NodeId,
-    pub(in crate::node) body: CallBody,
+pub(crate) struct OutgoingCall {
+    pub(crate) to: NodeId,
+    pub(crate) body: CallBody,
     /// The requests, or the keys and values of the items, one after the other.
-    pub(in crate::node) bytes: Vec<u8>,
+    pub(crate) bytes: Vec<u8>,
     /// Bytes of copies that were handed to the link, which keeps them until they are sent.
     sent_bytes: usize,
     /// Whether the call has copies, or a request that is no read.
@@ -55,21 +55,21 @@ pub(in crate::node) struct OutgoingCall {
 }
 
 #[derive(Debug)]
-pub(in crate::node) enum CallBody {
-    Execute { executor: wire::ExecuteAs, requests: SmallVec<[BatchedRequest; 1]> },
+pub(crate) enum CallBody {
+    Execute { executor: ringcached_wire::ExecuteAs, requests: SmallVec<[BatchedRequest; 1]> },
     Replicate(Vec<BatchedItem>),
 }
 
 /// A forwarded request. Its bytes end at `end`.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::node) struct BatchedRequest {
-    pub(in crate::node) protocol: Protocol,
-    pub(in crate::node) end: usize,
+pub(crate) struct BatchedRequest {
+    pub(crate) protocol: Protocol,
+    pub(crate) end: usize,
 }
 
 /// A copied item. Its key ends at `key_end`, and its value at `value_end`.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::node) struct BatchedItem {
+pub(crate) struct BatchedItem {
     /// The slot to mark as stale if the copy fails.
     slot: Option<u32>,
     key_end: usize,
@@ -89,45 +89,45 @@ struct ItemMeta {
 
 /// The place of the reply to a forwarded request.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::node) struct RequestRef {
+pub(crate) struct RequestRef {
     /// The number of the call within the batch.
-    pub(in crate::node) call: u16,
+    pub(crate) call: u16,
     /// The number of the request within the call.
-    pub(in crate::node) request: u16,
+    pub(crate) request: u16,
 }
 
 impl OutgoingBatch {
-    pub(in crate::node) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.calls.is_empty()
     }
 
     /// Whether the batch is large enough to be sent before more is added.
-    pub(in crate::node) fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         let bytes_high = if self.is_transfer { BULK_TURN_BYTES } else { BATCH_BYTES_HIGH };
         self.parts >= EXECUTE_REQUESTS_MAX.min(REPLICATE_ITEMS_MAX) || self.bytes >= bytes_high
     }
 
     /// Counts finished replies that are held back until other nodes have answered.
-    pub(in crate::node) fn add_held_bytes(&mut self, bytes: usize) {
+    pub(crate) fn add_held_bytes(&mut self, bytes: usize) {
         self.bytes += bytes;
     }
 
     /// Creates a batch for a slot transfer. If a copy fails, its slot is marked stale and sent
     /// again.
-    pub(in crate::node) fn for_transfer() -> Self {
+    pub(crate) fn for_transfer() -> Self {
         Self { is_transfer: true, ..Self::default() }
     }
 
     /// Makes every call of this batch required for its completion.
-    pub(in crate::node) fn wait_for_all(&mut self) {
+    pub(crate) fn wait_for_all(&mut self) {
         self.required.extend((0..self.calls.len() as u16).map(RequiredCalls::of));
     }
 
     /// Adds a request, given in parts, for the node that executes it.
-    pub(in crate::node) fn add_request(
+    pub(crate) fn add_request(
         &mut self,
         to: NodeId,
-        executor: wire::ExecuteAs,
+        executor: ringcached_wire::ExecuteAs,
         protocol: Protocol,
         is_read: bool,
         parts: &[&[u8]],
@@ -160,7 +160,7 @@ impl OutgoingBatch {
 
     /// Adds a copy of an item that the current request has written. It counts towards the
     /// acknowledgements of that request.
-    pub(in crate::node) fn add_required_copy(
+    pub(crate) fn add_required_copy(
         &mut self,
         to: NodeId,
         slot: u32,
@@ -172,7 +172,7 @@ impl OutgoingBatch {
     }
 
     /// Adds a copy that needs no acknowledgement.
-    pub(in crate::node) fn add_copy(
+    pub(crate) fn add_copy(
         &mut self,
         to: NodeId,
         slot: u32,
@@ -183,12 +183,7 @@ impl OutgoingBatch {
     }
 
     /// Adds a copy that is not sent again if it fails.
-    pub(in crate::node) fn add_optional_copy(
-        &mut self,
-        to: NodeId,
-        key: &[u8],
-        item: &StoredItem<'_>,
-    ) {
+    pub(crate) fn add_optional_copy(&mut self, to: NodeId, key: &[u8], item: &StoredItem<'_>) {
         self.add_item(to, None, key, item);
     }
 
@@ -235,7 +230,7 @@ impl OutgoingBatch {
 
     /// Ends the current request. Returns the calls that carry its copies, of which `required_acks`
     /// must be acknowledged before the client gets the reply.
-    pub(in crate::node) fn end_request(&mut self, required_acks: u8) -> CallSet {
+    pub(crate) fn end_request(&mut self, required_acks: u8) -> CallSet {
         let calls = std::mem::take(&mut self.copy_calls);
         if required_acks > 0 && !calls.is_empty() {
             self.required.push(RequiredCalls { calls, min_successes: required_acks });
@@ -243,7 +238,7 @@ impl OutgoingBatch {
         calls
     }
 
-    pub(in crate::node) fn into_parts(self) -> (Vec<OutgoingCall>, BatchQuorums) {
+    pub(crate) fn into_parts(self) -> (Vec<OutgoingCall>, BatchQuorums) {
         (self.calls, self.required)
     }
 
@@ -272,7 +267,7 @@ impl OutgoingBatch {
 
 impl OutgoingCall {
     /// One of the forwarded requests.
-    pub(in crate::node) fn request(&self, number: u16) -> (Protocol, &[u8]) {
+    pub(crate) fn request(&self, number: u16) -> (Protocol, &[u8]) {
         let CallBody::Execute { requests, .. } = &self.body else { return (Protocol::Text, b"") };
         let number = usize::from(number);
         let from = number.checked_sub(1).map_or(0, |before| requests[before].end);
@@ -281,64 +276,60 @@ impl OutgoingCall {
     }
 
     /// The bytes of memory that this call occupies, here and in the link.
-    pub(in crate::node) fn held(&self) -> usize {
+    pub(crate) fn held(&self) -> usize {
         self.bytes.capacity() + self.sent_bytes
     }
 
     /// Whether this call has requests to execute, and not copies to store.
-    pub(in crate::node) fn has_requests(&self) -> bool {
+    pub(crate) fn has_requests(&self) -> bool {
         matches!(self.body, CallBody::Execute { .. })
     }
 
     /// Whether all requests of this call are reads.
-    pub(in crate::node) fn only_reads(&self) -> bool {
+    pub(crate) fn only_reads(&self) -> bool {
         !self.writes
     }
 
     /// Whether the other node executes these requests as the primary.
-    pub(in crate::node) fn asks_primary(&self) -> bool {
-        matches!(self.body, CallBody::Execute { executor: wire::ExecuteAs::Primary, .. })
+    pub(crate) fn asks_primary(&self) -> bool {
+        matches!(self.body, CallBody::Execute { executor: ringcached_wire::ExecuteAs::Primary, .. })
     }
 
     /// The forwarded requests, in order.
-    pub(in crate::node) fn requests(&self) -> Vec<wire::Request<'_>> {
+    pub(crate) fn requests(&self) -> Vec<ringcached_wire::Request<'_>> {
         let CallBody::Execute { requests, .. } = &self.body else { return Vec::new() };
         let mut from = 0;
         let to_wire = |request: &BatchedRequest| {
             let bytes = &self.bytes[std::mem::replace(&mut from, request.end)..request.end];
             let protocol = match request.protocol {
-                Protocol::Text => wire::ClientProtocol::Text,
-                Protocol::Binary => wire::ClientProtocol::Binary,
+                Protocol::Text => ringcached_wire::ClientProtocol::Text,
+                Protocol::Binary => ringcached_wire::ClientProtocol::Binary,
             };
-            wire::Request { protocol, bytes }
+            ringcached_wire::Request { protocol, bytes }
         };
         requests.iter().map(to_wire).collect()
     }
 
     /// The copied items, in order, with the lifetime that is left at `now`.
-    pub(in crate::node) fn items(&self, now: Timestamp) -> Vec<wire::ReplicaItem<'_>> {
+    pub(crate) fn items(&self, now: Timestamp) -> Vec<ringcached_wire::ReplicaItem<'_>> {
         let CallBody::Replicate(items) = &self.body else { return Vec::new() };
         let mut from = 0;
         let to_wire = |item: &BatchedItem| {
             let key = &self.bytes[std::mem::replace(&mut from, item.value_end)..item.key_end];
             let value = &self.bytes[item.key_end..item.value_end];
-            let body = item.meta.map(|ItemMeta { cas, flags, stale, won }| wire::ReplicaBody {
-                cas,
-                flags,
-                stale,
-                won,
-                value,
+            let body = item.meta.map(|ItemMeta { cas, flags, stale, won }| {
+                ringcached_wire::ReplicaBody { cas, flags, stale, won, value }
             });
             let version = item.version.0;
             let left_s = item.expiry.to_left(now);
-            wire::ReplicaItem { key, version, left_s, body }
+            ringcached_wire::ReplicaItem { key, version, left_s, body }
         };
         items.iter().map(to_wire).collect()
     }
 
     /// Frees copies that the link has taken. They are never sent again: if the call fails, their
     /// slots are marked stale.
-    pub(in crate::node) fn free_copies(&mut self) {
+    pub(crate) fn free_copies(&mut self) {
         if let CallBody::Replicate(items) = &mut self.body {
             *items = Vec::new();
             self.sent_bytes = std::mem::take(&mut self.bytes).len();
@@ -346,7 +337,7 @@ impl OutgoingCall {
     }
 
     /// The number of items, and the bytes of the whole call.
-    pub(in crate::node) fn size(&self) -> (usize, usize) {
+    pub(crate) fn size(&self) -> (usize, usize) {
         match &self.body {
             CallBody::Execute { .. } => (0, self.bytes.len()),
             CallBody::Replicate(items) => (items.len(), self.bytes.len()),
@@ -354,7 +345,7 @@ impl OutgoingCall {
     }
 
     /// The slots of the copied items.
-    pub(in crate::node) fn slots(&self) -> Vec<u32> {
+    pub(crate) fn slots(&self) -> Vec<u32> {
         match &self.body {
             CallBody::Execute { .. } => Vec::new(),
             CallBody::Replicate(items) => items.iter().filter_map(|item| item.slot).collect(),
@@ -364,26 +355,26 @@ impl OutgoingCall {
 
 /// A batch whose calls are in flight.
 #[derive(Debug)]
-pub(in crate::node) struct SentBatch {
-    pub(in crate::node) completion: Arc<Completion>,
-    pub(in crate::node) at: Timestamp,
+pub(crate) struct SentBatch {
+    pub(crate) completion: Arc<Completion>,
+    pub(crate) at: Timestamp,
     /// The sent messages. Requests are kept, so that they can be sent again.
-    pub(in crate::node) calls: Vec<OutgoingCall>,
+    pub(crate) calls: Vec<OutgoingCall>,
 }
 
 impl SentBatch {
     /// An empty batch that ends together with `completion`.
-    pub(in crate::node) fn waits_for(completion: Arc<Completion>, now: Timestamp) -> Self {
+    pub(crate) fn waits_for(completion: Arc<Completion>, now: Timestamp) -> Self {
         Self { completion, at: now, calls: Vec::new() }
     }
 
     /// The number and the receiver of each call.
-    pub(in crate::node) fn receivers(&self) -> impl Iterator<Item = (u16, NodeId)> {
+    pub(crate) fn receivers(&self) -> impl Iterator<Item = (u16, NodeId)> {
         (0..).zip(self.calls.iter().map(|call| call.to))
     }
 
     /// The receivers of reads that other owners can answer as well.
-    pub(in crate::node) fn readers(&self) -> impl Iterator<Item = NodeId> {
+    pub(crate) fn readers(&self) -> impl Iterator<Item = NodeId> {
         self.calls.iter().filter(|call| call.only_reads()).map(|call| call.to)
     }
 }
@@ -395,7 +386,13 @@ mod tests {
     /// Adds a request of this size to a batch.
     fn batch_with(mut batch: OutgoingBatch, bytes: usize) -> OutgoingBatch {
         let part: &[u8] = &vec![7; bytes];
-        batch.add_request(NodeId(1), wire::ExecuteAs::ReplicaRead, Protocol::Text, true, &[part]);
+        batch.add_request(
+            NodeId(1),
+            ringcached_wire::ExecuteAs::ReplicaRead,
+            Protocol::Text,
+            true,
+            &[part],
+        );
         batch
     }
 

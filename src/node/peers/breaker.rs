@@ -2,9 +2,9 @@
 //! occasional read probes whether the node answers again. Writes ignore the breaker: the view alone
 //! decides where they go.
 
-use crate::item::Timestamp;
-use crate::lock::Locked;
-use crate::ring::NodeId;
+use ringcached_protocol::item::Timestamp;
+use ringcached_ring::NodeId;
+use ringcached_sync::Locked;
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -66,7 +66,7 @@ impl Breaker {
 
 /// The breakers of all nodes with recent failures.
 #[derive(Debug, Default)]
-pub(in crate::node) struct Breakers {
+pub(crate) struct Breakers {
     failing: Mutex<BTreeMap<NodeId, Breaker>>,
     /// The length of `failing`. It is usually zero, and that case takes no lock.
     count: AtomicUsize,
@@ -76,7 +76,7 @@ pub(in crate::node) struct Breakers {
 
 impl Breakers {
     /// Whether a read may be sent to a node.
-    pub(in crate::node) fn may_ask(&self, node: NodeId, now: Timestamp) -> bool {
+    pub(crate) fn may_ask(&self, node: NodeId, now: Timestamp) -> bool {
         let mut failing = self.failing.locked();
         let Some(breaker) = failing.get_mut(&node) else { return true };
         let (next, is_allowed) = breaker.try_read(now);
@@ -86,12 +86,12 @@ impl Breakers {
 
     /// Whether any node has recent failures.
     #[inline]
-    pub(in crate::node) fn are_any(&self) -> bool {
+    pub(crate) fn are_any(&self) -> bool {
         self.count.load(Ordering::Relaxed) > 0
     }
 
     /// Counts an unanswered read. Returns whether the breaker opens now.
-    pub(in crate::node) fn failed(&self, node: NodeId, now: Timestamp) -> bool {
+    pub(crate) fn failed(&self, node: NodeId, now: Timestamp) -> bool {
         let mut failing = self.failing.locked();
         let before = failing.get(&node).copied().unwrap_or_else(|| Breaker::new(now));
         let next = before.failed(now);
@@ -104,7 +104,7 @@ impl Breakers {
 
     /// Closes the breaker of a node that answers or has restarted. Returns whether it was open.
     #[inline]
-    pub(in crate::node) fn clear(&self, node: NodeId) -> bool {
+    pub(crate) fn clear(&self, node: NodeId) -> bool {
         self.are_any() && self.clear_known(node)
     }
 
@@ -115,17 +115,17 @@ impl Breakers {
         before.is_some_and(Breaker::is_open)
     }
 
-    pub(in crate::node) fn is_open(&self, node: NodeId) -> bool {
+    pub(crate) fn is_open(&self, node: NodeId) -> bool {
         self.are_any() && self.failing.locked().get(&node).is_some_and(|breaker| breaker.is_open())
     }
 
     /// Counts a read that went to another owner because of an open breaker.
-    pub(in crate::node) fn count_skipped_read(&self) {
+    pub(crate) fn count_skipped_read(&self) {
         self.skipped_reads.fetch_add(1, Ordering::Relaxed);
     }
 
     /// How often a breaker has opened, and how many reads went to another owner because of one.
-    pub(in crate::node) fn counts(&self) -> (u64, u64) {
+    pub(crate) fn counts(&self) -> (u64, u64) {
         (self.opened.load(Ordering::Relaxed), self.skipped_reads.load(Ordering::Relaxed))
     }
 }

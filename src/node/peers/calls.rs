@@ -1,7 +1,7 @@
 //! The calls to one peer that are in flight, each with a deadline.
 
 use super::completion::{CallOutcome, Completion};
-use crate::item::Timestamp;
+use ringcached_protocol::item::Timestamp;
 use std::sync::Arc;
 
 /// Maximum unfinished calls to one peer. Each belongs to one batch of a connection, and the low
@@ -10,22 +10,22 @@ const CALLS_MAX: usize = 1 << 16;
 
 /// One call in flight.
 #[derive(Debug)]
-pub(in crate::node) struct Call {
+pub(crate) struct Call {
     /// The batch that waits for the outcome, and the number of this call within the batch.
-    pub(in crate::node) waiter: Option<(Arc<Completion>, u16)>,
+    pub(crate) waiter: Option<(Arc<Completion>, u16)>,
     /// The slots of the copies that the call carries.
-    pub(in crate::node) slots: Vec<u32>,
+    pub(crate) slots: Vec<u32>,
     /// Whether the copies belong to a slot transfer, and are sent again if the call fails.
-    pub(in crate::node) is_transfer: bool,
+    pub(crate) is_transfer: bool,
     /// Whether the call forwards requests.
-    pub(in crate::node) has_requests: bool,
+    pub(crate) has_requests: bool,
     /// The call ends at this time, answered or not.
-    pub(in crate::node) deadline: Timestamp,
+    pub(crate) deadline: Timestamp,
 }
 
 impl Call {
     /// Reports the outcome to the batch that waits for it.
-    pub(in crate::node) fn end(&self, outcome: CallOutcome) {
+    pub(crate) fn end(&self, outcome: CallOutcome) {
         if let Some((completion, number)) = &self.waiter {
             completion.answer(*number, outcome);
         }
@@ -35,7 +35,7 @@ impl Call {
 /// The calls in flight by call number. The low half of a number is an index into the table. The
 /// high half counts how often the entry was used, so a late reply never matches a newer call.
 #[derive(Debug, Default)]
-pub(in crate::node) struct CallTable {
+pub(crate) struct CallTable {
     entries: Vec<CallEntry>,
     free: Vec<u16>,
     /// No call is past its deadline before this time. None without calls.
@@ -50,7 +50,7 @@ struct CallEntry {
 
 impl CallTable {
     /// Adds a call and returns its number. Returns the call itself if too many are in flight.
-    pub(in crate::node) fn begin(&mut self, call: Call) -> Result<u32, Call> {
+    pub(crate) fn begin(&mut self, call: Call) -> Result<u32, Call> {
         let index = match self.free.pop() {
             Some(index) => index,
             None if self.entries.len() < CALLS_MAX => {
@@ -67,7 +67,7 @@ impl CallTable {
     }
 
     /// Removes the call with this number.
-    pub(in crate::node) fn end(&mut self, number: u32) -> Option<Call> {
+    pub(crate) fn end(&mut self, number: u32) -> Option<Call> {
         let index = number as u16;
         let CallEntry { uses, call } = self.entries.get_mut(usize::from(index))?;
         if u32::from(*uses) != number >> 16 {
@@ -80,13 +80,13 @@ impl CallTable {
     }
 
     /// The call with this number, if it is still in flight.
-    pub(in crate::node) fn get(&self, number: u32) -> Option<&Call> {
+    pub(crate) fn get(&self, number: u32) -> Option<&Call> {
         let CallEntry { uses, call } = self.entries.get(usize::from(number as u16))?;
         call.as_ref().filter(|_| u32::from(*uses) == number >> 16)
     }
 
     /// Removes all calls past their deadline.
-    pub(in crate::node) fn overdue(&mut self, now: Timestamp) -> Vec<Call> {
+    pub(crate) fn overdue(&mut self, now: Timestamp) -> Vec<Call> {
         if self.next_deadline.is_none_or(|next| now < next) {
             return Vec::new();
         }
@@ -97,12 +97,12 @@ impl CallTable {
     }
 
     /// Removes all calls.
-    pub(in crate::node) fn all(&mut self) -> Vec<Call> {
+    pub(crate) fn all(&mut self) -> Vec<Call> {
         self.take(|_| true)
     }
 
     /// The numbers of the calls that match.
-    pub(in crate::node) fn numbers_matching(
+    pub(crate) fn numbers_matching(
         &self,
         matches: impl Fn(&Call) -> bool,
     ) -> impl Iterator<Item = u32> {
@@ -112,11 +112,11 @@ impl CallTable {
     }
 
     /// Whether the call with this number is still in flight.
-    pub(in crate::node) fn is_in_flight(&self, number: u32) -> bool {
+    pub(crate) fn is_in_flight(&self, number: u32) -> bool {
         self.get(number).is_some()
     }
 
-    pub(in crate::node) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.entries.len() - self.free.len()
     }
 

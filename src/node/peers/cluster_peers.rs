@@ -18,16 +18,16 @@ use super::timers::WakeTimers;
 use super::transfers::Transfers;
 use super::wait_times::WaitTimes;
 use super::wall_clocks::WallClocks;
-use crate::cluster::{ClusterView, NodeInfo};
-use crate::item::{HashedKey, Timestamp, Version};
-use crate::lock::Locked;
-use crate::net::peers::{CALL_MS, Link};
-use crate::net::{BUDGET_STEP_BYTES, Reserved};
-use crate::node::peers::breaker::BREAKER_FAILURES;
-use crate::node::settings::write_ack::WriteAck;
-use crate::ring::{KeyHash, NodeId};
-use crate::store::{StoredItem, TOMBSTONE_S};
-use crate::wire::{BULK_LANE, Flush, Message, SyncDone, WallClockNotice};
+use crate::peers::breaker::BREAKER_FAILURES;
+use crate::settings::write_ack::WriteAck;
+use ringcached_cluster::{ClusterView, NodeInfo};
+use ringcached_net::{BUDGET_STEP_BYTES, Reserved};
+use ringcached_protocol::item::{HashedKey, Timestamp, Version};
+use ringcached_ring::{KeyHash, NodeId};
+use ringcached_store::{StoredItem, TOMBSTONE_S};
+use ringcached_sync::Locked;
+use ringcached_transport::peers::{CALL_MS, Link};
+use ringcached_wire::{BULK_LANE, Flush, Message, SyncDone, WallClockNotice};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -42,41 +42,41 @@ const OLD_REQUESTS_MS: u64 = 250;
 
 /// The other nodes, as this one sees them.
 #[derive(Debug, Default)]
-pub(in crate::node) struct ClusterPeers {
-    pub(in crate::node) me: NodeId,
-    pub(in crate::node) write_ack: WriteAck,
-    pub(in crate::node) stale: StaleSlots,
-    pub(in crate::node) transfers: Transfers,
-    pub(in crate::node) wait_times: WaitTimes,
-    pub(in crate::node) digest_counters: DigestCounters,
-    pub(in crate::node) wall_clocks: WallClocks,
+pub(crate) struct ClusterPeers {
+    pub(crate) me: NodeId,
+    pub(crate) write_ack: WriteAck,
+    pub(crate) stale: StaleSlots,
+    pub(crate) transfers: Transfers,
+    pub(crate) wait_times: WaitTimes,
+    pub(crate) digest_counters: DigestCounters,
+    pub(crate) wall_clocks: WallClocks,
     /// Slots that this node has taken over from other primaries, and must not serve yet.
-    pub(in crate::node) held_back: SharedSlotSet,
-    pub(in crate::node) failovers: FailoverCounters,
+    pub(crate) held_back: SharedSlotSet,
+    pub(crate) failovers: FailoverCounters,
     /// Slots in which this node may lack writes that a failed node has acknowledged.
-    pub(in crate::node) slots_missing_writes_here: SharedSlotSet,
-    pub(in crate::node) leases: HeldLeases,
-    pub(in crate::node) active_batches: ActiveBatches,
+    pub(crate) slots_missing_writes_here: SharedSlotSet,
+    pub(crate) leases: HeldLeases,
+    pub(crate) active_batches: ActiveBatches,
     /// This node leaves or has stepped down, and executes nothing any more.
     stepped_down: AtomicBool,
     /// The handover before this node stops or leaves.
-    pub(in crate::node) drain: DrainHandle,
-    pub(in crate::node) unreachable_nodes: UnreachableNodes,
+    pub(crate) drain: DrainHandle,
+    pub(crate) unreachable_nodes: UnreachableNodes,
     /// This node sees too few serving nodes, and refuses writes.
-    pub(in crate::node) lacks_write_quorum: AtomicBool,
+    pub(crate) lacks_write_quorum: AtomicBool,
     /// All owners had every write with a version before this time, in Unix milliseconds.
-    pub(in crate::node) in_sync_until_ms: AtomicU64,
-    pub(in crate::node) breakers: Breakers,
+    pub(crate) in_sync_until_ms: AtomicU64,
+    pub(crate) breakers: Breakers,
     /// Set once at the start. Tests use the default.
-    pub(in crate::node) reply_memory: OnceLock<ReplyMemory>,
+    pub(crate) reply_memory: OnceLock<ReplyMemory>,
     /// The number of this node's lanes, without the one for slot transfers.
     lanes: usize,
     peers: RwLock<BTreeMap<NodeId, Arc<Peer>>>,
-    pub(in crate::node) timers: WakeTimers,
+    pub(crate) timers: WakeTimers,
     /// The addresses that clients get.
     roster: Mutex<ClientRoster>,
     /// What this node knows of the cluster.
-    pub(in crate::node) overviews: OverviewCell,
+    pub(crate) overviews: OverviewCell,
     /// The highest flush version that was announced to all other nodes, or is being announced.
     announced_floor: AtomicU64,
     /// The time of the last tick, and of the last tick after a stall, in Unix milliseconds.
@@ -91,7 +91,7 @@ pub(in crate::node) struct ClusterPeers {
 impl ClusterPeers {
     /// `threads` counts the workers, the control thread and the transfer thread. Each has a lane.
     /// The last lane belongs to the transfer thread.
-    pub(in crate::node) fn new(me: NodeId, write_ack: WriteAck, threads: usize) -> Self {
+    pub(crate) fn new(me: NodeId, write_ack: WriteAck, threads: usize) -> Self {
         let active_batches = ActiveBatches::new(threads);
         let lanes = threads.saturating_sub(1);
         Self { me, write_ack, active_batches, lanes, ..Self::default() }
@@ -99,7 +99,7 @@ impl ClusterPeers {
 
     /// Adds copies of an item that was written here for all other live owners. Returns how many of
     /// the copies must be acknowledged.
-    pub(in crate::node) fn replicate(
+    pub(crate) fn replicate(
         &self,
         batch: &mut OutgoingBatch,
         view: &ClusterView,
@@ -136,7 +136,7 @@ impl ClusterPeers {
 
     /// Sends everything that a batch has gathered, on one lane. Everything up to `floor` is
     /// flushed.
-    pub(in crate::node) fn send(
+    pub(crate) fn send(
         &self,
         lane: usize,
         batch: OutgoingBatch,
@@ -184,7 +184,7 @@ impl ClusterPeers {
         };
         let sent = peer.call(lane, call, is_urgent, |call, frame| {
             let message = match &outgoing.body {
-                CallBody::Execute { executor, .. } => Message::Execute(crate::wire::Execute {
+                CallBody::Execute { executor, .. } => Message::Execute(ringcached_wire::Execute {
                     call,
                     executor: *executor,
                     requests: outgoing.requests(),
@@ -192,7 +192,7 @@ impl ClusterPeers {
                 CallBody::Replicate(_) => {
                     let floor = floor.0;
                     let items = outgoing.items(now);
-                    Message::Replicate(crate::wire::Replicate { call, floor, items })
+                    Message::Replicate(ringcached_wire::Replicate { call, floor, items })
                 }
             };
             message.encode(frame);
@@ -203,13 +203,7 @@ impl ClusterPeers {
     }
 
     /// Handles the reply to one of this node's calls.
-    pub(in crate::node) fn answered(
-        &self,
-        link: &Link,
-        call: u32,
-        outcome: CallOutcome,
-        now: Timestamp,
-    ) {
+    pub(crate) fn answered(&self, link: &Link, call: u32, outcome: CallOutcome, now: Timestamp) {
         let Some(peer) = self.peer(link.node()) else { return };
         self.close_breaker(link.node());
         if let Err(failed) = peer.answered(link, call, outcome, now) {
@@ -218,13 +212,13 @@ impl ClusterPeers {
     }
 
     /// Notes that a part of a reply has arrived, so the peer is neither slow nor silent.
-    pub(in crate::node) fn note_progress(&self, link: &Link, now: Timestamp) {
+    pub(crate) fn note_progress(&self, link: &Link, now: Timestamp) {
         if let Some(peer) = self.peer(link.node()) {
             peer.note_progress(link, now);
         }
     }
 
-    pub(in crate::node) fn linked(&self, link: &Arc<Link>) {
+    pub(crate) fn linked(&self, link: &Arc<Link>) {
         let node = link.node();
         let peer = Arc::clone(
             self.peers
@@ -240,14 +234,14 @@ impl ClusterPeers {
         }
     }
 
-    pub(in crate::node) fn unlinked(&self, link: &Arc<Link>) {
+    pub(crate) fn unlinked(&self, link: &Arc<Link>) {
         if let Some(peer) = self.peer(link.node()) {
             self.mark_all_stale(peer.node, peer.unlinked(link));
         }
     }
 
     /// Handles the news that a node is down: its links end, and all calls to it.
-    pub(in crate::node) fn declared_down(&self, node: NodeId) {
+    pub(crate) fn declared_down(&self, node: NodeId) {
         self.down(node);
         if let Some(peer) = self.peer(node) {
             peer.end_links();
@@ -255,7 +249,7 @@ impl ClusterPeers {
     }
 
     /// Handles a node that is down: all calls to it end.
-    pub(in crate::node) fn down(&self, node: NodeId) {
+    pub(crate) fn down(&self, node: NodeId) {
         self.breakers.clear(node);
         self.wall_clocks.forget(node);
         if let Some(peer) = self.peer(node) {
@@ -265,7 +259,7 @@ impl ClusterPeers {
 
     /// Counts a call that was not answered in time. After a few of them in a row the breaker opens,
     /// and reads go to other owners.
-    pub(in crate::node) fn count_timeout(&self, node: NodeId, now: Timestamp) {
+    pub(crate) fn count_timeout(&self, node: NodeId, now: Timestamp) {
         if self.breakers.failed(node, now) {
             let name = self.overview().members.name(node);
             warn!(
@@ -284,7 +278,7 @@ impl ClusterPeers {
     }
 
     /// Removes a node that is no longer a member.
-    pub(in crate::node) fn forget(&self, node: NodeId) {
+    pub(crate) fn forget(&self, node: NodeId) {
         self.down(node);
         self.peers.write().unwrap_or_else(PoisonError::into_inner).remove(&node);
         self.stale.forget(node);
@@ -294,7 +288,7 @@ impl ClusterPeers {
     /// that the receiver had announced, and `ring` the ring by which it owns its slots. The message
     /// carries the flush floor, this node's own info version and the live nodes. Returns whether it
     /// was sent.
-    pub(in crate::node) fn send_sync_done(
+    pub(crate) fn send_sync_done(
         &self,
         node: NodeId,
         announced: InfoVersion,
@@ -313,12 +307,12 @@ impl ClusterPeers {
     }
 
     /// Sends a node a message without a reply. Returns whether it was sent.
-    pub(in crate::node) fn tell(&self, node: NodeId, message: &Message<'_>) -> bool {
+    pub(crate) fn tell(&self, node: NodeId, message: &Message<'_>) -> bool {
         self.peer(node).is_some_and(|peer| peer.send(|frame| message.encode(frame)))
     }
 
     /// Announces a flush to the given nodes. The completion ends when all of them have applied it.
-    pub(in crate::node) fn announce_flush(
+    pub(crate) fn announce_flush(
         &self,
         floor: Version,
         to: &[NodeId],
@@ -331,18 +325,18 @@ impl ClusterPeers {
 
     /// Notes that a flush up to this version was announced to all other nodes, or is being
     /// announced.
-    pub(in crate::node) fn note_flush_announced(&self, floor: Version) {
+    pub(crate) fn note_flush_announced(&self, floor: Version) {
         self.announced_floor.fetch_max(floor.0, Ordering::AcqRel);
     }
 
     /// Whether this flush still has to be announced to the other nodes.
-    pub(in crate::node) fn needs_flush_announcement(&self, floor: Version) -> bool {
+    pub(crate) fn needs_flush_announcement(&self, floor: Version) -> bool {
         floor.0 > self.announced_floor.load(Ordering::Acquire)
     }
 
     /// Sends a call to each of these nodes on the first lane. `message` makes the message for a call
     /// number. The completion ends when all calls have ended.
-    pub(in crate::node) fn call_all<'m>(
+    pub(crate) fn call_all<'m>(
         &self,
         to: &[NodeId],
         now: Timestamp,
@@ -369,35 +363,35 @@ impl ClusterPeers {
     }
 
     /// Sets the addresses that clients get from now on.
-    pub(in crate::node) fn set_roster(&self, roster: ClientRoster) {
+    pub(crate) fn set_roster(&self, roster: ClientRoster) {
         *self.roster.locked() = roster;
     }
 
-    pub(in crate::node) fn roster(&self) -> ClientRoster {
+    pub(crate) fn roster(&self) -> ClientRoster {
         self.roster.locked().clone()
     }
 
     /// Marks this node as serving without any other node. `me` is its node info.
-    pub(in crate::node) fn begin_alone(&self, me: NodeInfo) {
+    pub(crate) fn begin_alone(&self, me: NodeInfo) {
         self.drain.set_alone();
         self.overviews.set(ClusterOverview { info: Some(me), ..ClusterOverview::default() });
     }
 
-    pub(in crate::node) fn overview(&self) -> Arc<ClusterOverview> {
+    pub(crate) fn overview(&self) -> Arc<ClusterOverview> {
         self.overviews.last()
     }
 
     /// Whether this node has ticked within the last second. After a stall its peers may consider it
     /// down, so it must not execute before it knows. Failure detection always takes longer than
     /// that.
-    pub(in crate::node) fn has_ticked_lately(&self, now: Timestamp) -> bool {
+    pub(crate) fn has_ticked_lately(&self, now: Timestamp) -> bool {
         let ticked = self.ticked_ms.load(Ordering::Acquire);
         ticked == 0 || now.unix_ms().saturating_sub(ticked) < STALL_MS
     }
 
     /// Whether requests may have waited here while this node stalled, and others took over. Their
     /// clients have given up on them by now, and may have written newer values elsewhere.
-    pub(in crate::node) fn may_have_old_requests(&self, now: Timestamp) -> bool {
+    pub(crate) fn may_have_old_requests(&self, now: Timestamp) -> bool {
         let replaced = Timestamp::from_unix_ms(self.replaced_ms.load(Ordering::Acquire));
         now < replaced.after_ms(OLD_REQUESTS_MS) || self.has_lost_leases(now)
     }
@@ -408,14 +402,14 @@ impl ClusterPeers {
     }
 
     /// Must be called before each tick.
-    pub(in crate::node) fn check_leases(&self, now: Timestamp) {
+    pub(crate) fn check_leases(&self, now: Timestamp) {
         if self.has_lost_leases(now) {
             self.replaced_ms.store(now.unix_ms(), Ordering::Release);
         }
     }
 
     /// The time at which this node last resumed after a stall.
-    pub(in crate::node) fn resumed_at(&self, now: Timestamp) -> Timestamp {
+    pub(crate) fn resumed_at(&self, now: Timestamp) -> Timestamp {
         if self.has_ticked_lately(now) {
             Timestamp::from_unix_ms(self.resumed_ms.load(Ordering::Acquire))
         } else {
@@ -425,7 +419,7 @@ impl ClusterPeers {
 
     /// Whether this node is short of memory, or was within the lifetime of a tombstone. It may then
     /// have evicted items that other owners still have.
-    pub(in crate::node) fn was_short_of_memory(&self, is_short: bool, now: Timestamp) -> bool {
+    pub(crate) fn was_short_of_memory(&self, is_short: bool, now: Timestamp) -> bool {
         if is_short {
             self.short_of_memory_ms.fetch_max(now.unix_ms(), Ordering::Relaxed);
         }
@@ -434,30 +428,30 @@ impl ClusterPeers {
     }
 
     /// Stops executing requests. Other nodes take over as soon as they learn of it.
-    pub(in crate::node) fn step_down(&self) {
+    pub(crate) fn step_down(&self) {
         self.stepped_down.store(true, Ordering::SeqCst);
     }
 
     /// Allows execution again, for a node that only rejoins the cluster.
-    pub(in crate::node) fn resume(&self) {
+    pub(crate) fn resume(&self) {
         self.stepped_down.store(false, Ordering::SeqCst);
     }
 
     /// Whether this node can still rely on being the primary of its slots: it has neither stalled
     /// nor stepped down.
     #[inline]
-    pub(in crate::node) fn may_execute(&self, now: Timestamp) -> bool {
+    pub(crate) fn may_execute(&self, now: Timestamp) -> bool {
         self.is_in_service() && self.has_ticked_lately(now)
     }
 
     /// Whether this node has not stepped down.
-    pub(in crate::node) fn is_in_service(&self) -> bool {
+    pub(crate) fn is_in_service(&self) -> bool {
         !self.stepped_down.load(Ordering::SeqCst)
     }
 
     /// Whether no call and no timer needs a tick before this time. Calls for clients need none: their
     /// workers take the answers. Only copies that no client waits for are sent by a tick.
-    pub(in crate::node) fn is_idle_until(&self, until: Timestamp) -> bool {
+    pub(crate) fn is_idle_until(&self, until: Timestamp) -> bool {
         let calls = |peer: &Peer| match self.write_ack {
             WriteAck::One => peer.calls(),
             WriteAck::Quorum | WriteAck::All => peer.calls_of_no_worker(),
@@ -466,7 +460,7 @@ impl ClusterPeers {
     }
 
     /// Ends all calls past their deadline, and wakes tasks whose timer has expired.
-    pub(in crate::node) fn tick(&self, now: Timestamp) {
+    pub(crate) fn tick(&self, now: Timestamp) {
         if !self.has_ticked_lately(now) {
             self.resumed_ms.store(now.unix_ms(), Ordering::Release);
         }
@@ -481,30 +475,30 @@ impl ClusterPeers {
         }
     }
 
-    pub(in crate::node) fn peers(&self) -> Vec<Arc<Peer>> {
+    pub(crate) fn peers(&self) -> Vec<Arc<Peer>> {
         let peers = self.peers.read().unwrap_or_else(PoisonError::into_inner);
         peers.values().cloned().collect()
     }
 
-    pub(in crate::node) fn peer(&self, node: NodeId) -> Option<Arc<Peer>> {
+    pub(crate) fn peer(&self, node: NodeId) -> Option<Arc<Peer>> {
         self.peers.read().unwrap_or_else(PoisonError::into_inner).get(&node).cloned()
     }
 
-    pub(in crate::node) fn is_linked(&self, node: NodeId) -> bool {
+    pub(crate) fn is_linked(&self, node: NodeId) -> bool {
         self.peer(node).is_some_and(|peer| peer.is_linked())
     }
 
     /// How long a read waits for a node before it asks another owner.
-    pub(in crate::node) fn hedge_after_ms(&self, node: NodeId) -> u64 {
+    pub(crate) fn hedge_after_ms(&self, node: NodeId) -> u64 {
         self.peer(node).map_or(0, |peer| peer.hedge_after_ms())
     }
 
     /// The address for slot transfers to a node, and the node's generation.
-    pub(in crate::node) fn bulk_address(&self, node: NodeId) -> Option<(SocketAddr, u64)> {
+    pub(crate) fn bulk_address(&self, node: NodeId) -> Option<(SocketAddr, u64)> {
         self.peer(node)?.bulk_address()
     }
 
-    pub(in crate::node) fn has_bulk_link(&self, node: NodeId) -> bool {
+    pub(crate) fn has_bulk_link(&self, node: NodeId) -> bool {
         self.peer(node).is_some_and(|peer| peer.has_bulk_link())
     }
 
@@ -526,27 +520,17 @@ impl ClusterPeers {
 
     /// Whether no other node can have become primary of a key in place of this one.
     #[inline]
-    pub(in crate::node) fn has_lease(
-        &self,
-        view: &ClusterView,
-        hash: KeyHash,
-        now: Timestamp,
-    ) -> bool {
+    pub(crate) fn has_lease(&self, view: &ClusterView, hash: KeyHash, now: Timestamp) -> bool {
         self.may_execute(now) && self.leases.holds(view, hash, self.me, now)
     }
 
     /// The memory for replies of other nodes.
-    pub(in crate::node) fn reply_memory(&self) -> &ReplyMemory {
+    pub(crate) fn reply_memory(&self) -> &ReplyMemory {
         self.reply_memory.get_or_init(ReplyMemory::default)
     }
 
     /// Reserves memory for the reply to one of this node's calls.
-    pub(in crate::node) fn reserve(
-        &self,
-        link: &Link,
-        call: u32,
-        bytes: usize,
-    ) -> Option<Reserved> {
+    pub(crate) fn reserve(&self, link: &Link, call: u32, bytes: usize) -> Option<Reserved> {
         let is_small = bytes < BUDGET_STEP_BYTES;
         let peer = if is_small { None } else { self.peer(link.node()) };
         let share = peer.and_then(|peer| peer.share(link, call)).unwrap_or_default();
@@ -554,7 +538,7 @@ impl ClusterPeers {
     }
 
     /// Announces this machine's wall clock to these nodes.
-    pub(in crate::node) fn announce_clock(&self, unix_ms: u64, to: &[NodeId]) {
+    pub(crate) fn announce_clock(&self, unix_ms: u64, to: &[NodeId]) {
         for &node in to {
             self.tell(node, &Message::WallClock(WallClockNotice { unix_ms }));
         }

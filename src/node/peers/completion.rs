@@ -2,15 +2,15 @@
 
 use super::replies::{PeerDigests, Replies};
 use super::reply_memory::ReplyShare;
-use crate::item::Timestamp;
-use crate::lock::Locked;
+use ringcached_protocol::item::Timestamp;
+use ringcached_sync::Locked;
 use smallvec::SmallVec;
 use std::sync::{Arc, Mutex};
 use std::task::Waker;
 
 /// How one call ended.
 #[derive(Clone, Debug)]
-pub(in crate::node) enum CallOutcome {
+pub(crate) enum CallOutcome {
     /// The other node executed the requests. These are its replies.
     Replied(Arc<Replies>),
     /// The other node sent these digests.
@@ -31,7 +31,7 @@ pub(in crate::node) enum CallOutcome {
 
 impl CallOutcome {
     /// The replies, if the other node executed the requests.
-    pub(in crate::node) fn replies(&self) -> Option<&Arc<Replies>> {
+    pub(crate) fn replies(&self) -> Option<&Arc<Replies>> {
         match self {
             Self::Replied(replies) => Some(replies),
             _ => None,
@@ -41,18 +41,18 @@ impl CallOutcome {
 
 /// A quorum: at least `min_successes` of these calls have to succeed.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::node) struct RequiredCalls {
-    pub(in crate::node) calls: CallSet,
-    pub(in crate::node) min_successes: u8,
+pub(crate) struct RequiredCalls {
+    pub(crate) calls: CallSet,
+    pub(crate) min_successes: u8,
 }
 
 /// All quorums that a batch waits for. Most batches have so few that they need no allocation.
-pub(in crate::node) type BatchQuorums = SmallVec<[RequiredCalls; 2]>;
+pub(crate) type BatchQuorums = SmallVec<[RequiredCalls; 2]>;
 
 impl RequiredCalls {
     /// Waits for the end of this call. Only [`CallOutcome::Accepted`] meets the requirement. The
     /// replies of forwarded requests end the wait too, and the caller takes them.
-    pub(in crate::node) fn of(call: u16) -> Self {
+    pub(crate) fn of(call: u16) -> Self {
         Self { calls: CallSet::one(call), min_successes: 1 }
     }
 
@@ -70,13 +70,13 @@ impl RequiredCalls {
 /// A few calls of one batch. The capacity fits all owners of a key, both before and after a ring
 /// change.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(in crate::node) struct CallSet {
+pub(crate) struct CallSet {
     numbers: [u16; Self::MOST],
     len: u8,
 }
 
 impl CallSet {
-    const MOST: usize = 2 * crate::ring::COPIES_MAX as usize;
+    const MOST: usize = 2 * ringcached_ring::COPIES_MAX as usize;
 
     fn one(call: u16) -> Self {
         let mut calls = Self::default();
@@ -84,18 +84,18 @@ impl CallSet {
         calls
     }
 
-    pub(in crate::node) fn push(&mut self, call: u16) {
+    pub(crate) fn push(&mut self, call: u16) {
         if !self.iter().any(|other| other == call) && (self.len as usize) < Self::MOST {
             self.numbers[self.len as usize] = call;
             self.len += 1;
         }
     }
 
-    pub(in crate::node) fn iter(&self) -> impl Iterator<Item = u16> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = u16> {
         self.numbers.into_iter().take(self.len.into())
     }
 
-    pub(in crate::node) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.len == 0
     }
 }
@@ -103,7 +103,7 @@ impl CallSet {
 /// The outcomes of the calls of one batch. It wakes the waiting task as soon as enough calls have
 /// ended.
 #[derive(Debug)]
-pub(in crate::node) struct Completion {
+pub(crate) struct Completion {
     state: Mutex<CompletionState>,
     share: ReplyShare,
 }
@@ -158,7 +158,7 @@ impl CompletionState {
 impl Completion {
     /// Creates the completion of `calls` calls. It is over once the outcome of every requirement is
     /// known.
-    pub(in crate::node) fn new(calls: usize, required: BatchQuorums) -> Self {
+    pub(crate) fn new(calls: usize, required: BatchQuorums) -> Self {
         let call_states = std::iter::repeat_with(CallState::default).take(calls).collect();
         let state = CompletionState {
             call_states,
@@ -172,16 +172,16 @@ impl Completion {
     }
 
     /// Sets how much of the reply memory the replies may use.
-    pub(in crate::node) fn with_share(self, share: ReplyShare) -> Self {
+    pub(crate) fn with_share(self, share: ReplyShare) -> Self {
         Self { share, ..self }
     }
 
-    pub(in crate::node) fn share(&self) -> ReplyShare {
+    pub(crate) fn share(&self) -> ReplyShare {
         self.share
     }
 
     /// Records the outcome of a call.
-    pub(in crate::node) fn answer(&self, call: u16, outcome: CallOutcome) {
+    pub(crate) fn answer(&self, call: u16, outcome: CallOutcome) {
         let mut state = self.state.locked();
         let call_state = &mut state.call_states[usize::from(call)];
         if !matches!(call_state, CallState::Open) {
@@ -195,24 +195,24 @@ impl Completion {
     }
 
     /// Creates a completion that requires every call to succeed.
-    pub(in crate::node) fn for_all(calls: usize) -> Self {
+    pub(crate) fn for_all(calls: usize) -> Self {
         Self::new(calls, (0..calls as u16).map(RequiredCalls::of).collect())
     }
 
     /// Creates a pause: a completion that only a timer ends.
-    pub(in crate::node) fn pause() -> Self {
+    pub(crate) fn pause() -> Self {
         let pause = Self::for_all(1);
         pause.state.locked().is_pause = true;
         pause
     }
 
     /// Whether this is a pause.
-    pub(in crate::node) fn is_pause(&self) -> bool {
+    pub(crate) fn is_pause(&self) -> bool {
         self.state.locked().is_pause
     }
 
     /// Ends a pause, or wakes the waiting task although some calls are still open.
-    pub(in crate::node) fn expire(&self, due: Timestamp) {
+    pub(crate) fn expire(&self, due: Timestamp) {
         let mut state = self.state.locked();
         if state.is_complete() {
             return;
@@ -228,7 +228,7 @@ impl Completion {
     }
 
     /// Whether the wait is over. If it is not, `waker` is woken when it ends.
-    pub(in crate::node) fn is_over(&self, waker: &Waker) -> bool {
+    pub(crate) fn is_over(&self, waker: &Waker) -> bool {
         let mut state = self.state.locked();
         if state.is_complete() {
             return true;
@@ -239,45 +239,45 @@ impl Completion {
         false
     }
 
-    pub(in crate::node) fn is_alarmed(&self) -> bool {
+    pub(crate) fn is_alarmed(&self) -> bool {
         self.state.locked().alarm.is_some()
     }
 
     /// The time at which the task was woken early, if it was. Clears it.
-    pub(in crate::node) fn take_alarm(&self) -> Option<Timestamp> {
+    pub(crate) fn take_alarm(&self) -> Option<Timestamp> {
         self.state.locked().alarm.take()
     }
 
     /// Whether at least `min_successes` of these calls succeeded; `None` while that is open.
-    pub(in crate::node) fn is_met(&self, calls: CallSet, min_successes: u8) -> Option<bool> {
+    pub(crate) fn is_met(&self, calls: CallSet, min_successes: u8) -> Option<bool> {
         self.state.locked().is_met(&RequiredCalls { calls, min_successes })
     }
 
     /// Whether the outcome of every requirement is known.
-    pub(in crate::node) fn is_complete(&self) -> bool {
+    pub(crate) fn is_complete(&self) -> bool {
         self.state.locked().is_complete()
     }
 
     /// The call that ended last.
-    pub(in crate::node) fn last_ended(&self) -> Option<u16> {
+    pub(crate) fn last_ended(&self) -> Option<u16> {
         self.state.locked().last_ended
     }
 
     /// Whether this call succeeded.
-    pub(in crate::node) fn succeeded(&self, call: u16) -> bool {
+    pub(crate) fn succeeded(&self, call: u16) -> bool {
         let call_state = &self.state.locked().call_states[usize::from(call)];
         matches!(call_state, CallState::Answered(CallOutcome::Accepted))
     }
 
     /// Whether every requirement is met.
-    pub(in crate::node) fn all_met(&self) -> bool {
+    pub(crate) fn all_met(&self) -> bool {
         let state = self.state.locked();
         state.required.iter().all(|requirement| state.is_met(requirement) == Some(true))
     }
 
     /// Takes the outcome of a call, if it has ended. Do not take the outcomes of copies:
     /// [`Completion::is_met`] still needs them.
-    pub(in crate::node) fn take(&self, call: u16) -> Option<CallOutcome> {
+    pub(crate) fn take(&self, call: u16) -> Option<CallOutcome> {
         let call_state = &mut self.state.locked().call_states[usize::from(call)];
         if let CallState::Open = call_state {
             return None;

@@ -23,9 +23,9 @@
 use super::ClusterPeers;
 use super::completion::{CallOutcome, Completion};
 use super::replies::PeerDigests;
-use crate::item::Timestamp;
-use crate::ring::NodeId;
-use crate::wire::{CompareDigests, Message};
+use ringcached_protocol::item::Timestamp;
+use ringcached_ring::NodeId;
+use ringcached_wire::{CompareDigests, Message};
 use std::sync::Arc;
 use std::task::Waker;
 
@@ -42,7 +42,7 @@ const COMPARE_MS: u64 = 4000;
 
 /// Asks another node for its digests of some slots, and compares them with this node's.
 #[derive(Debug)]
-pub(in crate::node) struct DigestComparison {
+pub(crate) struct DigestComparison {
     to: NodeId,
     /// Slots to ask for, taken from the end.
     remaining: Vec<u32>,
@@ -53,19 +53,19 @@ pub(in crate::node) struct DigestComparison {
 
 /// The result of a comparison.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(in crate::node) struct DigestDifferences {
+pub(crate) struct DigestDifferences {
     /// Slots with different digests, and the exclusive or of the two. `None` if the other node did
     /// not send its digest.
-    pub(in crate::node) differing: Vec<(u32, Option<u64>)>,
+    pub(crate) differing: Vec<(u32, Option<u64>)>,
     /// The number of slots whose digests the other node sent.
-    pub(in crate::node) compared: u32,
+    pub(crate) compared: u32,
     /// Whether the other node ran out of memory lately, so it may have evicted items.
-    pub(in crate::node) evicts: bool,
+    pub(crate) evicts: bool,
 }
 
 /// The progress of a comparison.
 #[derive(Debug, PartialEq, Eq)]
-pub(in crate::node) enum ComparisonState {
+pub(crate) enum ComparisonState {
     UnderWay,
     Over(DigestDifferences),
     /// The link broke, so the result is unknown.
@@ -73,14 +73,14 @@ pub(in crate::node) enum ComparisonState {
 }
 
 impl DigestComparison {
-    pub(in crate::node) fn begin(to: NodeId, slots: Vec<u32>, now: Timestamp) -> Self {
+    pub(crate) fn begin(to: NodeId, slots: Vec<u32>, now: Timestamp) -> Self {
         let deadline = now.after_ms(COMPARE_MS);
         let differences = DigestDifferences::default();
         Self { to, remaining: slots, in_flight: Vec::new(), deadline, differences }
     }
 
     /// Continues the comparison. `digest` returns this node's digest of a slot.
-    pub(in crate::node) fn step(
+    pub(crate) fn step(
         &mut self,
         cluster: &ClusterPeers,
         now: Timestamp,
@@ -158,9 +158,9 @@ impl DigestComparison {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::net::peers::Link;
-    use crate::node::settings::write_ack::WriteAck;
-    use crate::wire::{Frames, Message};
+    use crate::settings::write_ack::WriteAck;
+    use ringcached_transport::peers::Link;
+    use ringcached_wire::{Frames, Message};
 
     const OTHER: NodeId = NodeId(2);
 

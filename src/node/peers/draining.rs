@@ -1,7 +1,6 @@
 //! The handover before a node stops or leaves for good: other threads request it here, and the
 //! controller reports the result.
 
-use clap::ValueEnum;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -24,7 +23,8 @@ impl DrainState {
 }
 
 /// What a node hands over before it stops.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[cfg_attr(feature = "clap", derive(clap::ValueEnum))]
 pub enum HandOverScope {
     /// For a restart: only data that no other live node has. The node keeps its keys for the grace
     /// period.
@@ -74,12 +74,12 @@ impl DrainHandle {
     }
 
     /// Notes that this is the only node. A handover then ends at once with [`DrainOutcome::Alone`].
-    pub(in crate::node) fn set_alone(&self) {
+    pub(crate) fn set_alone(&self) {
         self.swap(DrainState::NotRequested, DrainState::Alone);
     }
 
     /// Notes that other nodes may join from now on.
-    pub(in crate::node) fn set_joined(&self) {
+    pub(crate) fn set_joined(&self) {
         self.swap(DrainState::Alone, DrainState::NotRequested);
     }
 
@@ -120,14 +120,14 @@ impl DrainHandle {
     }
 
     /// The scope of the requested handover; `None` once it has ended.
-    pub(in crate::node) fn requested_scope(&self) -> Option<HandOverScope> {
+    pub(crate) fn requested_scope(&self) -> Option<HandOverScope> {
         match *self.0.borrow() {
             DrainState::Requested(scope) => Some(scope),
             DrainState::NotRequested | DrainState::Alone | DrainState::Done(_) => None,
         }
     }
 
-    pub(in crate::node) fn end(&self, outcome: DrainOutcome) {
+    pub(crate) fn end(&self, outcome: DrainOutcome) {
         self.0.send_if_modified(|state| {
             let ends = matches!(state, DrainState::Requested(_));
             if ends {

@@ -1,8 +1,8 @@
 //! The leases that this node holds as a primary.
 
-use crate::cluster::ClusterView;
-use crate::item::Timestamp;
-use crate::ring::{KeyHash, NodeId};
+use ringcached_cluster::ClusterView;
+use ringcached_protocol::item::Timestamp;
+use ringcached_ring::{KeyHash, NodeId};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{PoisonError, RwLock, RwLockWriteGuard};
@@ -13,14 +13,14 @@ pub(super) const LATE_DETECTION: u32 = 4;
 
 /// The leases that other nodes have granted to this one. All workers read them.
 #[derive(Debug, Default)]
-pub(in crate::node) struct HeldLeases {
+pub(crate) struct HeldLeases {
     pub(super) term_ms: AtomicU64,
     /// The time at which the first of the leases ends, in Unix milliseconds.
     all_until: AtomicU64,
     /// The last lease from each node.
     leases: RwLock<BTreeMap<NodeId, PrimaryLease>>,
     /// This node sees less than a majority of the nodes on the ring.
-    pub(in crate::node) in_minority: AtomicBool,
+    pub(crate) in_minority: AtomicBool,
 }
 
 /// The last lease that one node has granted.
@@ -34,7 +34,7 @@ struct PrimaryLease {
 impl HeldLeases {
     /// Whether the leases allow this node to execute for a key.
     #[inline]
-    pub(in crate::node) fn holds(
+    pub(crate) fn holds(
         &self,
         view: &ClusterView,
         hash: KeyHash,
@@ -62,19 +62,19 @@ impl HeldLeases {
 
     /// Whether this node holds leases from all nodes that execute.
     #[inline]
-    pub(in crate::node) fn holds_for_all(&self, now: Timestamp) -> bool {
+    pub(crate) fn holds_for_all(&self, now: Timestamp) -> bool {
         now.unix_ms() < self.all_until.load(Ordering::Acquire)
     }
 
     /// Whether this node holds a lease from `node`.
-    pub(in crate::node) fn holds_from(&self, node: NodeId, now: Timestamp) -> bool {
+    pub(crate) fn holds_from(&self, node: NodeId, now: Timestamp) -> bool {
         let leases = self.leases.read().unwrap_or_else(PoisonError::into_inner);
         leases.get(&node).is_some_and(|lease| now < lease.until)
     }
 
     /// Sets the nodes that execute beside this one, from which it needs leases. A new node counts
     /// as having granted none.
-    pub(in crate::node) fn set_required(&self, view: &ClusterView, me: NodeId, now: Timestamp) {
+    pub(crate) fn set_required(&self, view: &ClusterView, me: NodeId, now: Timestamp) {
         let executing = (0..).zip(view.nodes()).filter(|&(index, _)| view.executes(index));
         let executing = executing.map(|(_, &node)| node).filter(|&node| node != me);
         let mut leases = self.leases();
@@ -90,7 +90,7 @@ impl HeldLeases {
     }
 
     /// Notes until when `node` has granted a lease.
-    pub(in crate::node) fn set(&self, node: NodeId, until: Timestamp) {
+    pub(crate) fn set(&self, node: NodeId, until: Timestamp) {
         let mut leases = self.leases();
         let first = PrimaryLease { until, is_required: false };
         leases.entry(node).or_insert(first).until = until;

@@ -2,9 +2,9 @@
 
 use super::ClusterPeers;
 use super::completion::CallOutcome;
-use crate::item::Timestamp;
-use crate::ring::NodeId;
-use crate::wire::{Inspect, Message};
+use ringcached_protocol::item::Timestamp;
+use ringcached_ring::NodeId;
+use ringcached_wire::{Inspect, Message};
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::Poll;
@@ -17,7 +17,7 @@ const INSPECT_TIMEOUT: Duration = Duration::from_secs(1);
 impl ClusterPeers {
     /// Asks nodes for their reports, or for those of a key. Returns the reports in JSON, in the
     /// order of the nodes; none for a node that does not answer in time.
-    pub(in crate::node) async fn inspect(
+    pub(crate) async fn inspect(
         &self,
         nodes: &[NodeId],
         key: Option<&[u8]>,

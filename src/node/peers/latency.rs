@@ -4,7 +4,7 @@
 //! Answers of a stalled or busy node are late, and must not make reads wait longer. Without new
 //! answers the value stays.
 
-use crate::item::Timestamp;
+use ringcached_protocol::item::Timestamp;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Shortest and longest delay in milliseconds before a hedged read goes to another owner. The delay
@@ -18,7 +18,7 @@ const WINDOW_MS: u64 = 5000;
 
 /// The recent latency of one node.
 #[derive(Debug)]
-pub(in crate::node) struct PeerLatency {
+pub(crate) struct PeerLatency {
     /// The fastest answer of this window and of the window before, in milliseconds.
     fastest: AtomicU64,
     previous_fastest: AtomicU64,
@@ -27,13 +27,13 @@ pub(in crate::node) struct PeerLatency {
 }
 
 impl PeerLatency {
-    pub(in crate::node) fn unknown() -> Self {
+    pub(crate) fn unknown() -> Self {
         let none = || AtomicU64::new(u64::MAX);
         Self { fastest: none(), previous_fastest: none(), window_began: AtomicU64::new(0) }
     }
 
     /// Records the latency of an answer. Of two concurrent records one may be lost.
-    pub(in crate::node) fn note(&self, took_ms: u64, now: Timestamp) {
+    pub(crate) fn note(&self, took_ms: u64, now: Timestamp) {
         let now_ms = now.unix_ms();
         if now_ms >= self.window_began.load(Ordering::Relaxed).saturating_add(WINDOW_MS) {
             self.window_began.store(now_ms, Ordering::Relaxed);
@@ -46,7 +46,7 @@ impl PeerLatency {
 
     /// How long a read waits for this node before it asks another owner: twice the fastest answer,
     /// within the bounds of `HEDGE_MS`.
-    pub(in crate::node) fn hedge_after_ms(&self) -> u64 {
+    pub(crate) fn hedge_after_ms(&self) -> u64 {
         let fastest_ms = self.fastest.load(Ordering::Relaxed);
         match fastest_ms.min(self.previous_fastest.load(Ordering::Relaxed)) {
             u64::MAX => *HEDGE_MS.start(),

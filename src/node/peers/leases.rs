@@ -14,8 +14,8 @@
 use super::ClusterPeers;
 use super::completion::{CallOutcome, Completion};
 use super::held_leases::LATE_DETECTION;
-use crate::item::Timestamp;
-use crate::ring::NodeId;
+use ringcached_protocol::item::Timestamp;
+use ringcached_ring::NodeId;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -32,7 +32,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(50);
 const TERM_MAX: Duration = Duration::from_secs(60);
 
 /// Grants leases to other nodes, and requests leases from them. Belongs to the control thread.
-pub(in crate::node) struct PrimaryLeases {
+pub(crate) struct PrimaryLeases {
     cluster: Arc<ClusterPeers>,
     term: Duration,
     /// The last lease granted to each node.
@@ -58,7 +58,7 @@ struct RequestedLease {
 
 impl PrimaryLeases {
     /// `term` is the time within which a failed node is normally detected.
-    pub(in crate::node) fn new(cluster: &Arc<ClusterPeers>, term: Duration) -> Self {
+    pub(crate) fn new(cluster: &Arc<ClusterPeers>, term: Duration) -> Self {
         let term = term.min(TERM_MAX);
         cluster.leases.term_ms.store(term.as_millis() as u64, Ordering::Relaxed);
         let granted = BTreeMap::new();
@@ -68,7 +68,7 @@ impl PrimaryLeases {
     }
 
     /// Grants a lease to a live node.
-    pub(in crate::node) fn grant(&mut self, node: NodeId, term: Duration, now: Timestamp) {
+    pub(crate) fn grant(&mut self, node: NodeId, term: Duration, now: Timestamp) {
         let term = term.min(TERM_MAX);
         let until = now + term;
         let lease = GrantedLease { until, late_until: until + term / LATE_DETECTION };
@@ -78,7 +78,7 @@ impl PrimaryLeases {
 
     /// Notes that a node is down. The node may still be alive and rely on a lease, from this node
     /// or from others. So its slots stay blocked until the lease has ended.
-    pub(in crate::node) fn peer_down(&mut self, node: NodeId, now: Timestamp) {
+    pub(crate) fn peer_down(&mut self, node: NodeId, now: Timestamp) {
         // A lease that has long expired proves nothing: the node may execute without one, see
         // `owners_hold`.
         let granted = self.granted.remove(&node).filter(|lease| lease.late_until > now);
@@ -89,13 +89,13 @@ impl PrimaryLeases {
     }
 
     /// Ends all leases of a node whose process has exited.
-    pub(in crate::node) fn ended(&mut self, node: NodeId) {
+    pub(crate) fn ended(&mut self, node: NodeId) {
         self.blocked.remove(&node);
         self.granted.remove(&node);
     }
 
     /// Forgets the leases of the last generation of a node that has restarted.
-    pub(in crate::node) fn forget_peer(&mut self, node: NodeId) {
+    pub(crate) fn forget_peer(&mut self, node: NodeId) {
         self.granted.remove(&node);
         self.requested.remove(&node);
         self.cluster.leases.forget(node);
@@ -106,16 +106,12 @@ impl PrimaryLeases {
     ///
     /// Times are whole milliseconds, and those of two nodes do not begin together. So the last one
     /// of a lease has to pass too.
-    pub(in crate::node) fn may_take_over(
-        &self,
-        now: Timestamp,
-        had_slots: impl Fn(NodeId) -> bool,
-    ) -> bool {
+    pub(crate) fn may_take_over(&self, now: Timestamp, had_slots: impl Fn(NodeId) -> bool) -> bool {
         self.blocked.iter().all(|(&node, &until)| now > until || !had_slots(node))
     }
 
     /// Renews the leases of all nodes in `live`, which are the other nodes that are alive.
-    pub(in crate::node) fn step(
+    pub(crate) fn step(
         &mut self,
         live: &[NodeId],
         now: Timestamp,
@@ -156,11 +152,10 @@ impl PrimaryLeases {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::ClusterView;
-    use crate::node::settings::write_ack::WriteAck;
-    use crate::node::test_nodes::START_MS;
-    use crate::ring::KeyHash;
-    use crate::ring::{Layout, Node, Ring};
+    use crate::settings::write_ack::WriteAck;
+    use crate::test_nodes::START_MS;
+    use ringcached_cluster::ClusterView;
+    use ringcached_ring::{KeyHash, Layout, Node, Ring};
 
     const ME: NodeId = NodeId(1);
     const OTHERS: [NodeId; 2] = [NodeId(2), NodeId(3)];

@@ -1,54 +1,54 @@
 //! A snapshot of the cluster for all threads, published by the controller.
 
-use crate::cluster::{Members, NodeInfo, NodeState, RingPhase};
-use crate::lock::Locked;
-use crate::ring::NodeId;
+use ringcached_cluster::{Members, NodeInfo, NodeState, RingPhase};
+use ringcached_ring::NodeId;
+use ringcached_sync::Locked;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
 /// The cluster as this node knows it.
 #[derive(Clone, Debug, Default)]
-pub(in crate::node) struct ClusterOverview {
+pub(crate) struct ClusterOverview {
     /// This node's own info; `None` before its first announcement.
-    pub(in crate::node) info: Option<NodeInfo>,
+    pub(crate) info: Option<NodeInfo>,
     /// The other nodes.
-    pub(in crate::node) members: Members,
+    pub(crate) members: Members,
     /// The current phase of the ring change; `None` before the first ring is known.
-    pub(in crate::node) phase: Option<RingPhase>,
+    pub(crate) phase: Option<RingPhase>,
     /// The ring epoch of that phase.
-    pub(in crate::node) epoch: Option<u64>,
+    pub(crate) epoch: Option<u64>,
     /// While this node joins: the names of the nodes that it waits for.
-    pub(in crate::node) waits_for: Vec<Box<str>>,
+    pub(crate) waits_for: Vec<Box<str>>,
     /// While this node joins: one sentence for each configured seed that cannot be found.
-    pub(in crate::node) join_troubles: Vec<Box<str>>,
+    pub(crate) join_troubles: Vec<Box<str>>,
     /// Why this process must end, as a sentence for operators.
-    pub(in crate::node) end_reason: Option<Box<str>>,
+    pub(crate) end_reason: Option<Box<str>>,
     /// While this node coordinates a ring change: the names of the nodes that delay the current
     /// phase.
-    pub(in crate::node) phase_waits_for: Vec<Box<str>>,
+    pub(crate) phase_waits_for: Vec<Box<str>>,
 }
 
 /// Holds the latest overview.
 #[derive(Debug, Default)]
-pub(in crate::node) struct OverviewCell {
+pub(crate) struct OverviewCell {
     last: Mutex<Arc<ClusterOverview>>,
     changed: Condvar,
 }
 
 impl ClusterOverview {
     /// The name of a node, this one included. Its ID if the name is unknown.
-    pub(in crate::node) fn name(&self, node: NodeId) -> String {
+    pub(crate) fn name(&self, node: NodeId) -> String {
         let me = self.info.as_ref().filter(|me| me.node == node);
         me.map_or_else(|| self.members.name(node), |me| me.name.to_string())
     }
 
     /// The current phase of the ring change. A node that serves alone has no ring change.
-    pub(in crate::node) fn ring_phase(&self) -> Option<RingPhase> {
+    pub(crate) fn ring_phase(&self) -> Option<RingPhase> {
         self.phase.or_else(|| self.is_alone().then_some(RingPhase::Settled))
     }
 
     /// The infos of all nodes, this one first.
-    pub(in crate::node) fn infos(&self) -> impl Iterator<Item = &NodeInfo> {
+    pub(crate) fn infos(&self) -> impl Iterator<Item = &NodeInfo> {
         let others = self.members.iter().filter_map(|(_, member)| member.info.as_ref());
         let is_other =
             move |info: &&NodeInfo| self.info.as_ref().is_none_or(|me| me.node != info.node);
@@ -57,28 +57,28 @@ impl ClusterOverview {
 
     /// Whether this node serves alone: no other node has joined it, and it is not configured to
     /// join one.
-    pub(in crate::node) fn is_alone(&self) -> bool {
+    pub(crate) fn is_alone(&self) -> bool {
         self.is_serving() && self.phase.is_none()
     }
 
-    pub(in crate::node) fn is_serving(&self) -> bool {
+    pub(crate) fn is_serving(&self) -> bool {
         self.info.as_ref().is_some_and(|info| info.state == NodeState::Serving)
     }
 }
 
 impl OverviewCell {
-    pub(in crate::node) fn set(&self, overview: ClusterOverview) {
+    pub(crate) fn set(&self, overview: ClusterOverview) {
         *self.last.locked() = Arc::new(overview);
         self.changed.notify_all();
     }
 
-    pub(in crate::node) fn last(&self) -> Arc<ClusterOverview> {
+    pub(crate) fn last(&self) -> Arc<ClusterOverview> {
         Arc::clone(&self.last.locked())
     }
 
     /// Waits until this node serves or cannot serve, at most for `timeout`. Returns the latest
     /// overview.
-    pub(in crate::node) fn wait_until_serving(&self, timeout: Duration) -> Arc<ClusterOverview> {
+    pub(crate) fn wait_until_serving(&self, timeout: Duration) -> Arc<ClusterOverview> {
         let joins =
             |last: &mut Arc<ClusterOverview>| !last.is_serving() && last.end_reason.is_none();
         let waited = self.changed.wait_timeout_while(self.last.locked(), timeout, joins);
@@ -89,30 +89,30 @@ impl OverviewCell {
 /// The version of a node info. A later generation is greater, and within one generation a later
 /// announcement.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::node) struct InfoVersion {
-    pub(in crate::node) generation: u64,
-    pub(in crate::node) sequence: u64,
+pub(crate) struct InfoVersion {
+    pub(crate) generation: u64,
+    pub(crate) sequence: u64,
 }
 
 impl InfoVersion {
-    pub(in crate::node) fn of(info: &NodeInfo) -> Self {
+    pub(crate) fn of(info: &NodeInfo) -> Self {
         Self { generation: info.generation, sequence: info.sequence }
     }
 }
 
 /// The client addresses of all serving nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(in crate::node) struct ClientRoster {
+pub(crate) struct ClientRoster {
     /// Grows with every change.
-    pub(in crate::node) version: u32,
+    pub(crate) version: u32,
     /// Host and port of each node.
-    pub(in crate::node) addresses: Vec<Box<str>>,
+    pub(crate) addresses: Vec<Box<str>>,
 }
 
 impl ClientRoster {
     /// The version of a roster that is created in this second. It counts seconds since the start of
     /// 2020, which fit into 31 bits for a long time.
-    pub(in crate::node) fn version_of(unix_s: u32) -> u32 {
+    pub(crate) fn version_of(unix_s: u32) -> u32 {
         unix_s.saturating_sub(1_577_836_800)
     }
 }

@@ -4,11 +4,11 @@ use super::calls::{Call, CallTable};
 use super::completion::CallOutcome;
 use super::latency::PeerLatency;
 use super::reply_memory::ReplyShare;
-use crate::item::Timestamp;
-use crate::lock::Locked;
-use crate::net::peers::{CALL_MS, Link};
-use crate::ring::NodeId;
-use crate::wire::BULK_LANE;
+use ringcached_protocol::item::Timestamp;
+use ringcached_ring::NodeId;
+use ringcached_sync::Locked;
+use ringcached_transport::peers::{CALL_MS, Link};
+use ringcached_wire::BULK_LANE;
 use std::net::SocketAddr;
 use std::ops::{Deref, DerefMut};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -17,8 +17,8 @@ use std::time::Duration;
 
 /// One other node.
 #[derive(Debug)]
-pub(in crate::node) struct Peer {
-    pub(in crate::node) node: NodeId,
+pub(crate) struct Peer {
+    pub(crate) node: NodeId,
     /// One link for each lane of this node, by lane number, and one for slot transfers.
     links: Box<[PeerLink]>,
     latency: PeerLatency,
@@ -101,14 +101,14 @@ impl Drop for LockedCalls<'_> {
 
 /// A call that has failed. The caller has to mark the slots of its copies.
 #[derive(Debug)]
-pub(in crate::node) struct FailedCall {
-    pub(in crate::node) slots: Vec<u32>,
+pub(crate) struct FailedCall {
+    pub(crate) slots: Vec<u32>,
     /// Whether its copies belong to a slot transfer.
-    pub(in crate::node) is_transfer: bool,
+    pub(crate) is_transfer: bool,
 }
 
 impl Peer {
-    pub(in crate::node) fn new(node: NodeId, lanes: usize) -> Self {
+    pub(crate) fn new(node: NodeId, lanes: usize) -> Self {
         let links = std::iter::repeat_with(PeerLink::default).take(lanes.max(1) + 1).collect();
         Self {
             node,
@@ -122,7 +122,7 @@ impl Peer {
 
     /// Sends a call on the link of a lane, or on the first link if that lane has none. `write`
     /// encodes the message. Without `is_urgent` the message may wait for others.
-    pub(in crate::node) fn call(
+    pub(crate) fn call(
         &self,
         lane: usize,
         call: Call,
@@ -158,20 +158,20 @@ impl Peer {
 
     /// Sends a message without a reply. It is lost if there is no link or no room. Returns whether
     /// it was sent.
-    pub(in crate::node) fn send(&self, write: impl FnOnce(&mut Vec<u8>)) -> bool {
+    pub(crate) fn send(&self, write: impl FnOnce(&mut Vec<u8>)) -> bool {
         let link = self.lock_first().link.clone();
         link.is_some_and(|link| link.send(write).is_ok())
     }
 
     /// Whether the node has sent no reply on this lane for `ms` milliseconds. A node that answers
     /// other calls is only busy, and a hedged read would just add load.
-    pub(in crate::node) fn is_slow(&self, lane: usize, now: Timestamp, ms: u64) -> bool {
+    pub(crate) fn is_slow(&self, lane: usize, now: Timestamp, ms: u64) -> bool {
         self.lock_lane(lane).is_slow(now, ms)
     }
 
     /// Whether calls have waited without any reply for longer than a read waits. A node without
     /// calls is never silent.
-    pub(in crate::node) fn is_silent(&self, now: Timestamp) -> bool {
+    pub(crate) fn is_silent(&self, now: Timestamp) -> bool {
         let lanes = &self.links[..self.links.len() - 1];
         let since_ms = lanes.iter().map(|link| link.waiting_since_ms.load(Ordering::Relaxed));
         let since_ms = since_ms.min().unwrap_or(u64::MAX);
@@ -179,30 +179,30 @@ impl Peer {
     }
 
     /// How long a read waits for this node before it asks another owner.
-    pub(in crate::node) fn hedge_after_ms(&self) -> u64 {
+    pub(crate) fn hedge_after_ms(&self) -> u64 {
         self.latency.hedge_after_ms()
     }
 
     /// The network round trip; zero if it is not known yet.
-    pub(in crate::node) fn round_trip(&self) -> Duration {
+    pub(crate) fn round_trip(&self) -> Duration {
         Duration::from_micros(self.round_trip_us.load(Ordering::Relaxed))
     }
 
     /// How much of the reply memory the reply to a call may use.
-    pub(in crate::node) fn share(&self, link: &Link, number: u32) -> Option<ReplyShare> {
+    pub(crate) fn share(&self, link: &Link, number: u32) -> Option<ReplyShare> {
         let state = self.lock_link(link)?;
         state.calls.get(number)?.waiter.as_ref().map(|(completion, _)| completion.share())
     }
 
     /// Notes that data has arrived on this link.
-    pub(in crate::node) fn note_progress(&self, link: &Link, now: Timestamp) {
+    pub(crate) fn note_progress(&self, link: &Link, now: Timestamp) {
         if let Some(mut state) = self.lock_link(link) {
             state.last_reply_ms = now.unix_ms();
         }
     }
 
     /// Ends a call with the outcome that its reply gives.
-    pub(in crate::node) fn answered(
+    pub(crate) fn answered(
         &self,
         link: &Link,
         number: u32,
@@ -226,13 +226,13 @@ impl Peer {
     }
 
     /// Installs a new link. Calls on the old one are lost.
-    pub(in crate::node) fn linked(&self, link: &Arc<Link>) -> Vec<FailedCall> {
+    pub(crate) fn linked(&self, link: &Arc<Link>) -> Vec<FailedCall> {
         let state = self.lock_link(link);
         state.map_or_else(Vec::new, |state| self.relink(state, Some(Arc::clone(link))))
     }
 
     /// Removes a broken link, unless a newer one has replaced it.
-    pub(in crate::node) fn unlinked(&self, link: &Arc<Link>) -> Vec<FailedCall> {
+    pub(crate) fn unlinked(&self, link: &Arc<Link>) -> Vec<FailedCall> {
         let is_current = |state: &LockedCalls<'_>| {
             state.link.as_ref().is_some_and(|current| Arc::ptr_eq(current, link))
         };
@@ -250,7 +250,7 @@ impl Peer {
 
     /// Ends the links to a node that has just been declared down. After a network partition, a link
     /// would send again what was lost, and the node would execute old requests on old copies.
-    pub(in crate::node) fn end_links(&self) {
+    pub(crate) fn end_links(&self) {
         for state in self.lock_all() {
             if let Some(link) = &state.link {
                 link.end("the node was declared down");
@@ -259,7 +259,7 @@ impl Peer {
     }
 
     /// Ends all calls to a node that is down.
-    pub(in crate::node) fn give_up(&self) -> Vec<FailedCall> {
+    pub(crate) fn give_up(&self) -> Vec<FailedCall> {
         let calls: Vec<Call> = self.lock_all().flat_map(|mut state| state.calls.all()).collect();
         calls.into_iter().map(|call| self.fail(call, CallOutcome::PeerDown)).collect()
     }
@@ -272,7 +272,7 @@ impl Peer {
 
     /// The number of calls that the node refused or did not answer. Calls that were never sent do
     /// not count.
-    pub(in crate::node) fn failed_calls(&self) -> u64 {
+    pub(crate) fn failed_calls(&self) -> u64 {
         self.failed_calls.load(Ordering::Relaxed)
     }
 
@@ -287,7 +287,7 @@ impl Peer {
     }
 
     /// Ends the calls past their deadline, and sends messages that waited for others.
-    pub(in crate::node) fn tick(&self, now: Timestamp) -> Vec<FailedCall> {
+    pub(crate) fn tick(&self, now: Timestamp) -> Vec<FailedCall> {
         let mut overdue = Vec::new();
         for mut state in self.lock_all() {
             let link = state.link.clone();
@@ -301,12 +301,12 @@ impl Peer {
         overdue.into_iter().map(|call| self.fail(call, CallOutcome::Lost)).collect()
     }
 
-    pub(in crate::node) fn is_linked(&self) -> bool {
+    pub(crate) fn is_linked(&self) -> bool {
         self.lock_first().link.is_some()
     }
 
     /// The number of this node's lanes that have a link of their own.
-    pub(in crate::node) fn linked_lanes(&self) -> usize {
+    pub(crate) fn linked_lanes(&self) -> usize {
         self.lanes().skip(1).filter(|state| state.link.is_some()).count()
     }
 
@@ -322,17 +322,17 @@ impl Peer {
         links.flat_map(numbers).collect()
     }
 
-    pub(in crate::node) fn is_in_flight(&self, lane: usize, number: u32) -> bool {
+    pub(crate) fn is_in_flight(&self, lane: usize, number: u32) -> bool {
         lock(&self.links[lane]).calls.is_in_flight(number)
     }
 
     /// The number of calls in flight.
-    pub(in crate::node) fn calls(&self) -> usize {
+    pub(crate) fn calls(&self) -> usize {
         self.lock_all().map(|state| state.calls.len()).sum()
     }
 
     /// The number of calls in flight on the first link and on that for slot transfers.
-    pub(in crate::node) fn calls_of_no_worker(&self) -> usize {
+    pub(crate) fn calls_of_no_worker(&self) -> usize {
         let links = [self.links.first(), self.links.last()].into_iter().flatten();
         links.map(|link| lock(link).calls.len()).sum()
     }
@@ -349,13 +349,13 @@ impl Peer {
     }
 
     /// The address for slot transfers to this node, and the node's generation.
-    pub(in crate::node) fn bulk_address(&self) -> Option<(SocketAddr, u64)> {
+    pub(crate) fn bulk_address(&self) -> Option<(SocketAddr, u64)> {
         let link = self.lock_first().link.clone()?;
         Some((link.bulk()?, link.generation()))
     }
 
     /// Whether there is a link for slot transfers.
-    pub(in crate::node) fn has_bulk_link(&self) -> bool {
+    pub(crate) fn has_bulk_link(&self) -> bool {
         self.links.last().is_some_and(|link| lock(link).link.is_some())
     }
 
@@ -393,7 +393,7 @@ fn unsent(call: Call) -> FailedCall {
     failed(call, CallOutcome::Unsent)
 }
 
-pub(in crate::node) fn failed(call: Call, outcome: CallOutcome) -> FailedCall {
+pub(crate) fn failed(call: Call, outcome: CallOutcome) -> FailedCall {
     call.end(outcome);
     FailedCall { slots: call.slots, is_transfer: call.is_transfer }
 }

@@ -1,14 +1,14 @@
 //! Nodes without a link for so long that requests no longer wait for one.
 
-use crate::lock::Locked;
-use crate::ring::NodeId;
+use ringcached_ring::NodeId;
+use ringcached_sync::Locked;
 use std::collections::BTreeSet;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Nodes that gossip reaches but calls do not. All workers read this set.
 #[derive(Debug, Default)]
-pub(in crate::node) struct UnreachableNodes {
+pub(crate) struct UnreachableNodes {
     /// Usually false, and that case takes no lock.
     is_any: AtomicBool,
     nodes: Mutex<BTreeSet<NodeId>>,
@@ -16,11 +16,11 @@ pub(in crate::node) struct UnreachableNodes {
 
 impl UnreachableNodes {
     #[inline]
-    pub(in crate::node) fn has(&self, node: NodeId) -> bool {
+    pub(crate) fn has(&self, node: NodeId) -> bool {
         self.is_any.load(Ordering::Acquire) && self.nodes.locked().contains(&node)
     }
 
-    pub(in crate::node) fn set(&self, nodes: BTreeSet<NodeId>) {
+    pub(crate) fn set(&self, nodes: BTreeSet<NodeId>) {
         let is_any = !nodes.is_empty();
         *self.nodes.locked() = nodes;
         self.is_any.store(is_any, Ordering::Release);

@@ -1,7 +1,7 @@
 //! The replies of other nodes to calls.
 
-use crate::net::{BUDGET_STEP_BYTES, Reserved};
-use crate::wire::{Executed, Reply};
+use ringcached_net::{BUDGET_STEP_BYTES, Reserved};
+use ringcached_wire::{Executed, Reply};
 use smallvec::SmallVec;
 use std::ops::Range;
 use std::sync::Arc;
@@ -9,12 +9,12 @@ use std::sync::Arc;
 /// The replies of one message, in the order of the requests. The message is decoded once. Each
 /// reply is then copied once, from here to the client.
 #[derive(Debug)]
-pub(in crate::node) struct Replies {
+pub(crate) struct Replies {
     /// The replies for clients, one after the other.
     bytes: Vec<u8>,
     ranges: SmallVec<[ReplyRange; 1]>,
     /// The number of answered requests, if others were left because the replies were too large.
-    pub(in crate::node) answered_before_limit: Option<usize>,
+    pub(crate) answered_before_limit: Option<usize>,
     _memory: Option<Reserved>,
 }
 
@@ -37,7 +37,7 @@ enum ReplyRange {
 impl Replies {
     /// Copies the replies out of a message in a frame of `frame_bytes`. Without reserved memory
     /// only the first small replies are kept.
-    pub(in crate::node) fn of(
+    pub(crate) fn of(
         executed: &Executed<'_>,
         frame_bytes: usize,
         reserved: Option<Reserved>,
@@ -76,7 +76,7 @@ impl Replies {
 
     /// The reply to this request of the call, if there is one. A dropped reply counts as one over
     /// the reply limit, so that a request that may be repeated is sent again.
-    pub(in crate::node) fn get(&self, request: u16) -> Option<Reply<'_>> {
+    pub(crate) fn get(&self, request: u16) -> Option<Reply<'_>> {
         Some(match self.ranges.get(usize::from(request))? {
             ReplyRange::Done(text) => Reply::Done(&self.bytes[text.clone()]),
             ReplyRange::Versioned { version, owners, bytes } => {
@@ -90,35 +90,35 @@ impl Replies {
     }
 
     /// Whether the request was executed but its reply was dropped for lack of memory.
-    pub(in crate::node) fn is_dropped(&self, request: u16) -> bool {
+    pub(crate) fn is_dropped(&self, request: u16) -> bool {
         self.ranges.get(usize::from(request)) == Some(&ReplyRange::Dropped)
     }
 
     /// The place of the reply for the client in [`Replies::bytes`]; empty if there is none.
-    pub(in crate::node) fn range(&self, request: u16) -> Range<usize> {
+    pub(crate) fn range(&self, request: u16) -> Range<usize> {
         match self.ranges.get(usize::from(request)) {
             Some(ReplyRange::Done(bytes) | ReplyRange::Versioned { bytes, .. }) => bytes.clone(),
             _ => 0..0,
         }
     }
 
-    pub(in crate::node) fn bytes(&self, range: &Range<usize>) -> &[u8] {
+    pub(crate) fn bytes(&self, range: &Range<usize>) -> &[u8] {
         &self.bytes[range.clone()]
     }
 }
 
 /// The digests that another node sent.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::node) struct PeerDigests {
-    pub(in crate::node) evicts: bool,
+pub(crate) struct PeerDigests {
+    pub(crate) evicts: bool,
     /// Eight bytes for each digest; none at all if the node is empty.
-    pub(in crate::node) bytes: Arc<[u8]>,
+    pub(crate) bytes: Arc<[u8]>,
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::net::Budget;
+    use ringcached_net::Budget;
 
     #[test]
     fn each_request_has_its_reply() {

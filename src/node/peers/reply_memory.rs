@@ -1,7 +1,7 @@
 //! Memory for the replies of other nodes, from their arrival until they are written to the client.
 //! Batches whose replies exceed one message wait in a queue for the rest.
 
-use crate::net::{Budget, Reserved};
+use ringcached_net::{Budget, Reserved};
 use std::fmt;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ pub(crate) const REPLIES_AT_ONCE: usize = 3;
 
 /// The memory for replies of other nodes. It is a part of the budget for all connections.
 #[derive(Debug)]
-pub(in crate::node) struct ReplyMemory {
+pub(crate) struct ReplyMemory {
     budget: Arc<Budget>,
     /// The length of the longest reply message.
     message_bytes_max: usize,
@@ -33,7 +33,7 @@ pub(in crate::node) struct ReplyMemory {
 
 /// How much of the budget may be in use after a reply has got its memory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(in crate::node) enum ReplyShare {
+pub(crate) enum ReplyShare {
     /// Half, for the first replies to a batch: their length is not known in advance.
     #[default]
     First,
@@ -52,7 +52,7 @@ impl Default for ReplyMemory {
 
 impl ReplyMemory {
     /// Takes memory from this budget. `item_bytes_max` is the size limit of one item.
-    pub(in crate::node) fn new(budget: &Arc<Budget>, item_bytes_max: usize) -> Self {
+    pub(crate) fn new(budget: &Arc<Budget>, item_bytes_max: usize) -> Self {
         let message_bytes_max = REPLY_BYTES_HIGH + item_bytes_max;
         // All permits together use a quarter of the budget.
         let permits = budget.bytes() / 4 / (REPLIES_AT_ONCE * message_bytes_max);
@@ -61,12 +61,12 @@ impl ReplyMemory {
     }
 
     /// Reserves memory for a reply message.
-    pub(in crate::node) fn reserve(&self, bytes: usize, share: ReplyShare) -> Option<Reserved> {
+    pub(crate) fn reserve(&self, bytes: usize, share: ReplyShare) -> Option<Reserved> {
         self.budget.reserve(bytes, self.kept_free(share))
     }
 
     /// The share that a batch with a permit may use now.
-    pub(in crate::node) fn next_share(&self) -> ReplyShare {
+    pub(crate) fn next_share(&self) -> ReplyShare {
         if self
             .budget
             .has(self.kept_free(ReplyShare::Next) + REPLIES_AT_ONCE * self.message_bytes_max)
@@ -86,7 +86,7 @@ impl ReplyMemory {
     }
 
     /// Joins the end of the queue for a permit.
-    pub(in crate::node) fn queue(&self) -> Permit {
+    pub(crate) fn queue(&self) -> Permit {
         let permits = Arc::clone(&self.permits);
         // The semaphore is never closed.
         Permit::Queued(Box::pin(async move { permits.acquire_owned().await.ok() }))
@@ -95,7 +95,7 @@ impl ReplyMemory {
 
 /// The permission to request the replies that did not fit into the first message, or a place in the
 /// queue for it.
-pub(in crate::node) enum Permit {
+pub(crate) enum Permit {
     Queued(Pin<Box<dyn Future<Output = Option<OwnedSemaphorePermit>>>>),
     Granted(
         #[expect(dead_code, reason = "it is given back when it is dropped")]
@@ -104,12 +104,12 @@ pub(in crate::node) enum Permit {
 }
 
 impl Permit {
-    pub(in crate::node) fn is_granted(&self) -> bool {
+    pub(crate) fn is_granted(&self) -> bool {
         matches!(self, Self::Granted(_))
     }
 
     /// Whether the permit was granted by this call. Until then `waker` is woken when it may be.
-    pub(in crate::node) fn poll(&mut self, waker: &Waker) -> bool {
+    pub(crate) fn poll(&mut self, waker: &Waker) -> bool {
         let Self::Queued(queued) = self else { return false };
         let Poll::Ready(permit) = queued.as_mut().poll(&mut Context::from_waker(waker)) else {
             return false;

@@ -1,15 +1,15 @@
 //! Sets of slots.
 
-use crate::lock::Locked;
+use ringcached_sync::Locked;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 /// A set of slots. It takes one bit for each slot up to the greatest that it ever had.
 #[derive(Clone, Debug, Default)]
-pub(in crate::node) struct SlotSet(Vec<u64>);
+pub(crate) struct SlotSet(Vec<u64>);
 
 impl SlotSet {
-    pub(in crate::node) fn insert(&mut self, slot: u32) {
+    pub(crate) fn insert(&mut self, slot: u32) {
         let word = slot as usize / 64;
         if word >= self.0.len() {
             self.0.resize(word + 1, 0);
@@ -17,32 +17,32 @@ impl SlotSet {
         self.0[word] |= 1 << (slot % 64);
     }
 
-    pub(in crate::node) fn remove(&mut self, slot: u32) {
+    pub(crate) fn remove(&mut self, slot: u32) {
         if let Some(word) = self.0.get_mut(slot as usize / 64) {
             *word &= !(1 << (slot % 64));
         }
     }
 
-    pub(in crate::node) fn contains(&self, slot: u32) -> bool {
+    pub(crate) fn contains(&self, slot: u32) -> bool {
         self.0.get(slot as usize / 64).is_some_and(|word| word & 1 << (slot % 64) != 0)
     }
 
-    pub(in crate::node) fn iter(&self) -> impl Iterator<Item = u32> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = u32> {
         let words = (0..).zip(&self.0).filter(|&(_, &word)| word != 0);
         let slots = words.flat_map(|(number, _): (u32, _)| number * 64..(number + 1) * 64);
         slots.filter(|&slot| self.contains(slot))
     }
 
-    pub(in crate::node) fn len(&self) -> u32 {
+    pub(crate) fn len(&self) -> u32 {
         self.0.iter().map(|word| word.count_ones()).sum()
     }
 
-    pub(in crate::node) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.0.iter().all(|&word| word == 0)
     }
 
     /// Removes and returns at most `max` slots.
-    pub(in crate::node) fn take_some(&mut self, max: usize) -> Vec<u32> {
+    pub(crate) fn take_some(&mut self, max: usize) -> Vec<u32> {
         let removed: Vec<u32> = self.iter().take(max).collect();
         for &slot in &removed {
             self.remove(slot);
@@ -68,31 +68,31 @@ impl FromIterator<u32> for SlotSet {
 /// Slots that need special care after a node has failed. All workers read the set. It is usually
 /// empty, and that case takes no lock.
 #[derive(Debug, Default)]
-pub(in crate::node) struct SharedSlotSet {
+pub(crate) struct SharedSlotSet {
     is_any: AtomicBool,
     slots: Mutex<SlotSet>,
 }
 
 impl SharedSlotSet {
     #[inline]
-    pub(in crate::node) fn has(&self, slot: u32) -> bool {
+    pub(crate) fn has(&self, slot: u32) -> bool {
         self.are_any() && self.slots.locked().contains(slot)
     }
 
-    pub(in crate::node) fn are_any(&self) -> bool {
+    pub(crate) fn are_any(&self) -> bool {
         self.is_any.load(Ordering::Acquire)
     }
 
-    pub(in crate::node) fn len(&self) -> u32 {
+    pub(crate) fn len(&self) -> u32 {
         self.slots.locked().len()
     }
 
-    pub(in crate::node) fn add(&self, slots: &[u32]) {
+    pub(crate) fn add(&self, slots: &[u32]) {
         self.slots.locked().extend(slots.iter().copied());
         self.is_any.store(true, Ordering::Release);
     }
 
-    pub(in crate::node) fn clear(&self) {
+    pub(crate) fn clear(&self) {
         if self.are_any() {
             *self.slots.locked() = SlotSet::default();
             self.is_any.store(false, Ordering::Release);

@@ -3,9 +3,9 @@
 
 use super::slots::SlotSet;
 use super::transfers::{RecordKind, TransferOutcome, TransferScope};
-use crate::item::Timestamp;
-use crate::lock::Locked;
-use crate::ring::NodeId;
+use ringcached_protocol::item::Timestamp;
+use ringcached_ring::NodeId;
+use ringcached_sync::Locked;
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,7 +20,7 @@ pub(crate) const REPAIR_TRIES: u32 = 3;
 
 /// The slots whose copies on other nodes may be older than this node's.
 #[derive(Debug, Default)]
-pub(in crate::node) struct StaleSlots {
+pub(crate) struct StaleSlots {
     copies: Mutex<BTreeMap<NodeId, StaleCopies>>,
     /// Whether any slot is stale, so that requests need no lock in the usual case.
     are_any: AtomicBool,
@@ -75,17 +75,13 @@ impl StaleCopies {
 
 impl StaleSlots {
     /// Marks the copies of these slots on a node as stale.
-    pub(in crate::node) fn mark(&self, node: NodeId, slots: impl IntoIterator<Item = u32>) {
+    pub(crate) fn mark(&self, node: NodeId, slots: impl IntoIterator<Item = u32>) {
         self.update(node, |copies| slots.into_iter().for_each(|slot| copies.marked.mark(slot)));
     }
 
     /// Marks slots of a node that was unreachable as suspected. A comparison of digests may clear
     /// them. Slots that are already marked stay as they are. The next transfer begins at once.
-    pub(in crate::node) fn mark_maybe_stale(
-        &self,
-        node: NodeId,
-        slots: impl IntoIterator<Item = u32>,
-    ) {
+    pub(crate) fn mark_maybe_stale(&self, node: NodeId, slots: impl IntoIterator<Item = u32>) {
         self.update(node, |copies| {
             copies.refusals = 0;
             copies.retry_at = None;
@@ -94,7 +90,7 @@ impl StaleSlots {
     }
 
     /// Marks slots in which a node missed a new write. The other owners will be notified.
-    pub(in crate::node) fn mark_missed(&self, node: NodeId, slots: impl IntoIterator<Item = u32>) {
+    pub(crate) fn mark_missed(&self, node: NodeId, slots: impl IntoIterator<Item = u32>) {
         self.update(node, |copies| {
             for slot in slots {
                 copies.mark_missed(slot);
@@ -104,12 +100,12 @@ impl StaleSlots {
     }
 
     /// Marks a slot after a stale notice from another owner. The notice is not passed on.
-    pub(in crate::node) fn mark_reported_stale(&self, node: NodeId, slot: u32) {
+    pub(crate) fn mark_reported_stale(&self, node: NodeId, slot: u32) {
         self.update(node, |copies| copies.mark_missed(slot));
     }
 
     /// Takes all slots of which the other owners have not been notified yet.
-    pub(in crate::node) fn take_notices(&self) -> BTreeMap<NodeId, SlotSet> {
+    pub(crate) fn take_notices(&self) -> BTreeMap<NodeId, SlotSet> {
         let mut copies = self.copies.locked();
         let due = copies.iter_mut().filter(|(_, copies)| !copies.notices_due.is_empty());
         let due = due.map(|(&node, copies)| (node, mem::take(&mut copies.notices_due))).collect();
@@ -119,13 +115,13 @@ impl StaleSlots {
     }
 
     /// Schedules another stale notice for this slot.
-    pub(in crate::node) fn notify_later(&self, node: NodeId, slot: u32) {
+    pub(crate) fn notify_later(&self, node: NodeId, slot: u32) {
         self.update(node, |copies| copies.notices_due.insert(slot));
     }
 
     /// Schedules all stale notices again, because a node may not have received them. Returns
     /// whether there are any.
-    pub(in crate::node) fn repeat_notices(&self) -> bool {
+    pub(crate) fn repeat_notices(&self) -> bool {
         for copies in self.copies.locked().values_mut() {
             let missed = copies.missed().collect::<Vec<_>>();
             copies.notices_due.extend(missed);
@@ -134,17 +130,17 @@ impl StaleSlots {
     }
 
     /// Whether no node is known to lack an acknowledged write.
-    pub(in crate::node) fn has_no_missing_writes(&self) -> bool {
+    pub(crate) fn has_no_missing_writes(&self) -> bool {
         self.copies.locked().values().all(|copies| copies.missed().next().is_none())
     }
 
     /// Whether a node may lack an acknowledged write that has not been transferred to it yet.
-    pub(in crate::node) fn has_missed(&self, node: NodeId) -> bool {
+    pub(crate) fn has_missed(&self, node: NodeId) -> bool {
         self.copies.locked().get(&node).is_some_and(|copies| copies.missed().next().is_some())
     }
 
     /// Clears the missed writes of a node that gets all items from all other nodes anyway.
-    pub(in crate::node) fn clear_missed_writes(&self, node: NodeId) {
+    pub(crate) fn clear_missed_writes(&self, node: NodeId) {
         self.update(node, |copies| {
             copies.notices_due = SlotSet::default();
             let scopes = iter::once(&mut copies.marked).chain(&mut copies.in_transfer);
@@ -154,7 +150,7 @@ impl StaleSlots {
 
     /// Takes all marks of a node for a transfer, if there are any. No other transfer to the node
     /// may be in progress.
-    pub(in crate::node) fn begin_transfer(&self, node: NodeId) -> Option<TransferScope> {
+    pub(crate) fn begin_transfer(&self, node: NodeId) -> Option<TransferScope> {
         self.update(node, |copies| {
             if !copies.marked.is_empty() {
                 copies.in_transfer = Some(mem::take(&mut copies.marked));
@@ -167,12 +163,7 @@ impl StaleSlots {
     ///
     /// The slots of refused items were marked again, and are repeated after a pause. After some
     /// attempts they no longer keep the node from serving.
-    pub(in crate::node) fn end_transfer(
-        &self,
-        node: NodeId,
-        outcome: TransferOutcome,
-        now: Timestamp,
-    ) {
+    pub(crate) fn end_transfer(&self, node: NodeId, outcome: TransferOutcome, now: Timestamp) {
         self.update(node, |copies| {
             let scope = copies.in_transfer.take().unwrap_or_default();
             copies.retry_at = Some(now.after_ms(REPAIR_PAUSE_MS));
@@ -199,23 +190,23 @@ impl StaleSlots {
     }
 
     /// The number of stale slots of a node, without those in transfer.
-    pub(in crate::node) fn count(&self, node: NodeId) -> u32 {
+    pub(crate) fn count(&self, node: NodeId) -> u32 {
         self.copies.locked().get(&node).map_or(0, |copies| copies.marked.len())
     }
 
     /// Whether a node has everything that this one has for it, or keeps refusing the rest.
-    pub(in crate::node) fn is_synced(&self, node: NodeId) -> bool {
+    pub(crate) fn is_synced(&self, node: NodeId) -> bool {
         self.copies.locked().get(&node).is_none_or(|copies| copies.is_clean() || copies.refuses())
     }
 
     /// Whether no node has stale slots, or slots in transfer.
-    pub(in crate::node) fn are_all_synced(&self) -> bool {
+    pub(crate) fn are_all_synced(&self) -> bool {
         self.copies.locked().values().all(StaleCopies::is_clean)
     }
 
     /// Whether a slot is stale on a node, or being transferred to it.
     #[inline]
-    pub(in crate::node) fn has(&self, node: NodeId, slot: u32) -> bool {
+    pub(crate) fn has(&self, node: NodeId, slot: u32) -> bool {
         self.are_any.load(Ordering::Acquire)
             && self.copies.locked().get(&node).is_some_and(|copies| {
                 copies.scopes().any(|scope| scope.has(slot, RecordKind::Tombstones))
@@ -223,7 +214,7 @@ impl StaleSlots {
     }
 
     /// All stale slots by node, including those that are being transferred.
-    pub(in crate::node) fn lacking(&self) -> BTreeMap<NodeId, SlotSet> {
+    pub(crate) fn lacking(&self) -> BTreeMap<NodeId, SlotSet> {
         let slots = |copies: &StaleCopies| {
             let sets = copies.scopes().flat_map(|scope| [&scope.stale, &scope.maybe_stale]);
             sets.flat_map(SlotSet::iter).collect()
@@ -232,7 +223,7 @@ impl StaleSlots {
     }
 
     /// The nodes to which a transfer may begin.
-    pub(in crate::node) fn due(&self, now: Timestamp) -> Vec<NodeId> {
+    pub(crate) fn due(&self, now: Timestamp) -> Vec<NodeId> {
         let is_due = |copies: &StaleCopies| {
             !copies.marked.is_empty()
                 && copies.in_transfer.is_none()
@@ -244,7 +235,7 @@ impl StaleSlots {
 
     /// Removes the marks of a node whose copies no longer count. A transfer in progress still ends
     /// by [`StaleSlots::end_transfer`].
-    pub(in crate::node) fn forget(&self, node: NodeId) {
+    pub(crate) fn forget(&self, node: NodeId) {
         self.update(node, |copies| {
             let in_transfer = copies.in_transfer.take().map(|_| TransferScope::default());
             *copies = StaleCopies { in_transfer, ..StaleCopies::default() };
@@ -253,7 +244,7 @@ impl StaleSlots {
 
     /// Whether this is the first report of a slot by a read in this interval. Every read of a copy
     /// that cannot be repaired would report it again.
-    pub(in crate::node) fn is_first_report(&self, slot: u32, now: Timestamp) -> bool {
+    pub(crate) fn is_first_report(&self, slot: u32, now: Timestamp) -> bool {
         let time = now.unix_ms() / REPAIR_PAUSE_MS;
         let mut reported = self.reported.locked();
         if reported.0 != time {

@@ -1,8 +1,8 @@
 //! Timeouts for batches that wait for other nodes.
 
 use super::completion::Completion;
-use crate::item::Timestamp;
-use crate::lock::Locked;
+use ringcached_protocol::item::Timestamp;
+use ringcached_sync::Locked;
 use std::sync::{Arc, Mutex, Weak};
 use tokio::sync::Notify;
 
@@ -12,15 +12,15 @@ const RECENT_TIMERS: usize = 8;
 /// Completions that wake up at a given time if they are still pending. Most are done long before,
 /// so the entries hold weak references.
 #[derive(Debug, Default)]
-pub(in crate::node) struct WakeTimers {
+pub(crate) struct WakeTimers {
     timers: Mutex<Vec<(Timestamp, Weak<Completion>)>>,
     /// Tells the control thread of a new pause, which may end before its next tick.
-    pub(in crate::node) paused: Notify,
+    pub(crate) paused: Notify,
 }
 
 impl WakeTimers {
     /// Wakes the task behind `completion` at this time if it is still pending.
-    pub(in crate::node) fn wake_at(&self, completion: &Arc<Completion>, at: Timestamp) {
+    pub(crate) fn wake_at(&self, completion: &Arc<Completion>, at: Timestamp) {
         let mut timers = self.timers.locked();
         // A timer keeps the memory of its completion. Freeing it here, while it is in the processor's
         // cache, costs less than on the control thread.
@@ -30,19 +30,19 @@ impl WakeTimers {
     }
 
     /// Whether no task is to be woken before this time.
-    pub(in crate::node) fn is_quiet_until(&self, until: Timestamp) -> bool {
+    pub(crate) fn is_quiet_until(&self, until: Timestamp) -> bool {
         let is_due = |(at, it): &(Timestamp, Weak<_>)| *at < until && it.strong_count() > 0;
         !self.timers.locked().iter().any(is_due)
     }
 
     /// Wakes all tasks whose time has come.
-    pub(in crate::node) fn wake_due(&self, now: Timestamp) {
+    pub(crate) fn wake_due(&self, now: Timestamp) {
         wake(self.take(|at, _| at <= now));
     }
 
     /// Ends all pauses early. A paused task only waits for a newer view, in which another node may
     /// be the primary.
-    pub(in crate::node) fn end_pauses(&self) {
+    pub(crate) fn end_pauses(&self) {
         wake(self.take(|_, completion| completion.upgrade().is_none_or(|it| it.is_pause())));
     }
 

@@ -3,8 +3,8 @@
 
 use super::batch::OutgoingCall;
 use super::slots::SlotSet;
-use crate::lock::Locked;
-use crate::ring::NodeId;
+use ringcached_ring::NodeId;
+use ringcached_sync::Locked;
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -49,7 +49,7 @@ pub struct TransferProgress {
 }
 
 impl TransferProgress {
-    pub(in crate::node) fn new(to: NodeId, slots: u32) -> Self {
+    pub(crate) fn new(to: NodeId, slots: u32) -> Self {
         Self { to, slots, share_done: 0.0, items: 0, bytes: 0, bytes_per_s: 0, left_s: None }
     }
 
@@ -64,7 +64,7 @@ impl TransferProgress {
 
 /// How a transfer ended, the best outcome first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::node) enum TransferOutcome {
+pub(crate) enum TransferOutcome {
     /// All items were accepted.
     Done,
     /// The node refused some items. Their slots are marked stale again.
@@ -75,17 +75,17 @@ pub(in crate::node) enum TransferOutcome {
 
 impl Transfers {
     /// Requests a transfer. No other transfer to this node may be in progress.
-    pub(in crate::node) fn request(&self, to: NodeId, scope: TransferScope) {
+    pub(crate) fn request(&self, to: NodeId, scope: TransferScope) {
         self.state.locked().requested.insert(to, scope);
         self.wakeup.notify_one();
     }
 
     /// Takes all transfers that were requested since the last call.
-    pub(in crate::node) fn take_requested(&self) -> BTreeMap<NodeId, TransferScope> {
+    pub(crate) fn take_requested(&self) -> BTreeMap<NodeId, TransferScope> {
         std::mem::take(&mut self.state.locked().requested)
     }
 
-    pub(in crate::node) fn end(&self, to: NodeId) {
+    pub(crate) fn end(&self, to: NodeId) {
         self.state.locked().running.remove(&to);
     }
 
@@ -118,16 +118,16 @@ impl Transfers {
         Some(self.bytes_per_s.load(Ordering::Relaxed)).filter(|&bytes| bytes > 0)
     }
 
-    pub(in crate::node) fn set_bytes_per_s(&self, bytes_per_s: Option<u64>) {
+    pub(crate) fn set_bytes_per_s(&self, bytes_per_s: Option<u64>) {
         self.bytes_per_s.store(bytes_per_s.unwrap_or(0), Ordering::Relaxed);
     }
 
-    pub(in crate::node) fn begin(&self, running: impl Iterator<Item = TransferProgress>) {
+    pub(crate) fn begin(&self, running: impl Iterator<Item = TransferProgress>) {
         self.state.locked().running.extend(running.map(|it| (it.to, it)));
     }
 
     /// Updates the progress of these transfers after a part of the memory was scanned.
-    pub(in crate::node) fn update_progress<'a>(
+    pub(crate) fn update_progress<'a>(
         &self,
         nodes: impl Iterator<Item = &'a NodeId>,
         share_done: f64,
@@ -142,7 +142,7 @@ impl Transfers {
     }
 
     /// Counts messages that were sent. Only the transfer thread calls this.
-    pub(in crate::node) fn count(&self, calls: &[OutgoingCall]) {
+    pub(crate) fn count(&self, calls: &[OutgoingCall]) {
         let mut state = self.state.locked();
         for call in calls {
             let (items, bytes) = call.size();
@@ -156,36 +156,36 @@ impl Transfers {
     }
 
     /// Wakes the transfer thread.
-    pub(in crate::node) fn wake(&self) {
+    pub(crate) fn wake(&self) {
         self.wakeup.notify_one();
     }
 
     /// Waits until the transfer thread is woken.
-    pub(in crate::node) async fn woken(&self) {
+    pub(crate) async fn woken(&self) {
         self.wakeup.notified().await;
     }
 
     /// Items and bytes sent to other nodes since the start. Repeated items count again.
-    pub(in crate::node) fn counts(&self) -> (u64, u64) {
+    pub(crate) fn counts(&self) -> (u64, u64) {
         (self.items.load(Ordering::Relaxed), self.bytes.load(Ordering::Relaxed))
     }
 }
 
 /// The slots in which a node may lack records.
 #[derive(Clone, Debug, Default)]
-pub(in crate::node) struct TransferScope {
+pub(crate) struct TransferScope {
     /// Slots that certainly differ. Everything in them is transferred.
-    pub(in crate::node) stale: SlotSet,
+    pub(crate) stale: SlotSet,
     /// Slots that are only suspected, because the node was unreachable for a while. If the digests
     /// are equal, the node has all items, and only the tombstones are transferred.
-    pub(in crate::node) maybe_stale: SlotSet,
+    pub(crate) maybe_stale: SlotSet,
     /// Slots in which the node missed a write that other owners may have acknowledged.
-    pub(in crate::node) missed: SlotSet,
+    pub(crate) missed: SlotSet,
 }
 
 /// The records that a scan of the memory looks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::node) enum RecordKind {
+pub(crate) enum RecordKind {
     /// Tombstones of deleted items.
     Tombstones,
     /// Items.
@@ -193,36 +193,36 @@ pub(in crate::node) enum RecordKind {
 }
 
 impl RecordKind {
-    pub(in crate::node) fn is(self, is_tombstone: bool) -> bool {
+    pub(crate) fn is(self, is_tombstone: bool) -> bool {
         is_tombstone == (self == Self::Tombstones)
     }
 }
 
 impl TransferScope {
     /// Adds a slot that certainly differs.
-    pub(in crate::node) fn mark(&mut self, slot: u32) {
+    pub(crate) fn mark(&mut self, slot: u32) {
         self.stale.insert(slot);
         self.maybe_stale.remove(slot);
     }
 
     /// Adds a slot that may differ, unless it is known to.
-    pub(in crate::node) fn suspect(&mut self, slot: u32) {
+    pub(crate) fn suspect(&mut self, slot: u32) {
         if !self.stale.contains(slot) {
             self.maybe_stale.insert(slot);
         }
     }
 
-    pub(in crate::node) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         [&self.stale, &self.maybe_stale, &self.missed].into_iter().all(SlotSet::is_empty)
     }
 
     /// The number of slots.
-    pub(in crate::node) fn len(&self) -> u32 {
+    pub(crate) fn len(&self) -> u32 {
         self.stale.len() + self.maybe_stale.len()
     }
 
     /// Whether records of this kind are transferred for this slot.
-    pub(in crate::node) fn has(&self, slot: u32, kind: RecordKind) -> bool {
+    pub(crate) fn has(&self, slot: u32, kind: RecordKind) -> bool {
         self.stale.contains(slot)
             || kind == RecordKind::Tombstones && self.maybe_stale.contains(slot)
     }

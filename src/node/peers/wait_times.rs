@@ -1,15 +1,15 @@
 //! A histogram of how long client requests wait for other nodes. Slot transfers slow down when
 //! these times grow.
 
-use crate::lock::Locked;
-use crate::node::observe::histogram::{BucketCounts, Histogram};
+use crate::observe::histogram::{BucketCounts, Histogram};
+use ringcached_sync::Locked;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 /// The waiting times of all batches since the start.
 #[derive(Debug, Default)]
-pub(in crate::node) struct WaitTimes {
+pub(crate) struct WaitTimes {
     histogram: Histogram<CLASSES>,
     /// The counts at the start of the previous period and of the current one.
     snapshots: Mutex<[WaitHistogram; 2]>,
@@ -22,16 +22,16 @@ const CLASSES: usize = 4 * 19 + 1;
 const PERIOD_S: u64 = 16;
 
 /// The number of batches in each bucket of waiting time.
-pub(in crate::node) type WaitHistogram = BucketCounts<CLASSES>;
+pub(crate) type WaitHistogram = BucketCounts<CLASSES>;
 
 impl WaitHistogram {
     /// The number of batches that certainly waited longer than `us` microseconds.
-    pub(in crate::node) fn longer_than(&self, us: u64) -> u64 {
+    pub(crate) fn longer_than(&self, us: u64) -> u64 {
         self.0.iter().skip(class_of(us) + 1).sum()
     }
 
     /// The 99th percentile in microseconds.
-    pub(in crate::node) fn p99_us(&self) -> u64 {
+    pub(crate) fn p99_us(&self) -> u64 {
         let rest = self.total() / 100;
         let mut longer = 0;
         for (class, &count) in self.0.iter().enumerate().rev() {
@@ -60,7 +60,7 @@ fn upper_us(class: usize) -> u64 {
 
 impl WaitTimes {
     /// Records the waiting time of a batch that goes on at `at`, the time since the start.
-    pub(in crate::node) fn note(&self, took: Duration, at: Duration) {
+    pub(crate) fn note(&self, took: Duration, at: Duration) {
         let period = at.as_secs() / PERIOD_S;
         let before = self.period.load(Ordering::Relaxed);
         if period > before && self.period.swap(period, Ordering::Relaxed) != period {
@@ -71,12 +71,12 @@ impl WaitTimes {
         self.histogram.bucket(class_of(took.as_micros() as u64)).add_from_any_thread(1);
     }
 
-    pub(in crate::node) fn counts(&self) -> WaitHistogram {
+    pub(crate) fn counts(&self) -> WaitHistogram {
         self.histogram.counts()
     }
 
     /// The batches of the last active seconds: at least one period, and at most two.
-    pub(in crate::node) fn lately(&self) -> WaitHistogram {
+    pub(crate) fn lately(&self) -> WaitHistogram {
         let snapshots = self.snapshots.locked();
         self.counts().since(&snapshots[0])
     }

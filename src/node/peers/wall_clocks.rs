@@ -1,29 +1,29 @@
 //! Compares the wall clocks of all nodes. No decision depends on them: the result helps operators
 //! to find a wrong clock.
 
-use crate::lock::Locked;
-use crate::ring::NodeId;
+use ringcached_ring::NodeId;
+use ringcached_sync::Locked;
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 
 /// How far the wall clock of each other node is ahead of this node's, in milliseconds, as last
 /// announced.
 #[derive(Debug, Default)]
-pub(in crate::node) struct WallClocks(Mutex<BTreeMap<NodeId, i64>>);
+pub(crate) struct WallClocks(Mutex<BTreeMap<NodeId, i64>>);
 
 impl WallClocks {
     /// Records the wall clock of a node, and this node's at the same moment.
-    pub(in crate::node) fn record(&self, node: NodeId, theirs_ms: u64, ours_ms: u64) {
+    pub(crate) fn record(&self, node: NodeId, theirs_ms: u64, ours_ms: u64) {
         self.0.locked().insert(node, theirs_ms.wrapping_sub(ours_ms) as i64);
     }
 
-    pub(in crate::node) fn forget(&self, node: NodeId) {
+    pub(crate) fn forget(&self, node: NodeId) {
         self.0.locked().remove(&node);
     }
 
     /// How many milliseconds each clock is ahead of the median, with this node's own under `me`. Of
     /// two clocks the earlier one counts as right.
-    pub(in crate::node) fn ahead_ms(&self, me: NodeId) -> BTreeMap<NodeId, i64> {
+    pub(crate) fn ahead_ms(&self, me: NodeId) -> BTreeMap<NodeId, i64> {
         let mut all = self.0.locked().clone();
         all.insert(me, 0);
         let mut sorted: Vec<i64> = all.values().copied().collect();

@@ -16,16 +16,16 @@ pub(super) struct FillRate {
 /// The level of a bucket, stored as the moment at which it is full. The level rises as time passes,
 /// so nothing has to refill it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::node) struct FullAt(pub(in crate::node) u64);
+pub(crate) struct FullAt(pub(crate) u64);
 
 impl FullAt {
     /// The time until the bucket is full.
-    pub(in crate::node) fn lacks_ns(self, now_ns: u64) -> u64 {
+    pub(crate) fn lacks_ns(self, now_ns: u64) -> u64 {
         self.0.saturating_sub(now_ns)
     }
 
     /// The bucket without the tokens that it gains in `cost_ns`. Its level may fall below empty.
-    pub(in crate::node) fn spend(self, cost_ns: u64, now_ns: u64) -> Self {
+    pub(crate) fn spend(self, cost_ns: u64, now_ns: u64) -> Self {
         Self(self.0.max(now_ns).saturating_add(cost_ns))
     }
 }
@@ -39,12 +39,7 @@ impl FillRate {
     ///
     /// A larger number than the bucket ever holds is admitted when the bucket is full. The client
     /// then waits longer afterwards.
-    pub(in crate::node) fn take(
-        self,
-        bucket: FullAt,
-        requests: u32,
-        now_ns: u64,
-    ) -> Option<FullAt> {
+    pub(crate) fn take(self, bucket: FullAt, requests: u32, now_ns: u64) -> Option<FullAt> {
         let cost_ns = self.one_ns * u64::from(requests);
         let fits = bucket.lacks_ns(now_ns) + cost_ns.min(FULL_NS) <= FULL_NS;
         fits.then(|| bucket.spend(cost_ns, now_ns))

@@ -1,11 +1,11 @@
 //! Limits the requests per second of each client, of each user, and of all clients together. Requests
 //! from other nodes do not count here: the node that received them has counted them.
 
-pub(in crate::node) mod bucket;
+pub(crate) mod bucket;
 
-use crate::lock::Locked;
-use crate::net::ClientAddress;
 use bucket::{FillRate, FullAt};
+use ringcached_net::ClientAddress;
+use ringcached_sync::Locked;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::num::NonZeroU32;
@@ -23,7 +23,7 @@ const SWEEP_PAUSE: Duration = Duration::from_secs(1);
 
 /// The limits of a node, and how much of them its clients have used.
 #[derive(Debug, Default)]
-pub(in crate::node) struct RateLimits {
+pub(crate) struct RateLimits {
     limits: Mutex<Limits>,
     /// How often the limits were changed. It may wrap.
     version: AtomicU16,
@@ -47,14 +47,14 @@ pub struct RequestsPerS {
 
 /// A token bucket that several threads share.
 #[derive(Debug)]
-pub(in crate::node) struct Bucket {
+pub(crate) struct Bucket {
     rate: FillRate,
     full_at: AtomicU64,
 }
 
 /// A client; all its connections share one limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::node) enum LimitedClient {
+pub(crate) enum LimitedClient {
     /// All connections through the Unix socket.
     Unix,
     V4(u32),
@@ -72,15 +72,15 @@ struct ClientBuckets {
 
 /// The limits that the requests of one connection count against.
 #[derive(Clone, Debug, Default)]
-pub(in crate::node) struct Allowance {
+pub(crate) struct Allowance {
     client: Option<Arc<Bucket>>,
     /// The limit of the user that the client has logged in as.
-    pub(in crate::node) user: Option<Arc<Bucket>>,
+    pub(crate) user: Option<Arc<Bucket>>,
     node: Option<Arc<Bucket>>,
 }
 
 impl RateLimits {
-    pub(in crate::node) fn new(requests_per_s: RequestsPerS) -> Self {
+    pub(crate) fn new(requests_per_s: RequestsPerS) -> Self {
         let limits = Self::default();
         if requests_per_s != RequestsPerS::default() {
             limits.set(requests_per_s);
@@ -89,25 +89,25 @@ impl RateLimits {
     }
 
     /// Sets the limits. Connections have to ask for their allowance again.
-    pub(in crate::node) fn set(&self, requests_per_s: RequestsPerS) {
+    pub(crate) fn set(&self, requests_per_s: RequestsPerS) {
         let node = requests_per_s.node.map(|requests| Arc::new(Bucket::per_s(requests)));
         *self.limits.locked() = Limits { requests_per_s, node, clients: ClientBuckets::default() };
         self.version.fetch_add(1, Ordering::Release);
     }
 
     /// The present limits.
-    pub(in crate::node) fn requests_per_s(&self) -> RequestsPerS {
+    pub(crate) fn requests_per_s(&self) -> RequestsPerS {
         self.limits.locked().requests_per_s
     }
 
     /// A number that changes whenever the limits do. It begins with zero if there are none.
     #[inline]
-    pub(in crate::node) fn version(&self) -> u16 {
+    pub(crate) fn version(&self) -> u16 {
         self.version.load(Ordering::Acquire)
     }
 
     /// The limits of a connection. All connections of one client share them.
-    pub(in crate::node) fn allowance(&self, peer: &ClientAddress, now: Duration) -> Allowance {
+    pub(crate) fn allowance(&self, peer: &ClientAddress, now: Duration) -> Allowance {
         let mut limits = self.limits.locked();
         let rate = limits.requests_per_s.client.map(FillRate::per_s);
         let client = rate.map(|rate| limits.clients.bucket(LimitedClient::of(peer), rate, now));
@@ -117,12 +117,12 @@ impl RateLimits {
 
 impl Allowance {
     /// Whether no limit applies.
-    pub(in crate::node) fn is_unlimited(&self) -> bool {
+    pub(crate) fn is_unlimited(&self) -> bool {
         self.client.is_none() && self.user.is_none() && self.node.is_none()
     }
 
     /// Takes this many requests from the limits, and returns whether they are admitted.
-    pub(in crate::node) fn admits(&self, requests: u32, now: Duration) -> bool {
+    pub(crate) fn admits(&self, requests: u32, now: Duration) -> bool {
         if requests == 0 {
             return true;
         }
@@ -143,7 +143,7 @@ impl Bucket {
         Self { rate, full_at: AtomicU64::new(0) }
     }
 
-    pub(in crate::node) fn per_s(requests: NonZeroU32) -> Self {
+    pub(crate) fn per_s(requests: NonZeroU32) -> Self {
         Self::new(FillRate::per_s(requests))
     }
 
@@ -164,7 +164,7 @@ impl Bucket {
 }
 
 impl LimitedClient {
-    pub(in crate::node) fn of(peer: &ClientAddress) -> Self {
+    pub(crate) fn of(peer: &ClientAddress) -> Self {
         let address = match peer {
             ClientAddress::Unix => return Self::Unix,
             ClientAddress::V4(address) => IpAddr::V4(*address.ip()),

@@ -5,8 +5,8 @@
 //! same way in two comparisons, some seconds apart. A digest is the exclusive or of all items.
 //! Changes that both copies got leave the difference as it was, and changes on one side alter it.
 
-use crate::item::Timestamp;
-use crate::ring::NodeId;
+use ringcached_protocol::item::Timestamp;
+use ringcached_ring::NodeId;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// Milliseconds after which differing slots are compared again. Writes in flight have arrived by
@@ -24,14 +24,14 @@ const ANTI_ENTROPY_KNOWN_MAX: usize = 64 << 10;
 const ANTI_ENTROPY_TRIES: u8 = 3;
 
 /// The exclusive or of the two digests of a slot.
-pub(in crate::node) type SlotDifference = u64;
+pub(crate) type SlotDifference = u64;
 
 /// Slots that differed in a comparison, with the difference if it is known.
-pub(in crate::node) type SuspectSlots = BTreeMap<u32, Option<SlotDifference>>;
+pub(crate) type SuspectSlots = BTreeMap<u32, Option<SlotDifference>>;
 
 /// The slots whose copies differed in comparisons.
 #[derive(Debug, Default)]
-pub(in crate::node) struct DifferingSlots {
+pub(crate) struct DifferingSlots {
     /// Slots to compare again, and the time of their last comparison.
     suspects: VecDeque<(NodeId, SuspectSlots, Timestamp)>,
     /// Slots that differed twice, with a sequence number that tells which were found first.
@@ -42,14 +42,14 @@ pub(in crate::node) struct DifferingSlots {
 }
 
 impl DifferingSlots {
-    pub(in crate::node) fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         self.suspects.clear();
         self.confirmed.clear();
         self.known.clear();
     }
 
     /// Takes the next slots that are due for their second comparison.
-    pub(in crate::node) fn take_due(&mut self, now: Timestamp) -> Option<(NodeId, SuspectSlots)> {
+    pub(crate) fn take_due(&mut self, now: Timestamp) -> Option<(NodeId, SuspectSlots)> {
         let due_ms = self.suspects.front()?.2.unix_ms() + ANTI_ENTROPY_SETTLE_MS;
         let due = if now.unix_ms() >= due_ms { self.suspects.pop_front() } else { None };
         due.map(|(node, slots, _)| (node, slots))
@@ -57,7 +57,7 @@ impl DifferingSlots {
 
     /// Records the slots that differ in a comparison. `before` is the result of the first
     /// comparison, if this is the second.
-    pub(in crate::node) fn record(
+    pub(crate) fn record(
         &mut self,
         node: NodeId,
         differ: impl IntoIterator<Item = (u32, SlotDifference)>,
@@ -95,20 +95,20 @@ impl DifferingSlots {
     }
 
     /// Schedules another comparison of these slots.
-    pub(in crate::node) fn suspect(&mut self, node: NodeId, slots: SuspectSlots, now: Timestamp) {
+    pub(crate) fn suspect(&mut self, node: NodeId, slots: SuspectSlots, now: Timestamp) {
         let count: usize = self.suspects.iter().map(|(_, slots, _)| slots.len()).sum();
         if !slots.is_empty() && count + slots.len() <= ANTI_ENTROPY_SUSPECTS_MAX {
             self.suspects.push_back((node, slots, now));
         }
     }
 
-    pub(in crate::node) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.confirmed.is_empty()
     }
 
     /// Slots that differed twice, oldest first. Otherwise slots that always differ could keep the
     /// others waiting forever.
-    pub(in crate::node) fn oldest_first(&self) -> Vec<u32> {
+    pub(crate) fn oldest_first(&self) -> Vec<u32> {
         let mut first_found: BTreeMap<u32, u64> = BTreeMap::new();
         for (&(slot, _), &(_, found)) in &self.confirmed {
             let first = first_found.entry(slot).or_insert(found);
@@ -120,13 +120,13 @@ impl DifferingSlots {
     }
 
     /// Removes slots from the list.
-    pub(in crate::node) fn drop(&mut self, slots: &BTreeSet<u32>) {
+    pub(crate) fn drop(&mut self, slots: &BTreeSet<u32>) {
         self.confirmed.retain(|(slot, _), _| !slots.contains(slot));
     }
 
     /// Records that a slot was listed. After a repair it gets a few more attempts. Without one it
     /// is left alone until its difference changes.
-    pub(in crate::node) fn listed(&mut self, copy: (u32, NodeId), is_repaired: bool) {
+    pub(crate) fn listed(&mut self, copy: (u32, NodeId), is_repaired: bool) {
         let Some((difference, _)) = self.confirmed.remove(&copy) else { return };
         if self.known.len() >= ANTI_ENTROPY_KNOWN_MAX && !self.known.contains_key(&copy) {
             self.known.pop_first();

@@ -17,13 +17,13 @@
 //! that node may still be alive.
 
 use super::in_flight::InFlight;
-use crate::cluster::{AfterFailure, MemberChange, MemberChangeKind, Members, NodeState};
-use crate::item::{Timestamp, VERSION_AHEAD_MS};
-use crate::node::peers::batch::OutgoingBatch;
-use crate::node::router::Router;
-use crate::ring::NodeId;
-use crate::store::FullWalk;
-use crate::wire::{Message, NodeGeneration, RecoverWrites, RecoveryStatus};
+use crate::peers::batch::OutgoingBatch;
+use crate::router::Router;
+use ringcached_cluster::{AfterFailure, MemberChange, MemberChangeKind, Members, NodeState};
+use ringcached_protocol::item::{Timestamp, VERSION_AHEAD_MS};
+use ringcached_ring::NodeId;
+use ringcached_store::FullWalk;
+use ringcached_wire::{Message, NodeGeneration, RecoverWrites, RecoveryStatus};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::task::Waker;
@@ -39,36 +39,34 @@ const RECOVERY_STEP_MS: u64 = 4;
 /// The interval between two requests to a node that has not finished sending.
 const REQUEST_MS: u64 = 100;
 
-impl NodeGeneration {
-    /// The generation that ended with this membership change, if any.
-    pub(in crate::node) fn ended_by(change: &MemberChange) -> Option<Self> {
-        let node = change.node;
-        let generation = change.generation;
-        match change.what {
-            MemberChangeKind::Down => Some(Self { node, generation }),
-            // The node may have restarted before its failure was noticed.
-            MemberChangeKind::Returned => {
-                Some(Self { node, generation: generation.saturating_sub(1) })
-            }
-            _ => None,
+/// The generation that ended with this membership change, if any.
+pub(crate) fn ended_generation(change: &MemberChange) -> Option<NodeGeneration> {
+    let node = change.node;
+    let generation = change.generation;
+    match change.what {
+        MemberChangeKind::Down => Some(NodeGeneration { node, generation }),
+        // The node may have restarted before its failure was noticed.
+        MemberChangeKind::Returned => {
+            Some(NodeGeneration { node, generation: generation.saturating_sub(1) })
         }
-    }
-
-    /// Whether a node with this member list refuses copies from this generation, because the
-    /// generation has ended. A node that does not know it refuses its copies as soon as it is asked
-    /// for a recovery.
-    pub(in crate::node) fn is_known_to_have_ended(&self, members: &Members) -> bool {
-        members.find(self.node).is_none_or(|member| {
-            member.generation > self.generation
-                || member.generation == self.generation && !member.is_live()
-                // The node has stalled or stepped down, and executes nothing any more.
-                || member.current_info().is_some_and(|info| info.state == NodeState::Joining)
-        })
+        _ => None,
     }
 }
 
+/// Whether a node with this member list refuses copies from this generation, because the
+/// generation has ended. A node that does not know it refuses its copies as soon as it is asked
+/// for a recovery.
+pub(crate) fn is_known_to_have_ended(ended: NodeGeneration, members: &Members) -> bool {
+    members.find(ended.node).is_none_or(|member| {
+        member.generation > ended.generation
+            || member.generation == ended.generation && !member.is_live()
+            // The node has stalled or stepped down, and executes nothing any more.
+            || member.current_info().is_some_and(|info| info.state == NodeState::Joining)
+    })
+}
+
 /// This node's part in failover recovery. Belongs to the control thread.
-pub(in crate::node) struct FailoverRecovery {
+pub(crate) struct FailoverRecovery {
     router: Rc<Router>,
     /// A node that stays silent for this long is no longer waited for, because it cannot be
     /// reached.
@@ -116,7 +114,7 @@ struct AwaitedPeer {
 
 impl FailoverRecovery {
     /// `detection_time` is the time within which a failed node is normally detected.
-    pub(in crate::node) fn new(router: Rc<Router>, detection_time: Duration) -> Self {
+    pub(crate) fn new(router: Rc<Router>, detection_time: Duration) -> Self {
         let newest_at_start_ms =
             router.shared().store.last_version().unix_ms().saturating_sub(VERSION_AHEAD_MS);
         Self {
@@ -135,27 +133,19 @@ impl FailoverRecovery {
 
     /// Records the low watermark of a lease request. Every older write of this generation has
     /// reached all owners, or this node got a stale notice.
-    pub(in crate::node) fn record_open_since(
-        &mut self,
-        instance: NodeGeneration,
-        open_since_ms: u64,
-    ) {
+    pub(crate) fn record_open_since(&mut self, instance: NodeGeneration, open_since_ms: u64) {
         self.open_since.insert(instance, open_since_ms);
     }
 
     /// Assumes that older writes are safe, for a generation that has sent no lease request yet.
     /// Only writes after this node's own start then matter.
-    pub(in crate::node) fn assume_open_since(&mut self, instance: NodeGeneration) {
+    pub(crate) fn assume_open_since(&mut self, instance: NodeGeneration) {
         self.open_since.entry(instance).or_insert(self.newest_at_start_ms);
     }
 
     /// Starts the recovery for nodes that have failed or restarted, before the view changes. Their
     /// slots are held back until [`FailoverRecovery::step`] releases them.
-    pub(in crate::node) fn peers_stopped_executing(
-        &mut self,
-        ended: &[NodeGeneration],
-        now: Timestamp,
-    ) {
+    pub(crate) fn peers_stopped_executing(&mut self, ended: &[NodeGeneration], now: Timestamp) {
         let executed = |ended: &&NodeGeneration| self.router.executes(ended.node);
         let failed: Vec<NodeGeneration> = ended.iter().filter(executed).copied().collect();
         if failed.is_empty() {
@@ -180,13 +170,13 @@ impl FailoverRecovery {
     }
 
     /// Forgets a node that is no longer a member.
-    pub(in crate::node) fn forget(&mut self, node: NodeId) {
+    pub(crate) fn forget(&mut self, node: NodeId) {
         self.open_since.retain(|instance, _| instance.node != node);
         self.done.remove(&node);
     }
 
     /// Holds back slots that this node takes over from nodes which may still execute.
-    pub(in crate::node) fn hold_back(&mut self, slots: &[u32]) {
+    pub(crate) fn hold_back(&mut self, slots: &[u32]) {
         if !slots.is_empty() {
             self.router.cluster().held_back.add(slots);
             self.held_back_since.get_or_insert(self.router.shared().elapsed());
@@ -217,7 +207,7 @@ impl FailoverRecovery {
 
     /// Handles a request for the recent writes of a failed node. `is_known` tells whether this node
     /// already knows of the failure.
-    pub(in crate::node) fn handle_request(
+    pub(crate) fn handle_request(
         &mut self,
         from: NodeId,
         ended: NodeGeneration,
@@ -248,12 +238,7 @@ impl FailoverRecovery {
     }
 
     /// Handles the answer of a node: whether it has sent all recent writes of the failed node.
-    pub(in crate::node) fn handle_status(
-        &mut self,
-        node: NodeId,
-        ended: NodeGeneration,
-        is_complete: bool,
-    ) {
+    pub(crate) fn handle_status(&mut self, node: NodeId, ended: NodeGeneration, is_complete: bool) {
         let key = (node, ended.node);
         let Some(awaited) = self.awaited.get_mut(&key) else { return };
         awaited.answered_at = self.router.shared().elapsed();
@@ -263,12 +248,12 @@ impl FailoverRecovery {
     }
 
     /// Whether this node still searches its memory for writes that other nodes wait for.
-    pub(in crate::node) fn is_scanning(&self) -> bool {
+    pub(crate) fn is_scanning(&self) -> bool {
         self.pass.as_ref().is_some_and(|pass| !pass.is_scanned && !pass.sent.are_full())
     }
 
     /// Whether no recovery is in progress and no slot is held back.
-    pub(in crate::node) fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         self.due.is_empty()
             && self.pass.is_none()
             && self.awaited.is_empty()
@@ -278,7 +263,7 @@ impl FailoverRecovery {
 
     /// Continues the recovery, and releases the slots once it is done. `may_take_over` tells
     /// whether the leases of the failed nodes have ended.
-    pub(in crate::node) fn step(&mut self, now: Timestamp, may_take_over: bool) {
+    pub(crate) fn step(&mut self, now: Timestamp, may_take_over: bool) {
         self.request_writes(now);
         if self.awaited.is_empty() {
             self.router.cluster().slots_missing_writes_here.clear();
@@ -362,7 +347,7 @@ impl FailoverRecovery {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::test_nodes::{START_MS, node_of};
+    use crate::test_nodes::{START_MS, node_of};
     use std::sync::Arc;
     use std::sync::atomic::{AtomicU64, Ordering};
 

@@ -1,9 +1,9 @@
 //! The messages in flight of one scan over the memory.
 
-use crate::node::peers::batch::SentBatch;
-use crate::node::peers::completion::CallOutcome;
-use crate::node::peers::transfers::TransferOutcome;
-use crate::ring::NodeId;
+use crate::peers::batch::SentBatch;
+use crate::peers::completion::CallOutcome;
+use crate::peers::transfers::TransferOutcome;
+use ringcached_ring::NodeId;
 use std::collections::VecDeque;
 use std::task::Waker;
 
@@ -13,25 +13,25 @@ const BULK_WINDOW_BYTES: usize = 2 << 20;
 
 /// The messages in flight, with the bytes of each.
 #[derive(Debug, Default)]
-pub(in crate::node) struct InFlight(VecDeque<(SentBatch, usize)>);
+pub(crate) struct InFlight(VecDeque<(SentBatch, usize)>);
 
 impl InFlight {
-    pub(in crate::node) fn push(&mut self, sent: SentBatch, bytes: usize) {
+    pub(crate) fn push(&mut self, sent: SentBatch, bytes: usize) {
         self.0.push_back((sent, bytes));
     }
 
-    pub(in crate::node) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
     /// Whether the in-flight window is full.
-    pub(in crate::node) fn are_full(&self) -> bool {
+    pub(crate) fn are_full(&self) -> bool {
         self.0.iter().map(|(_, bytes)| bytes).sum::<usize>() >= BULK_WINDOW_BYTES
     }
 
     /// Removes the calls that have ended. Returns the nodes that refused a message or did not
     /// answer.
-    pub(in crate::node) fn reap(&mut self, waker: &Waker) -> Vec<(NodeId, TransferOutcome)> {
+    pub(crate) fn reap(&mut self, waker: &Waker) -> Vec<(NodeId, TransferOutcome)> {
         let mut failed = Vec::new();
         while self.0.front().is_some_and(|(sent, _)| sent.completion.is_over(waker)) {
             let Some((sent, _)) = self.0.pop_front() else { break };

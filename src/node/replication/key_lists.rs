@@ -2,11 +2,11 @@
 //! memory runs in small steps on the control thread.
 
 use super::merge_plan::{KeyList, KeyVersion};
-use crate::item::Timestamp;
-use crate::node::router::Router;
-use crate::ring::NodeId;
-use crate::store::FullWalk;
-use crate::wire::KeyListState;
+use crate::router::Router;
+use ringcached_protocol::item::Timestamp;
+use ringcached_ring::NodeId;
+use ringcached_store::FullWalk;
+use ringcached_wire::KeyListState;
 use std::collections::BTreeMap;
 use std::mem;
 
@@ -25,7 +25,7 @@ pub(super) const LIST_MS: u64 = 60_000;
 
 /// The lists that this node makes, by the node that asked.
 #[derive(Debug, Default)]
-pub(in crate::node) struct KeyListings(BTreeMap<NodeId, KeyListing>);
+pub(crate) struct KeyListings(BTreeMap<NodeId, KeyListing>);
 
 /// A scan of the memory for the keys in some slots.
 #[derive(Debug)]
@@ -62,7 +62,7 @@ impl KeyListing {
 
 impl KeyListings {
     /// Starts a list. Returns false if too many are in progress.
-    pub(in crate::node) fn begin(
+    pub(crate) fn begin(
         &mut self,
         from: NodeId,
         number: u64,
@@ -79,17 +79,17 @@ impl KeyListings {
         has_room
     }
 
-    pub(in crate::node) fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         self.0.clear();
     }
 
-    pub(in crate::node) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
     /// Continues all lists, which share this many steps. Returns the messages that are due, for the
     /// nodes that asked: the number of the list, its state, and the keys once it is complete.
-    pub(in crate::node) fn step(
+    pub(crate) fn step(
         &mut self,
         router: &Router,
         steps: usize,
@@ -120,8 +120,10 @@ impl KeyListings {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::item::{Expiry, Key, RecacheState, ReplicatedBody, ReplicatedItem, Version};
-    use crate::node::test_nodes::{START_MS, node_of};
+    use crate::test_nodes::{START_MS, node_of};
+    use ringcached_protocol::item::{
+        Expiry, Key, RecacheState, ReplicatedBody, ReplicatedItem, Version,
+    };
     use std::sync::Arc;
     use std::sync::atomic::AtomicU64;
 

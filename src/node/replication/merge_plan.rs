@@ -13,19 +13,19 @@
 //! Keys that the primary itself lacks are also left alone. Clients already read them as missing,
 //! and deleting a missing key leaves no tombstone.
 
-use crate::item::{Timestamp, Version};
-use crate::node::router::read_routing::STALE_COPY_GRACE_MS;
-use crate::ring::{KeyHash, NodeId};
-use crate::store::TOMBSTONE_S;
+use crate::router::read_routing::STALE_COPY_GRACE_MS;
+use ringcached_protocol::item::{Timestamp, Version};
+use ringcached_ring::{KeyHash, NodeId};
+use ringcached_store::TOMBSTONE_S;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The version of a key on one node. The greater one wins. Of equal versions the delete wins, as it
 /// does when copies are merged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::node) struct KeyVersion(pub(in crate::node) u64);
+pub(crate) struct KeyVersion(pub(crate) u64);
 
 impl KeyVersion {
-    pub(in crate::node) fn of(version: Version, is_tombstone: bool) -> Self {
+    pub(crate) fn of(version: Version, is_tombstone: bool) -> Self {
         Self(version.0 << 1 | u64::from(is_tombstone))
     }
 
@@ -39,15 +39,15 @@ impl KeyVersion {
 }
 
 /// The keys of a node in some slots.
-pub(in crate::node) type KeyList = BTreeMap<KeyHash, KeyVersion>;
+pub(crate) type KeyList = BTreeMap<KeyHash, KeyVersion>;
 
 /// The keys to send, and the keys that are too new to judge.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(in crate::node) struct MergePlan {
+pub(crate) struct MergePlan {
     /// Keys to send, by sender and receiver.
-    pub(in crate::node) transfers: BTreeMap<(NodeId, NodeId), Vec<KeyHash>>,
+    pub(crate) transfers: BTreeMap<(NodeId, NodeId), Vec<KeyHash>>,
     /// Keys with a copy that may still be in flight.
-    pub(in crate::node) young: BTreeSet<KeyHash>,
+    pub(crate) young: BTreeSet<KeyHash>,
 }
 
 /// The margin between the age of an item and the lifetime of a tombstone. Clocks differ, and the
@@ -58,7 +58,7 @@ impl MergePlan {
     /// Makes a plan from the lists of all owners of some slots. `began` is the start of the lists:
     /// later writes may be in only some of them. Both times come from the clock that stamps
     /// versions.
-    pub(in crate::node) fn of(
+    pub(crate) fn of(
         lists: &BTreeMap<NodeId, KeyList>,
         primary: NodeId,
         began: Timestamp,

@@ -3,8 +3,8 @@
 //! The clock that versions come from jumps ahead when a node with a faster clock joins. So its past
 //! values are recorded, because they cannot be computed from the current one.
 
-use crate::item::Timestamp;
-use crate::net::peers::CALL_MS;
+use ringcached_protocol::item::Timestamp;
+use ringcached_transport::peers::CALL_MS;
 use std::collections::VecDeque;
 
 /// The longest time between taking the version of a write and the sending of its copies.
@@ -16,7 +16,7 @@ const RECORD_MS: u64 = 250;
 /// The low watermark of open versions, and the history of the version clock for as long as a copy
 /// may be in flight.
 #[derive(Debug)]
-pub(in crate::node) struct OpenSince {
+pub(crate) struct OpenSince {
     open_since: Timestamp,
     /// Each time of recording, with the version clock at that time.
     history: VecDeque<(Timestamp, Timestamp)>,
@@ -24,13 +24,13 @@ pub(in crate::node) struct OpenSince {
 
 impl OpenSince {
     /// Starts with the time at which the node started.
-    pub(in crate::node) fn new(started: Timestamp) -> Self {
+    pub(crate) fn new(started: Timestamp) -> Self {
         Self { open_since: started, history: VecDeque::new() }
     }
 
     /// Records the version clock, and returns the low watermark. Every write with an older version
     /// has reached its owners, or is known to have failed.
-    pub(in crate::node) fn step(&mut self, now: Timestamp, version_time: Timestamp) -> Timestamp {
+    pub(crate) fn step(&mut self, now: Timestamp, version_time: Timestamp) -> Timestamp {
         if self.history.back().is_none_or(|(at, _)| now >= at.after_ms(RECORD_MS)) {
             self.history.push_back((now, version_time));
         }

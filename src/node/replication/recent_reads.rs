@@ -4,15 +4,15 @@
 //! evicted first. After a failure or restart of the primary, clients would then miss the items that
 //! they read most.
 
-use crate::node::shared::Shared;
-use crate::ring::NodeId;
-use crate::store::RECENT_READS_MAX;
-use crate::wire::{Message, RecentReads};
+use crate::shared::Shared;
+use ringcached_ring::NodeId;
+use ringcached_store::RECENT_READS_MAX;
+use ringcached_wire::{Message, RecentReads};
 use std::collections::BTreeMap;
 
 /// Sends the other owners the items that were read since the last call. Returns whether they were so
 /// many that the next call has to follow soon, or some would be lost.
-pub(in crate::node) fn send_to_owners(shared: &Shared) -> bool {
+pub(crate) fn send_to_owners(shared: &Shared) -> bool {
     let reads = shared.store.take_recent_reads();
     if reads.is_empty() {
         return false;
@@ -38,9 +38,9 @@ pub(in crate::node) fn send_to_owners(shared: &Shared) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::item::{Expiry, HashedKey, Key, Op, StoreMode, StoreOp};
-    use crate::node::test_nodes::{START_MS, node_of};
-    use crate::ring::Layout;
+    use crate::test_nodes::{START_MS, node_of};
+    use ringcached_protocol::item::{Expiry, HashedKey, Key, Op, StoreMode, StoreOp};
+    use ringcached_ring::Layout;
     use std::sync::Arc;
     use std::sync::atomic::AtomicU64;
 

@@ -5,12 +5,12 @@
 //! the notice before it has the missed write itself. This node therefore waits until all copies
 //! that were in flight have ended, and only then sends the notice.
 
-use crate::item::Timestamp;
-use crate::node::peers::barrier::Barrier;
-use crate::node::peers::slots::SlotSet;
-use crate::node::router::Router;
-use crate::ring::NodeId;
-use crate::wire::{Message, StaleCopy};
+use crate::peers::barrier::Barrier;
+use crate::peers::slots::SlotSet;
+use crate::router::Router;
+use ringcached_protocol::item::Timestamp;
+use ringcached_ring::NodeId;
+use ringcached_wire::{Message, StaleCopy};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
@@ -18,7 +18,7 @@ use std::rc::Rc;
 const STALE_NOTICES_MAX: usize = 4096;
 
 /// Sends stale notices to the other owners. Belongs to the control thread.
-pub(in crate::node) struct StaleNotices {
+pub(crate) struct StaleNotices {
     router: Rc<Router>,
     round: Option<NoticeRound>,
     /// Low watermark: notices were sent for all missed writes with an older version.
@@ -38,12 +38,12 @@ struct NoticeRound {
 }
 
 impl StaleNotices {
-    pub(in crate::node) fn new(router: Rc<Router>, now: Timestamp) -> Self {
+    pub(crate) fn new(router: Rc<Router>, now: Timestamp) -> Self {
         Self { router, round: None, notified_until: now, none_missing_until: now }
     }
 
     /// Sends all notices again, because a node may not have received them.
-    pub(in crate::node) fn repeat(&mut self) {
+    pub(crate) fn repeat(&mut self) {
         if self.router.cluster().stale.repeat_notices() {
             self.notified_until = self.notified_until.min(self.none_missing_until);
             // Writes that were missed before the current round get their notices in the next one.
@@ -54,13 +54,13 @@ impl StaleNotices {
     }
 
     /// The low watermark of missed writes: notices were sent for all that have an older version.
-    pub(in crate::node) fn notified_until(&self) -> Timestamp {
+    pub(crate) fn notified_until(&self) -> Timestamp {
         self.notified_until
     }
 
     /// Continues the current round or begins a new one. `live` are the other nodes that are alive.
     /// No copy with a version before `replicated_until` may still be in flight.
-    pub(in crate::node) fn step(&mut self, live: &[NodeId], replicated_until: Timestamp) {
+    pub(crate) fn step(&mut self, live: &[NodeId], replicated_until: Timestamp) {
         if self.router.cluster().stale.has_no_missing_writes() {
             self.none_missing_until = replicated_until;
         }
@@ -111,11 +111,11 @@ impl StaleNotices {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::net::peers::Link;
-    use crate::node::peers::ClusterPeers;
-    use crate::node::peers::calls::Call;
-    use crate::node::peers::completion::CallOutcome;
-    use crate::node::test_nodes::{START_MS, node_of};
+    use crate::peers::ClusterPeers;
+    use crate::peers::calls::Call;
+    use crate::peers::completion::CallOutcome;
+    use crate::test_nodes::{START_MS, node_of};
+    use ringcached_transport::peers::Link;
     use std::sync::Arc;
     use std::sync::atomic::AtomicU64;
 

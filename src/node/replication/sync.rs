@@ -2,18 +2,18 @@
 //! anything newer. If a slot is only suspected because the node was down, the digests are compared
 //! first.
 
-use crate::item::Timestamp;
-use crate::node::peers::digests::{ComparisonState, DigestComparison};
-use crate::node::peers::overview::InfoVersion;
-use crate::node::peers::transfers::{TransferOutcome, TransferScope};
-use crate::node::router::Router;
-use crate::ring::NodeId;
+use crate::peers::digests::{ComparisonState, DigestComparison};
+use crate::peers::overview::InfoVersion;
+use crate::peers::transfers::{TransferOutcome, TransferScope};
+use crate::router::Router;
+use ringcached_protocol::item::Timestamp;
+use ringcached_ring::NodeId;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::rc::Rc;
 
 /// Keeps the copies on other nodes up to date. Belongs to the control thread.
-pub(in crate::node) struct SlotSync {
+pub(crate) struct SlotSync {
     router: Rc<Router>,
     /// Nodes whose digests are being compared, with the scope of the transfer that follows.
     comparisons: BTreeMap<NodeId, (TransferScope, DigestComparison)>,
@@ -29,12 +29,12 @@ impl fmt::Debug for SlotSync {
 }
 
 impl SlotSync {
-    pub(in crate::node) fn new(router: Rc<Router>) -> Self {
+    pub(crate) fn new(router: Rc<Router>) -> Self {
         Self { router, comparisons: BTreeMap::new(), to_notify: BTreeMap::new() }
     }
 
     /// Syncs a node that has joined or returned: it may lack anything that it owns by `ring`.
-    pub(in crate::node) fn sync_node(&mut self, node: NodeId, announced: InfoVersion, ring: u64) {
+    pub(crate) fn sync_node(&mut self, node: NodeId, announced: InfoVersion, ring: u64) {
         // Slots that the node is only about to own are transferred by the plan of the ring change,
         // each from one owner.
         self.schedule_sync(node, self.router.slots_of(node));
@@ -42,7 +42,7 @@ impl SlotSync {
     }
 
     /// Syncs these slots of a node, as far as they differ.
-    pub(in crate::node) fn schedule_sync(&mut self, node: NodeId, slots: Vec<u32>) {
+    pub(crate) fn schedule_sync(&mut self, node: NodeId, slots: Vec<u32>) {
         // The digests so far may come from an earlier generation.
         self.stop_comparison(node);
         self.router.cluster().stale.mark_maybe_stale(node, slots);
@@ -58,29 +58,25 @@ impl SlotSync {
     /// Handles a repeated join of a node. If a sync for this generation is already in progress,
     /// only the announced node info is updated, because the node has lost nothing since. Returns
     /// whether that is the case.
-    pub(in crate::node) fn update_repeated_join(
-        &mut self,
-        node: NodeId,
-        announced: InfoVersion,
-    ) -> bool {
+    pub(crate) fn update_repeated_join(&mut self, node: NodeId, announced: InfoVersion) -> bool {
         let known = self.to_notify.get_mut(&node).map(|(known, _)| known);
         let known = known.filter(|known| known.generation == announced.generation);
         known.map(|known| *known = announced.max(*known)).is_some()
     }
 
     /// Forgets a node that is no longer a member.
-    pub(in crate::node) fn forget(&mut self, node: NodeId) {
+    pub(crate) fn forget(&mut self, node: NodeId) {
         self.to_notify.remove(&node);
         self.stop_comparison(node);
     }
 
     /// Whether there is nothing to sync.
-    pub(in crate::node) fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         self.to_notify.is_empty() && self.router.cluster().stale.are_all_synced()
     }
 
     /// Continues all syncs, and starts those that are due.
-    pub(in crate::node) fn step(&mut self, now: Timestamp) {
+    pub(crate) fn step(&mut self, now: Timestamp) {
         for to in self.router.cluster().stale.due(now) {
             if !self.router.cluster().is_linked(to) || !self.router.is_live(to) {
                 continue;
@@ -115,7 +111,7 @@ impl SlotSync {
     }
 
     /// Tells nodes that they are synced. Do not call it while this node may lack data itself.
-    pub(in crate::node) fn notify_synced(&mut self, now: Timestamp) {
+    pub(crate) fn notify_synced(&mut self, now: Timestamp) {
         let router = &self.router;
         let cluster = self.router.cluster();
         let floor = router.shared().store.flush_floor(now);
@@ -130,14 +126,16 @@ impl SlotSync {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::item::{Expiry, Key, RecacheState, ReplicatedBody, ReplicatedItem, Version};
-    use crate::net::peers::Link;
-    use crate::node::peers::completion::CallOutcome;
-    use crate::node::peers::replies::PeerDigests;
-    use crate::node::peers::stale_slots::{REPAIR_PAUSE_MS, REPAIR_TRIES};
-    use crate::node::peers::transfers::RecordKind;
-    use crate::node::test_nodes::{START_MS, node_of};
-    use crate::wire::{CompareDigests, Frames, Message};
+    use crate::peers::completion::CallOutcome;
+    use crate::peers::replies::PeerDigests;
+    use crate::peers::stale_slots::{REPAIR_PAUSE_MS, REPAIR_TRIES};
+    use crate::peers::transfers::RecordKind;
+    use crate::test_nodes::{START_MS, node_of};
+    use ringcached_protocol::item::{
+        Expiry, Key, RecacheState, ReplicatedBody, ReplicatedItem, Version,
+    };
+    use ringcached_transport::peers::Link;
+    use ringcached_wire::{CompareDigests, Frames, Message};
     use std::sync::Arc;
     use std::sync::atomic::AtomicU64;
 

@@ -13,15 +13,15 @@
 
 use super::in_flight::InFlight;
 use super::transfer_rate::TransferRate;
-use crate::item::Timestamp;
-use crate::net::peers::LaneLinks;
-use crate::node::peers::batch::OutgoingBatch;
-use crate::node::peers::transfers::{RecordKind, TransferOutcome, TransferProgress, TransferScope};
-use crate::node::router::Router;
-use crate::node::shared::Shared;
-use crate::ring::NodeId;
-use crate::store::FullWalk;
-use crate::wire::BULK_LANE;
+use crate::peers::batch::OutgoingBatch;
+use crate::peers::transfers::{RecordKind, TransferOutcome, TransferProgress, TransferScope};
+use crate::router::Router;
+use crate::shared::Shared;
+use ringcached_protocol::item::Timestamp;
+use ringcached_ring::NodeId;
+use ringcached_store::FullWalk;
+use ringcached_transport::peers::LaneLinks;
+use ringcached_wire::BULK_LANE;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::task::Waker;

@@ -1,9 +1,9 @@
 //! The rate of slot transfers: as fast as possible without slowing clients down, or as configured.
 
-use crate::node::peers::batch::BATCH_BYTES_HIGH;
-use crate::node::peers::wait_times::{WaitHistogram, WaitTimes};
-use crate::node::rate_limit::bucket::FullAt;
-use crate::node::settings::transfer_limit::TransferLimit;
+use crate::peers::batch::BATCH_BYTES_HIGH;
+use crate::peers::wait_times::{WaitHistogram, WaitTimes};
+use crate::rate_limit::bucket::FullAt;
+use crate::settings::transfer_limit::TransferLimit;
 use std::time::Duration;
 
 /// Initial bytes per second of slot transfers, if the node finds the rate by itself. It adapts to
@@ -44,7 +44,7 @@ const AT_LEAST: Duration = Duration::from_secs(10);
 
 /// Controls the rate of slot transfers.
 #[derive(Debug)]
-pub(in crate::node) struct TransferRate {
+pub(crate) struct TransferRate {
     limit: TransferLimit,
     bytes_per_s: u64,
     /// Each sent byte takes one token.
@@ -60,7 +60,7 @@ pub(in crate::node) struct TransferRate {
 }
 
 impl TransferRate {
-    pub(in crate::node) fn new(limit: TransferLimit) -> Self {
+    pub(crate) fn new(limit: TransferLimit) -> Self {
         let bytes_per_s = match limit {
             TransferLimit::Auto => SLOT_TRANSFER_BYTES_PER_S_INITIAL,
             TransferLimit::BytesPerS(bytes) => bytes,
@@ -79,7 +79,7 @@ impl TransferRate {
     }
 
     /// Starts to control the rate of a new transfer.
-    pub(in crate::node) fn begin(&mut self, wait_times: &WaitTimes, at: Duration) {
+    pub(crate) fn begin(&mut self, wait_times: &WaitTimes, at: Duration) {
         if self.last_active.is_none_or(|last_active| at >= last_active + QUIET) {
             self.slow_us = slow_us(&wait_times.lately()).unwrap_or(SLOW_US);
         }
@@ -92,7 +92,7 @@ impl TransferRate {
     }
 
     /// Adapts the rate to the waiting times of clients. Call it regularly during a transfer.
-    pub(in crate::node) fn adapt(&mut self, wait_times: &WaitTimes, at: Duration) {
+    pub(crate) fn adapt(&mut self, wait_times: &WaitTimes, at: Duration) {
         self.last_active = Some(at);
         let elapsed = at.saturating_sub(self.adapted_at);
         if self.limit != TransferLimit::Auto
@@ -146,17 +146,17 @@ impl TransferRate {
     }
 
     /// The current rate limit; `None` if there is none.
-    pub(in crate::node) fn bytes_per_s(&self) -> Option<u64> {
+    pub(crate) fn bytes_per_s(&self) -> Option<u64> {
         (self.limit != TransferLimit::None).then_some(self.bytes_per_s)
     }
 
     /// Counts bytes that are sent now.
-    pub(in crate::node) fn take(&mut self, bytes: usize, at: Duration) {
+    pub(crate) fn take(&mut self, bytes: usize, at: Duration) {
         self.bucket = self.bucket.spend(self.cost_ns(bytes as u64), at.as_nanos() as u64);
     }
 
     /// How long to wait before more may be sent.
-    pub(in crate::node) fn wait(&self, at: Duration) -> Duration {
+    pub(crate) fn wait(&self, at: Duration) -> Duration {
         // The bucket holds these bytes. They make up for a timer that fires some milliseconds late.
         let burst = (self.bytes_per_s / 200).clamp(16 << 10, 2 * BATCH_BYTES_HIGH as u64);
         let lacks_ns = self.bucket.lacks_ns(at.as_nanos() as u64);

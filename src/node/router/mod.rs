@@ -1,28 +1,28 @@
 //! Routes each key to its primary, and local requests to the store.
 
-pub(in crate::node) mod read_routing;
+pub(crate) mod read_routing;
 mod replica;
 mod sampling;
 mod slots;
-pub(in crate::node) mod timing;
+pub(crate) mod timing;
 
-use crate::cluster::ClusterView;
-use crate::item::{HashedKey, Op, Outcome, StoreOp, Timestamp};
-use crate::memcache::Protocol;
-use crate::node::observe::counters::Counters;
-use crate::node::observe::hot_keys::{REQUESTS_PER_SAMPLE, SampledOp};
-use crate::node::observe::latency::{Latencies, RequestCounts};
-use crate::node::observe::watch::Topic;
-use crate::node::peers::ClusterPeers;
-use crate::node::peers::batch::{OutgoingBatch, RequestRef, SentBatch};
-use crate::node::peers::completion::{CallSet, Completion};
-use crate::node::peers::latency::HEDGE_MS;
-use crate::node::peers::slots::SlotSet;
-use crate::node::shared::Shared;
-use crate::node::shared_view::ViewReader;
-use crate::ring::{KeyHash, NodeId, Owners};
-use crate::store::{PREFETCH_MAX, ReadMode, SharedValue, StoredItem};
-use crate::wire::ExecuteAs;
+use crate::observe::counters::Counters;
+use crate::observe::hot_keys::{REQUESTS_PER_SAMPLE, SampledOp};
+use crate::observe::latency::{Latencies, RequestCounts};
+use crate::observe::watch::Topic;
+use crate::peers::ClusterPeers;
+use crate::peers::batch::{OutgoingBatch, RequestRef, SentBatch};
+use crate::peers::completion::{CallSet, Completion};
+use crate::peers::latency::HEDGE_MS;
+use crate::peers::slots::SlotSet;
+use crate::shared::Shared;
+use crate::shared_view::ViewReader;
+use ringcached_cluster::ClusterView;
+use ringcached_protocol::item::{HashedKey, Op, Outcome, StoreOp, Timestamp};
+use ringcached_protocol::memcache::Protocol;
+use ringcached_ring::{KeyHash, NodeId, Owners};
+use ringcached_store::{PREFETCH_MAX, ReadMode, SharedValue, StoredItem};
+use ringcached_wire::ExecuteAs;
 use std::cell::{Cell, RefCell, RefMut};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -36,8 +36,8 @@ pub(super) const LATE_CHECK_MS: u64 = 10;
 
 /// Routes requests by key, for all sessions of one worker. Every request for an item passes through
 /// the router. No other type knows the primary and the other owners of a key.
-pub(in crate::node) struct Router {
-    pub(in crate::node) shared: Arc<Shared>,
+pub(crate) struct Router {
+    pub(crate) shared: Arc<Shared>,
     view: RefCell<ViewReader>,
     worker: usize,
     /// Requests and copies that the current batch sends to other nodes.
@@ -54,9 +54,9 @@ pub(in crate::node) struct Router {
     /// The time of the first read of the current batch.
     first_read_at: Cell<Option<Timestamp>>,
     /// When the input of the next batch was found ready, if it has waited since.
-    pub(in crate::node) ready_since: Cell<Option<Instant>>,
+    pub(crate) ready_since: Cell<Option<Instant>>,
     /// Takes the counts of clients' requests that are counted later, by their replies.
-    pub(in crate::node) discarded_counts: Counters,
+    pub(crate) discarded_counts: Counters,
     /// The counts of clients' requests when the last batch ended.
     request_counts: Cell<RequestCounts>,
     /// Requests until the next sample of hot keys, and the state of its random numbers.
@@ -65,7 +65,7 @@ pub(in crate::node) struct Router {
 }
 
 impl Router {
-    pub(in crate::node) fn new(shared: &Arc<Shared>, worker: usize) -> Self {
+    pub(crate) fn new(shared: &Arc<Shared>, worker: usize) -> Self {
         Self {
             shared: Arc::clone(shared),
             view: RefCell::new(shared.view.reader()),
@@ -87,7 +87,7 @@ impl Router {
     /// Begins a batch: this thread uses one cluster view until the guard is dropped. Two writes of
     /// a key in one batch thus take the same route, in order.
     #[inline]
-    pub(in crate::node) fn begin_batch(router: &Rc<Self>) -> BatchGuard {
+    pub(crate) fn begin_batch(router: &Rc<Self>) -> BatchGuard {
         router.now.set(router.shared.now());
         router.shared.cluster.active_batches.begin(router.worker);
         router.view.borrow_mut().pin();
@@ -96,33 +96,33 @@ impl Router {
 
     /// When the current batch began. All its requests are judged by this moment.
     #[inline]
-    pub(in crate::node) fn now(&self) -> Timestamp {
+    pub(crate) fn now(&self) -> Timestamp {
         self.now.get()
     }
 
-    pub(in crate::node) fn shared(&self) -> &Shared {
+    pub(crate) fn shared(&self) -> &Shared {
         &self.shared
     }
 
-    pub(in crate::node) fn cluster(&self) -> &ClusterPeers {
+    pub(crate) fn cluster(&self) -> &ClusterPeers {
         &self.shared.cluster
     }
 
-    pub(in crate::node) fn counters(&self) -> &Counters {
+    pub(crate) fn counters(&self) -> &Counters {
         self.shared.counters(self.worker)
     }
 
-    pub(in crate::node) fn latencies(&self) -> &Latencies {
+    pub(crate) fn latencies(&self) -> &Latencies {
         self.shared.latencies(self.worker)
     }
 
-    pub(in crate::node) fn counters_for_peers(&self) -> &Counters {
+    pub(crate) fn counters_for_peers(&self) -> &Counters {
         self.shared.counters_for_peers(self.worker)
     }
 
     /// Reads an item.
     #[inline]
-    pub(in crate::node) fn read<R>(
+    pub(crate) fn read<R>(
         &self,
         key: HashedKey<'_>,
         mode: ReadMode,
@@ -136,7 +136,7 @@ impl Router {
 
     /// Executes `op` here, and copies a change to the other owners.
     #[inline]
-    pub(in crate::node) fn apply<R>(
+    pub(crate) fn apply<R>(
         &self,
         key: HashedKey<'_>,
         op: &Op<'_>,
@@ -149,7 +149,7 @@ impl Router {
     /// Writes a value here, and copies it to the other owners. A large value with a buffer of its
     /// own (`shared`) is stored without being copied.
     #[inline]
-    pub(in crate::node) fn store<R>(
+    pub(crate) fn store<R>(
         &self,
         key: HashedKey<'_>,
         store: StoreOp<'_>,
@@ -192,13 +192,13 @@ impl Router {
 
     /// The seed with which all nodes hash keys.
     #[inline]
-    pub(in crate::node) fn seed(&self) -> u64 {
+    pub(crate) fn seed(&self) -> u64 {
         self.view.borrow_mut().view().read_table().seed()
     }
 
     /// Prefetches the items of the keys whose first owner is this node, up to `PREFETCH_MAX`. A
     /// single key is not looked up in the ring for that.
-    pub(in crate::node) fn prefetch(&self, keys: impl Iterator<Item = KeyHash>) {
+    pub(crate) fn prefetch(&self, keys: impl Iterator<Item = KeyHash>) {
         let mut hashes = [KeyHash(0); PREFETCH_MAX];
         let mut count = 0;
         for (place, hash) in hashes.iter_mut().zip(keys) {
@@ -235,19 +235,19 @@ impl Router {
     }
 
     #[cfg(test)]
-    pub(in crate::node) fn hashed<'k>(&self, key: crate::item::Key<'k>) -> HashedKey<'k> {
+    pub(crate) fn hashed<'k>(&self, key: ringcached_protocol::item::Key<'k>) -> HashedKey<'k> {
         HashedKey::new(self.seed(), key)
     }
 
     /// Whether the cluster has other nodes, or is to have them.
     #[inline]
-    pub(in crate::node) fn is_clustered(&self) -> bool {
+    pub(crate) fn is_clustered(&self) -> bool {
         !self.view.borrow_mut().view().is_alone() || self.lacks_write_quorum()
     }
 
     /// Whether this node refuses writes: it sees too few serving nodes, or they may be outdated.
     #[inline]
-    pub(in crate::node) fn refuses_writes(&self) -> bool {
+    pub(crate) fn refuses_writes(&self) -> bool {
         self.lacks_write_quorum() || self.has_old_requests.get()
     }
 
@@ -258,14 +258,14 @@ impl Router {
     /// Finds out whether requests have waited here for too long. Must be called before those of a client
     /// are executed.
     #[inline]
-    pub(in crate::node) fn check_age(&self) {
+    pub(crate) fn check_age(&self) {
         self.has_old_requests.set(self.shared.cluster.may_have_old_requests(self.now()));
     }
 }
 
 /// The node, or nodes, that execute a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::node) enum Route {
+pub(crate) enum Route {
     /// This node, which is the primary.
     Local,
     /// Another node, the primary.
@@ -288,7 +288,7 @@ pub(in crate::node) enum Route {
 }
 
 /// Ends a worker's batch when dropped.
-pub(in crate::node) struct BatchGuard(Rc<Router>);
+pub(crate) struct BatchGuard(Rc<Router>);
 
 impl Drop for BatchGuard {
     #[inline]
@@ -310,7 +310,7 @@ impl Drop for BatchGuard {
 impl Router {
     /// The route of a request for a key. A request that only reads (`only_reads`) may be judged by
     /// an earlier moment of the current batch.
-    pub(in crate::node) fn route(&self, hash: KeyHash, only_reads: bool) -> Route {
+    pub(crate) fn route(&self, hash: KeyHash, only_reads: bool) -> Route {
         let mut reader = self.view.borrow_mut();
         let in_batch = reader.is_pinned();
         let may_reuse_time = only_reads && in_batch;
@@ -345,7 +345,7 @@ impl Router {
             && view.index_of(self.me()).is_some_and(|me| view.executes(me))
     }
 
-    pub(in crate::node) fn is_me(&self, node: NodeId) -> bool {
+    pub(crate) fn is_me(&self, node: NodeId) -> bool {
         self.me() == node
     }
 
@@ -365,7 +365,7 @@ impl Router {
     }
 
     /// Whether a read stops waiting for `node`; if so, the circuit breaker counts a failure.
-    pub(in crate::node) fn check_read_timeout(
+    pub(crate) fn check_read_timeout(
         &self,
         node: NodeId,
         sent_at: Timestamp,
@@ -383,7 +383,7 @@ impl Router {
     /// If the primary's copy may be stale, this node sends its own copy first. After a network
     /// partition, for example, the other side continues with what this node wrote during the
     /// partition.
-    pub(in crate::node) fn ask_primary(
+    pub(crate) fn ask_primary(
         &self,
         primary: NodeId,
         hash: KeyHash,
@@ -402,12 +402,7 @@ impl Router {
     }
 
     /// Whether no node that may answer a request has been reachable for long.
-    pub(in crate::node) fn is_key_unreachable(
-        &self,
-        primary: NodeId,
-        hash: KeyHash,
-        reads: bool,
-    ) -> bool {
+    pub(crate) fn is_key_unreachable(&self, primary: NodeId, hash: KeyHash, reads: bool) -> bool {
         if !self.is_unreachable(primary) {
             return false;
         }
@@ -416,57 +411,57 @@ impl Router {
     }
 
     /// Whether `node` has been unreachable for long.
-    pub(in crate::node) fn is_unreachable(&self, node: NodeId) -> bool {
+    pub(crate) fn is_unreachable(&self, node: NodeId) -> bool {
         self.shared.cluster.unreachable_nodes.has(node)
     }
 
     /// Whether `node` keeps copies.
-    pub(in crate::node) fn is_live(&self, node: NodeId) -> bool {
+    pub(crate) fn is_live(&self, node: NodeId) -> bool {
         let mut reader = self.view.borrow_mut();
         let view = reader.view();
         view.index_of(node).is_some_and(|index| view.keeps_copies(index))
     }
 
     /// Whether the view expects nothing of `node`: it is down, or catches up without a link.
-    pub(in crate::node) fn is_unavailable(&self, node: NodeId) -> bool {
+    pub(crate) fn is_unavailable(&self, node: NodeId) -> bool {
         self.view.borrow_mut().view().is_unavailable(node)
     }
 
     /// Whether this node accepts copies from `node`.
-    pub(in crate::node) fn accepts_copies_from(&self, node: NodeId) -> bool {
+    pub(crate) fn accepts_copies_from(&self, node: NodeId) -> bool {
         self.view.borrow_mut().view().accepts_writes_from(node)
     }
 
     /// The slots that `node` owns by the ring for reads.
-    pub(in crate::node) fn slots_of(&self, node: NodeId) -> Vec<u32> {
+    pub(crate) fn slots_of(&self, node: NodeId) -> Vec<u32> {
         self.view.borrow_mut().view().slots_of(node)
     }
 
-    pub(in crate::node) fn batch(&self) -> RefMut<'_, OutgoingBatch> {
+    pub(crate) fn batch(&self) -> RefMut<'_, OutgoingBatch> {
         self.batch.borrow_mut()
     }
 
     /// Ends the current request: returns its copies to other nodes, and how many of them must be
     /// acknowledged.
-    pub(in crate::node) fn end_request(&self) -> (CallSet, u8) {
+    pub(crate) fn end_request(&self) -> (CallSet, u8) {
         let required_acks = self.required_acks.take();
         (self.batch().end_request(required_acks), required_acks)
     }
 
     /// Sends the batch to the other nodes.
-    pub(in crate::node) fn send(&self, batch: OutgoingBatch, now: Timestamp) -> SentBatch {
+    pub(crate) fn send(&self, batch: OutgoingBatch, now: Timestamp) -> SentBatch {
         let floor = self.shared.store.flush_floor(now);
         self.shared.cluster.send(self.shared.lane(self.worker), batch, floor, now)
     }
 
     /// The slots whose writes this node receives.
-    pub(in crate::node) fn own_slots(&self) -> SlotSet {
+    pub(crate) fn own_slots(&self) -> SlotSet {
         let mut reader = self.view.borrow_mut();
         reader.view().slots_kept_by(self.me()).into_iter().collect()
     }
 
     /// The live owners of a slot, without this node.
-    pub(in crate::node) fn other_owners(&self, slot: u32) -> Vec<NodeId> {
+    pub(crate) fn other_owners(&self, slot: u32) -> Vec<NodeId> {
         let mut reader = self.view.borrow_mut();
         let view = reader.view();
         let owners = view.readers_of_slot(slot).into_iter().flat_map(Owners::iter);
@@ -475,7 +470,7 @@ impl Router {
     }
 
     /// All live nodes, without this one.
-    pub(in crate::node) fn live_others(&self) -> Vec<NodeId> {
+    pub(crate) fn live_others(&self) -> Vec<NodeId> {
         let mut reader = self.view.borrow_mut();
         let view = reader.view();
         let live = (0..).zip(view.nodes()).filter(|&(index, _)| view.keeps_copies(index));
@@ -483,7 +478,7 @@ impl Router {
     }
 
     /// Sets a timer that wakes the batch when it is time for hedged reads.
-    pub(in crate::node) fn wake_for_hedge(&self, sent: &SentBatch) {
+    pub(crate) fn wake_for_hedge(&self, sent: &SentBatch) {
         let cluster = &self.shared.cluster;
         let hedge_ms =
             |node| cluster.peer(node).map_or(*HEDGE_MS.start(), |peer| peer.hedge_after_ms());
@@ -497,12 +492,12 @@ impl Router {
     }
 
     /// Whether a ring change has just moved primaries, and some nodes may not know it yet.
-    pub(in crate::node) fn has_just_changed(&self) -> bool {
+    pub(crate) fn has_just_changed(&self) -> bool {
         self.view.borrow_mut().view().has_new_primaries()
     }
 
     /// A completion without calls. It ends after `ms`, or when the cluster view changes.
-    pub(in crate::node) fn pause(&self, ms: u64) -> Arc<Completion> {
+    pub(crate) fn pause(&self, ms: u64) -> Arc<Completion> {
         let pause = Arc::new(Completion::pause());
         self.wake_after(&pause, ms);
         self.cluster().timers.paused.notify_one();
@@ -538,9 +533,9 @@ impl fmt::Debug for Router {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::item::{Expiry, Key, StoreMode};
-    use crate::node::test_nodes::{START_MS, node_of};
+    use crate::test_nodes::{START_MS, node_of};
     use futures_util::FutureExt;
+    use ringcached_protocol::item::{Expiry, Key, StoreMode};
     use std::panic::{AssertUnwindSafe, catch_unwind};
     use std::sync::atomic::AtomicU64;
 

@@ -2,12 +2,12 @@
 //! owners answer them.
 
 use super::{Route, Router};
-use crate::cluster::{ClusterView, ReadCandidate, ReadFrom, majority, nearest};
-use crate::item::{Timestamp, Version};
-use crate::node::peers::ClusterPeers;
-use crate::node::settings::write_ack::WriteAck;
-use crate::ring::{KeyHash, NodeId};
-use crate::wire::{Message, StaleCopy};
+use crate::peers::ClusterPeers;
+use crate::settings::write_ack::WriteAck;
+use ringcached_cluster::{ClusterView, ReadCandidate, ReadFrom, majority, nearest};
+use ringcached_protocol::item::{Timestamp, Version};
+use ringcached_ring::{KeyHash, NodeId};
+use ringcached_wire::{Message, StaleCopy};
 use std::time::Duration;
 
 /// Milliseconds for which a stale copy found by a read may still have its write in flight. An older
@@ -15,18 +15,18 @@ use std::time::Duration;
 pub(crate) const STALE_COPY_GRACE_MS: u64 = 10_000;
 
 /// The owners of a key other than its primary.
-pub(in crate::node) struct OtherOwners {
+pub(crate) struct OtherOwners {
     /// Owners that have caught up and can answer reads.
-    pub(in crate::node) owners: Vec<NodeId>,
+    pub(crate) owners: Vec<NodeId>,
     /// How many of them have to answer a read.
-    pub(in crate::node) required: u8,
+    pub(crate) required: u8,
     /// Live owners that acknowledge writes but are still catching up.
-    pub(in crate::node) joining: u8,
+    pub(crate) joining: u8,
 }
 
 impl Router {
     /// The route of a read that changes nothing and follows no write of its batch.
-    pub(in crate::node) fn route_read(&self, hash: KeyHash, only_reads: bool) -> Route {
+    pub(crate) fn route_read(&self, hash: KeyHash, only_reads: bool) -> Route {
         let route = self.route(hash, only_reads);
         match self.shared().settings.read_from {
             ReadFrom::Primary => route,
@@ -59,7 +59,7 @@ impl Router {
 
     /// The nearest live owners, as many as form a majority. None if too few of them have caught up
     /// and can be asked.
-    pub(in crate::node) fn majority(&self, hash: KeyHash) -> Option<Vec<NodeId>> {
+    pub(crate) fn majority(&self, hash: KeyHash) -> Option<Vec<NodeId>> {
         let mut reader = self.view.borrow_mut();
         let view = reader.view();
         let needed = majority(count_live_owners(view, hash));
@@ -84,14 +84,14 @@ impl Router {
         }
     }
 
-    pub(in crate::node) fn write_ack(&self) -> WriteAck {
+    pub(crate) fn write_ack(&self) -> WriteAck {
         self.shared.cluster.write_ack
     }
 
     /// The owners that can answer a read in place of the primary at this moment, and how many of
     /// them have to. Leaves this node out unless it is up to date: after a stall it may have been
     /// declared down without knowing it.
-    pub(in crate::node) fn readable_owners_except(
+    pub(crate) fn readable_owners_except(
         &self,
         hash: KeyHash,
         primary: Option<NodeId>,
@@ -102,13 +102,13 @@ impl Router {
     }
 
     /// Whether the view lets this node answer reads of a key.
-    pub(in crate::node) fn answers(&self, hash: KeyHash) -> bool {
+    pub(crate) fn answers(&self, hash: KeyHash) -> bool {
         self.view.borrow_mut().view().may_answer_reads(hash, self.me())
     }
 
     /// How many owners may have acknowledged writes that this node lacks. Besides the owners that
     /// serve, it counts dead ones whose last writes may still arrive here.
-    pub(in crate::node) fn possible_owners(&self, hash: KeyHash) -> u8 {
+    pub(crate) fn possible_owners(&self, hash: KeyHash) -> u8 {
         let mut reader = self.view.borrow_mut();
         let view = reader.view();
         let owners = view.read_owners(hash);
@@ -120,7 +120,7 @@ impl Router {
         count as u8
     }
 
-    pub(in crate::node) fn slot(&self, hash: KeyHash) -> u32 {
+    pub(crate) fn slot(&self, hash: KeyHash) -> u32 {
         self.view.borrow_mut().view().slot(hash)
     }
 
@@ -129,7 +129,7 @@ impl Router {
     /// Young versions are skipped: their copies are on the way, or the writer marks the slot
     /// itself. An owner without any version is skipped too. It may have evicted the item for want
     /// of memory, and would evict it again after each repair.
-    pub(in crate::node) fn start_read_repair(
+    pub(crate) fn start_read_repair(
         &self,
         slot: u32,
         newest_owner: NodeId,
@@ -156,7 +156,7 @@ impl Router {
 
     /// Marks a slot as stale on another owner, which is then sent the slot's items. Does nothing
     /// unless both nodes own the slot.
-    pub(in crate::node) fn mark_stale(&self, slot: u32, stale_owner: NodeId) {
+    pub(crate) fn mark_stale(&self, slot: u32, stale_owner: NodeId) {
         let mut reader = self.view.borrow_mut();
         let view = reader.view();
         let cluster = &self.shared.cluster;

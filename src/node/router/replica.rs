@@ -1,18 +1,18 @@
 //! The copies that this node keeps, for the code that brings copies up to date.
 
 use super::Router;
-use crate::cluster::AfterFailure;
-use crate::item::{HashedKey, ReplicatedItem, Timestamp};
-use crate::node::peers::batch::OutgoingBatch;
-use crate::node::peers::transfers::{RecordKind, TransferScope};
-use crate::ring::{KeyHash, NodeId};
-use crate::store::{FullWalk, MergeOutcome};
+use crate::peers::batch::OutgoingBatch;
+use crate::peers::transfers::{RecordKind, TransferScope};
+use ringcached_cluster::AfterFailure;
+use ringcached_protocol::item::{HashedKey, ReplicatedItem, Timestamp};
+use ringcached_ring::{KeyHash, NodeId};
+use ringcached_store::{FullWalk, MergeOutcome};
 use std::collections::{BTreeMap, BTreeSet};
 
 impl Router {
     /// Adds some of this node's items or tombstones to the batch, for the nodes that need their
     /// slots. Returns whether the walk has more to visit.
-    pub(in crate::node) fn gather(
+    pub(crate) fn gather(
         &self,
         walk: &mut FullWalk,
         kind: RecordKind,
@@ -36,7 +36,7 @@ impl Router {
     }
 
     /// Whether this node stores any item.
-    pub(in crate::node) fn has_items(&self) -> bool {
+    pub(crate) fn has_items(&self) -> bool {
         self.shared.store.stats().items > 0
     }
 
@@ -45,7 +45,7 @@ impl Router {
     ///
     /// If the view no longer knows the dead node, the items it kept are unknown, so all recent
     /// items count. An item without other known owners goes to all live nodes: its owners keep it.
-    pub(in crate::node) fn gather_recent_writes(
+    pub(crate) fn gather_recent_writes(
         &self,
         walk: &mut FullWalk,
         now: Timestamp,
@@ -78,29 +78,29 @@ impl Router {
     }
 
     /// How many copies of each key the ring asks for.
-    pub(in crate::node) fn copies_per_key(&self) -> usize {
+    pub(crate) fn copies_per_key(&self) -> usize {
         self.view.borrow_mut().view().read_table().owners(KeyHash(0)).len()
     }
 
     /// Whether this node is up to date with all others, as far as it knows.
-    pub(in crate::node) fn is_up_to_date(&self, now: Timestamp) -> bool {
+    pub(crate) fn is_up_to_date(&self, now: Timestamp) -> bool {
         self.shared.cluster.may_execute(now) && self.executes(self.me())
     }
 
     /// Whether the view lets a node execute.
-    pub(in crate::node) fn executes(&self, node: NodeId) -> bool {
+    pub(crate) fn executes(&self, node: NodeId) -> bool {
         let mut reader = self.view.borrow_mut();
         let view = reader.view();
         view.index_of(node).is_some_and(|index| view.executes(index))
     }
 
     /// Whether a node is still catching up with nodes that execute.
-    pub(in crate::node) fn is_syncing(&self, node: NodeId) -> bool {
+    pub(crate) fn is_syncing(&self, node: NodeId) -> bool {
         !self.executes(node) && self.view.borrow_mut().view().has_executor()
     }
 
     /// The effect that the death of these nodes has on the slots that this node owns with them.
-    pub(in crate::node) fn slots_after(&self, dead: &BTreeSet<NodeId>) -> AfterFailure {
+    pub(crate) fn slots_after(&self, dead: &BTreeSet<NodeId>) -> AfterFailure {
         self.view.borrow_mut().view().after_failure(dead, self.me())
     }
 
@@ -111,7 +111,7 @@ impl Router {
     /// this node owns the slot again.
     ///
     /// With `sender_catching_up`, the sender may have missed a change of expiry.
-    pub(in crate::node) fn merge(
+    pub(crate) fn merge(
         &self,
         key: HashedKey<'_>,
         copied: &ReplicatedItem<'_>,

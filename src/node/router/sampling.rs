@@ -1,8 +1,8 @@
 //! Samples requests, to find the hot keys.
 
 use super::Router;
-use crate::item::HashedKey;
-use crate::node::observe::hot_keys::{REQUESTS_PER_SAMPLE, RequestSample, SampledOp};
+use crate::observe::hot_keys::{REQUESTS_PER_SAMPLE, RequestSample, SampledOp};
+use ringcached_protocol::item::HashedKey;
 
 impl Router {
     /// Counts one request in about a hundred for the hot keys.

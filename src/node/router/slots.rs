@@ -1,10 +1,10 @@
 //! Reads this node's slots for anti-entropy.
 
 use super::Router;
-use crate::item::{Timestamp, Version};
-use crate::node::peers::batch::OutgoingBatch;
-use crate::ring::{KeyHash, NodeId};
-use crate::store::FullWalk;
+use crate::peers::batch::OutgoingBatch;
+use ringcached_protocol::item::{Timestamp, Version};
+use ringcached_ring::{KeyHash, NodeId};
+use ringcached_store::FullWalk;
 use std::collections::BTreeSet;
 
 impl Router {
@@ -12,7 +12,7 @@ impl Router {
     ///
     /// A slot whose writes this node does not receive has digest zero. Its items are about to be
     /// removed, so other nodes must not rely on them.
-    pub(in crate::node) fn digests(&self, slots: impl Iterator<Item = u32>) -> Vec<u64> {
+    pub(crate) fn digests(&self, slots: impl Iterator<Item = u32>) -> Vec<u64> {
         let mut reader = self.view.borrow_mut();
         let view = reader.view();
         let me = self.me();
@@ -22,13 +22,13 @@ impl Router {
 
     /// The other owners of a slot whose primary is this node. None if any owner is still catching
     /// up.
-    pub(in crate::node) fn anti_entropy_peers(&self, slot: u32) -> Option<BTreeSet<NodeId>> {
+    pub(crate) fn anti_entropy_peers(&self, slot: u32) -> Option<BTreeSet<NodeId>> {
         self.view.borrow_mut().view().other_owners_if_first(slot, self.me())
     }
 
     /// Visits the versions of items and tombstones in some slots, which must be sorted. Expired
     /// records are removed on the way. Returns whether the walk has more to visit.
-    pub(in crate::node) fn list(
+    pub(crate) fn list(
         &self,
         walk: &mut FullWalk,
         now: Timestamp,
@@ -43,7 +43,7 @@ impl Router {
 
     /// Adds this node's item or tombstone under a hash to the batch, for another node, if it was
     /// written since `since_ms`.
-    pub(in crate::node) fn offer(
+    pub(crate) fn offer(
         &self,
         to: NodeId,
         hash: KeyHash,
@@ -59,13 +59,13 @@ impl Router {
     }
 
     /// The digest of a slot on this node.
-    pub(in crate::node) fn digest(&self, slot: u32) -> Option<u64> {
+    pub(crate) fn digest(&self, slot: u32) -> Option<u64> {
         self.shared.store.digest(slot as usize)
     }
 
     /// Whether this node lacked memory within the lifetime of a tombstone. It may then have evicted
     /// any item of that age.
-    pub(in crate::node) fn has_evicted_lately(&self, now: Timestamp) -> bool {
+    pub(crate) fn has_evicted_lately(&self, now: Timestamp) -> bool {
         let is_short = self.shared.store.take_memory_shortage();
         self.shared.cluster.was_short_of_memory(is_short, now)
     }
@@ -74,10 +74,10 @@ impl Router {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::ClusterView;
-    use crate::item::{Expiry, Key, RecacheState, ReplicatedBody, ReplicatedItem};
-    use crate::node::test_nodes::{START_MS, node_of};
-    use crate::ring::{Layout, Node, Ring};
+    use crate::test_nodes::{START_MS, node_of};
+    use ringcached_cluster::ClusterView;
+    use ringcached_protocol::item::{Expiry, Key, RecacheState, ReplicatedBody, ReplicatedItem};
+    use ringcached_ring::{Layout, Node, Ring};
     use std::sync::Arc;
     use std::sync::atomic::AtomicU64;
 

@@ -1,19 +1,18 @@
 //! The time that requests are judged by, and the start of a batch.
 
 use super::Router;
-use crate::item::Timestamp;
-use crate::node::observe::latency::RequestCounts;
-use crate::store;
+use crate::observe::latency::RequestCounts;
+use ringcached_protocol::item::Timestamp;
 use std::time::{Duration, Instant};
 
 /// The start of a batch.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::node) struct BatchStart {
-    pub(in crate::node) began: Instant,
+pub(crate) struct BatchStart {
+    pub(crate) began: Instant,
     /// The time for which the input had waited for this thread.
-    pub(in crate::node) queued: Duration,
+    pub(crate) queued: Duration,
     /// The time for which this thread had waited for locks of the store before.
-    pub(in crate::node) lock_wait: Duration,
+    pub(crate) lock_wait: Duration,
 }
 
 impl Router {
@@ -36,22 +35,22 @@ impl Router {
 
     /// The requests of clients that this worker has counted since the last call.
     #[inline]
-    pub(in crate::node) fn take_request_counts(&self) -> RequestCounts {
+    pub(crate) fn take_request_counts(&self) -> RequestCounts {
         let counts = RequestCounts::of(self.counters());
         counts.since(self.request_counts.replace(counts))
     }
 
     /// Starts to measure a batch.
     #[inline]
-    pub(in crate::node) fn start_batch(&self) -> BatchStart {
+    pub(crate) fn start_batch(&self) -> BatchStart {
         let began = Instant::now();
         let ready_since = self.ready_since.take().unwrap_or(began);
         let queued = began.saturating_duration_since(ready_since);
-        BatchStart { began, queued, lock_wait: store::lock_wait() }
+        BatchStart { began, queued, lock_wait: ringcached_store::lock_wait() }
     }
 
     /// The wall clock of this machine, in milliseconds.
-    pub(in crate::node) fn wall_ms(&self) -> u64 {
+    pub(crate) fn wall_ms(&self) -> u64 {
         (self.shared().wall_ms)()
     }
 }
@@ -59,9 +58,9 @@ impl Router {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::router::Route;
-    use crate::node::test_nodes::{START_MS, node_of};
-    use crate::ring::{KeyHash, NodeId};
+    use crate::router::Route;
+    use crate::test_nodes::{START_MS, node_of};
+    use ringcached_ring::{KeyHash, NodeId};
     use std::rc::Rc;
     use std::sync::Arc;
     use std::sync::atomic::{AtomicU64, Ordering};

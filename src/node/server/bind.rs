@@ -9,8 +9,9 @@
 //! they may wait.
 
 use super::{ListenAt, ListenerTls, ServerConfig, StartError, TakenPort};
-use crate::net::{Listener, Tls};
-use crate::node::control::thread::PeerSocket;
+use crate::control::thread::PeerSocket;
+use ringcached_net::Listener;
+use ringcached_transport::Tls;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::{fs, io};
@@ -24,21 +25,21 @@ const PEER_PORTS_APART: u16 = 10;
 
 /// The addresses that a node listens at.
 #[derive(Debug)]
-pub(in crate::node) struct BoundListeners {
-    pub(in crate::node) addresses: Vec<SocketAddr>,
+pub(crate) struct BoundListeners {
+    pub(crate) addresses: Vec<SocketAddr>,
     /// The wanted port, if another one was used instead.
-    pub(in crate::node) moved_from: Option<u16>,
+    pub(crate) moved_from: Option<u16>,
 }
 
 impl BoundListeners {
     /// The port for clients, or zero without one.
-    pub(in crate::node) fn port(&self) -> u16 {
+    pub(crate) fn port(&self) -> u16 {
         self.addresses.first().map_or(0, SocketAddr::port)
     }
 
     /// The client address that other nodes pass on to clients. A node that listens on all addresses
     /// is reached at `host`. Empty if the node listens only at a path.
-    pub(in crate::node) fn announced(&self, host: IpAddr) -> Box<str> {
+    pub(crate) fn announced(&self, host: IpAddr) -> Box<str> {
         let Some(first) = self.addresses.first() else { return Box::default() };
         let ip = if first.ip().is_unspecified() { host } else { first.ip() };
         SocketAddr::new(ip, first.port()).to_string().into()
@@ -46,7 +47,7 @@ impl BoundListeners {
 
     /// The address for clients, as host name, address and port; none for a path. A node that
     /// listens at all addresses uses its host's name.
-    pub(in crate::node) fn advertised(&self) -> Option<String> {
+    pub(crate) fn advertised(&self) -> Option<String> {
         let specific = self.addresses.iter().find(|at| !at.ip().is_unspecified());
         let named = || Some(format!("{}||{}", host_name()?, self.addresses.first()?.port()));
         specific.map(|at| format!("{0}|{0}|{1}", at.ip(), at.port())).or_else(named)
@@ -59,7 +60,7 @@ fn host_name() -> Option<String> {
 }
 
 /// Binds all client addresses, or none. TCP addresses may not accept clients before [`open`].
-pub(in crate::node) fn all(
+pub(crate) fn all(
     config: &ServerConfig,
     tls: Option<&Arc<Tls>>,
 ) -> Result<(Vec<Listener>, BoundListeners), StartError> {
@@ -74,7 +75,7 @@ pub(in crate::node) fn all(
 }
 
 /// Binds the gossip address of a cluster node. The node answers no packets at it yet.
-pub(in crate::node) fn peers(config: &ServerConfig) -> Result<Option<PeerSocket>, StartError> {
+pub(crate) fn peers(config: &ServerConfig) -> Result<Option<PeerSocket>, StartError> {
     let Some(cluster) = &config.cluster else { return Ok(None) };
     let wanted = cluster.listen;
     match UdpSocket::bind(wanted) {
@@ -94,7 +95,7 @@ pub(in crate::node) fn peers(config: &ServerConfig) -> Result<Option<PeerSocket>
 }
 
 /// Lets all listeners accept clients.
-pub(in crate::node) fn open(listeners: &[Listener]) -> Result<(), StartError> {
+pub(crate) fn open(listeners: &[Listener]) -> Result<(), StartError> {
     for listener in listeners {
         let opened = listener.open();
         if let (Err(error), Some(address)) = (opened, listener.address()) {

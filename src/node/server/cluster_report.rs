@@ -1,17 +1,17 @@
 //! Makes the report of the whole cluster, with what every member reports about itself.
 
 use super::panel::NodeStatus;
-use crate::cluster::{Liveness, Member, NodeInfo, NodeState};
-use crate::item::{Timestamp, UriEncoded};
-use crate::node::peers::ClusterPeers;
-use crate::node::peers::overview::ClusterOverview;
-use crate::node::settings::BUILD;
-use crate::node::statistics::node_report;
-use crate::node::statistics::slots::SlotSummary;
-use crate::report::{
+use crate::peers::ClusterPeers;
+use crate::peers::overview::ClusterOverview;
+use crate::settings::BUILD;
+use crate::statistics::node_report;
+use crate::statistics::slots::SlotSummary;
+use ringcached_cluster::{Liveness, Member, NodeInfo, NodeState};
+use ringcached_protocol::item::{Timestamp, UriEncoded};
+use ringcached_report::{
     ClusterReport, CopyReport, ItemReport, KeyReport, MemberReport, NodeAnswer, RingMap, RingReport,
 };
-use crate::ring::NodeId;
+use ringcached_ring::NodeId;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

@@ -1,10 +1,10 @@
 //! The background thread that removes expired items, and reports evictions and flushes to watchers.
 
-use crate::item::{Timestamp, Version};
-use crate::memcache::ChangeNotice;
-use crate::node::shared::Shared;
-use crate::node::statistics::node_report::{find_large_keys, sample_counters};
-use crate::store::Store;
+use crate::shared::Shared;
+use crate::statistics::node_report::{find_large_keys, sample_counters};
+use ringcached_protocol::item::{Timestamp, Version};
+use ringcached_protocol::memcache::ChangeNotice;
+use ringcached_store::Store;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -21,7 +21,7 @@ const CRAWL_ITEMS_PER_S: u64 = 200_000;
 
 /// The crawler thread, which ends when this is dropped.
 #[derive(Debug)]
-pub(in crate::node) struct CrawlerThread {
+pub(crate) struct CrawlerThread {
     /// The thread ends when this sender is dropped.
     stop: Option<Sender<()>>,
     thread: Option<JoinHandle<()>>,
@@ -34,7 +34,7 @@ const ROUNDS_PER_S: u32 = 10;
 const ROUNDS_PER_SEARCH: u32 = 10 * ROUNDS_PER_S;
 
 impl CrawlerThread {
-    pub(in crate::node) fn start(shared: Arc<Shared>) -> io::Result<Self> {
+    pub(crate) fn start(shared: Arc<Shared>) -> io::Result<Self> {
         let (stop, stop_signal) = mpsc::channel();
         let run = move || {
             let pause = Duration::from_secs(1) / ROUNDS_PER_S;

@@ -1,33 +1,33 @@
 //! A running node: its memory, its view and its clients start and stop together.
 
-pub(in crate::node) mod bind;
-pub(in crate::node) mod cluster_report;
-pub(in crate::node) mod crawler;
-pub(in crate::node) mod panel;
-pub(in crate::node) mod sessions;
+pub(crate) mod bind;
+pub(crate) mod cluster_report;
+pub(crate) mod crawler;
+pub(crate) mod panel;
+pub(crate) mod sessions;
 
-use crate::cluster::ClusterView;
-use crate::lock::Locked;
-use crate::net::{
-    ClientCertificates, ClientTimeouts, Clients, ClientsConfig, OverLimit, ServerHandle, Stop,
-    Stopper, Tls, TlsError, TlsFiles,
-};
-use crate::node::clock::now;
-use crate::node::control::config::ClusterConfig;
-use crate::node::control::thread::ControlThread;
-use crate::node::local_reads::LocalReads;
-use crate::node::observe::log::Log;
-use crate::node::peers::draining::DrainHandle;
-use crate::node::peers::reply_memory::BUFFERS_BYTES_MIN;
-use crate::node::settings::{Settings, random_id};
-use crate::node::shared::Shared;
-use crate::node::shared_view::SharedView;
-use crate::node::warm::{ConsumedFile, LoadedMemory, WarmFile, WarmRestart, WarmStop};
-use crate::ring::{Layout, Node, NodeId, Ring, RingError};
-use crate::store::{Store, StoreConfig};
+use crate::clock::now;
+use crate::control::config::ClusterConfig;
+use crate::control::thread::ControlThread;
+use crate::local_reads::LocalReads;
+use crate::observe::log::Log;
+use crate::peers::draining::DrainHandle;
+use crate::peers::reply_memory::BUFFERS_BYTES_MIN;
+use crate::settings::{Settings, random_id};
+use crate::shared::Shared;
+use crate::shared_view::SharedView;
+use crate::warm::{ConsumedFile, LoadedMemory, WarmFile, WarmRestart, WarmStop};
 use bind::BoundListeners;
 use crawler::CrawlerThread;
 use panel::NodeStatus;
+use ringcached_cluster::ClusterView;
+use ringcached_net::{
+    ClientTimeouts, Clients, ClientsConfig, OverLimit, ServerHandle, Stop, Stopper,
+};
+use ringcached_ring::{Layout, Node, NodeId, Ring, RingError};
+use ringcached_store::{Store, StoreConfig};
+use ringcached_sync::Locked;
+use ringcached_transport::{ClientCertificates, Tls, TlsError, TlsFiles};
 use sessions::SessionFactory;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -479,7 +479,7 @@ fn store_config(config: &ServerConfig, layout: &Layout) -> StoreConfig {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::shared::StopOnPanic;
+    use crate::shared::StopOnPanic;
     use std::thread;
 
     #[test]

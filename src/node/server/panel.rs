@@ -1,16 +1,16 @@
 //! The interface of a node for operators, used by the admin server. It never blocks the threads
 //! that serve clients.
 
-use crate::cluster::NodeState;
-use crate::net::Stopper;
-use crate::node::control::stop_risk::StopRisk;
-use crate::node::peers::draining::{DrainHandle, DrainOutcome, HandOverScope};
-use crate::node::peers::transfers::Transfers;
-use crate::node::rate_limit::RequestsPerS;
-use crate::node::shared::Shared;
-use crate::node::statistics::{metrics, node_report};
-use crate::report::TransferReport;
-use crate::ring::NodeId;
+use crate::control::stop_risk::StopRisk;
+use crate::peers::draining::{DrainHandle, DrainOutcome, HandOverScope};
+use crate::peers::transfers::Transfers;
+use crate::rate_limit::RequestsPerS;
+use crate::shared::Shared;
+use crate::statistics::{metrics, node_report};
+use ringcached_cluster::NodeState;
+use ringcached_net::Stopper;
+use ringcached_report::TransferReport;
+use ringcached_ring::NodeId;
 use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -57,7 +57,7 @@ impl fmt::Display for NoDrain {
 }
 
 impl NodeStatus {
-    pub(in crate::node) fn new(
+    pub(crate) fn new(
         shared: &Arc<Shared>,
         stopper: Stopper,
         draining: Option<DrainHandle>,

@@ -1,17 +1,18 @@
 //! Creates the sessions of a server, and the state that they share.
 
 use super::bind::BoundListeners;
-use crate::net::peers::{Lane, PeerCertificates};
-use crate::net::{ConnectionRecord, HandlerFactory, ServerHandle, Stop, Tls};
-use crate::node::observe::connections::ConnectionLines;
-use crate::node::observe::log::Log;
-use crate::node::peer_server::lane;
-use crate::node::peers::reply_memory::ReplyMemory;
-use crate::node::router::Router;
-use crate::node::session::Session;
-use crate::node::settings::write_ack::WriteAck;
-use crate::node::shared::{RefreshCertificates, Shared, ShutdownMode};
-use crate::ring::NodeId;
+use crate::observe::connections::ConnectionLines;
+use crate::observe::log::Log;
+use crate::peer_server::lane;
+use crate::peers::reply_memory::ReplyMemory;
+use crate::router::Router;
+use crate::session::Session;
+use crate::settings::write_ack::WriteAck;
+use crate::shared::{RefreshCertificates, Shared, ShutdownMode};
+use ringcached_net::{ConnectionRecord, HandlerFactory, ServerHandle, Stop};
+use ringcached_ring::NodeId;
+use ringcached_transport::Tls;
+use ringcached_transport::peers::{Lane, PeerCertificates};
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -19,7 +20,7 @@ use tokio::sync::oneshot;
 use tracing::warn;
 
 /// Creates the sessions of one worker, and runs the lane of the worker for other nodes.
-pub(in crate::node) struct SessionFactory {
+pub(crate) struct SessionFactory {
     shared: Arc<Shared>,
     worker: usize,
     router: Rc<Router>,
@@ -27,7 +28,7 @@ pub(in crate::node) struct SessionFactory {
 }
 
 impl SessionFactory {
-    pub(in crate::node) fn new(
+    pub(crate) fn new(
         shared: &Arc<Shared>,
         worker: usize,
         lane: Option<oneshot::Receiver<Lane>>,
@@ -59,7 +60,7 @@ impl HandlerFactory for SessionFactory {
 }
 
 /// Connects the state that all sessions share to the listeners, the certificates and the log.
-pub(in crate::node) fn shared(
+pub(crate) fn shared(
     mut shared: Shared,
     server: &ServerHandle,
     tls: Option<Arc<Tls>>,

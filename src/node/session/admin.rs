@@ -3,12 +3,12 @@
 
 use super::state::{RequestStep, Session};
 use super::tuning::{lru, slabs};
-use crate::memcache::text::{AdminCommand, reply};
-use crate::net::Output;
-use crate::node::command::answer;
-use crate::node::observe::repeated_lines::Requester;
-use crate::node::settings::{MEMORY_BYTES_MAX, VERSION};
-use crate::node::shared::ShutdownMode;
+use crate::command::answer;
+use crate::observe::repeated_lines::Requester;
+use crate::settings::{MEMORY_BYTES_MAX, VERSION};
+use crate::shared::ShutdownMode;
+use ringcached_net::Output;
+use ringcached_protocol::memcache::text::{AdminCommand, reply};
 use std::fmt;
 use tracing::info;
 

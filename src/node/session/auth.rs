@@ -2,11 +2,11 @@
 
 use super::login::{PendingLogin, credentials};
 use super::state::{RequestStep, Session, UnfinishedRequest};
-use crate::memcache::Tokens;
-use crate::memcache::binary::{BinaryRequest, Header, Status, reply as binary};
-use crate::memcache::text::{claimed_body, reply};
-use crate::net::{ClientAddress, Output};
-use crate::node::users::{ActiveUser, LoginResult};
+use crate::users::{ActiveUser, LoginResult};
+use ringcached_net::{ClientAddress, Output};
+use ringcached_protocol::memcache::Tokens;
+use ringcached_protocol::memcache::binary::{BinaryRequest, Header, Status, reply as binary};
+use ringcached_protocol::memcache::text::{claimed_body, reply};
 use std::sync::Arc;
 use tracing::warn;
 

@@ -1,7 +1,7 @@
 //! Batches whose answers from other nodes do not fit into memory at once. The next answers are
 //! fetched when the client has taken the previous ones.
 
-use crate::node::peers::reply_memory::Permit;
+use crate::peers::reply_memory::Permit;
 
 /// Limits the retries of a batch whose answers do not fit into memory at once.
 #[derive(Debug)]

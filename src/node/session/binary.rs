@@ -1,12 +1,12 @@
 //! Requests of the binary protocol that concern no item, and invalid ones.
 
 use super::state::{RequestStep, Session};
-use crate::memcache::binary::{
+use crate::command::forwarded::WAITED_BODY_BYTES_MAX;
+use crate::settings::VERSION;
+use ringcached_net::Output;
+use ringcached_protocol::memcache::binary::{
     BinaryRequest, HEADER_BYTES, Head, Header, InvalidRequest, Status, Verb, reply,
 };
-use crate::net::Output;
-use crate::node::command::forwarded::WAITED_BODY_BYTES_MAX;
-use crate::node::settings::VERSION;
 
 impl Session {
     pub(super) fn binary(&mut self, input: &[u8], out: &mut Output) -> RequestStep {

@@ -6,14 +6,16 @@
 use super::login::{Login, RequestChecks, credentials};
 use super::permissions::{self, Denial};
 use super::state::{RequestStep, Session, UnfinishedRequest};
-use crate::item::Key;
-use crate::memcache::binary::{BinaryRequest, HEADER_BYTES, Status, Verb, reply as binary};
-use crate::memcache::text::{self, AdminCommand, Command};
-use crate::memcache::{ItemCommand, ItemRequest, line_of, meta};
-use crate::net::{ClientAddress, Output};
-use crate::node::command::accounting::CountedRequest;
-use crate::node::command::answer;
-use crate::node::session::auth::CREDENTIALS_BYTES_MAX;
+use crate::command::accounting::CountedRequest;
+use crate::command::answer;
+use crate::session::auth::CREDENTIALS_BYTES_MAX;
+use ringcached_net::{ClientAddress, Output};
+use ringcached_protocol::item::Key;
+use ringcached_protocol::memcache::binary::{
+    BinaryRequest, HEADER_BYTES, Status, Verb, reply as binary,
+};
+use ringcached_protocol::memcache::text::{self, AdminCommand, Command};
+use ringcached_protocol::memcache::{ItemCommand, ItemRequest, line_of, meta};
 use tracing::warn;
 
 /// The reply to a request beyond the limit.

@@ -1,9 +1,9 @@
 //! `config get cluster`: lists all nodes, for clients that discover them through one.
 
 use super::state::Session;
-use crate::memcache::text::{Refusal, reply};
-use crate::net::Output;
-use crate::node::peers::overview::ClientRoster;
+use crate::peers::overview::ClientRoster;
+use ringcached_net::Output;
+use ringcached_protocol::memcache::text::{Refusal, reply};
 use std::io::Write;
 
 impl Session {

@@ -1,16 +1,16 @@
 //! Reports connection events and full memory to watchers and to the log. Each client can cause many
 //! connection events, so operators see them only with `-v` and `-vv`.
 
-use crate::net::{ClientAddress, ConnectionEvent, ConnectionRecord, Transport};
-use crate::node::observe::watch::Topic;
-use crate::node::shared::Shared;
+use crate::observe::watch::Topic;
+use crate::shared::Shared;
+use ringcached_net::{ClientAddress, ConnectionEvent, ConnectionRecord, Transport};
 use std::fmt;
 use std::sync::atomic::Ordering;
 use tracing::{debug, info, trace};
 
 impl Shared {
     /// Reports a connection event.
-    pub(in crate::node) fn report_connection_event(&self, event: &ConnectionEvent<'_>) {
+    pub(crate) fn report_connection_event(&self, event: &ConnectionEvent<'_>) {
         if self.watch.wants(Topic::ConnectionEvents) {
             self.notify_watchers(event);
         }
@@ -57,7 +57,7 @@ impl Shared {
     }
 
     /// Logs, once, that memory is full.
-    pub(in crate::node) fn log_first_eviction(&self) {
+    pub(crate) fn log_first_eviction(&self) {
         if !self.logged_first_eviction.load(Ordering::Relaxed) && self.store.stats().evicted > 0 {
             self.logged_first_eviction.store(true, Ordering::Relaxed);
             info!("memory is full: from now on the least used items are evicted");

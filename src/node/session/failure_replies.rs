@@ -1,10 +1,10 @@
 //! Replies to requests that the nodes responsible for them did not answer.
 
 use super::forwarded_request::RequestKind;
-use crate::memcache::binary::{Head, Status, reply as binary};
-use crate::memcache::text::{self, Command};
-use crate::memcache::{Protocol, line_of, meta};
-use crate::net::Output;
+use ringcached_net::Output;
+use ringcached_protocol::memcache::binary::{Head, Status, reply as binary};
+use ringcached_protocol::memcache::text::{self, Command};
+use ringcached_protocol::memcache::{Protocol, line_of, meta};
 
 /// The reply to a write that too few copies acknowledged.
 const UNACKNOWLEDGED: &[u8] = b"SERVER_ERROR write not acknowledged\r\n";

@@ -5,11 +5,11 @@
 
 use super::pending_reply::{PendingFlush, PendingReply, ReplyState};
 use super::state::{RequestStep, Session};
-use crate::item::{Expiry, Timestamp, Version};
-use crate::memcache::text::{Refusal, reply};
-use crate::net::Output;
-use crate::node::command::answer;
-use crate::node::router::Router;
+use crate::command::answer;
+use crate::router::Router;
+use ringcached_net::Output;
+use ringcached_protocol::item::{Expiry, Timestamp, Version};
+use ringcached_protocol::memcache::text::{Refusal, reply};
 use tracing::warn;
 
 impl Session {

@@ -9,14 +9,14 @@ use super::failure_replies::{FailureReason, unacknowledged_quiet};
 use super::forwarded_request::{RequestKind, Retry};
 use super::pending_reply::{AwaitedAcks, PendingReply, ReplyState};
 use super::state::Session;
-use crate::item::HashedKey;
-use crate::memcache::text::{Command, Read, reply};
-use crate::memcache::{ItemRequest, Protocol, binary};
-use crate::net::Output;
-use crate::node::command::accounting::CountedRequest;
-use crate::node::router::Route;
-use crate::ring::{KeyHash, NodeId};
-use crate::wire::ExecuteAs;
+use crate::command::accounting::CountedRequest;
+use crate::router::Route;
+use ringcached_net::Output;
+use ringcached_protocol::item::HashedKey;
+use ringcached_protocol::memcache::text::{Command, Read, reply};
+use ringcached_protocol::memcache::{ItemRequest, Protocol, binary};
+use ringcached_ring::{KeyHash, NodeId};
+use ringcached_wire::ExecuteAs;
 
 impl Session {
     /// Routes a request. Returns false if this node is to execute it as the primary. Otherwise the

@@ -8,13 +8,13 @@ use super::failure_replies::FailureReason;
 use super::forwarded_request::RequestInfo;
 use super::pending_reply::{PendingReply, ReplyState};
 use super::state::Session;
-use crate::item::{Expiry, Outcome};
-use crate::memcache::binary::{HEADER_BYTES, Status};
-use crate::memcache::text::reply;
-use crate::memcache::{Protocol, Tokens, line_of};
-use crate::net::Output;
-use crate::node::command::accounting::{CountedRequest, WrittenItem};
-use crate::node::observe::watch::Topic;
+use crate::command::accounting::{CountedRequest, WrittenItem};
+use crate::observe::watch::Topic;
+use ringcached_net::Output;
+use ringcached_protocol::item::{Expiry, Outcome};
+use ringcached_protocol::memcache::binary::{HEADER_BYTES, Status};
+use ringcached_protocol::memcache::text::reply;
+use ringcached_protocol::memcache::{Protocol, Tokens, line_of};
 
 /// The outcome of a reply, as far as it is counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -253,12 +253,12 @@ fn value_len(protocol: Protocol, reply: &[u8]) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::memcache::text;
-    use crate::net::ConnectionHandler;
-    use crate::node::observe::counters::Sums;
-    use crate::node::session::forwarded_request::RequestKind;
-    use crate::node::test_nodes::{START_MS, node_of};
-    use crate::ring::NodeId;
+    use crate::observe::counters::Sums;
+    use crate::session::forwarded_request::RequestKind;
+    use crate::test_nodes::{START_MS, node_of};
+    use ringcached_net::ConnectionHandler;
+    use ringcached_protocol::memcache::text;
+    use ringcached_ring::NodeId;
     use std::sync::Arc;
     use std::sync::atomic::{AtomicU64, Ordering};
 

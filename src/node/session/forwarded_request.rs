@@ -1,10 +1,10 @@
 //! Requests that other nodes may answer: how to handle them, count them and send them again.
 
-use crate::memcache::binary::Verb;
-use crate::memcache::text::{Command, store_name};
-use crate::memcache::{ItemCommand, ItemRequest, LINE_BYTES_MAX, Protocol, meta};
-use crate::node::command::accounting::CountedRequest;
-use crate::ring::NodeId;
+use crate::command::accounting::CountedRequest;
+use ringcached_protocol::memcache::binary::Verb;
+use ringcached_protocol::memcache::text::{Command, store_name};
+use ringcached_protocol::memcache::{ItemCommand, ItemRequest, LINE_BYTES_MAX, Protocol, meta};
+use ringcached_ring::NodeId;
 
 /// How to handle a request that other nodes may answer.
 #[derive(Clone, Copy, Debug)]

@@ -1,16 +1,16 @@
 //! A list of all items, written piece by piece.
 
-use crate::item::{Expiry, Key, Timestamp, UriEncoded};
-use crate::memcache::KeyText;
-use crate::memcache::text::reply;
-use crate::net::Output;
-use crate::node::session::OUTPUT_BYTES_HIGH;
-use crate::store::{Store, StoredItem, WalkPosition};
+use crate::session::OUTPUT_BYTES_HIGH;
+use ringcached_net::Output;
+use ringcached_protocol::item::{Expiry, Key, Timestamp, UriEncoded};
+use ringcached_protocol::memcache::KeyText;
+use ringcached_protocol::memcache::text::reply;
+use ringcached_store::{Store, StoredItem, WalkPosition};
 use std::io::Write;
 use tokio::sync::OwnedSemaphorePermit;
 
 /// Maximum bytes of a list of keys: memcached's limit.
-pub const CACHEDUMP_BYTES_MAX: usize = 2 << 20;
+pub(crate) const CACHEDUMP_BYTES_MAX: usize = 2 << 20;
 
 /// The most pieces of memory that one step scans, since many pieces may have nothing to list.
 const PIECES_MAX: usize = 64;

@@ -1,8 +1,8 @@
 //! The user of a connection, and what its requests are checked for.
 
-use crate::memcache::binary::Header;
-use crate::node::rate_limit::Allowance;
-use crate::node::users::{ActiveUser, LoginResult, Users};
+use crate::rate_limit::Allowance;
+use crate::users::{ActiveUser, LoginResult, Users};
+use ringcached_protocol::memcache::binary::Header;
 use std::sync::Arc;
 
 /// The user of a connection.

@@ -3,11 +3,11 @@
 use super::item_dump::{DumpFormat, ItemDump};
 use super::state::{RequestStep, Session, UnfinishedRequest};
 use super::tuning::{self, number};
-use crate::memcache::Tokens;
-use crate::memcache::text::{Refusal, reply};
-use crate::net::Output;
-use crate::node::command::answer;
-use crate::store::WalkPosition;
+use crate::command::answer;
+use ringcached_net::Output;
+use ringcached_protocol::memcache::Tokens;
+use ringcached_protocol::memcache::text::{Refusal, reply};
+use ringcached_store::WalkPosition;
 use std::sync::Arc;
 
 /// The greatest class number in memcached. All items here are in class 1.

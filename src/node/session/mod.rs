@@ -6,7 +6,7 @@
 //! concern no item have their files here.
 
 mod admin;
-pub(in crate::node) mod auth;
+pub(crate) mod auth;
 mod backlog;
 mod binary;
 mod checks;
@@ -17,7 +17,7 @@ mod flush;
 mod forward;
 mod forward_counts;
 mod forwarded_request;
-pub(in crate::node) mod item_dump;
+pub(crate) mod item_dump;
 mod login;
 mod lru_crawler;
 mod multiget;
@@ -38,12 +38,12 @@ mod watching;
 
 pub use state::Session;
 
-use crate::net::{ConnectionHandler, Next, Output, Progress};
-use crate::node::observe::latency::RequestPath;
-use crate::node::router::Router;
-use crate::node::router::timing::BatchStart;
+use crate::observe::latency::RequestPath;
+use crate::router::Router;
+use crate::router::timing::BatchStart;
 use login::Login;
 use requests::ParsedRequests;
+use ringcached_net::{ConnectionHandler, Next, Output, Progress};
 use state::{RequestStep, UnfinishedRequest};
 use std::task::Waker;
 use std::time::Instant;
@@ -51,7 +51,7 @@ use timing::LocalPart;
 
 /// Bytes of replies after which a connection must send before it executes more. One write carries a
 /// whole batch, and a client that does not read its replies takes little memory.
-pub const OUTPUT_BYTES_HIGH: usize = 256 << 10;
+pub(crate) const OUTPUT_BYTES_HIGH: usize = 256 << 10;
 
 impl Session {
     /// Records the latency of a batch with this input, or leaves that to its end if it waits for

@@ -1,13 +1,13 @@
 //! `get`, `gets`, `gat` and `gats` with several keys. Each key has a route of its own.
 
 use super::state::{RequestStep, Session};
-use crate::item::{HashedKey, KEY_BYTES_MAX, Key};
-use crate::memcache::Tokens;
-use crate::memcache::text::{Read, Refusal, reply};
-use crate::net::Output;
-use crate::node::session::OUTPUT_BYTES_HIGH;
-use crate::store::PREFETCH_MAX;
-use crate::wire::ExecuteAs;
+use crate::session::OUTPUT_BYTES_HIGH;
+use ringcached_net::Output;
+use ringcached_protocol::item::{HashedKey, KEY_BYTES_MAX, Key};
+use ringcached_protocol::memcache::Tokens;
+use ringcached_protocol::memcache::text::{Read, Refusal, reply};
+use ringcached_store::PREFETCH_MAX;
+use ringcached_wire::ExecuteAs;
 use smallvec::SmallVec;
 
 impl Session {

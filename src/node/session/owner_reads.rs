@@ -4,13 +4,13 @@ use super::forwarded_request::Retry;
 use super::pending_reply::ReplyState;
 use super::quorum_read::{MultiOwnerRead, ReadQuorum};
 use super::state::Session;
-use crate::memcache::ItemRequest;
-use crate::net::Output;
-use crate::node::command::Executor;
-use crate::node::command::accounting::Accounting;
-use crate::node::router::read_routing::OtherOwners;
-use crate::ring::{KeyHash, NodeId};
-use crate::wire::ExecuteAs;
+use crate::command::Executor;
+use crate::command::accounting::Accounting;
+use crate::router::read_routing::OtherOwners;
+use ringcached_net::Output;
+use ringcached_protocol::memcache::ItemRequest;
+use ringcached_ring::{KeyHash, NodeId};
+use ringcached_wire::ExecuteAs;
 
 impl Session {
     /// Asks more than half of the owners of a key. If too few of them can answer, the request is

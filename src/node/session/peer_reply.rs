@@ -2,9 +2,9 @@
 //! goes out.
 
 use super::forwarded_request::RequestKind;
-use crate::memcache::text::reply;
-use crate::node::peers::batch::RequestRef;
-use crate::node::peers::replies::Replies;
+use crate::peers::batch::RequestRef;
+use crate::peers::replies::Replies;
+use ringcached_protocol::memcache::text::reply;
 use std::ops::Range;
 use std::sync::Arc;
 

@@ -1,11 +1,11 @@
 //! Which rights a request needs.
 
-use crate::item::Key;
-use crate::memcache::Tokens;
-use crate::memcache::binary::{BinaryRequest, Verb};
-use crate::memcache::meta::MetaCommand;
-use crate::memcache::text::{AdminCommand, Command};
-use crate::node::users::{CommandGroup, CommandGroups, Rights};
+use crate::users::{CommandGroup, CommandGroups, Rights};
+use ringcached_protocol::item::Key;
+use ringcached_protocol::memcache::Tokens;
+use ringcached_protocol::memcache::binary::{BinaryRequest, Verb};
+use ringcached_protocol::memcache::meta::MetaCommand;
+use ringcached_protocol::memcache::text::{AdminCommand, Command};
 use std::fmt;
 
 const NONE: CommandGroups = CommandGroups::of(&[]);

@@ -6,13 +6,13 @@ use super::forwarded_request::Retry;
 use super::peer_reply::trim_partial;
 use super::pending::{CallProgress, RoundProgress};
 use super::pending_reply::ReplyState;
-use crate::item::Version;
-use crate::node::command::OwnerAnswer;
-use crate::node::peers::batch::RequestRef;
-use crate::node::router::Router;
-use crate::node::settings::write_ack::WriteAck;
-use crate::ring::NodeId;
-use crate::wire::Reply;
+use crate::command::OwnerAnswer;
+use crate::peers::batch::RequestRef;
+use crate::router::Router;
+use crate::settings::write_ack::WriteAck;
+use ringcached_protocol::item::Version;
+use ringcached_ring::NodeId;
+use ringcached_wire::Reply;
 
 /// A read that several owners answer.
 #[derive(Debug)]
@@ -175,16 +175,16 @@ impl MultiOwnerRead {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::item::Timestamp;
-    use crate::memcache::Protocol;
-    use crate::net::{ConnectionHandler, Next, Output};
-    use crate::node::peers::batch::{OutgoingBatch, SentBatch};
-    use crate::node::peers::completion::{CallOutcome, Completion};
-    use crate::node::session::Session;
-    use crate::node::session::forwarded_request::RequestKind;
-    use crate::node::session::pending_reply::PendingReply;
-    use crate::node::test_nodes::{START_MS, node_of};
-    use crate::wire::ExecuteAs;
+    use crate::peers::batch::{OutgoingBatch, SentBatch};
+    use crate::peers::completion::{CallOutcome, Completion};
+    use crate::session::Session;
+    use crate::session::forwarded_request::RequestKind;
+    use crate::session::pending_reply::PendingReply;
+    use crate::test_nodes::{START_MS, node_of};
+    use ringcached_net::{ConnectionHandler, Next, Output};
+    use ringcached_protocol::item::Timestamp;
+    use ringcached_protocol::memcache::Protocol;
+    use ringcached_wire::ExecuteAs;
     use std::sync::Arc;
     use std::sync::atomic::AtomicU64;
     use std::task::Waker;

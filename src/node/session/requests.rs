@@ -1,12 +1,12 @@
 //! Finds the requests in a connection's input, and sends each on its way.
 
 use super::state::{RequestStep, Session, UnfinishedRequest};
-use crate::memcache::text::{self, Command, Refusal};
-use crate::memcache::{ItemRequest, Line, Protocol, meta};
-use crate::net::Output;
-use crate::node::command::forwarded::WAITED_BODY_BYTES_MAX;
-use crate::store::PREFETCH_MAX;
-use crate::wire::ExecuteAs;
+use crate::command::forwarded::WAITED_BODY_BYTES_MAX;
+use ringcached_net::Output;
+use ringcached_protocol::memcache::text::{self, Command, Refusal};
+use ringcached_protocol::memcache::{ItemRequest, Line, Protocol, meta};
+use ringcached_store::PREFETCH_MAX;
+use ringcached_wire::ExecuteAs;
 use smallvec::SmallVec;
 
 /// The shortest line that memcached accepts as a command, its end included.

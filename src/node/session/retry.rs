@@ -6,15 +6,15 @@ use super::peer_reply::trim_partial;
 use super::pending::PendingBatch;
 use super::pending_reply::{AwaitedAcks, PendingReply, ReplyState};
 use super::state::Session;
-use crate::memcache::{ItemRequest, Protocol};
-use crate::net::{Next, Output, Progress};
-use crate::node::command::Executor;
-use crate::node::command::accounting::Accounting;
-use crate::node::observe::latency::RequestPath;
-use crate::node::peers::reply_memory::{REPLIES_AT_ONCE, ReplyShare};
-use crate::node::router::Route;
-use crate::ring::KeyHash;
-use crate::wire::ExecuteAs;
+use crate::command::Executor;
+use crate::command::accounting::Accounting;
+use crate::observe::latency::RequestPath;
+use crate::peers::reply_memory::{REPLIES_AT_ONCE, ReplyShare};
+use crate::router::Route;
+use ringcached_net::{Next, Output, Progress};
+use ringcached_protocol::memcache::{ItemRequest, Protocol};
+use ringcached_ring::KeyHash;
+use ringcached_wire::ExecuteAs;
 use std::collections::BTreeSet;
 use std::task::Waker;
 
@@ -336,9 +336,9 @@ impl Session {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::session::forwarded_request::RequestKind;
-    use crate::node::test_nodes::{START_MS, node_of};
-    use crate::ring::NodeId;
+    use crate::session::forwarded_request::RequestKind;
+    use crate::test_nodes::{START_MS, node_of};
+    use ringcached_ring::NodeId;
     use std::sync::Arc;
     use std::sync::atomic::AtomicU64;
 

@@ -2,15 +2,15 @@
 
 use super::state::Session;
 use super::timing::LocalPart;
-use crate::item::{KEY_BYTES_MAX, Timestamp, UriEncoded};
-use crate::memcache::binary::{Head, REQUEST_MAGIC};
-use crate::memcache::text::{self, Command};
-use crate::memcache::{ItemRequest, Protocol, Tokens, line_of};
-use crate::node::observe::latency::RequestCounts;
-use crate::node::peers::batch::SentBatch;
-use crate::node::router::timing::BatchStart;
-use crate::report::SlowRequest;
-use crate::ring::NodeId;
+use crate::observe::latency::RequestCounts;
+use crate::peers::batch::SentBatch;
+use crate::router::timing::BatchStart;
+use ringcached_protocol::item::{KEY_BYTES_MAX, Timestamp, UriEncoded};
+use ringcached_protocol::memcache::binary::{Head, REQUEST_MAGIC};
+use ringcached_protocol::memcache::text::{self, Command};
+use ringcached_protocol::memcache::{ItemRequest, Protocol, Tokens, line_of};
+use ringcached_report::SlowRequest;
+use ringcached_ring::NodeId;
 use std::time::Duration;
 
 /// Maximum bytes of a command's name. All commands are shorter.
@@ -133,17 +133,16 @@ fn describe(protocol: Protocol, request: &[u8]) -> (String, String) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::item::Key;
-    use crate::net::{ConnectionHandler, Next, Output, Progress};
-    use crate::node::command::accounting::CountedRequest;
-    use crate::node::peers::batch::OutgoingBatch;
-    use crate::node::peers::completion::{CallOutcome, Completion};
-    use crate::node::router::{Route, Router};
-    use crate::node::session::forwarded_request::{RequestKind, Retry};
-    use crate::node::session::pending_reply::{PendingReply, ReplyState};
-    use crate::node::test_nodes::{START_MS, node_of};
-    use crate::store;
-    use crate::wire::ExecuteAs;
+    use crate::command::accounting::CountedRequest;
+    use crate::peers::batch::OutgoingBatch;
+    use crate::peers::completion::{CallOutcome, Completion};
+    use crate::router::{Route, Router};
+    use crate::session::forwarded_request::{RequestKind, Retry};
+    use crate::session::pending_reply::{PendingReply, ReplyState};
+    use crate::test_nodes::{START_MS, node_of};
+    use ringcached_net::{ConnectionHandler, Next, Output, Progress};
+    use ringcached_protocol::item::Key;
+    use ringcached_wire::ExecuteAs;
     use std::rc::Rc;
     use std::sync::Arc;
     use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -248,7 +247,7 @@ mod tests {
                     lock_briefly();
                 }
             });
-            let has_waited = || store::lock_wait() > start.lock_wait;
+            let has_waited = || ringcached_store::lock_wait() > start.lock_wait;
             while !has_waited() && start.began.elapsed() < Duration::from_secs(20) {
                 lock_briefly();
             }

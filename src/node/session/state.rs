@@ -3,18 +3,18 @@
 use super::item_dump::ItemDump;
 use super::login::{Login, PendingLogin, RequestChecks};
 use super::pending::PendingBatch;
-use crate::item::Timestamp;
-use crate::memcache::text::{self, Refusal};
-use crate::memcache::{Protocol, Tokens};
-use crate::net::{ConnectionRecord, Output};
-use crate::node::command::accounting::Accounting;
-use crate::node::command::{Executor, answer};
-use crate::node::observe::counters::Counters;
-use crate::node::observe::watch::Watcher;
-use crate::node::router::Router;
-use crate::node::settings::Binding;
-use crate::node::shared::Shared;
-use crate::wire::ExecuteAs;
+use crate::command::accounting::Accounting;
+use crate::command::{Executor, answer};
+use crate::observe::counters::Counters;
+use crate::observe::watch::Watcher;
+use crate::router::Router;
+use crate::settings::Binding;
+use crate::shared::Shared;
+use ringcached_net::{ConnectionRecord, Output};
+use ringcached_protocol::item::Timestamp;
+use ringcached_protocol::memcache::text::{self, Refusal};
+use ringcached_protocol::memcache::{Protocol, Tokens};
+use ringcached_wire::ExecuteAs;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -82,7 +82,7 @@ impl Session {
     }
 
     /// Creates a session for a client connection of the router's worker.
-    pub(in crate::node) fn of_client(
+    pub(crate) fn of_client(
         router: &Rc<Router>,
         connection: Option<&Arc<ConnectionRecord>>,
     ) -> Self {

@@ -3,12 +3,12 @@
 use super::item_dump::ItemDump;
 use super::state::{RequestStep, Session};
 use super::tuning::count;
-use crate::memcache::Tokens;
-use crate::memcache::binary::{self, BinaryRequest, Status};
-use crate::memcache::text::{Refusal, reply};
-use crate::net::Output;
-use crate::node::statistics;
-use crate::node::statistics::report::StatsWriter;
+use crate::statistics;
+use crate::statistics::report::StatsWriter;
+use ringcached_net::Output;
+use ringcached_protocol::memcache::Tokens;
+use ringcached_protocol::memcache::binary::{self, BinaryRequest, Status};
+use ringcached_protocol::memcache::text::{Refusal, reply};
 
 impl Session {
     pub(super) fn stats(
@@ -89,7 +89,7 @@ impl Session {
         }
     }
 
-    pub(in crate::node) fn binary_stats(&mut self, request: &BinaryRequest<'_>, out: &mut Output) {
+    pub(crate) fn binary_stats(&mut self, request: &BinaryRequest<'_>, out: &mut Output) {
         let header = &request.header;
         let mut args = Tokens::new(request.key);
         let is_known = match args.next() {

@@ -1,9 +1,8 @@
 //! How long a batch took on this node before it waited for other nodes.
 
-use crate::node::peers::batch::{OutgoingCall, SentBatch};
-use crate::node::router::timing::BatchStart;
-use crate::report::SlowRequest;
-use crate::store;
+use crate::peers::batch::{OutgoingCall, SentBatch};
+use crate::router::timing::BatchStart;
+use ringcached_report::SlowRequest;
 use std::time::Duration;
 
 /// Bytes of a request that the slow log may need. A command and the longest key fit.
@@ -29,7 +28,7 @@ impl LocalPart {
         rounds: &[SentBatch],
         input: &[u8],
     ) -> Self {
-        let lock_wait = store::lock_wait().saturating_sub(start.lock_wait);
+        let lock_wait = ringcached_store::lock_wait().saturating_sub(start.lock_wait);
         let executed = elapsed.saturating_sub(lock_wait);
         let mut part = Self { queued: start.queued, lock_wait, executed, ..Self::default() };
         // The answer to a forwarded request names it. Most batches need no copy of their input.

@@ -2,8 +2,8 @@
 //! accepted and change nothing.
 
 use super::state::Session;
-use crate::memcache::Tokens;
-use crate::memcache::text::{Refusal, reply};
+use ringcached_protocol::memcache::Tokens;
+use ringcached_protocol::memcache::text::{Refusal, reply};
 
 /// The most microseconds that the crawler may sleep between two items.
 const SLEEP_MAX: u32 = 1_000_000;

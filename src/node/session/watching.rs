@@ -1,12 +1,12 @@
 //! `watch`, and the lines that watchers get about evictions.
 
 use super::state::{Session, UnfinishedRequest};
-use crate::item::{Timestamp, UriEncoded};
-use crate::memcache::Tokens;
-use crate::memcache::text::{Refusal, reply};
-use crate::net::Output;
-use crate::node::observe::watch::{Topic, Topics};
-use crate::node::shared::Shared;
+use crate::observe::watch::{Topic, Topics};
+use crate::shared::Shared;
+use ringcached_net::Output;
+use ringcached_protocol::item::{Timestamp, UriEncoded};
+use ringcached_protocol::memcache::Tokens;
+use ringcached_protocol::memcache::text::{Refusal, reply};
 
 impl Session {
     pub(super) fn watch(&mut self, args: Tokens<'_>, out: &mut Output) {
@@ -38,7 +38,7 @@ impl Session {
 
 impl Shared {
     /// Reports the items that were evicted since the last call to watchers.
-    pub(in crate::node) fn report_evictions(&self, now: Timestamp) {
+    pub(crate) fn report_evictions(&self, now: Timestamp) {
         let wanted = self.watch.wants(Topic::Evictions);
         for evicted in self.store.take_evicted(wanted) {
             let key = UriEncoded(&evicted.key);

@@ -1,14 +1,14 @@
 //! The settings that a node was started with, as far as clients can see them.
 
-pub(in crate::node) mod transfer_limit;
-pub(in crate::node) mod write_ack;
+pub(crate) mod transfer_limit;
+pub(crate) mod write_ack;
 
-use crate::cluster::ReadFrom;
-use crate::net::{OverLimit, TlsFiles};
-use crate::node::rate_limit::RequestsPerS;
-use crate::node::users::Users;
-use crate::ring::{Layout, NodeId};
-use clap::ValueEnum;
+use crate::rate_limit::RequestsPerS;
+use crate::users::Users;
+use ringcached_cluster::ReadFrom;
+use ringcached_net::OverLimit;
+use ringcached_ring::{Layout, NodeId};
+use ringcached_transport::TlsFiles;
 use std::collections::hash_map::RandomState;
 use std::hash::BuildHasher;
 use std::time::SystemTime;
@@ -22,19 +22,20 @@ pub const MEMORY_BYTES_MAX: u64 = 16 << 40;
 const SLOW_REQUEST_MS: u64 = 10;
 
 /// The release of ringcached that this node runs.
-pub(in crate::node) const BUILD: &str = env!("CARGO_PKG_VERSION");
+pub(crate) const BUILD: &str = env!("CARGO_PKG_VERSION");
 
 /// The memcached version that this node reports. Clients choose by it which commands to use.
 pub const VERSION: &str = "1.6.45";
 
 /// The protocols that a port speaks.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[cfg_attr(feature = "clap", derive(clap::ValueEnum))]
 pub enum Binding {
     /// The protocol of a connection's first byte.
     #[default]
     Auto,
     /// Only text and meta commands.
-    #[value(name = "ascii")]
+    #[cfg_attr(feature = "clap", value(name = "ascii"))]
     Text,
     /// Only the binary protocol.
     Binary,

@@ -1,10 +1,10 @@
 //! The number of owners that must have a write before it is acknowledged.
 
-use clap::ValueEnum;
 use std::fmt;
 
 /// How many live owners of a key must have a write before it is acknowledged.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[cfg_attr(feature = "clap", derive(clap::ValueEnum))]
 pub enum WriteAck {
     /// Only the primary.
     One,
@@ -27,7 +27,7 @@ impl fmt::Display for WriteAck {
 
 impl WriteAck {
     /// How many of the live owners other than the primary must acknowledge a write.
-    pub(in crate::node) fn required_acks(self, others: usize) -> u8 {
+    pub(crate) fn required_acks(self, others: usize) -> u8 {
         match self {
             Self::One => 0,
             Self::Quorum => others.div_ceil(2) as u8,
@@ -37,7 +37,7 @@ impl WriteAck {
 
     /// How many of the live owners other than the primary must answer a read in its place. With
     /// that many answers, at least one has every acknowledged write.
-    pub(in crate::node) fn required_read_answers(self, others: usize) -> u8 {
+    pub(crate) fn required_read_answers(self, others: usize) -> u8 {
         match self {
             // The primary may have been the only owner with the write.
             Self::One => 1,

@@ -1,8 +1,8 @@
 //! `stats items` and `stats slabs`. The store has no size classes, so all items are in class 1.
 
 use super::report::StatsWriter;
-use crate::item::Timestamp;
-use crate::node::shared::Shared;
+use crate::shared::Shared;
+use ringcached_protocol::item::Timestamp;
 
 /// The size of memcached's pages, the unit of total memory.
 const PAGE_BYTES: u64 = 1 << 20;

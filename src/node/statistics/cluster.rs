@@ -2,11 +2,11 @@
 
 use super::report::StatsWriter;
 use super::slots::SlotSummary;
-use crate::cluster::{ClusterView, Member, NodeInfo};
-use crate::item::Timestamp;
-use crate::node::peers::ClusterPeers;
-use crate::node::shared::Shared;
-use crate::ring::NodeId;
+use crate::peers::ClusterPeers;
+use crate::shared::Shared;
+use ringcached_cluster::{ClusterView, Member, NodeInfo};
+use ringcached_protocol::item::Timestamp;
+use ringcached_ring::NodeId;
 use std::sync::atomic::Ordering;
 
 pub(super) fn report(shared: &Shared, now: Timestamp, report: &mut StatsWriter<'_>) {

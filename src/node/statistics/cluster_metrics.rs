@@ -2,11 +2,11 @@
 
 use super::metrics::{count, set};
 use super::slots::{SlotSummary, fair_share};
-use crate::cluster::{Member, NodeInfo, RingPhase};
-use crate::node::peers::ClusterPeers;
-use crate::node::shared::Shared;
-use crate::ring::NodeId;
+use crate::peers::ClusterPeers;
+use crate::shared::Shared;
 use metrics::{Label, counter, describe_counter, describe_gauge, gauge};
+use ringcached_cluster::{Member, NodeInfo, RingPhase};
+use ringcached_ring::NodeId;
 
 /// Records these metrics for one scrape.
 pub(super) fn record(shared: &Shared, cluster: &ClusterPeers) {
@@ -192,11 +192,11 @@ fn peer(node: NodeId, name: &str, other: &Member, cluster: &ClusterPeers) {
 mod tests {
     use super::super::metrics::render;
     use super::*;
-    use crate::cluster::{MemberEvent, NodeState};
-    use crate::item::Version;
-    use crate::node::peers::overview::ClusterOverview;
-    use crate::node::peers::transfers::TransferProgress;
-    use crate::node::test_nodes::{START_MS, node_of};
+    use crate::peers::overview::ClusterOverview;
+    use crate::peers::transfers::TransferProgress;
+    use crate::test_nodes::{START_MS, node_of};
+    use ringcached_cluster::{MemberEvent, NodeState};
+    use ringcached_protocol::item::Version;
     use std::sync::Arc;
     use std::sync::atomic::AtomicU64;
     use std::time::Duration;

@@ -2,12 +2,12 @@
 
 use super::report::StatsWriter;
 use super::usage::Cpu;
-use crate::item::Timestamp;
-use crate::node::observe::connections::ConnectionCount;
-use crate::node::rate_limit::RequestsPerS;
-use crate::node::settings::VERSION;
-use crate::node::shared::Shared;
-use crate::store::StoreStats;
+use crate::observe::connections::ConnectionCount;
+use crate::rate_limit::RequestsPerS;
+use crate::settings::VERSION;
+use crate::shared::Shared;
+use ringcached_protocol::item::Timestamp;
+use ringcached_store::StoreStats;
 use std::sync::atomic::Ordering;
 
 /// Writes the general statistics. Connections and items are counted only once, since that takes

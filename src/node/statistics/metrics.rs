@@ -5,25 +5,25 @@
 
 use super::cluster_metrics;
 use super::usage::{Cpu, resident_bytes};
-use crate::item::Timestamp;
-use crate::node::observe::connections::ConnectionCount;
-use crate::node::observe::counters::Sums;
-use crate::node::observe::hot_keys::heaviest;
-use crate::node::observe::latency::CommandLatencies;
-use crate::node::settings::{BUILD, VERSION};
-use crate::node::shared::Shared;
-use crate::report::LATENCY_BOUNDS_US;
-use crate::store::StoreStats;
+use crate::observe::connections::ConnectionCount;
+use crate::observe::counters::Sums;
+use crate::observe::hot_keys::heaviest;
+use crate::observe::latency::CommandLatencies;
+use crate::settings::{BUILD, VERSION};
+use crate::shared::Shared;
 use metrics::{counter, describe_counter, describe_gauge, gauge, with_local_recorder};
 use metrics_exporter_prometheus::PrometheusBuilder;
 use metrics_exporter_prometheus::formatting::{
     sanitize_label_value, write_help_line, write_type_line,
 };
+use ringcached_protocol::item::Timestamp;
+use ringcached_report::LATENCY_BOUNDS_US;
+use ringcached_store::StoreStats;
 use std::fmt::Write;
 use std::sync::atomic::Ordering;
 
 /// Renders all metrics.
-pub(in crate::node) fn render(shared: &Shared, now: Timestamp) -> String {
+pub(crate) fn render(shared: &Shared, now: Timestamp) -> String {
     let recorder = PrometheusBuilder::new().build_recorder();
     with_local_recorder(&recorder, || {
         process(shared, now);

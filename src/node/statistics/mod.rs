@@ -1,30 +1,30 @@
 //! The `stats` commands, with memcached's names in memcached's order. A feature that this node
 //! lacks is reported as memcached reports it when unused.
 
-pub(in crate::node) mod classes;
-pub(in crate::node) mod cluster;
-pub(in crate::node) mod cluster_metrics;
-pub(in crate::node) mod general;
-pub(in crate::node) mod metrics;
-pub(in crate::node) mod node_report;
-pub(in crate::node) mod report;
-pub(in crate::node) mod ring;
-pub(in crate::node) mod settings;
-pub(in crate::node) mod slots;
-pub(in crate::node) mod usage;
+pub(crate) mod classes;
+pub(crate) mod cluster;
+pub(crate) mod cluster_metrics;
+pub(crate) mod general;
+pub(crate) mod metrics;
+pub(crate) mod node_report;
+pub(crate) mod report;
+pub(crate) mod ring;
+pub(crate) mod settings;
+pub(crate) mod slots;
+pub(crate) mod usage;
 
-use crate::item::Timestamp;
-use crate::node::observe::hot_keys::heaviest;
-use crate::node::observe::latency::{COMMANDS, LatencySum, RequestPath};
-use crate::node::shared::Shared;
+use crate::observe::hot_keys::heaviest;
+use crate::observe::latency::{COMMANDS, LatencySum, RequestPath};
+use crate::shared::Shared;
 use report::StatsWriter;
+use ringcached_protocol::item::Timestamp;
 
 /// Keys in `stats hotkeys`, by each order.
 const HOT_KEYS_SHOWN: usize = 20;
 
 /// Reports a topic of `stats`; an empty topic gives the general statistics. Returns false if there
 /// is no such topic.
-pub(in crate::node) fn report(
+pub(crate) fn report(
     shared: &Shared,
     own_connection: u64,
     topic: &[u8],

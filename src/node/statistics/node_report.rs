@@ -1,20 +1,20 @@
 //! Makes the report of this node for operators, and for other nodes on their behalf.
 
 use super::usage::resident_bytes;
-use crate::item::{HashedKey, Key, Timestamp, UriEncoded};
-use crate::lock::Locked;
-use crate::node::observe::counters::Sums;
-use crate::node::observe::hot_keys::heaviest;
-use crate::node::observe::latency::CommandLatencies;
-use crate::node::observe::recent::CounterSample;
-use crate::node::peers::ClusterPeers;
-use crate::node::peers::transfers::TransferProgress;
-use crate::node::shared::Shared;
-use crate::report::{
+use crate::observe::counters::Sums;
+use crate::observe::hot_keys::heaviest;
+use crate::observe::latency::CommandLatencies;
+use crate::observe::recent::CounterSample;
+use crate::peers::ClusterPeers;
+use crate::peers::transfers::TransferProgress;
+use crate::shared::Shared;
+use ringcached_protocol::item::{HashedKey, Key, Timestamp, UriEncoded};
+use ringcached_report::{
     ActivityLists, Failures, ItemReport, LargeKey, Latency, MemoryReport, Misses, NodeAnswer,
     NodeReport, Traffic, TransferReport,
 };
-use crate::store::StoreStats;
+use ringcached_store::StoreStats;
+use ringcached_sync::Locked;
 use serde::Serialize;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -23,13 +23,13 @@ use std::time::Duration;
 const LIST_LEN: usize = 20;
 
 /// Encodes a report for another node.
-pub(in crate::node) fn encode(report: &impl Serialize) -> Vec<u8> {
+pub(crate) fn encode(report: &impl Serialize) -> Vec<u8> {
     // Serialization fails only for maps whose keys are no strings, and there are none.
     serde_json::to_vec(report).unwrap_or_default()
 }
 
 /// Keeps the counters of this moment, if it is time for it.
-pub(in crate::node) fn sample_counters(shared: &Shared) {
+pub(crate) fn sample_counters(shared: &Shared) {
     let at = shared.elapsed();
     if shared.recent.is_due(at) {
         shared.recent.add(sample(shared, shared.store.stats(), at));
@@ -43,14 +43,14 @@ fn sample(shared: &Shared, store: StoreStats, at: Duration) -> CounterSample {
 }
 
 /// Finds the largest values again, which may take a while.
-pub(in crate::node) fn find_large_keys(shared: &Shared, now: Timestamp) {
+pub(crate) fn find_large_keys(shared: &Shared, now: Timestamp) {
     let large = shared.store.largest(LIST_LEN, now).into_iter();
     let large = large.map(|(key, bytes)| LargeKey { key: UriEncoded(&key).to_string(), bytes });
     *shared.large_keys.locked() = large.collect();
 }
 
 /// Everything that this node tells another one about itself.
-pub(in crate::node) fn of_node(shared: &Shared, now: Timestamp) -> NodeAnswer {
+pub(crate) fn of_node(shared: &Shared, now: Timestamp) -> NodeAnswer {
     let store = shared.store.stats();
     let recent = Recent::of(shared, &sample(shared, store, shared.elapsed()));
     let connections = shared.connection_count();
@@ -104,7 +104,7 @@ fn in_cluster(report: NodeReport, cluster: &ClusterPeers) -> NodeReport {
 }
 
 /// The running slot transfers to other nodes.
-pub(in crate::node) fn transfers(cluster: &ClusterPeers) -> Vec<TransferReport> {
+pub(crate) fn transfers(cluster: &ClusterPeers) -> Vec<TransferReport> {
     let overview = cluster.overview();
     let report = |progress| {
         let TransferProgress { to, slots, share_done, items, bytes, bytes_per_s, left_s } =
@@ -118,7 +118,7 @@ pub(in crate::node) fn transfers(cluster: &ClusterPeers) -> Vec<TransferReport> 
 }
 
 /// The item of this node under a key.
-pub(in crate::node) fn of_item(shared: &Shared, key: &[u8], now: Timestamp) -> Option<ItemReport> {
+pub(crate) fn of_item(shared: &Shared, key: &[u8], now: Timestamp) -> Option<ItemReport> {
     let key = Key::new(key).ok()?;
     let hash = shared.view.reader().view().hash(key.bytes());
     let version_ms = shared.store.version_time(now).unix_ms();

@@ -1,23 +1,23 @@
 //! Writes statistics as text lines or binary packets.
 
-use crate::memcache::binary::{self, Header};
+use ringcached_protocol::memcache::binary::{self, Header};
 use std::fmt::Display;
 use std::io::Write;
 
 /// The reply that statistics are written to.
 #[derive(Debug)]
-pub(in crate::node) struct StatsWriter<'a> {
+pub(crate) struct StatsWriter<'a> {
     out: &'a mut Vec<u8>,
     to: Option<&'a Header>,
 }
 
 impl<'a> StatsWriter<'a> {
-    pub(in crate::node) fn lines(out: &'a mut Vec<u8>) -> Self {
+    pub(crate) fn lines(out: &'a mut Vec<u8>) -> Self {
         Self { out, to: None }
     }
 
     /// Writes each value as a binary reply to this request.
-    pub(in crate::node) fn packets(out: &'a mut Vec<u8>, to: &'a Header) -> Self {
+    pub(crate) fn packets(out: &'a mut Vec<u8>, to: &'a Header) -> Self {
         Self { out, to: Some(to) }
     }
 

@@ -5,9 +5,9 @@
 //! belong to one node. But a client that may write can fill a node without it, too.
 
 use super::report::StatsWriter;
-use crate::cluster::{ClusterView, NodeInfo};
-use crate::node::shared::Shared;
-use crate::ring::Bound;
+use crate::shared::Shared;
+use ringcached_cluster::{ClusterView, NodeInfo};
+use ringcached_ring::Bound;
 
 /// Writes the ring's parameters and nodes.
 ///

@@ -1,9 +1,10 @@
 //! `stats settings`
 
 use super::report::StatsWriter;
-use crate::net::{ClientCertificates, OverLimit, TlsVersion};
-use crate::node::settings::Binding;
-use crate::node::shared::Shared;
+use crate::settings::Binding;
+use crate::shared::Shared;
+use ringcached_net::OverLimit;
+use ringcached_transport::{ClientCertificates, TlsVersion};
 use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 
@@ -85,7 +86,7 @@ fn memory(shared: &Shared, report: &mut StatsWriter<'_>) {
          warm_lru_pct 40 hot_max_factor 0.20 warm_max_factor 2.00 temp_lru no temporary_ttl 61",
     );
     report.stat("idle_timeout", settings.idle_timeout_s);
-    report.stat("watcher_logbuf_size", crate::node::observe::watch::WATCHER_BYTES_MAX);
+    report.stat("watcher_logbuf_size", crate::observe::watch::WATCHER_BYTES_MAX);
     report.stat("worker_logbuf_size", 65_536);
     report.stat("read_buf_mem_limit", settings.buffers_bytes);
     report.all("track_sizes no inline_ascii_response no");

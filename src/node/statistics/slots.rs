@@ -1,24 +1,25 @@
 //! How the slots of the ring are spread over the nodes, and which of them lack copies.
 
-use crate::cluster::{ClusterView, NodeInfo};
-use crate::node::peers::overview::ClusterOverview;
-use crate::ring::{FairShare, Node, NodeId, fair_shares};
+use crate::peers::overview::ClusterOverview;
+use ringcached_cluster::{ClusterView, NodeInfo};
+use ringcached_ring::analysis::{FairShare, fair_shares};
+use ringcached_ring::{Node, NodeId};
 
 /// The slots as one view shows them.
 #[derive(Clone, Debug, Default)]
-pub(in crate::node) struct SlotSummary {
+pub(crate) struct SlotSummary {
     /// The number of slots.
-    pub(in crate::node) slots: u32,
+    pub(crate) slots: u32,
     /// Slots with fewer complete copies than the cluster keeps.
-    pub(in crate::node) too_few_copies: u32,
+    pub(crate) too_few_copies: u32,
     /// Slots without a live copy.
-    pub(in crate::node) without_copy: u32,
+    pub(crate) without_copy: u32,
     /// For each node of the view: the slots whose first owner it is, and all that it owns.
-    pub(in crate::node) owned: Vec<(u32, u32)>,
+    pub(crate) owned: Vec<(u32, u32)>,
 }
 
 impl SlotSummary {
-    pub(in crate::node) fn of(view: &ClusterView, copies: u8) -> Self {
+    pub(crate) fn of(view: &ClusterView, copies: u8) -> Self {
         let nodes = view.nodes();
         let owning = (0..nodes.len() as u16).filter(|&node| view.is_on_read_ring(node)).count();
         let copies = usize::from(copies).min(owning);

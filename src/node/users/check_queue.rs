@@ -5,8 +5,8 @@
 //! thousands of logins delays the others by one check each.
 
 use super::ActiveUser;
-use crate::lock::Locked;
-use crate::node::rate_limit::LimitedClient;
+use crate::rate_limit::LimitedClient;
+use ringcached_sync::Locked;
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 use std::thread;

@@ -4,14 +4,14 @@ mod check_queue;
 mod password;
 mod rights;
 
-pub use password::{Password, PasswordHashError, hash_password};
+pub use password::{Password, hash_password};
 pub use rights::{CommandGroup, CommandGroups, KeyPrefixes, Rights};
 
-use crate::net::ClientAddress;
-use crate::node::rate_limit::{Bucket, LimitedClient};
+use crate::rate_limit::{Bucket, LimitedClient};
 use check_queue::{CheckQueue, PasswordCheck};
 use ring::hmac;
 use ring::rand::SystemRandom;
+use ringcached_net::ClientAddress;
 use std::fmt;
 use std::num::NonZeroU32;
 use std::pin::Pin;
@@ -52,12 +52,12 @@ struct SharedUsers {
 }
 
 /// A user with what its connections share.
-pub(in crate::node) struct ActiveUser {
-    pub(in crate::node) user: User,
+pub(crate) struct ActiveUser {
+    pub(crate) user: User,
     /// Whether these are the rights of clients that did not log in.
-    pub(in crate::node) is_default: bool,
+    pub(crate) is_default: bool,
     /// The rate limit of the user.
-    pub(in crate::node) bucket: Option<Arc<Bucket>>,
+    pub(crate) bucket: Option<Arc<Bucket>>,
     key: hmac::Key,
     /// The password after its first check, hashed with a key that only this process has. Later
     /// logins are compared with it, which is fast.
@@ -66,7 +66,7 @@ pub(in crate::node) struct ActiveUser {
 
 /// The result of a login.
 #[derive(Debug)]
-pub(in crate::node) enum LoginResult {
+pub(crate) enum LoginResult {
     /// The login succeeded as this user, or failed.
     Done(Option<Arc<ActiveUser>>),
     /// The password is being checked.
@@ -75,7 +75,7 @@ pub(in crate::node) enum LoginResult {
 
 impl LoginResult {
     /// Whether the check is over. If not, `waker` is woken when it is.
-    pub(in crate::node) fn is_over(&mut self, waker: &Waker) -> bool {
+    pub(crate) fn is_over(&mut self, waker: &Waker) -> bool {
         if let Self::Pending(check) = self
             && let Poll::Ready(user) = Pin::new(check).poll(&mut Context::from_waker(waker))
         {
@@ -126,7 +126,7 @@ impl Users {
 
     /// A number that changes whenever the users do.
     #[inline]
-    pub(in crate::node) fn version(&self) -> u64 {
+    pub(crate) fn version(&self) -> u64 {
         self.0.version.load(Ordering::Acquire)
     }
 
@@ -136,12 +136,7 @@ impl Users {
 
     /// Logs in by name and password. Only the first login of a user with a hashed password has to
     /// wait for its check, and failed ones.
-    pub(in crate::node) fn log_in(
-        &self,
-        name: &[u8],
-        password: &[u8],
-        from: &ClientAddress,
-    ) -> LoginResult {
+    pub(crate) fn log_in(&self, name: &[u8], password: &[u8], from: &ClientAddress) -> LoginResult {
         let list = self.list();
         let named = list.iter().find(|it| it.has_hash() && *it.user.name == *name);
         let known = named.filter(|it| it.is_checked(password));
@@ -165,7 +160,7 @@ impl Users {
 
     /// The present rights of a user that a client has logged in as by password. None if the client
     /// has to log in again.
-    pub(in crate::node) fn renewed(&self, old: &ActiveUser) -> Option<Arc<ActiveUser>> {
+    pub(crate) fn renewed(&self, old: &ActiveUser) -> Option<Arc<ActiveUser>> {
         let is_same = |it: &&Arc<ActiveUser>| {
             it.user.name == old.user.name && it.user.password == old.user.password
         };
@@ -174,7 +169,7 @@ impl Users {
 
     /// The user of a client that shows a certificate with these names, and else the default user, if
     /// there is one.
-    pub(in crate::node) fn without_password(&self, names: &[String]) -> Option<Arc<ActiveUser>> {
+    pub(crate) fn without_password(&self, names: &[String]) -> Option<Arc<ActiveUser>> {
         let list = self.list();
         let find = |name: &str| {
             let is_match = |it: &&Arc<ActiveUser>| {

@@ -13,11 +13,11 @@
 //! Each checksum is seeded with that of the header and the number of the chunk. So a chunk from
 //! another file, or from another place in the same file, is refused.
 
-use crate::item::{
+use ringcached_protocol::item::{
     Expiry, KEY_BYTES_MAX, Key, Meta, RecacheState, ReplicatedBody, ReplicatedItem, Timestamp,
     Version,
 };
-use crate::ring::NodeId;
+use ringcached_ring::NodeId;
 use std::{fmt, io};
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
@@ -50,12 +50,12 @@ const ITEM_FLAGS: u8 = TOMBSTONE | STALE | WON | FETCHED;
 
 /// The node whose memory a file contains.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::node) struct FileOrigin {
+pub(crate) struct FileOrigin {
     /// The fingerprint of the cluster's layout. None for a node without a cluster, whose layout
     /// changes with each start.
-    pub(in crate::node) cluster: Option<u64>,
+    pub(crate) cluster: Option<u64>,
     /// The node's ID. None if the ID was chosen at random.
-    pub(in crate::node) node: Option<NodeId>,
+    pub(crate) node: Option<NodeId>,
 }
 
 /// The header of a file.

@@ -9,26 +9,26 @@
 //! The running process holds the lock on the file's draft all the time. So no other process can
 //! start between its last reply and the end of its file.
 
-pub(in crate::node) mod draft;
-pub(in crate::node) mod format;
-pub(in crate::node) mod read;
+pub(crate) mod draft;
+pub(crate) mod format;
+pub(crate) mod read;
 #[cfg(test)]
 mod tests;
-pub(in crate::node) mod write;
+pub(crate) mod write;
 
 use super::clock;
-use crate::cluster::NodeState;
-use crate::item::{Key, Timestamp};
-use crate::net::{Stop, Stopper};
-use crate::node::control::config::ClusterConfig;
-use crate::node::shared::Shared;
-use crate::node::shared_view::ViewReader;
-use crate::ring::{Layout, NodeId};
-use crate::store::{Store, TOMBSTONE_S};
-use crate::wire::layout_fingerprint;
+use crate::control::config::ClusterConfig;
+use crate::shared::Shared;
+use crate::shared_view::ViewReader;
 use draft::{Draft, with_path, with_suffix};
 use format::{FileHeader, FileOrigin, ReadError};
 use read::{ReadIn, Requirements};
+use ringcached_cluster::NodeState;
+use ringcached_net::{Stop, Stopper};
+use ringcached_protocol::item::{Key, Timestamp};
+use ringcached_ring::{Layout, NodeId};
+use ringcached_store::{Store, TOMBSTONE_S};
+use ringcached_wire::layout_fingerprint;
 use std::fs::{self, File};
 use std::io::{self, BufReader};
 use std::path::{Path, PathBuf};
@@ -49,7 +49,7 @@ pub struct WarmFile {
 
 /// The warm file of a running node, which writes it at the end.
 #[derive(Debug)]
-pub(in crate::node) struct WarmRestart {
+pub(crate) struct WarmRestart {
     path: PathBuf,
     origin: FileOrigin,
     draft: Draft,
@@ -59,25 +59,25 @@ pub(in crate::node) struct WarmRestart {
 
 /// The memory that a node starts with.
 #[derive(Debug)]
-pub(in crate::node) struct LoadedMemory {
-    pub(in crate::node) store: Store,
+pub(crate) struct LoadedMemory {
+    pub(crate) store: Store,
     /// None if no file is to be written at the end.
-    pub(in crate::node) read: Option<ConsumedFile>,
+    pub(crate) read: Option<ConsumedFile>,
     /// The log line about the file.
-    pub(in crate::node) summary: String,
+    pub(crate) summary: String,
     /// Whether the file was refused.
-    pub(in crate::node) is_refused: bool,
+    pub(crate) is_refused: bool,
 }
 
 /// A file that must be removed or renamed before the node serves.
 #[derive(Debug)]
-pub(in crate::node) struct ConsumedFile {
+pub(crate) struct ConsumedFile {
     warm: WarmRestart,
     disposal: Disposal,
 }
 
 impl ConsumedFile {
-    pub(in crate::node) fn path(&self) -> &Path {
+    pub(crate) fn path(&self) -> &Path {
         &self.warm.path
     }
 
@@ -85,7 +85,7 @@ impl ConsumedFile {
     ///
     /// # Errors
     /// If the file would be read again.
-    pub(in crate::node) fn discard(self) -> io::Result<WarmRestart> {
+    pub(crate) fn discard(self) -> io::Result<WarmRestart> {
         discard(&self.warm.path, self.disposal, &self.warm.draft)?;
         Ok(self.warm)
     }
@@ -93,7 +93,7 @@ impl ConsumedFile {
 
 /// The state of a node that has closed its clients, and is about to leave the cluster.
 #[derive(Debug)]
-pub(in crate::node) struct WarmStop {
+pub(crate) struct WarmStop {
     now: Timestamp,
     /// The time in `now`, by the wall clock.
     wall: Timestamp,
@@ -106,7 +106,7 @@ pub(in crate::node) struct WarmStop {
 impl WarmStop {
     /// Records the state. Call this before other nodes learn of the stop, because the node misses
     /// all deletes after that.
-    pub(in crate::node) fn of(shared: &Shared) -> Self {
+    pub(crate) fn of(shared: &Shared) -> Self {
         let now = shared.now();
         let node = shared.cluster.me;
         let mut view = shared.view.reader();
@@ -135,7 +135,7 @@ impl WarmRestart {
     ///
     /// # Errors
     /// If no file could be written at the end.
-    pub(in crate::node) fn begin(
+    pub(crate) fn begin(
         file: WarmFile,
         layout: &Layout,
         cluster: Option<&ClusterConfig>,
@@ -183,7 +183,7 @@ impl WarmRestart {
     }
 
     /// Writes the memory, which must not change any more. Returns what to log about it.
-    pub(in crate::node) fn write(
+    pub(crate) fn write(
         self,
         store: &Store,
         mut stop_state: WarmStop,

@@ -5,9 +5,9 @@ use super::format::{
     BESIDE_VALUE_BYTES_MAX, CHUNK_HEAD_BYTES, ChecksumSeeds, ChunkHead, FileHeader, FileOrigin,
     HEADER_BYTES, Item, ReadError, item,
 };
-use crate::item::{HashedKey, ReplicatedItem, Timestamp};
-use crate::node::warm::format::WARM_CHUNK_BYTES;
-use crate::store::{INLINE_VALUE_BYTES_MAX, MergeOutcome, Store};
+use crate::warm::format::WARM_CHUNK_BYTES;
+use ringcached_protocol::item::{HashedKey, ReplicatedItem, Timestamp};
+use ringcached_store::{INLINE_VALUE_BYTES_MAX, MergeOutcome, Store};
 use std::io::Read;
 use std::mem;
 use std::time::Duration;

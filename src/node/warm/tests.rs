@@ -2,14 +2,16 @@ use super::format::{CHUNK_HEAD_BYTES, ChunkHead, HEADER_BYTES};
 use super::read::{Reading, read};
 use super::write::{WrittenFile, write};
 use super::*;
-use crate::cluster::ClusterView;
-use crate::item::{Expiry, HashedKey, RecacheState, ReplicatedBody, ReplicatedItem, Version};
-use crate::net::Stopper;
-use crate::node::shared_view::SharedView;
-use crate::node::warm::format::WARM_CHUNK_BYTES;
-use crate::node::warm::read::WARM_PIECE_BYTES;
-use crate::ring::{KeyHash, Node, Ring};
-use crate::store::{FullWalk, MergeOutcome, StoreConfig};
+use crate::shared_view::SharedView;
+use crate::warm::format::WARM_CHUNK_BYTES;
+use crate::warm::read::WARM_PIECE_BYTES;
+use ringcached_cluster::ClusterView;
+use ringcached_net::Stopper;
+use ringcached_protocol::item::{
+    Expiry, HashedKey, RecacheState, ReplicatedBody, ReplicatedItem, Version,
+};
+use ringcached_ring::{KeyHash, Node, Ring};
+use ringcached_store::{FullWalk, MergeOutcome, StoreConfig};
 use std::collections::BTreeMap;
 use std::env;
 use std::io::Read;
@@ -335,7 +337,7 @@ impl Folder {
 
     /// Writes the memory of a node that ends.
     fn end(begun: LoadedMemory, store: &Store, stop_state: WarmStop) -> String {
-        begun.read.unwrap().discard().unwrap().write(store, stop_state, &Stopper::new())
+        begun.read.unwrap().discard().unwrap().write(store, stop_state, &Stopper::default())
     }
 }
 

@@ -1,9 +1,9 @@
 //! Writes the items in the memory to a warm file.
 
 use super::format::{ChecksumSeeds, ChunkHead, FileHeader, ItemHead};
-use crate::item::{Key, Meta, Timestamp};
-use crate::node::warm::format::WARM_CHUNK_BYTES;
-use crate::store::{FullWalk, Store, StoredItem};
+use crate::warm::format::WARM_CHUNK_BYTES;
+use ringcached_protocol::item::{Key, Meta, Timestamp};
+use ringcached_store::{FullWalk, Store, StoredItem};
 use std::io::{self, Write};
 use std::mem;
 

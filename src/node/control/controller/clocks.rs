@@ -2,9 +2,9 @@
 //! machine's clock is wrong.
 
 use super::state::{ControlEffect, Controller};
-use crate::item::Timestamp;
-use crate::report::CLOCK_OFF_MS;
-use crate::ring::NodeId;
+use ringcached_protocol::item::Timestamp;
+use ringcached_report::CLOCK_OFF_MS;
+use ringcached_ring::NodeId;
 
 /// Milliseconds between two messages by which nodes compare their wall clocks.
 const CLOCK_SEND_MS: u64 = 10_000;

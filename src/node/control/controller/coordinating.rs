@@ -4,13 +4,13 @@
 use super::coordinator::{PhaseWait, SendState, SentPhase};
 use super::lifecycle::Lifecycle;
 use super::state::{ControlEffect, Controller};
-use crate::cluster::{
+use ringcached_cluster::{
     ClusterId, CoordinatorInput, EpochOrder, Member, NodeInfo, NodeState, OwnerInput, RingPhase,
     RingState, choose_coordinator,
 };
-use crate::item::Timestamp;
-use crate::ring::{Node, NodeId};
-use crate::wire::{self, ApplyPhase, Message};
+use ringcached_protocol::item::Timestamp;
+use ringcached_ring::{Node, NodeId};
+use ringcached_wire::{ApplyPhase, Message};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -256,7 +256,7 @@ impl Controller {
                 None => (true, 0, false),
             };
             if must_send && self.cluster.is_linked(node) {
-                let rings = &*bytes.get_or_insert_with(|| wire::encode_rings(rings));
+                let rings = &*bytes.get_or_insert_with(|| ringcached_wire::encode_rings(rings));
                 let message = |call| Message::ApplyPhase(ApplyPhase { call: Some(call), rings });
                 let state = SendState::Sent(self.cluster.call_all(&[node], now, message));
                 // Tries count only once the peer has applied the ring. Until then the pauses stay

@@ -1,9 +1,9 @@
 //! The state of a coordinator: the phases that it has sent, and which peers have applied them.
 
-use crate::cluster::{RingPhase, RingVersion};
-use crate::item::Timestamp;
-use crate::node::peers::completion::{CallOutcome, Completion};
-use crate::ring::NodeId;
+use crate::peers::completion::{CallOutcome, Completion};
+use ringcached_cluster::{RingPhase, RingVersion};
+use ringcached_protocol::item::Timestamp;
+use ringcached_ring::NodeId;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::task::Waker;

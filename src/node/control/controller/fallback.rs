@@ -2,8 +2,8 @@
 //! returns or the slots get new owners.
 
 use super::state::{Controller, FallbackSlots};
-use crate::cluster::ClusterView;
-use crate::ring::NodeId;
+use ringcached_cluster::ClusterView;
+use ringcached_ring::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 

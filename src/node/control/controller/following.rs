@@ -4,17 +4,17 @@
 use super::lifecycle::LifecycleInput;
 use super::ring_follower::{BackgroundBuild, PendingPhase, PurgePass, WaitingCoordinator};
 use super::state::{ControlEffect, Controller};
-use crate::cluster::{
+use crate::peer_server::executor::{acknowledge, respond};
+use crate::peers::barrier::Barrier;
+use crate::peers::overview::InfoVersion;
+use ringcached_cluster::{
     BuiltRings, FollowerInput, Member, NodeState, PendingStep, PhaseCondition, RingAnswer,
     RingBuild, RingPhase, RingState, RingVersion,
 };
-use crate::net::peers::Link;
-use crate::node::peer_server::executor::{acknowledge, respond};
-use crate::node::peers::barrier::Barrier;
-use crate::node::peers::overview::InfoVersion;
-use crate::ring::{Node, NodeId, RingError};
-use crate::store::FullWalk;
-use crate::wire::{self, ApplyPhase, Message, PhaseApplied};
+use ringcached_ring::{Node, NodeId, RingError};
+use ringcached_store::FullWalk;
+use ringcached_transport::peers::Link;
+use ringcached_wire::{ApplyPhase, Message, PhaseApplied};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,12 +27,7 @@ const ANSWER_WAIT: Duration = Duration::from_millis(15);
 
 impl Controller {
     /// Handles a ring that another node sent.
-    pub(in crate::node) fn handle_phase(
-        &mut self,
-        link: &Arc<Link>,
-        call: Option<u32>,
-        theirs: RingState,
-    ) {
+    pub(crate) fn handle_phase(&mut self, link: &Arc<Link>, call: Option<u32>, theirs: RingState) {
         let coordinator = self.current_coordinator();
         let follower = &mut self.ring;
         let pending = follower.pending.as_ref().map(|pending| &pending.rings);
@@ -43,7 +38,8 @@ impl Controller {
         let node = link.node();
         let answer = RingAnswer::to(&theirs, follower.rings(), pending, coordinator);
         if answer == RingAnswer::Refuse {
-            let rings = pending.or(follower.rings()).map(wire::encode_rings).unwrap_or_default();
+            let rings =
+                pending.or(follower.rings()).map(ringcached_wire::encode_rings).unwrap_or_default();
             acknowledge(link, call, false);
             return respond(link, &Message::ApplyPhase(ApplyPhase { call: None, rings: &rings }));
         }
@@ -366,10 +362,10 @@ impl Controller {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::item::Timestamp;
-    use crate::node::control::controller::transitions::tests::serving_controller;
-    use crate::node::peers::completion::Completion;
-    use crate::node::test_nodes::{START_MS, node_of};
+    use crate::control::controller::transitions::tests::serving_controller;
+    use crate::peers::completion::Completion;
+    use crate::test_nodes::{START_MS, node_of};
+    use ringcached_protocol::item::Timestamp;
     use std::sync::atomic::AtomicU64;
     use std::task::Waker;
 

@@ -2,11 +2,11 @@
 
 use super::lifecycle::{Lifecycle, LifecycleInput};
 use super::state::Controller;
-use crate::cluster::{Member, NodeInfo, NodeState, RingPhase, Seeds, SeedsMet};
-use crate::item::Timestamp;
-use crate::net::gossip::IdInUse;
-use crate::node::peer_server::executor::SyncedBy;
-use crate::ring::{NodeId, RingError};
+use crate::peer_server::executor::SyncedBy;
+use ringcached_cluster::{Member, NodeInfo, NodeState, RingPhase, Seeds, SeedsMet};
+use ringcached_protocol::item::Timestamp;
+use ringcached_ring::{NodeId, RingError};
+use ringcached_transport::gossip::IdInUse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
@@ -287,9 +287,9 @@ impl Controller {
 mod tests {
     use super::super::transitions::tests::{controller_in, info};
     use super::*;
-    use crate::cluster::{Cause, Incompatibility, LivenessNotice, MemberEvent};
-    use crate::node::test_nodes::{START_MS, node_of};
-    use crate::wire::NodeGeneration;
+    use crate::test_nodes::{START_MS, node_of};
+    use ringcached_cluster::{Cause, Incompatibility, LivenessNotice, MemberEvent};
+    use ringcached_wire::NodeGeneration;
     use std::sync::Arc;
     use std::sync::atomic::{AtomicU64, Ordering};
 

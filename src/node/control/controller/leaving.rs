@@ -7,10 +7,10 @@
 
 use super::lifecycle::{Lifecycle, LifecycleInput};
 use super::state::Controller;
-use crate::cluster::{NodeInfo, NodeState, RingPhase};
-use crate::node::control::stop_risk::StopRisk;
-use crate::node::peers::draining::{DrainHandle, DrainOutcome, HandOverScope};
-use crate::ring::{NodeId, RingError};
+use crate::control::stop_risk::StopRisk;
+use crate::peers::draining::{DrainHandle, DrainOutcome, HandOverScope};
+use ringcached_cluster::{NodeInfo, NodeState, RingPhase};
+use ringcached_ring::{NodeId, RingError};
 use std::time::Duration;
 
 /// Milliseconds that a stopping node waits for nodes that stopped just before it. If they restart

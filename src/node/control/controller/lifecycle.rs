@@ -3,12 +3,12 @@
 //! [`Lifecycle::next`] contains every transition. It is pure: the controller feeds it with inputs,
 //! and carries out the effects.
 
-use crate::cluster::{NodeState, RingPhase};
-use crate::item::Timestamp;
-use crate::node::peer_server::executor::SyncedBy;
-use crate::node::peers::draining::HandOverScope;
-use crate::node::peers::overview::InfoVersion;
-use crate::ring::NodeId;
+use crate::peer_server::executor::SyncedBy;
+use crate::peers::draining::HandOverScope;
+use crate::peers::overview::InfoVersion;
+use ringcached_cluster::{NodeState, RingPhase};
+use ringcached_protocol::item::Timestamp;
+use ringcached_ring::NodeId;
 use std::collections::BTreeMap;
 
 /// Longest pause in milliseconds before a joining node announces itself again.

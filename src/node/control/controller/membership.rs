@@ -1,10 +1,11 @@
 //! Reactions to membership changes: nodes that come, go, or announce new info.
 
 use super::state::{ControlEffect, Controller};
-use crate::cluster::{Capability, Cause, Member, MemberChange, MemberChangeKind, NodeState};
-use crate::node::peers::barrier::Barrier;
-use crate::ring::{NodeId, RingError};
-use crate::wire::NodeGeneration;
+use crate::peers::barrier::Barrier;
+use crate::replication::failover_recovery::ended_generation;
+use ringcached_cluster::{Capability, Cause, Member, MemberChange, MemberChangeKind, NodeState};
+use ringcached_ring::{NodeId, RingError};
+use ringcached_wire::NodeGeneration;
 use std::sync::atomic::Ordering;
 
 impl Controller {
@@ -17,7 +18,7 @@ impl Controller {
         }
         let lost = changes.iter().filter(|change| change.what == MemberChangeKind::Down);
         let lost: Vec<NodeId> = lost.map(|change| change.node).collect();
-        let ended = changes.iter().filter_map(NodeGeneration::ended_by).collect::<Vec<_>>();
+        let ended = changes.iter().filter_map(ended_generation).collect::<Vec<_>>();
         self.recovery.peers_stopped_executing(&ended, self.shared.now());
         for change in changes {
             self.apply_member_change(&change);

@@ -4,54 +4,53 @@
 //! The controller does no I/O. Its caller takes each [`ControlEffect`] with
 //! [`Controller::poll_effect`] and carries it out.
 
-pub(in crate::node) mod clocks;
-pub(in crate::node) mod coordinating;
-pub(in crate::node) mod coordinator;
-pub(in crate::node) mod fallback;
-pub(in crate::node) mod following;
-pub(in crate::node) mod joining;
-pub(in crate::node) mod leaving;
-pub(in crate::node) mod lifecycle;
-pub(in crate::node) mod membership;
-pub(in crate::node) mod partition;
-pub(in crate::node) mod possible_exit;
-pub(in crate::node) mod reachability;
-pub(in crate::node) mod ring_follower;
-pub(in crate::node) mod state;
-pub(in crate::node) mod status;
-pub(in crate::node) mod transitions;
-pub(in crate::node) mod unknown_peers;
+pub(crate) mod clocks;
+pub(crate) mod coordinating;
+pub(crate) mod coordinator;
+pub(crate) mod fallback;
+pub(crate) mod following;
+pub(crate) mod joining;
+pub(crate) mod leaving;
+pub(crate) mod lifecycle;
+pub(crate) mod membership;
+pub(crate) mod partition;
+pub(crate) mod possible_exit;
+pub(crate) mod reachability;
+pub(crate) mod ring_follower;
+pub(crate) mod state;
+pub(crate) mod status;
+pub(crate) mod transitions;
+pub(crate) mod unknown_peers;
 
 pub use state::{ControlEffect, Controller, ControllerConfig};
 
 use super::rediscovery::Rediscovery;
-use crate::cluster::{
-    Capability, ClusterView, Incompatibility, Member, MemberChange, MemberChangeKind, MemberEvent,
-    Members, NodeInfo, NodeState, PartitionClaim,
-};
-use crate::item::Timestamp;
-use crate::memcache::ChangeNotice;
-use crate::net::peers::Link;
-use crate::node::peer_server::executor::{
-    ControlMessage, InvalidMessage, PeerExecutor, acknowledge,
-};
-use crate::node::peers::barrier::Barrier;
-use crate::node::peers::leases::PrimaryLeases;
-use crate::node::peers::overview::InfoVersion;
-use crate::node::replication::anti_entropy::AntiEntropy;
-use crate::node::replication::failover_recovery::FailoverRecovery;
-use crate::node::replication::recent_reads;
-use crate::node::replication::stale_notices::StaleNotices;
-use crate::node::replication::sync::SlotSync;
-use crate::node::router::Router;
-use crate::node::session::Session;
-use crate::node::shared::Shared;
-use crate::ring::{NodeId, RingError};
-use crate::wire::{LeaseRequest, Message, NodeGeneration};
+use crate::peer_server::executor::{ControlMessage, InvalidMessage, PeerExecutor, acknowledge};
+use crate::peers::barrier::Barrier;
+use crate::peers::leases::PrimaryLeases;
+use crate::peers::overview::InfoVersion;
+use crate::replication::anti_entropy::AntiEntropy;
+use crate::replication::failover_recovery::FailoverRecovery;
+use crate::replication::failover_recovery::is_known_to_have_ended;
+use crate::replication::recent_reads;
+use crate::replication::stale_notices::StaleNotices;
+use crate::replication::sync::SlotSync;
+use crate::router::Router;
+use crate::session::Session;
+use crate::shared::Shared;
 use coordinator::Coordinator;
 use lifecycle::{Join, Lifecycle, LifecycleInput};
 use reachability::{CHECK_PERIOD, UnlinkedPeers, must_step_down};
 use ring_follower::RingFollower;
+use ringcached_cluster::{
+    Capability, ClusterView, Incompatibility, Member, MemberChange, MemberChangeKind, MemberEvent,
+    Members, NodeInfo, NodeState, PartitionClaim,
+};
+use ringcached_protocol::item::Timestamp;
+use ringcached_protocol::memcache::ChangeNotice;
+use ringcached_ring::{NodeId, RingError};
+use ringcached_transport::peers::Link;
+use ringcached_wire::{LeaseRequest, Message, NodeGeneration};
 use state::{ClockWatch, FallbackSlots};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
@@ -297,7 +296,7 @@ impl Controller {
             }
             Ok(Some(ControlMessage::RecoverWrites(ended))) => {
                 self.refuse_unknown_peers(ended)?;
-                let is_known = ended.is_known_to_have_ended(&self.members);
+                let is_known = is_known_to_have_ended(ended, &self.members);
                 self.recovery.handle_request(node, ended, is_known, now);
             }
             Ok(Some(ControlMessage::AntiEntropy(body))) => {

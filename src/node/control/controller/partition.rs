@@ -3,10 +3,10 @@
 
 use super::lifecycle::{Lifecycle, LifecycleInput};
 use super::state::{ControlEffect, Controller};
-use crate::cluster::{Liveness, Member, PartitionClaim};
-use crate::item::Timestamp;
-use crate::net::peers::CALL_MS;
-use crate::ring::{NodeId, RingError};
+use ringcached_cluster::{Liveness, Member, PartitionClaim};
+use ringcached_protocol::item::Timestamp;
+use ringcached_ring::{NodeId, RingError};
+use ringcached_transport::peers::CALL_MS;
 use std::sync::atomic::Ordering;
 
 impl Controller {
@@ -35,7 +35,7 @@ impl Controller {
 
     /// Raises the in-sync watermark: all owners have every write with an older version. Requests
     /// need not carry older items: see
-    /// [`Router::ask_primary`](crate::node::router::Router::ask_primary).
+    /// [`Router::ask_primary`](crate::router::Router::ask_primary).
     pub(super) fn record_in_sync(&self, others: &[NodeId], now: Timestamp) {
         let mut members = self.members.iter();
         let are_in_sync = !others.is_empty()

@@ -4,10 +4,10 @@
 //! probed once more over QUIC, and only a node that does not answer counts as down.
 
 use super::state::{ControlEffect, Controller, PossibleExit};
-use crate::cluster::{Cause, LivenessNotice, MemberEvent};
-use crate::item::Timestamp;
-use crate::ring::RingError;
-use crate::wire::NodeGeneration;
+use ringcached_cluster::{Cause, LivenessNotice, MemberEvent};
+use ringcached_protocol::item::Timestamp;
+use ringcached_ring::RingError;
+use ringcached_wire::NodeGeneration;
 
 impl Controller {
     /// Handles a report that the process of this generation has ended, and probes it.

@@ -10,8 +10,8 @@
 //! exactly half, it steps down if the least ID is on the other side. So of two groups that cannot
 //! call each other, at most one continues to serve.
 
-use crate::item::Timestamp;
-use crate::ring::NodeId;
+use ringcached_protocol::item::Timestamp;
+use ringcached_ring::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 

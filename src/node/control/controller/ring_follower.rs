@@ -1,19 +1,18 @@
 //! The ring that this node follows, and its work for a ring change.
 
-use crate::cluster::{
+use crate::peers::barrier::Barrier;
+use crate::peers::slots::SlotSet;
+use ringcached_cluster::{
     AppliedRings, BuiltRings, ClusterId, NodeInfo, RingBuild, RingPhase, RingState, RingTables,
     RingVersion,
 };
-use crate::item::Timestamp;
-use crate::net::peers::Link;
-use crate::node::peers::barrier::Barrier;
-use crate::node::peers::slots::SlotSet;
-use crate::ring::{Layout, NodeId, RingError};
-use crate::store::FullWalk;
+use ringcached_protocol::item::Timestamp;
+use ringcached_ring::{Layout, NodeId, RingError};
+use ringcached_store::FullWalk;
+use ringcached_transport::peers::Link;
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
-use std::mem;
 use std::sync::Arc;
+use std::{fmt, mem};
 
 /// The ring that this node applies, and the one that it will apply next.
 #[derive(Default)]

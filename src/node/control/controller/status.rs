@@ -3,9 +3,9 @@
 
 use super::lifecycle::Lifecycle;
 use super::state::Controller;
-use crate::cluster::{NodeInfo, NodeState};
-use crate::node::peers::overview::{ClientRoster, ClusterOverview};
-use crate::ring::NodeId;
+use crate::peers::overview::{ClientRoster, ClusterOverview};
+use ringcached_cluster::{NodeInfo, NodeState};
+use ringcached_ring::NodeId;
 
 impl Controller {
     /// Publishes an overview of the cluster for the other threads.

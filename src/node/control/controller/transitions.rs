@@ -11,11 +11,11 @@
 
 use super::lifecycle::{Join, Lifecycle, LifecycleEffect, LifecycleInput};
 use super::state::{Announcement, ControlEffect, Controller};
-use crate::cluster::{NodeInfo, NodeState};
-use crate::node::peers::barrier::Barrier;
-use crate::node::peers::overview::InfoVersion;
-use crate::ring::{NodeId, RingError};
-use crate::wire::{self, Announce, Message};
+use crate::peers::barrier::Barrier;
+use crate::peers::overview::InfoVersion;
+use ringcached_cluster::{NodeInfo, NodeState};
+use ringcached_ring::{NodeId, RingError};
+use ringcached_wire::{Announce, Message};
 use std::mem;
 use std::task::Waker;
 
@@ -73,7 +73,7 @@ impl Controller {
             _ => self.live_others(),
         };
         // An earlier announce of this info had a valid length, so this one has too.
-        let bytes = wire::encode_info(&info).unwrap_or_default();
+        let bytes = ringcached_wire::encode_info(&info).unwrap_or_default();
         let message = |call| Message::Announce(Announce { call, info: &bytes });
         let answers = self.cluster.call_all(&peers, now, message);
         let called = self.generations(&peers);
@@ -115,16 +115,16 @@ impl Controller {
 pub(super) mod tests {
     use super::super::state::ControllerConfig;
     use super::*;
-    use crate::cluster::{MemberEvent, Seeds};
-    use crate::item::{Timestamp, Version};
-    use crate::memcache::Protocol;
-    use crate::net::peers::Link;
-    use crate::node::peers::batch::OutgoingBatch;
-    use crate::node::router::Router;
-    use crate::node::shared::Shared;
-    use crate::node::test_nodes::{START_MS, node_of};
-    use crate::ring::Layout;
-    use crate::wire::{Ack, ExecuteAs, Frames};
+    use crate::peers::batch::OutgoingBatch;
+    use crate::router::Router;
+    use crate::shared::Shared;
+    use crate::test_nodes::{START_MS, node_of};
+    use ringcached_cluster::{MemberEvent, Seeds};
+    use ringcached_protocol::item::{Timestamp, Version};
+    use ringcached_protocol::memcache::Protocol;
+    use ringcached_ring::Layout;
+    use ringcached_transport::peers::Link;
+    use ringcached_wire::{Ack, ExecuteAs, Frames};
     use std::rc::Rc;
     use std::sync::Arc;
     use std::sync::atomic::AtomicU64;
@@ -134,7 +134,7 @@ pub(super) mod tests {
     const OTHER: NodeId = NodeId(2);
     const NOW: Timestamp = Timestamp::from_unix_ms(START_MS);
 
-    pub(in crate::node::control::controller) fn info(node: NodeId) -> NodeInfo {
+    pub(in crate::control::controller) fn info(node: NodeId) -> NodeInfo {
         let address = "127.0.0.1:1".parse().unwrap();
         NodeInfo {
             node,
@@ -156,14 +156,12 @@ pub(super) mod tests {
     }
 
     /// The controller of a node that serves.
-    pub(in crate::node::control::controller) fn serving_controller(
-        shared: &Arc<Shared>,
-    ) -> Controller {
+    pub(in crate::control::controller) fn serving_controller(shared: &Arc<Shared>) -> Controller {
         controller_in(shared, NodeState::Serving)
     }
 
     /// The controller of a node in this state.
-    pub(in crate::node::control::controller) fn controller_in(
+    pub(in crate::control::controller) fn controller_in(
         shared: &Arc<Shared>,
         state: NodeState,
     ) -> Controller {
@@ -212,7 +210,7 @@ pub(super) mod tests {
         (controller, link, shared)
     }
 
-    pub(in crate::node::control::controller) fn message(message: &Message<'_>) -> Vec<u8> {
+    pub(in crate::control::controller) fn message(message: &Message<'_>) -> Vec<u8> {
         let mut bytes = Vec::new();
         message.encode(&mut bytes);
         let mut frames = Frames::new(1 << 20);
@@ -238,7 +236,7 @@ pub(super) mod tests {
         while let Some(frame) = frames.next_frame().unwrap() {
             match Message::decode(frame).unwrap() {
                 Message::Announce(Announce { call, info }) => {
-                    sent.infos.push((call, wire::decode_info(info).unwrap()));
+                    sent.infos.push((call, ringcached_wire::decode_info(info).unwrap()));
                 }
                 Message::Execute(ask) => sent.executes.push(ask.call),
                 Message::Ack(Ack { call, accepted: true }) => sent.acknowledged.push(call),
@@ -283,7 +281,7 @@ pub(super) mod tests {
         let _waits = cluster.send(0, batch, Version::ZERO, NOW);
         let [call] = sent(&link).executes[..] else { panic!("one call must be sent") };
         let info = NodeInfo { sequence: 9, state: NodeState::Joining, ..info(OTHER) };
-        let bytes = wire::encode_info(&info).unwrap();
+        let bytes = ringcached_wire::encode_info(&info).unwrap();
         let announce = message(&Message::Announce(Announce { call: 5, info: &bytes }));
         assert!(controller.handle_frame(&link, &announce, NOW).unwrap());
         controller.handle_tick(NOW).unwrap();

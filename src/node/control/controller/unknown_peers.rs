@@ -4,10 +4,10 @@
 //! both are linked, and sends it copies.
 
 use super::state::Controller;
-use crate::cluster::{ClusterView, NodeState};
-use crate::node::peers::barrier::Barrier;
-use crate::ring::RingError;
-use crate::wire::NodeGeneration;
+use crate::peers::barrier::Barrier;
+use ringcached_cluster::{ClusterView, NodeState};
+use ringcached_ring::RingError;
+use ringcached_wire::NodeGeneration;
 
 impl Controller {
     /// Extends the view of a joining node, so that it accepts copies from all nodes not known to be
@@ -49,16 +49,18 @@ impl Controller {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::{Cause, LivenessNotice, MemberEvent};
-    use crate::item::Timestamp;
-    use crate::net::peers::Link;
-    use crate::node::control::controller::transitions::tests::{
+    use crate::control::controller::transitions::tests::{
         controller_in, info, message, serving_controller,
     };
-    use crate::node::shared::Shared;
-    use crate::node::test_nodes::{START_MS, node_of};
-    use crate::ring::NodeId;
-    use crate::wire::{Ack, Frames, Message, RecoverWrites, ReplicaBody, ReplicaItem, Replicate};
+    use crate::shared::Shared;
+    use crate::test_nodes::{START_MS, node_of};
+    use ringcached_cluster::{Cause, LivenessNotice, MemberEvent};
+    use ringcached_protocol::item::Timestamp;
+    use ringcached_ring::NodeId;
+    use ringcached_transport::peers::Link;
+    use ringcached_wire::{
+        Ack, Frames, Message, RecoverWrites, ReplicaBody, ReplicaItem, Replicate,
+    };
     use std::sync::Arc;
     use std::sync::atomic::AtomicU64;
 

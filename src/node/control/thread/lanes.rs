@@ -1,10 +1,10 @@
 //! Binds the QUIC endpoints of a node.
 
-use crate::net::TlsError;
-use crate::net::peers::{Lane, LaneConfig, LaneLinks, NodeCertificate};
-use crate::node::control::config::ClusterConfig;
-use crate::node::settings::Settings;
-use crate::wire::{BULK_LANE, FRAME_HEADROOM_BYTES, Hello, LANES_MAX};
+use crate::control::config::ClusterConfig;
+use crate::settings::Settings;
+use ringcached_transport::TlsError;
+use ringcached_transport::peers::{Lane, LaneConfig, LaneLinks, NodeCertificate};
+use ringcached_wire::{BULK_LANE, FRAME_HEADROOM_BYTES, Hello, LANES_MAX};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;

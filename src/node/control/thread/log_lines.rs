@@ -1,10 +1,10 @@
 //! Log lines about this and other nodes, one for each event.
 
-use crate::cluster::{
+use crate::control::controller::coordinator::PhaseWait;
+use ringcached_cluster::{
     Cause, MemberChange, MemberChangeKind, Members, NodeInfo, NodeState, RingPhase,
 };
-use crate::node::control::controller::coordinator::PhaseWait;
-use crate::ring::NodeId;
+use ringcached_ring::NodeId;
 use std::collections::BTreeMap;
 use tracing::{debug, info, warn};
 
@@ -209,7 +209,7 @@ pub(super) fn waits_line(waits: &PhaseWait) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::RingPhase;
+    use ringcached_cluster::RingPhase;
     use std::time::Duration;
 
     #[test]

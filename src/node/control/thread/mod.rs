@@ -2,7 +2,7 @@
 //! handles both.
 
 mod lanes;
-pub(in crate::node) mod log_lines;
+pub(crate) mod log_lines;
 
 use super::alone::Standalone;
 use super::config::ClusterConfig;
@@ -10,20 +10,24 @@ use super::controller::{ControlEffect, Controller, ControllerConfig};
 use super::events::{ControlEvent, EventQueue};
 use super::seeds::SeedSearch;
 use super::{ring_builder, transfer_thread};
-use crate::cluster::{Incompatibility, NodeInfo, NodeState};
-use crate::item::Version;
-use crate::net::gossip::{ClusterTime, Gossip, GossipReport, GossipStart, Seal, SeedsFound};
-use crate::net::peers::{Lane, LaneLinks, Link, PEER_CLOSE_MS, PeerCertificates, ProcessWatch};
-use crate::node::clock::now;
-use crate::node::observe::repeated_lines::IGNORED_GOSSIP;
-use crate::node::peers::latency::HEDGE_MS;
-use crate::node::router::LATE_CHECK_MS;
-use crate::node::settings::{BUILD, random_id};
-use crate::node::shared::{Shared, ShutdownMode, StopOnPanic};
-use crate::ring::Node;
-use crate::wire::{Hello, LANES_MAX, NodeGeneration, Versions, layout_fingerprint};
+use crate::clock::now;
+use crate::observe::repeated_lines::IGNORED_GOSSIP;
+use crate::peers::latency::HEDGE_MS;
+use crate::router::LATE_CHECK_MS;
+use crate::settings::{BUILD, random_id};
+use crate::shared::{Shared, ShutdownMode, StopOnPanic};
 use lanes::{BoundLanes, bind_lanes};
 use log_lines::{NodeLog, log_clock, log_lost_keys, log_unlinked, waits_line};
+use ringcached_cluster::{Incompatibility, NodeInfo, NodeState};
+use ringcached_protocol::item::Version;
+use ringcached_ring::Node;
+use ringcached_transport::gossip::{
+    ClusterTime, Gossip, GossipReport, GossipStart, Seal, SeedsFound,
+};
+use ringcached_transport::peers::{
+    Lane, LaneLinks, Link, PEER_CLOSE_MS, PeerCertificates, ProcessWatch,
+};
+use ringcached_wire::{Hello, LANES_MAX, NodeGeneration, Versions, layout_fingerprint};
 use std::net::{SocketAddr, UdpSocket};
 use std::panic::resume_unwind;
 use std::rc::Rc;
@@ -57,7 +61,7 @@ const TICK_REST: u32 = 8;
 
 /// The control thread, which stops when this is dropped.
 #[derive(Debug)]
-pub(in crate::node) struct ControlThread {
+pub(crate) struct ControlThread {
     thread: Option<JoinHandle<()>>,
     /// Starts the search for other nodes. None once it has begun.
     search_tx: Option<mpsc::Sender<()>>,
@@ -68,19 +72,19 @@ pub(in crate::node) struct ControlThread {
 
 /// One receiver for each worker, in worker order. It yields the lane that the worker serves beside
 /// its clients, as soon as the node has peers.
-pub(in crate::node) type WorkerLanes = Vec<oneshot::Receiver<Lane>>;
+pub(crate) type WorkerLanes = Vec<oneshot::Receiver<Lane>>;
 
 /// The gossip socket. `taken` is the address that was wanted, if another process has it.
 #[derive(Debug)]
-pub(in crate::node) struct PeerSocket {
-    pub(in crate::node) socket: UdpSocket,
-    pub(in crate::node) taken: Option<SocketAddr>,
+pub(crate) struct PeerSocket {
+    pub(crate) socket: UdpSocket,
+    pub(crate) taken: Option<SocketAddr>,
 }
 
 impl ControlThread {
     /// Starts the thread, and prepares everything up to the search for other nodes, which begins
     /// with [`ControlThread::start_search`]. `client` is the address at which clients reach this node.
-    pub(in crate::node) fn open(
+    pub(crate) fn open(
         config: ClusterConfig,
         node: Node,
         client: Box<str>,
@@ -135,34 +139,34 @@ impl ControlThread {
     }
 
     /// Starts to look for other nodes, and lets them find this one.
-    pub(in crate::node) fn start_search(&mut self) {
+    pub(crate) fn start_search(&mut self) {
         // If the thread has ended, it has already reported why.
         let _ = self.search_tx.take().map(|search_tx| search_tx.send(()));
     }
 
     /// The gossip address of this node.
-    pub(in crate::node) fn address(&self) -> SocketAddr {
+    pub(crate) fn address(&self) -> SocketAddr {
         self.address
     }
 
     /// Another node on this machine that this one could join, but was not told to.
-    pub(in crate::node) fn neighbour(&self) -> Option<SocketAddr> {
+    pub(crate) fn neighbour(&self) -> Option<SocketAddr> {
         self.neighbour
     }
 }
 
 /// The identity of a starting node, and the channels to its workers.
-pub(in crate::node) struct NodeStart {
-    pub(in crate::node) node: Node,
+pub(crate) struct NodeStart {
+    pub(crate) node: Node,
     client: Box<str>,
-    pub(in crate::node) generation: u64,
+    pub(crate) generation: u64,
     /// Where the workers receive their lanes.
     workers: Vec<oneshot::Sender<Lane>>,
 }
 
 impl NodeStart {
     /// The first info that the node announces.
-    pub(in crate::node) fn info(
+    pub(crate) fn info(
         &self,
         config: &ClusterConfig,
         state: NodeState,
@@ -230,7 +234,7 @@ fn reporter(
 }
 
 /// The event loop of the control thread: gossip, links and the controller.
-pub(in crate::node) struct ControlLoop {
+pub(crate) struct ControlLoop {
     controller: Controller,
     gossip: Gossip,
     /// The links for cluster messages.
@@ -254,7 +258,7 @@ pub(in crate::node) struct ControlLoop {
 
 impl ControlLoop {
     /// Opens the links, gives each worker its lane, and starts gossip.
-    pub(in crate::node) fn open(
+    pub(crate) fn open(
         config: ClusterConfig,
         mut start: NodeStart,
         socket: UdpSocket,
@@ -332,12 +336,12 @@ impl ControlLoop {
     }
 
     /// Sends a gossip announce to a node at this address.
-    pub(in crate::node) fn greet(&self, to: SocketAddr) {
+    pub(crate) fn greet(&self, to: SocketAddr) {
         self.gossip.greet(to);
     }
 
     /// Runs the event loop as a spawned task, because waking a task on its own thread is cheap.
-    pub(in crate::node) async fn run_as_task(self, stop: &Arc<Notify>) {
+    pub(crate) async fn run_as_task(self, stop: &Arc<Notify>) {
         let ended = spawn_local(self.run(Arc::clone(stop))).await;
         if let Err(Ok(panic)) = ended.map_err(JoinError::try_into_panic) {
             resume_unwind(panic);

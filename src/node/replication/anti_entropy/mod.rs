@@ -20,14 +20,14 @@ mod tests;
 use super::differing::{DifferingSlots, SuspectSlots};
 use super::key_lists::KeyListings;
 use super::merge_plan::{KeyList, MergePlan};
-use crate::item::Timestamp;
-use crate::node::peers::batch::OutgoingBatch;
-use crate::node::peers::digests::{ComparisonState, DigestComparison, DigestDifferences};
-use crate::node::replication::differing::ANTI_ENTROPY_SETTLE_MS;
-use crate::node::replication::key_lists::{LIST_MS, LIST_SLOTS_MAX};
-use crate::node::router::Router;
-use crate::ring::{KeyHash, NodeId};
-use crate::wire::{KeyListState, ListKeys, ListedKeys, Message, TransferKeys};
+use crate::peers::batch::OutgoingBatch;
+use crate::peers::digests::{ComparisonState, DigestComparison, DigestDifferences};
+use crate::replication::differing::ANTI_ENTROPY_SETTLE_MS;
+use crate::replication::key_lists::{LIST_MS, LIST_SLOTS_MAX};
+use crate::router::Router;
+use ringcached_protocol::item::Timestamp;
+use ringcached_ring::{KeyHash, NodeId};
+use ringcached_wire::{KeyListState, ListKeys, ListedKeys, Message, TransferKeys};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
@@ -58,7 +58,7 @@ const LIST_BUSY_MS: u64 = 1000;
 
 /// A message between the owners of a slot about anti-entropy.
 #[derive(Debug)]
-pub(in crate::node) enum AntiEntropyMessage {
+pub(crate) enum AntiEntropyMessage {
     /// A request for the keys and versions in these slots, with the number of the request.
     List(u64, Vec<u32>),
     /// The keys and versions of the sender, complete only in state [`KeyListState::Complete`].
@@ -68,7 +68,7 @@ pub(in crate::node) enum AntiEntropyMessage {
 }
 
 /// Compares and repairs the copies of this node's slots. Belongs to the control thread.
-pub(in crate::node) struct AntiEntropy {
+pub(crate) struct AntiEntropy {
     router: Rc<Router>,
     /// The first slot that this round has not looked at yet.
     next_slot: u32,
@@ -109,7 +109,7 @@ struct Exchange {
 }
 
 impl AntiEntropy {
-    pub(in crate::node) fn new(router: Rc<Router>, now: Timestamp) -> Self {
+    pub(crate) fn new(router: Rc<Router>, now: Timestamp) -> Self {
         Self {
             router,
             next_slot: 0,
@@ -129,7 +129,7 @@ impl AntiEntropy {
 
     /// Continues the comparison, or resets it during a ring change or while this node does not
     /// serve.
-    pub(in crate::node) fn step(&mut self, is_settled: bool, now: Timestamp) {
+    pub(crate) fn step(&mut self, is_settled: bool, now: Timestamp) {
         if !is_settled {
             self.reset(now);
             return;
@@ -154,7 +154,7 @@ impl AntiEntropy {
 
     /// Whether no list is in progress. Lists are made in small steps, one for each tick, and other
     /// nodes wait for them.
-    pub(in crate::node) fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         self.listings.is_empty()
     }
 
@@ -185,7 +185,7 @@ impl AntiEntropy {
     }
 
     /// Handles a message from an owner.
-    pub(in crate::node) fn handle_message(
+    pub(crate) fn handle_message(
         &mut self,
         from: NodeId,
         message: AntiEntropyMessage,

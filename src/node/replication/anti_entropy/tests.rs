@@ -1,13 +1,15 @@
 //! Tests of anti-entropy on one node. The test itself plays the other owner.
 
 use super::*;
-use crate::item::{Expiry, Key, RecacheState, ReplicatedBody, ReplicatedItem, Version};
-use crate::net::peers::Link;
-use crate::node::peers::batch::BATCH_BYTES_HIGH;
-use crate::node::replication::key_lists::LISTINGS_MAX;
-use crate::node::test_nodes::{START_MS, node_of};
-use crate::store::TOMBSTONE_S;
-use crate::wire::Frames;
+use crate::peers::batch::BATCH_BYTES_HIGH;
+use crate::replication::key_lists::LISTINGS_MAX;
+use crate::test_nodes::{START_MS, node_of};
+use ringcached_protocol::item::{
+    Expiry, Key, RecacheState, ReplicatedBody, ReplicatedItem, Version,
+};
+use ringcached_store::TOMBSTONE_S;
+use ringcached_transport::peers::Link;
+use ringcached_wire::Frames;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
@@ -76,7 +78,7 @@ impl Scene {
             false,
             at(0),
         );
-        KeyHash::new(crate::ring::Layout::default().seed, key.as_bytes())
+        KeyHash::new(ringcached_ring::Layout::default().seed, key.as_bytes())
     }
 
     /// A slot in which this node, its primary, has an item that the other node lacks. Both are

@@ -1,0 +1,147 @@
+//! The admin interface: an HTTP server for health checks, the cluster's state and commands to a
+//! node. It has its own thread, so it never delays clients of the cache.
+//!
+//! It contains no logic of its own: all answers come from the node's [`NodeStatus`].
+
+mod answer;
+mod cluster;
+mod console;
+mod description;
+mod drain;
+mod events;
+mod guard;
+mod health;
+mod listener;
+mod metrics;
+mod rebalance;
+mod reload;
+mod serve;
+mod token;
+
+pub use listener::{ADMIN_PORT, AdminListener};
+pub use reload::Reload;
+pub use serve::{ADMIN_CONNECTIONS_MAX, ADMIN_HEAD_BYTES_MAX, ADMIN_REQUEST_MS, ADMIN_WAIT_MS};
+pub use token::Token;
+
+use cluster::LastReport;
+
+use axum::Router;
+use axum::middleware::from_fn_with_state;
+use axum::routing::{get, post};
+use ringcached_node::NodeStatus;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+use tokio::net::TcpListener;
+use tokio::runtime::Builder;
+use tokio::sync::watch;
+
+/// Milliseconds that a stopping node gives admin clients to read their replies.
+const ADMIN_CLOSE_MS: u64 = 250;
+
+/// State that all requests share.
+#[derive(Clone, Debug)]
+struct AdminState {
+    status: Arc<NodeStatus>,
+    token: Token,
+    drain_report: watch::Sender<DrainReport>,
+    last_report: Arc<LastReport>,
+    reload: Reload,
+}
+
+/// Whether the outcome of a drain that an operator requested is still to be reported.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum DrainReport {
+    #[default]
+    Nothing,
+    Pending,
+    Delivered,
+}
+
+/// The admin server. Dropping it stops its thread.
+#[derive(Debug)]
+pub struct Admin {
+    thread: Option<JoinHandle<()>>,
+    stop: watch::Sender<bool>,
+    address: SocketAddr,
+    moved_from: Option<u16>,
+}
+
+impl Admin {
+    /// Starts to answer requests at a bound address.
+    ///
+    /// # Errors
+    /// Fails if the system cannot start a thread or an event loop.
+    pub fn start(
+        listener: AdminListener,
+        status: NodeStatus,
+        token: Token,
+        reload: Reload,
+    ) -> io::Result<Self> {
+        let AdminListener { listener, address, moved_from } = listener;
+        let (stop, stopped) = watch::channel(false);
+        let runtime = Builder::new_current_thread().enable_all().build()?;
+        let guard = runtime.enter();
+        let listener = TcpListener::from_std(listener)?;
+        drop(guard);
+        let drain_report = watch::Sender::default();
+        let drain_reports = drain_report.subscribe();
+        let status = Arc::new(status);
+        let last_report = Arc::default();
+        let state = AdminState { status, token, drain_report, last_report, reload };
+        let routes = routes(state);
+        let run = move || runtime.block_on(serve::serve(listener, routes, stopped, drain_reports));
+        let thread = thread::Builder::new().name("admin".to_owned()).spawn(run)?;
+        Ok(Self { thread: Some(thread), stop, address, moved_from })
+    }
+
+    /// The address that the server listens at.
+    #[must_use]
+    pub fn address(&self) -> SocketAddr {
+        self.address
+    }
+
+    /// The port that was configured, if it was taken and another one was chosen.
+    #[must_use]
+    pub fn moved_from(&self) -> Option<u16> {
+        self.moved_from
+    }
+}
+
+impl Drop for Admin {
+    /// Stops the server. Running requests get a moment to finish.
+    fn drop(&mut self) {
+        self.stop.send_replace(true);
+        if let Some(thread) = self.thread.take() {
+            // The panic hook has already reported a panic in the thread.
+            let _ = thread.join();
+        }
+    }
+}
+
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(ADMIN_CLOSE_MS);
+
+fn routes(state: AdminState) -> Router {
+    Router::new()
+        .route("/livez", get(health::live))
+        .route("/readyz", get(health::ready))
+        .route("/safe-to-stop", get(health::safe_to_stop))
+        .route("/metrics", get(metrics::metrics))
+        .route("/v1/cluster", get(cluster::cluster))
+        .route("/v1/ring", get(cluster::ring))
+        .route("/v1/keys/{*key}", get(cluster::key))
+        .route("/v1/events", get(events::events))
+        .route("/v1/openapi.json", get(description::openapi))
+        .route("/v1/rebalance", get(rebalance::state))
+        .route("/v1/reload", post(reload::reload))
+        .route("/v1/rebalance/pause", post(rebalance::pause))
+        .route("/v1/rebalance/resume", post(rebalance::resume))
+        .route("/v1/drain", post(drain::begin).get(drain::state))
+        .merge(console::routes())
+        .fallback(answer::not_found)
+        .method_not_allowed_fallback(answer::method_not_allowed)
+        .layer(from_fn_with_state(state.clone(), guard::guard))
+        .with_state(state)
+}

@@ -1,0 +1,275 @@
+//! The options of `load`, and their conversion to a load.
+
+use crate::Distribution;
+use crate::cli::load::CliError;
+use crate::load::{
+    Address, Data, Extent, LOAD_VALUE_BYTES_MAX, LoadPlan, LoadProtocol, Mix, NodeChoice, Scrutiny,
+    Wait,
+};
+use ringcached_protocol::item::KEY_BYTES_MAX;
+use ringcached_terminal::check::Check;
+use ringcached_terminal::numbers;
+use ringcached_terminal::output::Format;
+use ringcached_terminal::units::{self, Suffix, within};
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+/// Maximum connections that the load generator opens, and maximum idle ones. A client has fewer
+/// ports than this towards one server.
+const LOAD_CONNECTIONS_MAX: usize = 65_535;
+
+/// Maximum pipelined requests of the load generator on one connection. All replies of a pipeline
+/// share one deadline.
+const LOAD_PIPELINE_MAX: usize = 10_000;
+
+/// Maximum keys in one read request of the load generator.
+const LOAD_MULTIGET_MAX: usize = 10_000;
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct LoadArgs {
+    /// Server to test: an address with its port, or unix:PATH
+    #[arg(long, value_name = "ADDR:PORT", default_value = "127.0.0.1:11211")]
+    server: Address,
+    /// Get the ring from the server, spread the connections over its nodes, and
+    /// choose the node for each key [default without a value: primary]
+    #[arg(long, value_name = "WHERE", value_enum, num_args = 0..=1, require_equals = true,
+          default_missing_value = "primary")]
+    ring: Option<NodeChoice>,
+    /// Protocol to use
+    #[arg(long, value_name = "NAME", value_enum, default_value_t = LoadProtocol::Text)]
+    protocol: LoadProtocol,
+    /// Number of active connections
+    #[arg(long, value_name = "N", default_value = "16")]
+    #[arg(value_parser = within(1..=LOAD_CONNECTIONS_MAX))]
+    connections: usize,
+    /// Number of additional idle connections
+    #[arg(long, value_name = "N", default_value = "0")]
+    #[arg(value_parser = within(0..=LOAD_CONNECTIONS_MAX))]
+    idle: usize,
+    /// Number of threads [default: half of the processors]
+    #[arg(long, value_name = "N", value_parser = within(1..=LOAD_CONNECTIONS_MAX))]
+    threads: Option<usize>,
+    /// Number of requests sent at once on a connection
+    #[arg(long, value_name = "N", default_value = "1")]
+    #[arg(value_parser = within(1..=LOAD_PIPELINE_MAX))]
+    pipeline: usize,
+    /// Share of requests that read
+    #[arg(long, value_name = "PERCENT", value_parser = share, default_value = "90%")]
+    reads: f64,
+    /// Number of keys in each read request
+    #[arg(long, value_name = "N", default_value = "1")]
+    #[arg(value_parser = within(1..=LOAD_MULTIGET_MAX))]
+    multiget: usize,
+    /// Size of a value in bytes, or a range such as 50-150
+    #[arg(long, value_name = "SIZE", value_parser = value_bytes, default_value = "100")]
+    value_bytes: RangeInclusive<usize>,
+    /// Size of a key in bytes
+    #[arg(long, value_name = "N", value_parser = within(1..=KEY_BYTES_MAX), default_value = "16")]
+    key_bytes: usize,
+    /// Prefix of all keys
+    #[arg(long, value_name = "TEXT", default_value = "key:")]
+    key_prefix: String,
+    /// Number of different keys
+    #[arg(long, value_name = "N", value_parser = units::count, default_value = "1M")]
+    keys: u64,
+    /// Distribution of the requested keys: uniform, sequential or zipf:EXPONENT
+    #[arg(long, value_name = "KIND", default_value = "uniform")]
+    dist: Distribution,
+    /// Write each key that was not found, like an application that caches a database
+    #[arg(long)]
+    cache_aside: bool,
+    /// Share of requests that read keys which are requested only once
+    #[arg(long, value_name = "PERCENT", value_parser = share, default_value = "0%")]
+    scan: f64,
+    /// Expiry of values; 0s means never
+    #[arg(long, value_name = "TIME", value_parser = units::duration, default_value = "0s")]
+    ttl: Duration,
+    /// Duration of the measurement
+    #[arg(long, value_name = "TIME", value_parser = units::duration, default_value = "10s")]
+    duration: Duration,
+    /// Number of requests to send, instead of --duration
+    #[arg(long, value_name = "N", value_parser = units::count, conflicts_with = "duration")]
+    requests: Option<u64>,
+    /// Warm-up before the measurement: a duration or a number of requests
+    /// [default: 2s, or none with --requests]
+    #[arg(long, value_name = "TIME|N", value_parser = extent)]
+    warm_up: Option<Extent>,
+    /// Write every key once before the warm-up
+    #[arg(long)]
+    preload: bool,
+    /// Requests per second, sent on schedule even if replies are late; latency
+    /// counts from the scheduled time
+    #[arg(long, value_name = "N/s", value_parser = rate)]
+    rate: Option<u64>,
+    /// Check that every returned value belongs to its key
+    #[arg(long)]
+    verify: bool,
+    /// Random seed; equal seeds request equal keys
+    #[arg(long, value_name = "N", default_value_t = 0)]
+    seed: u64,
+    /// Maximum time to wait for a reply before the run fails
+    #[arg(long, value_name = "TIME", value_parser = timeout, default_value = "5s")]
+    timeout: Duration,
+    /// Processes whose CPU and memory to report [default: the tested servers, if
+    /// they run on this machine]
+    #[arg(long, value_name = "PID", value_delimiter = ',')]
+    pid: Vec<u32>,
+    /// Make Redis wait until a replica has the writes
+    #[arg(long, value_name = "WHEN", value_enum)]
+    wait: Option<Wait>,
+    /// Fail unless the run meets this, such as `p99_us<=500`
+    #[arg(long, value_name = "CHECK", value_delimiter = ',')]
+    pub(super) check: Vec<Check>,
+    /// Output format
+    #[arg(short, long, value_enum, default_value_t, value_name = "FORMAT")]
+    pub(super) output: Format,
+}
+
+/// Default duration of the warm-up.
+const WARM_UP: Duration = Duration::from_secs(2);
+
+impl LoadArgs {
+    pub(super) fn load(&self) -> Result<LoadPlan, CliError> {
+        let extent = self.requests.map_or(Extent::Duration(self.duration), Extent::Requests);
+        let warm_up = match extent {
+            Extent::Duration(_) => Extent::Duration(WARM_UP),
+            Extent::Requests(_) => Extent::Requests(0),
+        };
+        Ok(LoadPlan {
+            server: self.server.clone(),
+            ring: self.ring,
+            protocol: self.protocol,
+            connections: self.connections,
+            idle: self.idle,
+            threads: self.threads.unwrap_or_else(half_of_the_processors),
+            pipeline: self.pipeline,
+            rate: self.rate,
+            mix: Mix {
+                reads: self.reads,
+                multiget: self.multiget,
+                distribution: self.dist,
+                cache_aside: self.cache_aside,
+                scan: self.scan,
+            },
+            data: Data {
+                keys: self.keys,
+                prefix: self.key_prefix.clone(),
+                key_bytes: self.key_bytes,
+                value_bytes: self.value_bytes.clone(),
+                ttl_s: self.ttl_s()?,
+            },
+            extent,
+            warm_up: self.warm_up.unwrap_or(warm_up),
+            preload: self.preload,
+            scrutiny: if self.verify { Scrutiny::Values } else { Scrutiny::Shape },
+            seed: self.seed,
+            timeout: self.timeout,
+            pids: self.pid.clone(),
+            wait: self.wait,
+        })
+    }
+
+    /// The time to live in whole seconds. memcached reads more than 30 days as a date, so that is
+    /// the maximum.
+    fn ttl_s(&self) -> Result<u32, CliError> {
+        const SPAN_S_MAX: u64 = 60 * 60 * 24 * 30;
+        let seconds = self.ttl.as_secs();
+        match self.ttl.subsec_nanos() {
+            0 if seconds <= SPAN_S_MAX => Ok(seconds as u32),
+            _ => Err(CliError::usage("--ttl must be whole seconds, at most 30 days")),
+        }
+    }
+}
+
+/// Half of the processors; the other half is left to a server on this machine.
+fn half_of_the_processors() -> usize {
+    std::thread::available_parallelism().map_or(1, |count| (count.get() / 2).max(1))
+}
+
+fn extent(text: &str) -> Result<Extent, String> {
+    let count = units::count(text).map(Extent::Requests);
+    // `5m` means minutes; five million is written `5M`.
+    let extent = units::duration(text).map(Extent::Duration).or(count);
+    extent.map_err(|_| format!("`{text}` is neither a time such as 2s nor a count such as 5M"))
+}
+
+fn value_bytes(text: &str) -> Result<RangeInclusive<usize>, String> {
+    let size = |text: &str| match units::bytes(text)? {
+        size @ 0..=LOAD_VALUE_BYTES_MAX => Ok(size as usize),
+        _ => Err(format!("a value has at most {} bytes", numbers::thousands(LOAD_VALUE_BYTES_MAX))),
+    };
+    let (min, max) = text.split_once('-').unwrap_or((text, text));
+    let range = size(min)?..=size(max)?;
+    if range.is_empty() { Err(format!("`{text}` is an empty range")) } else { Ok(range) }
+}
+
+/// Parses a percentage of at most 100%: `90%`, `2.5%`.
+fn share(text: &str) -> Result<f64, String> {
+    match units::factor(text)? {
+        (share, Suffix::Percent) if share <= 1.0 => Ok(share),
+        _ => Err("it must be a percentage from 0% to 100%".to_owned()),
+    }
+}
+
+fn rate(text: &str) -> Result<u64, String> {
+    match units::count(text.strip_suffix("/s").unwrap_or(text))? {
+        0 => Err("--rate must be at least 1".to_owned()),
+        rate => Ok(rate),
+    }
+}
+
+fn timeout(text: &str) -> Result<Duration, String> {
+    match units::duration(text)? {
+        Duration::ZERO => Err("--timeout must be greater than 0".to_owned()),
+        timeout => Ok(timeout),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sizes_are_numbers_or_ranges() {
+        assert_eq!(value_bytes("100"), Ok(100..=100));
+        assert_eq!(value_bytes("50-150"), Ok(50..=150));
+        assert_eq!(value_bytes("1k-1MiB"), Ok(1024..=1 << 20));
+        for text in ["", "-", "5-", "150-50", "65m", "1-65m", "a-b"] {
+            assert!(value_bytes(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn shares_are_percentages() {
+        assert_eq!(["90%", "2.5%", "0%", "100%"].map(share), [0.9, 0.025, 0.0, 1.0].map(Ok));
+        for text in ["90", "0.9", "101%", "9x", ""] {
+            assert!(share(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn rates_may_name_the_second() {
+        assert_eq!(["500", "20k", "20k/s"].map(|text| rate(text).unwrap()), [500, 20_000, 20_000]);
+        for text in ["0", "0/s", "1/m", ""] {
+            assert!(rate(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn extents_are_times_or_counts() {
+        assert_eq!(extent("2s"), Ok(Extent::Duration(WARM_UP)));
+        assert_eq!(extent("2m"), Ok(Extent::Duration(60 * WARM_UP)));
+        assert_eq!(extent("2M"), Ok(Extent::Requests(2_000_000)));
+        assert!(extent("2x").is_err() && extent("").is_err());
+    }
+
+    #[test]
+    fn counts_have_limits() {
+        let pipeline = within(1..=LOAD_PIPELINE_MAX);
+        assert_eq!(pipeline("10k"), Ok(LOAD_PIPELINE_MAX));
+        for refused in ["10001", "0", "x"] {
+            assert!(pipeline(refused).is_err(), "{refused}");
+        }
+        assert_eq!(within(0..=9)("0"), Ok(0));
+    }
+}

@@ -1,0 +1,60 @@
+//! `load`: generates load like many clients, and reports the server's speed and cost.
+
+mod args;
+mod report;
+
+pub(crate) use args::LoadArgs;
+
+use crate::load::{self, LoadError, Report, RunStage};
+use ringcached_terminal::numbers::thousands;
+use ringcached_terminal::progress::ProgressDisplay;
+use ringcached_terminal::{CliError, Exit, check, output};
+use std::collections::BTreeMap;
+use std::slice;
+
+/// Number of steps of the progress bar.
+const STEPS: u64 = 100;
+
+/// Runs the load, prints the report and evaluates the checks. A run with wrong replies has failed in
+/// any case.
+pub(crate) fn run(args: &LoadArgs) -> Result<Exit, CliError> {
+    let load = args.load()?;
+    check::refuse_unknown(&args.check, &report::table(&load, &[]).figure_names())?;
+    let report = run_load(&load)?;
+    let runs = report::table(&load, slice::from_ref(&report));
+    output::print_table(&runs, &BTreeMap::from([("runs", &runs)]), args.output)?;
+    if args.output.is_for_people() {
+        report::explain(&report);
+    }
+    let checked = check::judge(&args.check, &runs.figures(0));
+    let Some(first) = &report.stats.first_error else { return Ok(checked) };
+    let count = thousands(report.stats.errors);
+    output::note(format_args!("wrong replies: {count}, the first: {first}"));
+    Ok(Exit::Failed)
+}
+
+fn run_load(load: &load::LoadPlan) -> Result<Report, CliError> {
+    let mut progress = ProgressDisplay::new(Some(STEPS));
+    let mut watch = |stage: RunStage| {
+        let answered = thousands(stage.answered);
+        progress.start_step(format!("{}, {answered} requests answered", stage.name));
+        progress.set_done((stage.part * STEPS as f64) as u64);
+    };
+    Ok(load::run(load, &mut watch)?)
+}
+
+impl From<LoadError> for CliError {
+    fn from(error: LoadError) -> Self {
+        let message = error.to_string();
+        let mut cause = &error;
+        while let LoadError::Of { error, .. } = cause {
+            cause = error;
+        }
+        match cause {
+            LoadError::Invalid(_) => Self::usage(message),
+            LoadError::Connect { .. } => Self::cannot_connect(message),
+            LoadError::Silent { .. } => Self::timed_out(message),
+            _ => Self::failed(message),
+        }
+    }
+}

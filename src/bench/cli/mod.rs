@@ -1,0 +1,56 @@
+//! The command line of `ringcached-bench`. Data goes to stdout, everything else to stderr.
+
+mod chart;
+mod load;
+mod ring;
+mod ring_charts;
+mod scale;
+mod scale_charts;
+
+use clap::{Parser, Subcommand};
+use ringcached_terminal::Exit;
+use ringcached_terminal::output;
+use std::ffi::OsString;
+
+/// Benchmarks for ringcached, for other cache servers, and for consistent hashing
+#[derive(Debug, Parser)]
+#[command(name = "ringcached-bench", version, after_help = ringcached_terminal::EXIT_CODES)]
+struct BenchArguments {
+    #[command(subcommand)]
+    command: BenchCommand,
+}
+
+#[derive(Debug, Subcommand)]
+enum BenchCommand {
+    /// Load-test a ringcached, memcached or Redis server
+    Load(Box<load::LoadArgs>),
+    /// Measure the hash ring, and compare it with ketama, jump, rendezvous, maglev and others
+    Ring(Box<ring::RingBenchArgs>),
+    /// Simulate failures and restarts in clusters of thousands of nodes
+    Scale(Box<scale::ScaleArgs>),
+}
+
+/// Runs one command line. The first argument is the program's name.
+pub fn run(arguments: impl IntoIterator<Item = OsString>) -> Exit {
+    let command = match BenchArguments::try_parse_from(arguments) {
+        Ok(arguments) => arguments.command,
+        Err(error) => return output::usage(&error),
+    };
+    let ended = match command {
+        BenchCommand::Load(args) => load::run(&args),
+        BenchCommand::Ring(args) => ring::run(&args),
+        BenchCommand::Scale(args) => scale::run(&args),
+    };
+    ended.unwrap_or_else(|error| error.report())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use clap::CommandFactory;
+
+    #[test]
+    fn the_command_definition_is_valid() {
+        BenchArguments::command().debug_assert();
+    }
+}

@@ -1,0 +1,109 @@
+//! The charts of `ringcached-bench scale`.
+
+use crate::cli::chart::{Axis, Chart, Mark, Scale, Series};
+use crate::cli::scale::ScaleRow;
+use crate::scale::{ScaleEvent, Snapshot};
+use clap::ValueEnum;
+use ringcached_terminal::numbers::thousands;
+use std::collections::BTreeSet;
+
+/// Maximum number of points per line. More are not visible and only enlarge the file.
+const POINTS_MAX: usize = 120;
+
+/// All charts for which the rows have figures, with their file names.
+pub(super) fn all(rows: &[ScaleRow]) -> Vec<(String, Chart)> {
+    let sizes: BTreeSet<usize> = rows.iter().map(|row| row.nodes).collect();
+    let mut pictures = Vec::new();
+    for &nodes in &sizes {
+        let of_size: Vec<&ScaleRow> = rows.iter().filter(|row| row.nodes == nodes).collect();
+        pictures.push((format!("scale-news-{nodes}.svg"), convergence(&of_size, nodes)));
+        pictures.push((format!("scale-traffic-{nodes}.svg"), traffic(&of_size, nodes)));
+    }
+    if sizes.len() > 1 {
+        pictures.push(("scale-one-view.svg".to_owned(), one_view(rows)));
+    }
+    pictures.retain(|(_, chart)| !chart.is_empty());
+    pictures
+}
+
+/// The fraction of the changes that the nodes know, over time.
+fn convergence(rows: &[&ScaleRow], nodes: usize) -> Chart {
+    let series = |snapshots: &[Snapshot]| {
+        let most =
+            snapshots.iter().map(|snapshot| snapshot.mistaken).max().unwrap_or(0).max(1) as f64;
+        let known = |snapshot: &Snapshot| 1.0 - snapshot.mistaken as f64 / most;
+        snapshots.iter().map(|snapshot| (snapshot.after.as_secs_f64(), known(snapshot))).collect()
+    };
+    Chart {
+        title: format!("Membership convergence, {} nodes", thousands(nodes as u64)),
+        x: Axis { name: "seconds since it happened", scale: Scale::Linear },
+        y: Axis { name: "known changes", scale: Scale::Linear },
+        series: lines(rows, series),
+        ideal: Some((1.0, "all nodes agree")),
+    }
+}
+
+/// The traffic of a node, over time.
+fn traffic(rows: &[&ScaleRow], nodes: usize) -> Chart {
+    let series = |snapshots: &[Snapshot]| {
+        let point =
+            |snapshot: &Snapshot| (snapshot.after.as_secs_f64(), snapshot.rate.bytes / 1000.0);
+        snapshots.iter().filter(|snapshot| snapshot.rate.bytes > 0.0).map(point).collect()
+    };
+    Chart {
+        title: format!("Gossip traffic per node, {} nodes", thousands(nodes as u64)),
+        x: Axis { name: "seconds since it happened", scale: Scale::Linear },
+        y: Axis { name: "kilobytes per second", scale: Scale::Logarithmic },
+        series: lines(rows, series),
+        ideal: None,
+    }
+}
+
+/// One line for each event, from the first seed. A rolling restart is left out: it takes minutes,
+/// and the other lines would shrink.
+fn lines(rows: &[&ScaleRow], points: impl Fn(&[Snapshot]) -> Vec<(f64, f64)>) -> Vec<Series> {
+    let events = rows.iter().filter(|row| row.event != ScaleEvent::Restart);
+    let line = |row: &&ScaleRow| Series {
+        name: row.event.name().to_owned(),
+        mark: Mark::Line,
+        points: thinned(points(&row.outcomes[0].snapshots)),
+        band: Vec::new(),
+    };
+    events.map(line).collect()
+}
+
+/// Time until all nodes have one view, by cluster size.
+fn one_view(rows: &[ScaleRow]) -> Chart {
+    let line = |event: ScaleEvent| {
+        let mut points = Vec::new();
+        let mut band = Vec::new();
+        for row in rows.iter().filter(|row| row.event == event) {
+            let views = row.one_view_s();
+            let last = views[views.len() - 1];
+            if last.is_finite() {
+                points.push((row.nodes as f64, views[views.len() / 2]));
+                band.push((row.nodes as f64, views[0], last));
+            }
+        }
+        Series { name: event.name().to_owned(), mark: Mark::LineAndDots, points, band }
+    };
+    Chart {
+        title: "Time until all nodes agree, fastest to slowest seed".into(),
+        x: Axis { name: "nodes", scale: Scale::Logarithmic },
+        y: Axis { name: "seconds", scale: Scale::Logarithmic },
+        series: ScaleEvent::value_variants()
+            .iter()
+            .map(|&event| line(event))
+            .filter(|line| !line.points.is_empty())
+            .collect(),
+        ideal: None,
+    }
+}
+
+/// Reduces the number of points but keeps the first and the last.
+fn thinned(points: Vec<(f64, f64)>) -> Vec<(f64, f64)> {
+    let step = points.len().div_ceil(POINTS_MAX).max(1);
+    let last = points.len().saturating_sub(1);
+    let kept = points.into_iter().enumerate();
+    kept.filter(|(place, _)| place % step == 0 || *place == last).map(|(_, point)| point).collect()
+}

@@ -1,0 +1,44 @@
+//! conhash: a ring in a tree whose points are byte strings with an allocation each. A lookup
+//! allocates another one for the key.
+
+use super::member::{HashedMember, members};
+use crate::placement::{Algorithm, Family, Placement, Setup};
+use crate::rivals::fit;
+use conhash::{ConsistentHash, Node};
+use xxhash_rust::xxh3::xxh3_64;
+
+pub(super) const ALGORITHM: Algorithm = Algorithm {
+    name: "conhash",
+    origin: "conhash 0.5.1",
+    hash: "xxh3 (default MD5)",
+    family: Family::VnodeRing,
+    weighted: true,
+    replicated: false,
+    bounded: false,
+    build: |setup| Ok(Box::new(ConhashRing(ring(setup)?))),
+};
+
+struct ConhashRing(ConsistentHash<HashedMember>);
+
+impl Node for HashedMember {
+    fn name(&self) -> String {
+        format!("{:016x}", self.name)
+    }
+}
+
+fn ring(setup: &Setup) -> Result<ConsistentHash<HashedMember>, String> {
+    let vnodes = setup.layout.vnodes;
+    fit::points(setup, vnodes)?;
+    // The hash is a plain function without a seed, so the node names contain the seed.
+    let mut ring = ConsistentHash::with_hash(|bytes| xxh3_64(bytes).to_be_bytes().to_vec());
+    for (member, weight) in members(setup)? {
+        ring.add(&member, (vnodes * weight) as usize);
+    }
+    Ok(ring)
+}
+
+impl Placement for ConhashRing {
+    fn primary(&self, key: &[u8]) -> u16 {
+        self.0.get(key).expect("the ring has points").index
+    }
+}

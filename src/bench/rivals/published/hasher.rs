@@ -1,0 +1,50 @@
+//! xxh3 behind the traits of `std::hash`, for the crates that accept a hash function. A key costs
+//! one call, as in ringcached's own ring. The streaming hasher of the xxh3 crate would first fill a
+//! buffer of half a kilobyte.
+
+use std::hash::{BuildHasher, Hash, Hasher};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+/// Builds hashers that start from a seed.
+#[derive(Clone, Copy)]
+pub(super) struct Seeded(pub(super) u64);
+
+impl BuildHasher for Seeded {
+    type Hasher = Xxh3;
+
+    fn build_hasher(&self) -> Xxh3 {
+        Xxh3(self.0)
+    }
+}
+
+/// Hashes every write, seeded with the hash of the writes before.
+#[derive(Clone, Copy)]
+pub(super) struct Xxh3(u64);
+
+impl Xxh3 {
+    /// Creates a hasher that has already hashed a key.
+    #[cfg(feature = "rivals")]
+    pub(super) fn of(key: &[u8], seed: u64) -> Self {
+        Self(xxh3_64_with_seed(key, seed))
+    }
+}
+
+impl Hasher for Xxh3 {
+    fn write(&mut self, bytes: &[u8]) {
+        self.0 = xxh3_64_with_seed(bytes, self.0);
+    }
+
+    fn finish(&self) -> u64 {
+        self.0
+    }
+}
+
+/// A key that is hashed in one write. A slice would write its length too.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct RivalKey<'a>(pub(super) &'a [u8]);
+
+impl Hash for RivalKey<'_> {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        state.write(self.0);
+    }
+}

@@ -1,0 +1,30 @@
+//! The hook by which a client reads from a node in its own process.
+
+use crate::topology::Topology;
+use crate::{Client, ClientBuilder, ClientError};
+use bytes::Bytes;
+use ringcached_protocol::item::Key;
+use std::fmt::Debug;
+use std::net::SocketAddr;
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+/// The memory of a node in this process.
+pub trait EmbeddedNode: Debug + Send + Sync {
+    /// Breaks with the value of an item, or with none if there is no item. Continues if the read has
+    /// to be a request, which includes items that expire in less than `recache_s` seconds.
+    fn read(&self, key: Key<'_>, recache_s: Option<i64>) -> ControlFlow<Option<Bytes>>;
+}
+
+/// A client that reads from `node` where it can, and sends all other requests to it at `address`.
+///
+/// # Errors
+/// As [`ClientBuilder::connect`].
+pub fn embedded_client(
+    address: SocketAddr,
+    node: Arc<dyn EmbeddedNode>,
+) -> Result<Client, ClientError> {
+    // The node knows the owners of all keys. Other nodes may not be within reach of a client.
+    let topology = Topology::of_server(address.to_string(), ClientBuilder::default().options)?;
+    Ok(Client::new(topology, Some(node)))
+}

@@ -1,0 +1,68 @@
+//! An asynchronous client for ringcached and memcached, on tokio.
+//!
+//! ```no_run
+//! use ringcached_client::{Client, ClientError};
+//! use std::time::Duration;
+//!
+//! # async fn example() -> Result<(), ClientError> {
+//! let cache = Client::connect(["cache-1:11211", "cache-2:11211"]).await?;
+//! cache.set("greeting", "hello", Duration::from_secs(60)).await?;
+//! assert_eq!(cache.get("greeting").await?.as_deref(), Some(&b"hello"[..]));
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! The client knows the cluster's ring and sends each request to the node that owns the key, which
+//! saves a hop. One address is enough to find the other nodes, but give several in case one is down.
+//! It also works with plain memcached servers, and then shards the keys over them itself.
+//!
+//! A [`Client`] is cheap to clone, and its clones share a few pipelined connections.
+//!
+//! | to | use |
+//! |---|---|
+//! | set timeouts, a login or TLS | [`Client::builder`] |
+//! | compute a missing value once, however many programs ask | [`Client::get_or_fetch`] |
+//! | keep hot items in this process | [`ClientBuilder::near_cache`] |
+//! | run a job on one machine at a time | [`Client::lock`] |
+//!
+//! The crate's `examples` folder has programs that you can run against a node.
+//!
+//! # When a node fails
+//!
+//! Reads, `set`, `touch` and `delete` are retried at another node until the timeout. A retried `set`
+//! may overwrite a newer value of another client. Requests that are not safe to repeat, such as
+//! `increment`, fail with [`ClientError::Unconfirmed`] if a node may have executed them.
+//!
+//! # Features
+//!
+//! `json`, which is on by default, reads and writes values with serde.
+
+mod builder;
+mod commands;
+mod connection;
+mod embedded;
+mod error;
+mod fetch;
+#[cfg(feature = "json")]
+mod json;
+mod lock;
+mod near;
+mod node;
+mod reply;
+mod request;
+mod ring;
+mod topology;
+
+pub use builder::ClientBuilder;
+pub use bytes::Bytes;
+pub use commands::{Client, VersionedValue};
+pub use error::{ClientError, ClientOptionError, ErrorReply, ErrorReplyKind};
+pub use lock::Lock;
+
+/// For the other crates of ringcached. It may change in any release.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::embedded::{EmbeddedNode, embedded_client};
+    pub use crate::node::Redacted;
+    pub use crate::ring::ClusterRing;
+}

@@ -1,0 +1,42 @@
+//! Cluster state: node infos, members, ring changes, and the decisions that follow from them.
+//!
+//! All code here is pure: it never waits, reads a clock or sends anything.
+
+mod applied_rings;
+mod bootstrap;
+mod checking;
+mod claim;
+mod coordinator;
+mod event;
+mod fallback;
+mod follower;
+mod info;
+mod members;
+mod plan;
+mod read_from;
+mod ring_build;
+mod ring_tables;
+mod rings;
+mod stop_impact;
+#[cfg(test)]
+mod tests;
+mod view;
+
+pub use applied_rings::AppliedRings;
+pub use bootstrap::{Seeds, SeedsMet};
+pub use checking::{CheckedPlan, PlanFlaw};
+pub use claim::PartitionClaim;
+pub use coordinator::{OwnerInput, choose_coordinator};
+pub use event::{Cause, LivenessNotice, MemberEvent};
+pub use follower::{FollowerInput, PendingStep, PhaseCondition, RingAnswer};
+pub use info::{ADDRESS_BYTES_MAX, NODE_NAME_BYTES_MAX, NodeInfo, NodeState, ZONE_NAME_BYTES_MAX};
+pub use members::{Incompatibility, Liveness, Member, MemberChange, MemberChangeKind, Members};
+pub use plan::{SlotSource, TransferPlan};
+pub use read_from::{ReadCandidate, ReadFrom, majority, nearest};
+pub use ring_build::{BuiltRings, RingBuild};
+pub use ring_tables::RingTables;
+pub use rings::{
+    ClusterId, CoordinatorInput, EpochOrder, Participant, RingPhase, RingState, RingVersion,
+};
+pub use stop_impact::StopImpact;
+pub use view::{AfterFailure, Capability, ClusterView};

@@ -1,0 +1,507 @@
+//! A node of a cluster in the process of its client.
+
+use crate::{NodeError, NodeOptionError};
+use ringcached_client::internal::{EmbeddedNode, Redacted, embedded_client};
+use ringcached_client::{Bytes, Client};
+use ringcached_cluster::NODE_NAME_BYTES_MAX;
+use ringcached_net::{Stop, Stopper};
+use ringcached_node::LocalReads;
+use ringcached_node::{
+    ClusterConfig, DrainHandle, HandOverScope, ListenAt, ListenerTls, MEMORY_BYTES_MAX, Running,
+    ServerConfig, Serving, WriteAck,
+};
+use ringcached_protocol::item::Key;
+use ringcached_ring::{COPIES_MAX, Node, NodeId};
+use ringcached_transport::Secret;
+use ringcached_transport::gossip::{GossipConfig, Seed};
+use ringcached_wire::CLUSTER_NAME_BYTES_MAX;
+use std::error::Error;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::ops::{ControlFlow, Deref};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use std::{io, thread};
+use tokio::sync::oneshot;
+
+/// How long other nodes may take to get the data of a node that stops, as on the command line.
+const HAND_OVER_MAX: Duration = Duration::from_secs(60);
+
+/// How often a node that joins checks whether its program still waits for it.
+const CANCEL_CHECK_PERIOD: Duration = Duration::from_millis(50);
+
+/// A node of a cluster in this process, with all commands of a [`Client`].
+///
+/// The node keeps its share of the cluster's items. It answers `get`, `get_many` and `get_or_fetch`
+/// for its own keys from memory, without a system call. It forwards requests for other keys.
+///
+/// Clone it to get a [`Client`] for another task, which reads from memory too. The
+/// [front page](crate) has an example.
+///
+/// Dropping it stops the node too, but does not wait until other nodes have its data.
+#[derive(Debug)]
+pub struct LocalNode {
+    client: Client,
+    #[cfg(test)]
+    memory: Arc<NodeMemory>,
+    address: SocketAddr,
+    peer_address: SocketAddr,
+    hand_over: DrainHandle,
+    stopper: Stopper,
+    ended: oneshot::Receiver<io::Result<()>>,
+}
+
+/// Sets the options of a [`LocalNode`], and starts it. The defaults are those of the command line,
+/// but all ports are free ones.
+#[derive(Clone, Debug)]
+pub struct LocalNodeBuilder {
+    config: ServerConfig,
+    cluster: String,
+    name: Option<String>,
+    secret: Option<Redacted>,
+    peer_listen: SocketAddr,
+    join: Vec<String>,
+    copies: u8,
+    timeout: Duration,
+}
+
+impl Default for LocalNodeBuilder {
+    fn default() -> Self {
+        Self {
+            config: ServerConfig::default(),
+            cluster: "ringcached".to_owned(),
+            name: None,
+            secret: None,
+            peer_listen: SocketAddr::from((Ipv4Addr::LOCALHOST, 0)),
+            join: Vec::new(),
+            copies: 2,
+            timeout: Duration::from_secs(30),
+        }
+    }
+}
+
+impl LocalNodeBuilder {
+    /// The peer addresses of some nodes of the cluster, as `--join` takes them. Without any, the
+    /// node begins a new cluster.
+    #[must_use]
+    pub fn join(mut self, nodes: impl IntoIterator<Item = impl ToString>) -> Self {
+        self.join = nodes.into_iter().map(|node| node.to_string()).collect();
+        self
+    }
+
+    /// The most bytes that items may take: 64 MiB by default.
+    #[must_use]
+    pub fn memory(mut self, bytes: u64) -> Self {
+        self.config.settings.memory_bytes = bytes;
+        self
+    }
+
+    /// The address at which other nodes reach this one. Other machines need one that is not of the
+    /// loopback interface, and a [secret](Self::secret).
+    #[must_use]
+    pub fn peer_listen(mut self, address: SocketAddr) -> Self {
+        self.peer_listen = address;
+        self
+    }
+
+    /// The address for other clients of the cluster, which learn it from every node. Whoever reaches
+    /// it can read and write all items.
+    #[must_use]
+    pub fn listen(mut self, address: SocketAddr) -> Self {
+        self.config.listen = vec![ListenAt { address, tls: ListenerTls::Plain }];
+        self
+    }
+
+    /// The secret that all nodes of the cluster share.
+    #[must_use]
+    pub fn secret(mut self, secret: impl Into<String>) -> Self {
+        self.secret = Some(Redacted(secret.into()));
+        self
+    }
+
+    /// The name of the cluster: `ringcached` by default.
+    #[must_use]
+    pub fn cluster(mut self, name: impl Into<String>) -> Self {
+        self.cluster = name.into();
+        self
+    }
+
+    /// The unique name of this node. With the same name after a restart, it gets the same keys.
+    #[must_use]
+    pub fn name(mut self, name: impl Into<String>) -> Self {
+        self.name = Some(name.into());
+        self
+    }
+
+    /// How many nodes keep each item: two by default. All nodes of a cluster need the same number.
+    #[must_use]
+    pub fn copies(mut self, copies: u8) -> Self {
+        self.copies = copies;
+        self
+    }
+
+    /// Refuses writes while fewer nodes serve, as `--min-nodes-for-writes` does.
+    #[must_use]
+    pub fn min_nodes_for_writes(mut self, nodes: usize) -> Self {
+        self.config.settings.min_nodes_for_writes = nodes;
+        self
+    }
+
+    /// How long the node may take to join the cluster: 30 seconds by default.
+    #[must_use]
+    pub fn timeout(mut self, timeout: Duration) -> Self {
+        self.timeout = timeout;
+        self
+    }
+
+    /// Starts the node, and waits until it serves. If the future is dropped, the node stops.
+    ///
+    /// # Errors
+    /// If an option is wrong, an address is taken, or the node cannot join in time.
+    pub async fn start(self) -> Result<LocalNode, NodeError> {
+        let (started_tx, started) = oneshot::channel();
+        let timeout = self.timeout;
+        let config = self.config()?;
+        thread::Builder::new()
+            .name("local-node".to_owned())
+            .spawn(move || run(config, timeout, started_tx))
+            .map_err(not_started)?;
+        started.await.map_err(panicked)?
+    }
+
+    fn config(self) -> Result<ServerConfig, NodeError> {
+        let join: Option<Vec<Seed>> = self.join.iter().map(|node| Seed::parse(node)).collect();
+        let join = join.ok_or(NodeOptionError::JoinAddress)?;
+        self.check(&join)?;
+        let listen = self.peer_listen;
+        let host = self.peer_listen.ip();
+        let starts_alone = join.is_empty()
+            && self.secret.is_none()
+            && self.config.settings.min_nodes_for_writes <= 1;
+        let secret =
+            self.secret.map_or_else(|| Ok(Secret::of_machine()), |text| Secret::new(&text.0));
+        let node =
+            self.name.as_deref().map_or(self.config.node, |it| Node::new(NodeId::from_name(it)));
+        let cluster = ClusterConfig {
+            name: self.cluster,
+            secret: secret.map_err(|_| NodeOptionError::SecretLength)?,
+            certificates: None,
+            node_name: self.name.unwrap_or_else(|| node.id.to_string()),
+            zone: String::new(),
+            listen,
+            host,
+            admin: None,
+            takes_next_port: false,
+            starts_alone,
+            join,
+            bootstrap: false,
+            copies: self.copies,
+            write_ack: WriteAck::default(),
+            grace: Duration::from_secs(30),
+            gossip: GossipConfig::lan(),
+        };
+        Ok(ServerConfig { node, cluster: Some(cluster), ..self.config })
+    }
+
+    fn check(&self, join: &[Seed]) -> Result<(), NodeOptionError> {
+        let settings = &self.config.settings;
+        let host = self.peer_listen.ip();
+        let memory = 2 * settings.item_bytes_max as u64..=MEMORY_BYTES_MAX;
+        let is_far = |seed: &Seed| matches!(seed, Seed::At(at) if !at.ip().is_loopback());
+        let name_len = self.name.as_ref().map_or(1, String::len);
+        let mistakes = [
+            (
+                join.iter().any(is_far) && host.is_loopback(),
+                NodeOptionError::UnreachablePeerAddress,
+            ),
+            (host.is_unspecified(), NodeOptionError::UnspecifiedPeerAddress),
+            (!host.is_loopback() && self.secret.is_none(), NodeOptionError::SecretRequired),
+            (!(1..=COPIES_MAX).contains(&self.copies), NodeOptionError::Copies),
+            (!memory.contains(&settings.memory_bytes), NodeOptionError::Memory),
+            (
+                !(1..=CLUSTER_NAME_BYTES_MAX).contains(&self.cluster.len()),
+                NodeOptionError::NameLength,
+            ),
+            (!(1..=NODE_NAME_BYTES_MAX).contains(&name_len), NodeOptionError::NameLength),
+        ];
+        mistakes.into_iter().find(|&(is_made, _)| is_made).map_or(Ok(()), |(_, why)| Err(why))
+    }
+}
+
+impl LocalNode {
+    /// Options for a new node.
+    #[must_use]
+    pub fn builder() -> LocalNodeBuilder {
+        LocalNodeBuilder::default()
+    }
+
+    fn new(running: &Running, ended: oneshot::Receiver<io::Result<()>>) -> Result<Self, NodeError> {
+        let none = || not_started("it has no address");
+        let address = *running.addresses().first().ok_or_else(none)?;
+        let memory = Arc::new(NodeMemory(running.local_reads()));
+        let client = embedded_client(address, memory.clone()).map_err(not_started)?;
+        Ok(Self {
+            client,
+            #[cfg(test)]
+            memory,
+            address,
+            peer_address: running.peer_address().ok_or_else(none)?,
+            hand_over: running.draining().ok_or_else(none)?,
+            stopper: running.stopper(),
+            ended,
+        })
+    }
+
+    /// The address for other clients.
+    #[must_use]
+    pub fn address(&self) -> SocketAddr {
+        self.address
+    }
+
+    /// The address at which other nodes can join this one.
+    #[must_use]
+    pub fn peer_address(&self) -> SocketAddr {
+        self.peer_address
+    }
+
+    /// Stops the node for a restart, once other nodes have copies of its items.
+    ///
+    /// # Errors
+    /// If a part of the node had failed.
+    pub async fn stop(self) -> Result<(), NodeError> {
+        self.leave(HandOverScope::Stop).await
+    }
+
+    /// Makes the node leave the cluster for good: other nodes become the owners of its keys.
+    ///
+    /// # Errors
+    /// If a part of the node had failed.
+    pub async fn drain(self) -> Result<(), NodeError> {
+        self.leave(HandOverScope::Drain).await
+    }
+
+    async fn leave(mut self, scope: HandOverScope) -> Result<(), NodeError> {
+        self.hand_over.begin(scope);
+        self.hand_over.wait_for_outcome(HAND_OVER_MAX).await;
+        self.hand_over.give_up();
+        self.stopper.stop(Stop::Graceful);
+        (&mut self.ended).await.map_err(panicked)?.map_err(NodeError::Failed)
+    }
+}
+
+/// What the client of a [`LocalNode`] reads without a request.
+#[derive(Debug)]
+struct NodeMemory(LocalReads);
+
+impl EmbeddedNode for NodeMemory {
+    fn read(&self, key: Key<'_>, recache_s: Option<i64>) -> ControlFlow<Option<Bytes>> {
+        self.0.get(key, recache_s)
+    }
+}
+
+impl Deref for LocalNode {
+    type Target = Client;
+
+    fn deref(&self) -> &Client {
+        &self.client
+    }
+}
+
+impl Drop for LocalNode {
+    fn drop(&mut self) {
+        self.stopper.stop(Stop::Graceful);
+    }
+}
+
+fn not_started(why: impl Into<Box<dyn Error + Send + Sync>>) -> NodeError {
+    NodeError::Start(why.into())
+}
+
+/// The node's thread has ended without an answer.
+fn panicked(why: oneshot::error::RecvError) -> NodeError {
+    NodeError::Failed(io::Error::other(why))
+}
+
+/// Runs a node until its [`LocalNode`] is dropped.
+fn run(
+    config: ServerConfig,
+    timeout: Duration,
+    started: oneshot::Sender<Result<LocalNode, NodeError>>,
+) {
+    let running = match Running::start(config) {
+        Ok(running) => running,
+        Err(why) => return drop(started.send(Err(not_started(why)))),
+    };
+    let (ended_tx, ended) = oneshot::channel();
+    let node = LocalNode::new(&running, ended);
+    let node = node.and_then(|node| join(&running, timeout, &started).map(|()| node));
+    if node.is_err() {
+        running.stopper().stop(Stop::Now);
+    }
+    // If nobody waits for the node any more, it is dropped here, and stops.
+    drop(started.send(node));
+    let _ = ended_tx.send(running.wait());
+}
+
+/// Waits until the node serves.
+fn join(
+    running: &Running,
+    timeout: Duration,
+    started: &oneshot::Sender<Result<LocalNode, NodeError>>,
+) -> Result<(), NodeError> {
+    let until = Instant::now() + timeout;
+    loop {
+        match running.wait_until_serving(CANCEL_CHECK_PERIOD) {
+            Serving::Yes => return Ok(()),
+            Serving::NotYet(_) if Instant::now() < until && !started.is_closed() => {}
+            Serving::NotYet(nodes) if nodes.is_empty() => {
+                return Err(NodeError::NoSeedAnswered);
+            }
+            Serving::NotYet(nodes) => {
+                let waiting_for = nodes.into_iter().map(String::from).collect();
+                return Err(NodeError::JoinTimedOut { waiting_for });
+            }
+            Serving::Refused(why) => return Err(NodeError::JoinRefused { reason: why.into() }),
+            Serving::Never => return Err(NodeError::Stopped),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ringcached_client::ClientError;
+    use std::io::{Read, Write};
+    use std::net::TcpStream;
+    use std::sync::atomic::{AtomicU64, Ordering};
+    use tokio::time::{sleep, timeout};
+
+    const KEYS: usize = 100;
+
+    fn run(test: impl Future<Output = Result<(), Box<dyn Error>>>) {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        runtime.block_on(async { timeout(Duration::from_secs(60), test).await }).unwrap().unwrap();
+    }
+
+    fn keys() -> impl Iterator<Item = String> {
+        (0..KEYS).map(|number| format!("key-{number}"))
+    }
+
+    /// The keys that a node answers for in place.
+    fn in_place(node: &LocalNode) -> Vec<String> {
+        let reads =
+            |key: &String| node.memory.read(Key::new(key.as_bytes()).unwrap(), None).is_break();
+        keys().filter(reads).collect()
+    }
+
+    /// Waits until each key is read in place by one of the nodes.
+    async fn settled(nodes: &[&LocalNode]) {
+        while nodes.iter().map(|node| in_place(node).len()).sum::<usize>() < KEYS {
+            sleep(Duration::from_millis(5)).await;
+        }
+    }
+
+    /// Some numbers of `stats`.
+    fn figures(node: &LocalNode, names: [&str; 3]) -> [u64; 3] {
+        let mut stream = TcpStream::connect(node.address()).unwrap();
+        stream.write_all(b"stats\r\nquit\r\n").unwrap();
+        let mut answer = String::new();
+        stream.read_to_string(&mut answer).unwrap();
+        names.map(|name| {
+            let mut lines = answer.lines();
+            let figure = lines.find_map(|line| line.strip_prefix(&format!("STAT {name} ")));
+            figure.unwrap().parse().unwrap()
+        })
+    }
+
+    #[test]
+    fn own_keys_are_read_without_a_request() {
+        run(async {
+            let node = LocalNode::builder().start().await?;
+            node.set("small", "v", None).await?;
+            node.set("large", vec![b'v'; 500_000], None).await?;
+            let names = ["bytes_read", "get_hits", "get_misses"];
+            let before = figures(&node, names);
+            assert_eq!(node.get("small").await?.as_deref(), Some(&b"v"[..]));
+            assert_eq!(node.clone().get("large").await?.unwrap().len(), 500_000);
+            assert_eq!(node.get("none").await?, None);
+            assert_eq!(node.get_many(["small", "none"]).await?.len(), 1);
+            let fetch = async || Err::<&str, _>(ClientError::TimedOut);
+            assert_eq!(node.get_or_fetch("small", Duration::from_secs(9), fetch).await?, "v");
+            let after = figures(&node, names);
+            let own_bytes = "stats\r\nquit\r\n".len() as u64;
+            assert_eq!([0, 1, 2].map(|at| after[at] - before[at]), [own_bytes, 4, 2]);
+            let client = node.clone();
+            node.stop().await?;
+            assert!(client.get("small").await.is_err(), "the node has ended");
+            Ok(())
+        });
+    }
+
+    #[test]
+    fn reads_are_never_stale_while_nodes_join_and_leave() {
+        run(async {
+            let first = LocalNode::builder().start().await?;
+            let join = || LocalNode::builder().join([first.peer_address()]);
+            let second = join().start().await?;
+            settled(&[&first, &second]).await;
+            assert!(!in_place(&first).is_empty() && !in_place(&second).is_empty());
+            // The number that the last confirmed write stored under each key.
+            let written: Vec<AtomicU64> = (0..KEYS).map(|_| AtomicU64::new(0)).collect();
+            let write = async {
+                for number in 1.. {
+                    for (key, last) in keys().zip(&written) {
+                        second.set(key, format!("{number}"), None).await?;
+                        last.store(number, Ordering::Relaxed);
+                    }
+                }
+                Ok::<_, Box<dyn Error>>(())
+            };
+            let read = async {
+                loop {
+                    for (key, last) in keys().zip(&written) {
+                        let last = last.load(Ordering::Relaxed);
+                        let found = first.get(&key).await?;
+                        let found = found.map(|value| String::from_utf8_lossy(&value).parse());
+                        assert!(found.unwrap_or(Ok(0)).unwrap() >= last, "{key} after {last}");
+                    }
+                    tokio::task::yield_now().await;
+                }
+            };
+            let change = async {
+                let third = join().start().await?;
+                settled(&[&first, &second, &third]).await;
+                assert!(!in_place(&third).is_empty());
+                third.drain().await?;
+                settled(&[&first, &second]).await;
+                Ok(())
+            };
+            tokio::select! {
+                ended = write => ended,
+                ended = read => ended,
+                ended = change => ended,
+            }
+        });
+    }
+
+    #[test]
+    fn wrong_options_are_named() {
+        run(async {
+            let far = SocketAddr::from(([192, 0, 2, 1], 7946));
+            let wrong = [
+                (LocalNode::builder().join(["nowhere"]), "an address with a port"),
+                (LocalNode::builder().join([far]), "need a peer_listen"),
+                (LocalNode::builder().peer_listen(far), "set a secret"),
+                (LocalNode::builder().memory(1 << 20), "at least 2 MiB"),
+            ];
+            for (options, part) in wrong {
+                let why = options.start().await.unwrap_err().to_string();
+                assert!(why.contains(part), "{why}");
+            }
+            let free = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+            let nobody = LocalNode::builder().join([free.local_addr().unwrap()]);
+            let why = nobody.timeout(Duration::from_millis(200)).start().await.unwrap_err();
+            assert!(why.to_string().contains("none of the nodes to join answers"), "{why}");
+            Ok(())
+        });
+    }
+}

@@ -1,0 +1,38 @@
+//! Client connections: moves bytes between a node and its clients, and knows no commands.
+//!
+//! [`Clients`] accepts client connections and serves them on worker threads. Each connection gets a
+//! [`ConnectionHandler`], which understands the protocol.
+
+mod accept;
+mod budget;
+mod buffers;
+mod clients;
+mod connection;
+mod events;
+mod handler;
+mod listen;
+mod output;
+mod record;
+mod registry;
+mod timeouts;
+
+mod stop;
+mod stream;
+mod worker;
+mod worker_state;
+
+pub use accept::{ACCEPT_PAUSE_MS, OverLimit};
+pub use budget::BUDGET_STEP_BYTES;
+pub use budget::{Budget, Reserved};
+pub use clients::{Clients, ClientsConfig, ServerHandle};
+pub use connection::{INPUT_KEPT_BYTES_MAX, LINGERING_CLOSE_BYTES_MAX};
+pub use events::ConnectionEvent;
+pub use handler::{ConnectionHandler, HandlerFactory, Next, Progress};
+pub use listen::Listener;
+pub use output::{OUTPUT_KEPT_BYTES_MAX, Output};
+pub use record::{ClientAddress, CloseReason, ConnectionPhase, ConnectionRecord, Transport};
+pub use registry::{ConnectionRegistry, ConnectionStats};
+pub use stop::{Stop, Stopper};
+pub use timeouts::ClientTimeouts;
+pub use worker::HANDSHAKE_S;
+pub use worker_state::INPUT_BYTES;

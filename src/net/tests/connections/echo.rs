@@ -1,0 +1,203 @@
+//! A line protocol that shows how the server moves bytes:
+//!
+//! | request | reply |
+//! |---|---|
+//! | `echo TEXT` | `TEXT` |
+//! | `fill N` | N times `x` |
+//! | `body N`, a line end, N bytes | `got N SUM`, where SUM is the sum of all bytes |
+//! | `wait N`, a line end, N bytes | as for `body`, but the bytes are taken from the stream |
+//! | `value` | a large value that is shared with a store |
+//! | `hold` | nothing: the worker is held until the test opens the gate |
+//! | `later` | `later` once the test opens the gate; until then no input of the client is read |
+//! | `stand` | nothing: the worker is held before it answers the next `body` |
+//! | `turns` | how many batches this server has handled |
+//! | `panic` | nothing: the handler panics |
+//! | `quit` | the end of the connection |
+
+use crate::wait_until;
+use ringcached_net::{ConnectionHandler, Next, Output, Progress};
+use ringcached_protocol::item::{
+    Expiry, HashedKey, Key, Op, StoreMode, StoreOp as Write, Timestamp,
+};
+use ringcached_ring::{KeyHash, Layout, Node, NodeId, Ring};
+use ringcached_store::{Store, StoreConfig};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::task::Waker;
+
+/// Handles one connection.
+#[derive(Debug)]
+pub(crate) struct Echo {
+    value: Arc<Value>,
+    gate: Arc<Gate>,
+    stands: bool,
+    waits: bool,
+}
+
+/// Holds a worker at a chosen point, and counts the batches handled so far.
+#[derive(Debug, Default)]
+pub(crate) struct Gate {
+    turns: AtomicU64,
+    shut: AtomicBool,
+    held: AtomicBool,
+    open: AtomicBool,
+    waker: Mutex<Option<Waker>>,
+}
+
+impl Gate {
+    /// How many batches this server has handled.
+    pub(crate) fn turns(&self) -> u64 {
+        self.turns.load(Ordering::SeqCst)
+    }
+
+    pub(crate) fn is_held(&self) -> bool {
+        self.held.load(Ordering::SeqCst)
+    }
+
+    /// From now on the worker is held when it accepts a client.
+    pub(crate) fn shut(&self) {
+        self.shut.store(true, Ordering::SeqCst);
+    }
+
+    pub(crate) fn open(&self) {
+        self.open.store(true, Ordering::SeqCst);
+        if let Some(waker) = self.waker.lock().unwrap().take() {
+            waker.wake();
+        }
+    }
+
+    fn hold(&self) {
+        self.held.store(true, Ordering::SeqCst);
+        wait_until("the gate is open", || self.open.load(Ordering::SeqCst));
+    }
+}
+
+/// With more output than this, the handler writes it before it answers further requests.
+const OUTPUT_HIGH: usize = 128 << 10;
+
+const NOW: Timestamp = Timestamp::from_unix_ms(1_800_000_000_000);
+
+/// A large value in a store.
+#[derive(Debug)]
+pub(crate) struct Value {
+    store: Store,
+    hash: KeyHash,
+}
+
+impl Value {
+    pub(crate) fn new() -> Arc<Self> {
+        let config = StoreConfig {
+            memory: 64 << 20,
+            item_bytes_max: 2 << 20,
+            slot_bits: 8,
+            node: 0,
+            evicts: true,
+            seed: 0,
+        };
+        let ring = Ring::new(&Layout::default(), &[Node::new(NodeId(1))]).unwrap();
+        let store = Store::new(&config, NOW);
+        let hash = ring.hash(b"key");
+        let write = Op::Store(Write {
+            mode: StoreMode::Set,
+            flags: 0,
+            expiry: Expiry::Never,
+            value: &Self::bytes(),
+            compare: None,
+            cas: None,
+            invalidate: false,
+            vivify: None,
+        });
+        store.apply(HashedKey { hash, key: Key::new(b"key").unwrap() }, NOW, &write, |_, _| ());
+        Arc::new(Self { store, hash })
+    }
+
+    /// The content of the value.
+    pub(crate) fn bytes() -> Vec<u8> {
+        (0..1_000_000_u32).map(|index| (index % 251) as u8).collect()
+    }
+}
+
+impl Echo {
+    pub(crate) fn new(value: &Arc<Value>, gate: &Arc<Gate>) -> Self {
+        if gate.shut.load(Ordering::SeqCst) {
+            gate.hold();
+        }
+        Self { value: Arc::clone(value), gate: Arc::clone(gate), stands: false, waits: false }
+    }
+
+    fn one(&mut self, line: &str, rest: &[u8], out: &mut Output) -> Option<(usize, Next)> {
+        let (word, argument) = line.split_once(' ').unwrap_or((line, ""));
+        match word {
+            "echo" => out.bytes().extend(argument.bytes().chain([b'\n'])),
+            "fill" => {
+                let end = out.bytes().len() + argument.parse::<usize>().unwrap();
+                out.bytes().resize(end, b'x');
+            }
+            "body" => return Some((0, Next::Body(argument.parse().unwrap()))),
+            "wait" => {
+                let wanted = argument.parse().unwrap();
+                answer_sum(rest.get(..wanted)?, out);
+                return Some((wanted, Next::Read));
+            }
+            "value" => {
+                let key = Key::new(b"key").unwrap();
+                self.value
+                    .store
+                    .get(HashedKey { hash: self.value.hash, key }, NOW, |found| out.value(found))
+                    .unwrap();
+            }
+            "hold" => self.gate.hold(),
+            "stand" => self.stands = true,
+            "later" => {
+                self.waits = true;
+                return Some((0, Next::Wait));
+            }
+            "turns" => out.bytes().extend(format!("{}\n", self.gate.turns()).bytes()),
+            "panic" => panic!("a client asked for it"),
+            "quit" => return Some((0, Next::Close)),
+            other => panic!("the test says {other:?}"),
+        }
+        Some((0, if out.len() > OUTPUT_HIGH { Next::Write } else { Next::Read }))
+    }
+}
+
+impl ConnectionHandler for Echo {
+    fn answer(&mut self, input: &[u8], out: &mut Output) -> Progress {
+        self.gate.turns.fetch_add(1, Ordering::SeqCst);
+        if std::mem::take(&mut self.waits) {
+            out.bytes().extend(b"later\n");
+        }
+        let mut used = 0;
+        while let Some(end) = input[used..].iter().position(|&byte| byte == b'\n') {
+            let line = std::str::from_utf8(&input[used..][..end]).unwrap();
+            let rest = &input[used + end + 1..];
+            let Some((more, next)) = self.one(line, rest, out) else { break };
+            used += end + 1 + more;
+            if next != Next::Read {
+                return Progress { used, next };
+            }
+        }
+        Progress { used, next: Next::Read }
+    }
+
+    fn body(&mut self, body: Vec<u8>, out: &mut Output) -> Progress {
+        if std::mem::take(&mut self.stands) {
+            self.gate.hold();
+        }
+        answer_sum(&body, out);
+        Progress { used: 0, next: Next::Read }
+    }
+
+    fn has_pending_output(&mut self, waker: &Waker) -> bool {
+        if self.waits {
+            *self.gate.waker.lock().unwrap() = Some(waker.clone());
+            self.gate.held.store(true, Ordering::SeqCst);
+        }
+        self.waits && self.gate.open.load(Ordering::SeqCst)
+    }
+}
+
+fn answer_sum(bytes: &[u8], out: &mut Output) {
+    let sum: u64 = bytes.iter().map(|&byte| u64::from(byte)).sum();
+    out.bytes().extend(format!("got {} {sum}\n", bytes.len()).bytes());
+}

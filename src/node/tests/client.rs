@@ -1,0 +1,226 @@
+//! A client without a socket, and the node that it talks to.
+
+use crate::session::{OUTPUT_BYTES_HIGH, Session};
+use crate::shared::Shared;
+use crate::shared_view::SharedView;
+use crate::{Password, Rights, Settings, User, Users};
+use ringcached_cluster::ClusterView;
+use ringcached_net::{ConnectionHandler, Next, Output};
+use ringcached_protocol::item::Timestamp;
+use ringcached_ring::{Layout, Node, NodeId, Ring};
+use ringcached_store::{Store, StoreConfig};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, LazyLock};
+use std::task::{Wake, Waker};
+use std::thread::{self, Thread};
+
+/// Replies that differ from the recorded ones because of this client.
+pub(crate) const DIFFERENCES: [(&str, &str); 0] = [];
+
+/// The time at which every test begins, in seconds since 1970.
+pub(crate) const START_S: u64 = 1_800_000_000;
+
+/// Shared, because it takes longer to build than everything else of a node.
+static RING: LazyLock<Ring> =
+    LazyLock::new(|| Ring::new(&Layout::default(), &[Node::new(NodeId(1))]).unwrap());
+
+/// One connection to a node.
+pub(crate) struct Client {
+    session: Session,
+    input: Vec<u8>,
+    /// The length and the bytes so far of a value that is read outside the stream.
+    value: Option<(usize, Vec<u8>)>,
+    pub(crate) closed: bool,
+    /// How often it has called the session.
+    pub(crate) turns: usize,
+    /// How often it has waited for the check of a password.
+    pub(crate) waits: usize,
+    pub(crate) shared: Arc<Shared>,
+    clock_ms: Arc<AtomicU64>,
+}
+
+impl Client {
+    /// The only client of a new node.
+    pub(crate) fn new() -> Self {
+        Self::with(|_| {})
+    }
+
+    /// The only client of a new node with these settings.
+    pub(crate) fn with(change: impl FnOnce(&mut Settings)) -> Self {
+        let mut settings = Settings { threads: 1, ..Settings::default() };
+        change(&mut settings);
+        Self::of(settings, |_| {})
+    }
+
+    /// The only client of a new node with this user, who may do everything.
+    pub(crate) fn of_user(name: &str, password: &str) -> Self {
+        let users = Users::new([user(name, password)]);
+        Self::with(|settings| settings.users = Some(users))
+    }
+
+    /// The only client of a new node with these settings and this change.
+    pub(crate) fn of(settings: Settings, change: impl FnOnce(&mut Shared)) -> Self {
+        let config = StoreConfig {
+            memory: settings.memory_bytes,
+            item_bytes_max: settings.item_bytes_max,
+            seed: Layout::default().seed,
+            slot_bits: Layout::default().slot_bits,
+            node: 1,
+            evicts: true,
+        };
+        let store = Store::new(&config, Timestamp::from_unix_ms(START_S * 1000));
+        let view = SharedView::new(ClusterView::settled(&RING));
+        let clock_ms = Arc::new(AtomicU64::new(START_S * 1000));
+        let hand = Arc::clone(&clock_ms);
+        let ticks = move || Timestamp::from_unix_ms(hand.load(Ordering::Relaxed));
+        let mut shared = Shared::new(store, view, settings, Box::new(ticks));
+        change(&mut shared);
+        let shared = Arc::new(shared);
+        Self::beside(&shared, &clock_ms)
+    }
+
+    /// Another connection to the same node.
+    pub(crate) fn another(&self) -> Self {
+        Self::beside(&self.shared, &self.clock_ms)
+    }
+
+    fn beside(shared: &Arc<Shared>, clock_ms: &Arc<AtomicU64>) -> Self {
+        Self {
+            session: Session::new(shared, 0),
+            input: Vec::new(),
+            value: None,
+            closed: false,
+            turns: 0,
+            waits: 0,
+            shared: Arc::clone(shared),
+            clock_ms: Arc::clone(clock_ms),
+        }
+    }
+
+    /// Prepares a check of seconds that should take no time. This client needs no preparation: its
+    /// clock stands still.
+    #[allow(clippy::unused_self, reason = "where the clock is real it is used")]
+    pub(crate) fn begin_second(&self) {}
+
+    pub(crate) fn wait_s(&self, seconds: u64) {
+        self.clock_ms.fetch_add(seconds * 1000, Ordering::Relaxed);
+    }
+
+    /// Sends a request whose reply goes out in parts, and discards the first part.
+    pub(crate) fn begin_long_reply(&mut self, request: &str) {
+        self.input.extend_from_slice(request.as_bytes());
+        let progress = self.session.answer(&self.input, &mut Output::default());
+        assert_eq!((progress.used, progress.next), (0, Next::Write));
+    }
+
+    /// Sends bytes and returns all replies.
+    pub(crate) fn send(&mut self, bytes: &[u8]) -> Vec<u8> {
+        let mut answers = Vec::new();
+        if self.closed {
+            return answers;
+        }
+        self.input.extend_from_slice(bytes);
+        while self.value_is_whole(&mut answers) {
+            let mut out = Output::default();
+            self.turns += 1;
+            let progress = self.session.answer(&self.input, &mut out);
+            assert!(progress.used <= self.input.len(), "more is used than there is");
+            self.input.drain(..progress.used);
+            assert!(out.len() < OUTPUT_BYTES_HIGH + (2 << 20), "answers are bounded");
+            answers.extend(out.take());
+            match progress.next {
+                Next::Read => break,
+                Next::Write => {}
+                // A node alone waits for no other node, but for the check of a password.
+                Next::Wait => self.wait(),
+                // The exact capacity, as in a real connection: the memory of items is accounted by
+                // it.
+                Next::Body(len) => self.value = Some((len, Vec::with_capacity(len))),
+                Next::Close => {
+                    self.closed = true;
+                    break;
+                }
+            }
+        }
+        answers
+    }
+
+    /// Sends text and returns all replies as text.
+    pub(crate) fn ask(&mut self, text: &str) -> String {
+        let answer = self.send(text.as_bytes());
+        String::from_utf8(answer).unwrap()
+    }
+
+    /// Sends a request whose replies come in several turns, and returns those of the first.
+    pub(crate) fn begin(&mut self, request: &str) -> String {
+        let mut out = Output::default();
+        let progress = self.session.answer(request.as_bytes(), &mut out);
+        assert_eq!((progress.used, progress.next), (request.len(), Next::Write));
+        String::from_utf8(out.take()).unwrap()
+    }
+
+    /// Sends bytes in pieces of this size and returns all replies.
+    pub(crate) fn send_split(&mut self, bytes: &[u8], piece: usize) -> Vec<u8> {
+        bytes.chunks(piece).flat_map(|piece| self.send(piece)).collect()
+    }
+
+    /// Moves input into the value that is being read. Returns whether no such value is left.
+    fn value_is_whole(&mut self, answers: &mut Vec<u8>) -> bool {
+        let Some((len, mut value)) = self.value.take() else { return true };
+        let more = (len - value.len()).min(self.input.len());
+        value.extend(self.input.drain(..more));
+        if value.len() < len {
+            self.value = Some((len, value));
+            return false;
+        }
+        let mut out = Output::default();
+        let progress = self.session.body(value, &mut out);
+        assert_eq!(progress.used, 0, "the body is no input");
+        answers.extend(out.take());
+        self.closed = progress.next == Next::Close;
+        true
+    }
+
+    /// Waits until the session has something to say.
+    fn wait(&mut self) {
+        self.waits += 1;
+        let waker = Waker::from(Arc::new(Unparker(thread::current())));
+        while !self.session.has_pending_output(&waker) {
+            thread::park();
+        }
+    }
+
+    /// Returns the lines that a watcher waits for.
+    pub(crate) fn news(&mut self) -> String {
+        assert!(
+            self.session.has_pending_output(std::task::Waker::noop()),
+            "there is something to say"
+        );
+        self.ask("")
+    }
+}
+
+struct Unparker(Thread);
+
+impl Wake for Unparker {
+    fn wake(self: Arc<Self>) {
+        self.0.unpark();
+    }
+}
+
+/// A user who may do everything.
+pub(crate) fn user(name: &str, password: &str) -> User {
+    User {
+        name: name.as_bytes().into(),
+        password: Some(Password::Plain(password.as_bytes().into())),
+        rights: Rights::ALL,
+        rate_limit: None,
+    }
+}
+
+/// Sends each request and checks its reply.
+pub(crate) fn transcript(client: &mut Client, exchanges: &[(&str, &str)]) {
+    for (request, reply) in exchanges {
+        assert_eq!(client.ask(request), *reply, "{}", request.escape_debug());
+    }
+}

@@ -1,0 +1,14 @@
+//! Requests whose replies are the same on every path.
+//!
+//! They run twice: here against a session without a socket, and in `tests/process/forwarding` against
+//! a real cluster. So they may use nothing but the `client` of the module that includes them.
+
+use super::client;
+
+pub(super) mod binary;
+mod bodies;
+mod classic;
+mod golden;
+mod large;
+mod leases;
+mod meta;

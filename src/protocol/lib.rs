@@ -1,0 +1,8 @@
+//! What memcached clients say, and what it means.
+//!
+//! [`memcache`] parses requests and writes replies in the text, meta and binary protocols. [`item`]
+//! has the keys, expiry times and versions that all three share, and decides what an operation does
+//! to an item. Nothing here does I/O or reads a clock.
+
+pub mod item;
+pub mod memcache;

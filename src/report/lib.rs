@@ -1,0 +1,28 @@
+//! Reports of a node and its cluster for operators: the JSON of the admin port.
+//!
+//! Each node reports itself in a [`NodeAnswer`]. Any node collects those of all members, and makes
+//! one [`ClusterReport`] of them. The console, `status` and `top` only show it.
+
+mod cluster;
+mod diagnosis;
+mod key;
+mod latency;
+mod node;
+mod problem;
+mod reload;
+mod seen;
+mod summary;
+mod versioned;
+
+pub use cluster::{ClusterReport, MemberReport, RingReport, TransferReport};
+pub use diagnosis::CLOCK_OFF_MS;
+pub use key::{CopyReport, ItemReport, KeyReport, RingMap};
+pub use latency::{LATENCY_BOUNDS_US, latency_quantile};
+pub use node::{
+    ActivityLists, Event, EventLevel, Failures, HotKey, KeyPrefix, LargeKey, Latency, MemoryReport,
+    Misses, NodeAnswer, NodeReport, SlowRequest, Traffic,
+};
+pub use problem::{Health, Problem, Severity};
+pub use reload::ReloadReport;
+pub use seen::SeenEvents;
+pub use versioned::Versioned;

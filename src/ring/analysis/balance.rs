@@ -1,0 +1,104 @@
+//! Measures how evenly a ring loads its nodes. It counts all slots, so the result is exact and
+//! needs no sampled keys.
+//!
+//! Floating point is safe here, because these numbers do not influence the placement.
+
+use crate::share::{Shares, WHOLE, Zones};
+use crate::{Node, Ring};
+
+/// The fractions of all keys that a node should hold: 0.2 means a fifth of them.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct FairShare {
+    /// As primary: the node's part of the total weight.
+    pub primaries: f64,
+    /// As any owner: its part of the weight times the copies, as far as distinct nodes and distinct
+    /// zones allow.
+    pub copies: f64,
+}
+
+/// The fair share of each node, in the order of `nodes`. It holds for any placement algorithm, not
+/// only for this ring.
+#[must_use]
+pub fn fair_shares(nodes: &[Node], copies: u8) -> Vec<FairShare> {
+    let shares = Shares::new(&Zones::new(nodes), nodes, copies);
+    let part = |share: u64| share as f64 / WHOLE as f64;
+    let both = shares.primary.into_iter().zip(shares.copies);
+    both.map(|(primary, copies)| FairShare { primaries: part(primary), copies: part(copies) })
+        .collect()
+}
+
+/// The slots that a node holds, and the slots it should hold.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct Load {
+    /// Slots of which the node is the primary.
+    pub primaries: u32,
+    /// Slots that the node owns, as primary or replica.
+    pub copies: u32,
+    /// Slots of which the node should be the primary.
+    pub primaries_fair: f64,
+    /// Slots that the node should own.
+    pub copies_fair: f64,
+}
+
+impl Load {
+    /// Primary slots held, divided by the fair number.
+    #[must_use]
+    pub fn primaries_ratio(&self) -> f64 {
+        f64::from(self.primaries) / self.primaries_fair
+    }
+
+    /// Owned slots held, divided by the fair number.
+    #[must_use]
+    pub fn copies_ratio(&self) -> f64 {
+        f64::from(self.copies) / self.copies_fair
+    }
+}
+
+/// Statistics over the nodes' ratios of held to fair load.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct Balance {
+    /// The ratio of the emptiest node.
+    pub min: f64,
+    /// The ratio of the fullest node: with equal weights, maximum over mean.
+    pub max: f64,
+    /// Standard deviation of the ratios.
+    pub stddev: f64,
+}
+
+impl Balance {
+    /// Summarizes ratios of held to fair load, whose mean is near 1 by definition.
+    #[must_use]
+    pub fn of(ratios: impl Iterator<Item = f64> + Clone) -> Self {
+        let count = ratios.clone().count() as f64;
+        let mean = ratios.clone().sum::<f64>() / count;
+        let variance = ratios.clone().map(|ratio| (ratio - mean).powi(2)).sum::<f64>() / count;
+        Self {
+            min: ratios.clone().fold(f64::INFINITY, f64::min),
+            max: ratios.fold(0.0, f64::max),
+            stddev: variance.sqrt(),
+        }
+    }
+}
+
+impl Ring {
+    /// The load of each node, in the order of [`Ring::nodes`].
+    #[must_use]
+    pub fn loads(&self) -> Vec<Load> {
+        let slots = f64::from(self.layout.slots());
+        let mut loads: Vec<Load> = fair_shares(&self.nodes, self.copies)
+            .into_iter()
+            .map(|fair| Load {
+                primaries_fair: fair.primaries * slots,
+                copies_fair: fair.copies * slots,
+                ..Load::default()
+            })
+            .collect();
+        for owners in self.slots() {
+            loads[owners.primary() as usize].primaries += 1;
+            for owner in owners {
+                loads[owner as usize].copies += 1;
+            }
+        }
+        loads
+    }
+}

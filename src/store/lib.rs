@@ -1,0 +1,573 @@
+//! This node's storage: items in segments, their index, eviction, expiry and slot digests. It knows
+//! nothing of protocols, other nodes or slot owners.
+//!
+//! A read takes two locks, both shared with other readers: the lock of the index shard, under which
+//! the item cannot move, and the lock of the segment. A write first takes the lock of the key's
+//! stripe, so only one thread at a time changes a key. No lock is held across a blocking call.
+
+mod arena;
+mod compose;
+mod config;
+mod crawl;
+mod digest;
+mod evictions;
+mod excess;
+mod figures;
+mod found;
+mod ghost;
+mod index;
+mod large_values;
+mod largest;
+mod list;
+mod memory;
+mod merge;
+mod misses;
+mod overwrite;
+mod pool;
+mod purge;
+mod queue;
+mod recent_reads;
+mod reclaim;
+mod record;
+mod shared;
+mod state;
+mod stripe;
+#[cfg(test)]
+mod tests;
+mod walk;
+
+pub use config::StoreConfig;
+pub use evictions::Evicted;
+pub use figures::{Crawled, MissCounts, StoreStats};
+pub use found::StoredItem;
+pub use large_values::SharedValue;
+pub use merge::{MergeOutcome, TOMBSTONE_S};
+pub use purge::Purged;
+pub use recent_reads::RECENT_READS_MAX;
+pub use record::INLINE_VALUE_BYTES_MAX;
+pub use state::{Store, WalkPosition, lock_wait};
+pub use walk::FullWalk;
+
+use arena::Place;
+use record::{KeyRoom, Record};
+use ringcached_protocol::item::{
+    FLUSH_AHEAD_MS, HashedKey, Key, Op, Outcome, ReplicatedItem, Timestamp, Version,
+};
+use ringcached_ring::KeyHash;
+use shared::StoreShared;
+use state::{StripeLock, lock};
+use std::mem;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicU64, Ordering};
+use stripe::{StoreRequest, Stripe};
+
+/// Minimum bytes of a store. A smaller one has too few segments for eviction to choose from.
+const STORE_BYTES_MIN: u64 = 4 << 20;
+
+/// Minimum bytes of one stripe of the store: thirty segments, of which one or two hold new items on
+/// probation.
+const STRIPE_BYTES_MIN: u64 = 8 << 20;
+
+/// Maximum stripes of a store. With 64 stripes and eight threads that write at once, two threads
+/// collide in every third write.
+const STRIPES_MAX: u32 = 64;
+
+/// Whether a read keeps its item in memory for longer, and appears in the statistics.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReadMode {
+    /// A client's read.
+    Counted,
+    /// A look at an item that leaves no trace.
+    Uncounted,
+}
+
+/// The result of a lookup.
+enum Lookup<R> {
+    Found(R),
+    Missing,
+    /// The item has expired or was flushed, and should be removed.
+    Expired,
+}
+
+/// Keys that are prefetched together. A processor can have fewer loads than this in flight.
+pub const PREFETCH_MAX: usize = 32;
+
+impl Store {
+    /// Creates an empty store.
+    #[must_use]
+    pub fn new(config: &StoreConfig, now: Timestamp) -> Self {
+        let memory = config.memory.max(STORE_BYTES_MIN);
+        let stripes = stripes_for(memory, config.item_bytes_max);
+        let shared = StoreShared::new(memory, stripes, config.slot_bits, config.seed, now);
+        let store = Self {
+            stripes: (0..stripes)
+                .map(|number| StripeLock(Mutex::new(Stripe::new(number, config))))
+                .collect(),
+            shared,
+            item_bytes_max: config.item_bytes_max,
+            flush_at_ms: AtomicU64::new(0),
+            crawler: Mutex::default(),
+        };
+        store.limit_memory(memory);
+        store
+    }
+
+    /// Reads an item and counts the read for eviction. `visit` runs while the item is locked: it
+    /// should copy what it needs, and must not block.
+    #[inline]
+    pub fn get<R>(
+        &self,
+        key: HashedKey<'_>,
+        now: Timestamp,
+        visit: impl FnOnce(&StoredItem<'_>) -> R,
+    ) -> Option<R> {
+        self.read(key, now, ReadMode::Counted, visit)
+    }
+
+    /// Reads an item as [`Store::get`] does, without counting the read.
+    #[inline]
+    pub fn peek<R>(
+        &self,
+        key: HashedKey<'_>,
+        now: Timestamp,
+        visit: impl FnOnce(&StoredItem<'_>) -> R,
+    ) -> Option<R> {
+        self.read(key, now, ReadMode::Uncounted, visit)
+    }
+
+    /// Reads an item as [`Store::get`] or [`Store::peek`] does.
+    #[inline]
+    pub fn read<R>(
+        &self,
+        key: HashedKey<'_>,
+        now: Timestamp,
+        mode: ReadMode,
+        visit: impl FnOnce(&StoredItem<'_>) -> R,
+    ) -> Option<R> {
+        self.flush_if_due(now);
+        let visit = |found: &StoredItem<'_>| {
+            let result = visit(found);
+            if mode == ReadMode::Counted {
+                self.shared.note_read(found.record, key.hash, now);
+            }
+            result
+        };
+        match self.lookup(key, now, visit) {
+            Lookup::Found(result) => return Some(result),
+            Lookup::Missing => {}
+            Lookup::Expired => self.clear_expired(key, now),
+        }
+        if mode == ReadMode::Counted {
+            self.shared.note_miss(key.hash, now);
+        }
+        None
+    }
+
+    /// Removes an item that a read has found expired.
+    #[cold]
+    fn clear_expired(&self, key: HashedKey<'_>, now: Timestamp) {
+        let request = StoreRequest { key, now, large_value: None };
+        self.stripe(key.hash).clear_expired(&self.shared, request);
+    }
+
+    /// Shows the item or tombstone with this hash, if there is one, whatever its key.
+    pub fn find(
+        &self,
+        hash: KeyHash,
+        now: Timestamp,
+        visit: impl FnOnce(Key<'_>, &StoredItem<'_>),
+    ) {
+        let Some(guard) = self.shared.index.hold(hash) else { return };
+        let Some(segment) = self.shared.arena.segment(guard.place().segment) else { return };
+        let record = Record::at(&segment, guard.place().word);
+        if self.shared.hash(record) == hash && !self.shared.is_expired(record, now) {
+            visit(record.key(&mut KeyRoom::new()), &self.shared.stored_item(record));
+        }
+    }
+
+    #[inline]
+    fn lookup<R>(
+        &self,
+        key: HashedKey<'_>,
+        now: Timestamp,
+        visit: impl FnOnce(&StoredItem<'_>) -> R,
+    ) -> Lookup<R> {
+        let Some(guard) = self.shared.index.hold(key.hash) else { return Lookup::Missing };
+        let place = guard.place();
+        let Some(segment) = self.shared.arena.segment(place.segment) else {
+            return Lookup::Missing;
+        };
+        let record = Record::at(&segment, place.word);
+        if !record.has_key(key.key) {
+            return Lookup::Missing;
+        }
+        if self.shared.is_expired(record, now) {
+            return Lookup::Expired;
+        }
+        if record.is_tombstone() {
+            return Lookup::Missing;
+        }
+        Lookup::Found(visit(&self.shared.stored_item(record)))
+    }
+
+    /// Loads the memory that requests for these keys will need into the processor's cache.
+    ///
+    /// Each request waits for memory three times in a row. Here many keys wait at once, and a
+    /// hundred reads after this call take less than half the time. A single key gains nothing.
+    pub fn prefetch(&self, hashes: &[KeyHash]) {
+        const NOWHERE: Place = Place { segment: u32::MAX, word: 0 };
+        let mut places = [NOWHERE; PREFETCH_MAX];
+        for hashes in hashes.chunks(PREFETCH_MAX).filter(|hashes| hashes.len() > 1) {
+            for hash in hashes {
+                self.shared.index.prefetch(*hash);
+            }
+            for (place, hash) in places.iter_mut().zip(hashes) {
+                *place = self.shared.index.place(*hash).unwrap_or(NOWHERE);
+            }
+            for place in &places[..hashes.len()] {
+                self.shared.arena.prefetch(*place);
+            }
+        }
+    }
+
+    /// Executes `op` on a key. `visit` gets the outcome, and the resulting item if there is one,
+    /// while the item is locked.
+    pub fn apply<R>(
+        &self,
+        key: HashedKey<'_>,
+        now: Timestamp,
+        op: &Op<'_>,
+        visit: impl FnOnce(Outcome, Option<&StoredItem<'_>>) -> R,
+    ) -> R {
+        self.apply_with_large_value(key, now, op, None, visit)
+    }
+
+    /// Executes `op` on a key as [`Store::apply`] does, and avoids the copy of a large value: if
+    /// `large_value` is exactly the value that `op` writes, the store keeps a reference to it.
+    pub fn apply_with_large_value<R>(
+        &self,
+        key: HashedKey<'_>,
+        now: Timestamp,
+        op: &Op<'_>,
+        large_value: Option<&SharedValue>,
+        visit: impl FnOnce(Outcome, Option<&StoredItem<'_>>) -> R,
+    ) -> R {
+        self.flush_if_due(now);
+        let request = StoreRequest { key, now, large_value };
+        self.write(request, |stripe| stripe.apply(&self.shared, request, op, visit))
+    }
+
+    /// A buffer of exactly `bytes` bytes for a large value that is being received. Its contents are
+    /// arbitrary. Pass the buffer to [`Store::share`] to store it, or to [`Store::recycle_buffer`]
+    /// to reuse its memory.
+    #[must_use]
+    pub fn value_buffer(&self, bytes: usize) -> Vec<u8> {
+        self.shared.pool.take(bytes)
+    }
+
+    /// Wraps a large value so that [`Store::apply_with_large_value`] can keep it without a copy.
+    #[must_use]
+    pub fn share(&self, bytes: Vec<u8>) -> SharedValue {
+        SharedValue::new(bytes, &self.shared.pool)
+    }
+
+    /// Returns the buffer of a large value that was not stored, so that its memory can be reused.
+    pub fn recycle_buffer(&self, bytes: Vec<u8>) {
+        self.shared.pool.put_back(bytes);
+    }
+
+    /// Merges an item or a delete from another node, unless the local version is newer.
+    pub fn merge(
+        &self,
+        key: HashedKey<'_>,
+        now: Timestamp,
+        copied: &ReplicatedItem<'_>,
+    ) -> MergeOutcome {
+        self.flush_if_due(now);
+        let request = StoreRequest { key, now, large_value: None };
+        self.write(request, |stripe| stripe.merge(&self.shared, request, copied, true))
+    }
+
+    /// Merges an item or a delete from a node that was down. That node may have missed changes of
+    /// expiry, which have no version of their own: for equal versions the local expiry stays.
+    pub fn merge_keeping_expiry(
+        &self,
+        key: HashedKey<'_>,
+        now: Timestamp,
+        copied: &ReplicatedItem<'_>,
+    ) -> MergeOutcome {
+        self.flush_if_due(now);
+        let request = StoreRequest { key, now, large_value: None };
+        self.write(request, |stripe| stripe.merge(&self.shared, request, copied, false))
+    }
+
+    /// Runs `write` under the lock of the key's stripe. Afterwards other stripes evict what this
+    /// one took beyond the limit.
+    #[inline]
+    fn write<R>(&self, request: StoreRequest<'_>, write: impl FnOnce(&mut Stripe) -> R) -> R {
+        self.shared.digests.prefetch(request.key.hash);
+        let mut stripe = self.stripe(request.key.hash);
+        let result = write(&mut stripe);
+        let number = stripe.number;
+        let over_limit_bytes = mem::take(&mut stripe.over_limit_bytes);
+        drop(stripe);
+        if over_limit_bytes > 0 {
+            self.evict_from_others(number, over_limit_bytes, request.now);
+        }
+        result
+    }
+
+    /// Evicts items of the largest other stripes, to free the bytes that `stripe` took although
+    /// memory was full.
+    #[cold]
+    fn evict_from_others(&self, stripe: u32, mut over_limit_bytes: usize, now: Timestamp) {
+        for _ in 1..self.stripes.len() {
+            let Some(largest) = self.shared.memory.largest_other(stripe) else { return };
+            let freed =
+                lock(&self.stripes[largest]).evict_for_others(&self.shared, over_limit_bytes, now);
+            over_limit_bytes = over_limit_bytes.saturating_sub(freed);
+            if over_limit_bytes == 0 || !self.shared.memory.is_over(0) {
+                return;
+            }
+        }
+    }
+
+    /// The version of a key's item or tombstone, or the flush floor if that is greater.
+    pub fn version(&self, key: HashedKey<'_>, now: Timestamp) -> Version {
+        // A due flush locks every stripe, so it has to run before this one is locked.
+        self.flush_if_due(now);
+        let _held = self.stripe(key.hash);
+        self.shared.version_of(key).0.max(self.shared.floor())
+    }
+
+    /// Number of slots that have a digest.
+    #[must_use]
+    pub fn slots(&self) -> u32 {
+        self.shared.digests.slots()
+    }
+
+    /// From now on each delete leaves a tombstone, which also deletes the copies on nodes that
+    /// missed it.
+    pub fn keep_tombstones(&self) {
+        self.shared.keep_tombstones();
+    }
+
+    /// Takes the hashes of items that were read since the last call, for the other owners: see
+    /// [`Store::mark_recently_read`]. Reads are recorded only while at least half of the memory is
+    /// in use.
+    #[must_use]
+    pub fn take_recent_reads(&self) -> Vec<KeyHash> {
+        let memory = &self.shared.memory;
+        self.shared.recent_reads.take(memory.taken() >= memory.limit() / 2)
+    }
+
+    /// Counts reads that another owner has served. Without them this node would evict its copies of
+    /// items that are read there.
+    pub fn mark_recently_read(&self, hashes: &[KeyHash], now: Timestamp) {
+        let second = self.shared.second(now);
+        for hashes in hashes.chunks(PREFETCH_MAX) {
+            self.prefetch(hashes);
+            for &hash in hashes {
+                let Some(guard) = self.shared.index.hold(hash) else { continue };
+                let Some(segment) = self.shared.arena.segment(guard.place().segment) else {
+                    continue;
+                };
+                // The key is not compared: a rare hash collision only affects eviction.
+                Record::at(&segment, guard.place().word).note_read(second);
+            }
+        }
+    }
+
+    /// The hybrid logical clock, from which writes get their versions. It never falls behind that
+    /// of any other node, even if this node's clock is wrong. Only this time can tell the age of a
+    /// version.
+    #[inline]
+    #[must_use]
+    pub fn version_time(&self, now: Timestamp) -> Timestamp {
+        self.shared.version_time(now)
+    }
+
+    /// The greatest version that this node has assigned or seen.
+    #[must_use]
+    pub fn last_version(&self) -> Version {
+        let last = self.stripes.iter().map(|stripe| lock(stripe).clock.last()).max();
+        last.unwrap_or(Version::ZERO)
+    }
+
+    /// Sets whether a node is down that may return with its items. In the meantime even a delete
+    /// that finds no item leaves a tombstone.
+    pub fn set_peers_down(&self, down: bool) {
+        self.shared.set_peers_down(down);
+    }
+
+    /// Learns the time that another node uses for its versions. From now on this node's time is
+    /// less than two milliseconds behind it.
+    pub fn observe_time(&self, time: Timestamp, now: Timestamp) {
+        self.shared.observe_peer_time(time, now);
+    }
+
+    /// Flushes all items written up to `at`, at that time. A later call replaces a flush that is
+    /// still scheduled.
+    ///
+    /// Returns the greatest flushed version if the flush runs at once.
+    pub fn flush(&self, at: Timestamp, now: Timestamp) -> Option<Version> {
+        if at > now {
+            self.flush_at_ms.store(at.unix_ms(), Ordering::Release);
+            return None;
+        }
+        self.flush_at_ms.store(0, Ordering::Release);
+        Some(self.flush_now(now))
+    }
+
+    /// The time of a scheduled flush, if there is one.
+    #[must_use]
+    pub fn scheduled_flush(&self) -> Option<Timestamp> {
+        Some(self.flush_at_ms.load(Ordering::Acquire))
+            .filter(|&at| at != 0)
+            .map(Timestamp::from_unix_ms)
+    }
+
+    /// The greatest flushed version. It includes flushes by other nodes.
+    pub fn flush_floor(&self, now: Timestamp) -> Version {
+        self.flush_if_due(now);
+        self.shared.floor()
+    }
+
+    #[inline]
+    fn flush_if_due(&self, now: Timestamp) {
+        let at = self.flush_at_ms.load(Ordering::Relaxed);
+        if at != 0 && at <= now.unix_ms() {
+            self.flush_due(at, now);
+        }
+    }
+
+    #[cold]
+    fn flush_due(&self, at: u64, now: Timestamp) {
+        let exchanged =
+            self.flush_at_ms.compare_exchange(at, 0, Ordering::AcqRel, Ordering::Relaxed);
+        if exchanged.is_ok() {
+            self.flush_now(now);
+        }
+    }
+
+    /// Flushes now. Every stripe's clock passes the floor before the floor is raised, so writes
+    /// after this call get greater versions.
+    fn flush_now(&self, now: Timestamp) -> Version {
+        let end_of = |unix_ms| Version::end_of(Timestamp::from_unix_ms(unix_ms));
+        let last = self.last_version();
+        let time = self.version_time(now);
+        let mut floor = Version::end_of(time).max(last);
+        if self.shared.keeps_tombstones() {
+            // Another node's clock may be ahead by an unknown time, so the floor is ahead too.
+            // Versions after a flush follow the floor, and are therefore ahead of the clocks. The
+            // cap keeps a client that flushes repeatedly from driving them further and further.
+            let ahead = time.unix_ms() + FLUSH_AHEAD_MS;
+            let since = (last.unix_ms() + 1).min(ahead + FLUSH_AHEAD_MS);
+            floor = floor.max(end_of(ahead.max(since)));
+        }
+        self.raise_floor(floor);
+        floor
+    }
+
+    /// Flushes all items with this version or an older one, including those that other nodes send
+    /// later.
+    pub fn raise_floor(&self, floor: Version) {
+        if floor <= self.shared.floor() {
+            return;
+        }
+        for stripe in &self.stripes {
+            lock(stripe).clock.observe(floor);
+        }
+        self.shared.raise_floor(floor);
+    }
+
+    /// Returns the items evicted since the last call, or the last of them if there were many.
+    /// `keep_recording` sets whether further evictions are recorded for the next call.
+    pub fn take_evicted(&self, keep_recording: bool) -> impl Iterator<Item = Evicted> + use<> {
+        self.shared.evictions.set_recording(keep_recording);
+        self.shared.evictions.take().into_iter()
+    }
+
+    /// Statistics of the store.
+    #[must_use]
+    pub fn stats(&self) -> StoreStats {
+        let memory = &self.shared.memory;
+        let misses = &self.shared.misses;
+        let mut figures = StoreStats {
+            memory_limit: memory.limit() as u64,
+            misses: misses.stats(),
+            ..StoreStats::default()
+        };
+        figures.index_bytes = self.shared.weigh_index() as u64;
+        figures.memory = figures.index_bytes + (self.shared.pool.bytes() + misses.bytes()) as u64;
+        for stripe in &self.stripes {
+            let stripe = lock(stripe);
+            let counts = &stripe.counts;
+            figures.items += stripe.items as u64;
+            figures.total_items += counts.total;
+            figures.bytes += stripe.item_memory() as u64;
+            figures.memory += stripe.memory() as u64;
+            figures.segments += stripe.owned() as u64;
+            figures.evicted += counts.evicted;
+            figures.evicted_unfetched += counts.evicted_unfetched;
+            figures.expired += counts.expired;
+            figures.expired_unfetched += counts.expired_unfetched;
+            figures.looked_at += counts.checked;
+            figures.crawled += counts.crawled;
+            figures.reads_expired += counts.reads_expired;
+            figures.reads_flushed += counts.reads_flushed;
+        }
+        figures
+    }
+
+    /// Learns that all nodes with a copy of these slots have failed. For ten minutes, a miss in one
+    /// of them counts as [`MissCounts::lost`] unless another reason is known.
+    pub fn note_lost_slots(&self, slots: impl Iterator<Item = u32>, now: Timestamp) {
+        self.shared.misses.note_lost_slots(slots, self.slots(), now);
+    }
+
+    /// Returns whether an item was evicted or refused for lack of room since the last call.
+    pub fn take_memory_shortage(&self) -> bool {
+        self.shared.take_memory_shortage()
+    }
+
+    /// The digest of a slot. It is equal on two nodes that have equal items in the slot.
+    #[must_use]
+    pub fn digest(&self, slot: usize) -> Option<u64> {
+        self.shared.digests.of_slot(slot)
+    }
+
+    /// Bytes of the largest item that is accepted.
+    #[must_use]
+    pub fn item_bytes_max(&self) -> usize {
+        self.item_bytes_max
+    }
+
+    /// The size of an item, to compare with [`Store::item_bytes_max`].
+    #[must_use]
+    pub fn item_bytes(key: Key<'_>, value_len: usize) -> usize {
+        stripe::item_bytes(key.bytes().len(), value_len)
+    }
+
+    /// The lowest limit to pass to [`Store::limit_memory`]: the largest item must still fit beside
+    /// a few segments of each stripe. The number of stripes follows from the limit at the start.
+    #[must_use]
+    pub fn memory_min(&self) -> u64 {
+        (self.item_bytes_max + reclaim::SEGMENTS_BYTES_MIN * self.stripes.len()) as u64
+    }
+
+    /// Changes the limit of the store's memory. Later writes and the crawler evict the excess step
+    /// by step.
+    pub fn limit_memory(&self, bytes: u64) {
+        self.shared.pool.limit(bytes);
+        self.shared.memory.set_limit(bytes);
+    }
+}
+
+/// The number of stripes. Each needs enough memory to choose well what to evict, and to take the
+/// largest item.
+fn stripes_for(memory: u64, item_bytes_max: usize) -> u32 {
+    let least = STRIPE_BYTES_MIN.max(4 * item_bytes_max as u64);
+    let stripes = (memory / least).clamp(1, u64::from(STRIPES_MAX));
+    1 << stripes.ilog2()
+}

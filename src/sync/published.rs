@@ -1,0 +1,192 @@
+//! A view that many threads read and that is replaced as a whole, such as that of the cluster.
+
+use crate::Locked;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+
+/// The place where the current view is published.
+///
+/// Publishing a view takes the lock. So does a new reader, and each worker once after every change.
+/// Lookups take no lock.
+#[derive(Debug)]
+pub struct Published<V>(Arc<Latest<V>>);
+
+#[derive(Debug)]
+struct Latest<V> {
+    /// Raised after `current` is replaced: a reader that sees the new number finds that view or a
+    /// newer one.
+    number: AtomicU64,
+    current: Mutex<Arc<V>>,
+}
+
+impl<V> Published<V> {
+    /// Publishes the first view.
+    #[must_use]
+    pub fn new(view: V) -> Self {
+        let current = Mutex::new(Arc::new(view));
+        Self(Arc::new(Latest { number: AtomicU64::new(0), current }))
+    }
+
+    /// Replaces the view. Readers see the new view at their next call. The old view is freed when
+    /// the last reader has moved on.
+    pub fn publish(&self, view: V) {
+        let view = Arc::new(view);
+        let mut current = self.0.current.locked();
+        let old = std::mem::replace(&mut *current, view);
+        self.0.number.fetch_add(1, Ordering::Release);
+        drop(current);
+        // The old view is freed outside the lock.
+        drop(old);
+    }
+
+    /// Creates a reader for one worker.
+    #[must_use]
+    pub fn reader(&self) -> Subscriber<V> {
+        let number = self.0.number.load(Ordering::Acquire);
+        let view = self.0.current();
+        let published = Arc::clone(&self.0);
+        Subscriber { view, number, is_held: false, published }
+    }
+}
+
+impl<V> Clone for Published<V> {
+    fn clone(&self) -> Self {
+        Self(Arc::clone(&self.0))
+    }
+}
+
+impl<V> Latest<V> {
+    fn current(&self) -> Arc<V> {
+        Arc::clone(&self.current.locked())
+    }
+}
+
+/// The access of one worker to the current view. It caches the last view, so a lookup costs one
+/// atomic load and a comparison. It takes no lock, and workers do not contend for a reference
+/// count.
+#[derive(Debug)]
+pub struct Subscriber<V> {
+    view: Arc<V>,
+    number: u64,
+    is_held: bool,
+    published: Arc<Latest<V>>,
+}
+
+impl<V> Subscriber<V> {
+    /// The current view, or the pinned view if there is one.
+    #[inline]
+    pub fn view(&mut self) -> &V {
+        if !self.is_held {
+            self.refresh_if_changed();
+        }
+        &self.view
+    }
+
+    /// The view that [`Subscriber::view`] returned last, unless a newer one is published.
+    #[inline]
+    #[must_use]
+    pub fn view_if_current(&self) -> Option<&V> {
+        let number = self.published.number.load(Ordering::Acquire);
+        (number == self.number).then_some(&*self.view)
+    }
+
+    /// Pins the current view: later calls keep returning it.
+    #[inline]
+    pub fn pin(&mut self) {
+        self.refresh_if_changed();
+        self.is_held = true;
+    }
+
+    /// Whether a view is pinned.
+    #[inline]
+    #[must_use]
+    pub fn is_pinned(&self) -> bool {
+        self.is_held
+    }
+
+    /// Unpins the view: later calls see the current one.
+    #[inline]
+    pub fn unpin(&mut self) {
+        self.is_held = false;
+    }
+
+    #[inline]
+    fn refresh_if_changed(&mut self) {
+        let number = self.published.number.load(Ordering::Acquire);
+        if number != self.number {
+            self.replace_view(number);
+        }
+    }
+
+    #[cold]
+    fn replace_view(&mut self, number: u64) {
+        self.view = self.published.current();
+        self.number = number;
+    }
+}
+
+impl<V> Clone for Subscriber<V> {
+    fn clone(&self) -> Self {
+        Self { view: Arc::clone(&self.view), published: Arc::clone(&self.published), ..*self }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn readers_see_what_was_published() {
+        let shared = Published::new(1);
+        let mut early = shared.reader();
+        let mut other = shared.reader();
+        assert_eq!(*early.view(), 1);
+        shared.publish(3);
+        assert_eq!(*early.view(), 3);
+        assert_eq!(*other.view(), 3);
+        assert_eq!(*shared.reader().view(), 3);
+    }
+
+    #[test]
+    fn a_held_view_stays() {
+        let shared = Published::new(1);
+        let mut reader = shared.reader();
+        shared.publish(2);
+        reader.pin();
+        shared.publish(3);
+        assert_eq!(*reader.view(), 2);
+        reader.unpin();
+        assert_eq!(*reader.view(), 3);
+    }
+
+    #[test]
+    fn old_views_are_freed() {
+        let shared = Published::new(1);
+        let mut reader = shared.reader();
+        let old = Arc::downgrade(&reader.view);
+        shared.publish(2);
+        assert!(old.upgrade().is_some(), "the reader still holds it");
+        reader.view();
+        assert!(old.upgrade().is_none(), "the reader dropped it at its next call");
+    }
+
+    #[test]
+    fn views_never_go_back() {
+        let shared = Published::new(1);
+        let watch = |mut reader: Subscriber<u32>| {
+            move || {
+                let mut last = 0;
+                while last < 20 {
+                    let number = *reader.view();
+                    assert!(number >= last, "{number} after {last}");
+                    last = number;
+                }
+            }
+        };
+        let watchers = [(); 2].map(|()| std::thread::spawn(watch(shared.reader())));
+        (2..=20).for_each(|number| shared.publish(number));
+        for watcher in watchers {
+            watcher.join().unwrap();
+        }
+    }
+}

@@ -1,0 +1,108 @@
+//! The exit codes of commands, and the errors that lead to them.
+
+use std::fmt::{self, Display};
+use std::process::ExitCode;
+
+/// The exit codes that all commands share, for the end of the help.
+pub const EXIT_CODES: &str = "\
+Exit codes: 0 done, 1 failed or a check is not met, 2 the command line or a file is wrong, \
+3 cannot connect, 4 timed out waiting.";
+
+/// The exit code of a command. Scripts rely on the numbers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Exit {
+    /// The command succeeded.
+    Ok = 0,
+    /// The command failed, or a check is not met.
+    Failed = 1,
+    /// An option, a file or a name is wrong.
+    Usage = 2,
+    /// Nothing answers at the address.
+    CannotConnect = 3,
+    /// The expected result did not arrive in time.
+    TimedOut = 4,
+    /// Keys move to new owners.
+    Rebalancing = 5,
+    /// Something is broken, but clients are served.
+    Degraded = 6,
+    /// Some requests fail, or miss keys that were written.
+    Critical = 7,
+}
+
+impl From<Exit> for ExitCode {
+    fn from(exit: Exit) -> Self {
+        Self::from(exit as u8)
+    }
+}
+
+/// Why a command failed, in a sentence for its user.
+#[derive(Debug)]
+pub struct CliError {
+    exit: Exit,
+    message: String,
+}
+
+impl CliError {
+    fn new(exit: Exit, message: impl Display) -> Self {
+        Self { exit, message: message.to_string() }
+    }
+
+    /// An option, a file or a name is wrong. The message has advice.
+    pub fn usage(message: impl Display) -> Self {
+        Self::new(Exit::Usage, message)
+    }
+
+    /// The command could not do its work.
+    pub fn failed(message: impl Display) -> Self {
+        Self::new(Exit::Failed, message)
+    }
+
+    /// Nothing answers at an address.
+    pub fn cannot_connect(message: impl Display) -> Self {
+        Self::new(Exit::CannotConnect, message)
+    }
+
+    /// The expected result did not arrive in time.
+    pub fn timed_out(message: impl Display) -> Self {
+        Self::new(Exit::TimedOut, message)
+    }
+
+    /// The exit code that goes with the error.
+    #[must_use]
+    pub fn exit(&self) -> Exit {
+        self.exit
+    }
+
+    /// Prints the error, and returns the exit code that goes with it.
+    #[must_use]
+    pub fn report(&self) -> Exit {
+        crate::output::note(format_args!("error: {self}"));
+        self.exit
+    }
+
+    /// This error with another message.
+    pub fn reworded(&self, message: impl Display) -> Self {
+        Self::new(self.exit, message)
+    }
+
+    /// The message for a log or a status, without the lines that it quotes from a file.
+    pub fn one_line(&self) -> String {
+        let is_quote = |line: &str| {
+            line.trim_start_matches(|first: char| first == ' ' || first.is_ascii_digit())
+                .starts_with('|')
+        };
+        let lines = self.message.lines().filter(|line| !is_quote(line));
+        lines.collect::<Vec<_>>().join(": ")
+    }
+
+    /// The result could not be written.
+    pub fn output(error: impl Display) -> Self {
+        Self::failed(format_args!("cannot write the output: {error}"))
+    }
+}
+
+impl Display for CliError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.message)
+    }
+}

@@ -1,0 +1,13 @@
+//! What `ringcached` and `ringcached-bench` have in common, so that they look and behave alike:
+//! tables and JSON, numbers with units, progress, `--check`, and exit codes.
+
+pub mod check;
+mod error;
+mod histogram;
+pub mod numbers;
+pub mod output;
+pub mod progress;
+pub mod units;
+
+pub use error::{CliError, EXIT_CODES, Exit};
+pub use histogram::histogram;

@@ -1,0 +1,219 @@
+//! Refuses the second of two processes with one node id.
+//!
+//! A newcomer may use the id of a live node at another address. Either that node has restarted
+//! there, or two processes were given one id by mistake. So the old address is told of the newcomer
+//! first. If a process still runs there, it tells the newcomer that the id is in use. If no answer
+//! comes, a later attempt of the newcomer succeeds. If the earlier process had only stalled, the
+//! other members tell it to stop when it goes on.
+
+use super::agent::Agent;
+use ringcached_cluster::NodeState;
+use ringcached_wire::gossip::{GossipMessage, Identity, SwimState};
+use std::net::SocketAddr;
+
+/// Another process serves with this node's id.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct IdInUse {
+    /// Its gossip address.
+    pub by: SocketAddr,
+    /// Whether it started later, and took over because this node was down.
+    pub has_replaced_this: bool,
+}
+
+/// Newcomers that may wait for the node with their id. Beyond this limit they join unchecked.
+const ID_CLAIMS_MAX: usize = 256;
+
+impl Agent {
+    /// Handles the introduction of another process with this node's id. Of the two, the one that is
+    /// still joining or that started later is told to stop.
+    pub(super) fn report_duplicate_id(&mut self, other: Identity) {
+        let me = *self.swim.identity();
+        if other.address == me.address {
+            return;
+        }
+        let is_joining = self.is_joining();
+        if is_joining && (other.generation, other.address) < (me.generation, me.address) {
+            return;
+        }
+        self.effects.send(other.address, &GossipMessage::IdInUse { by: me, of: other });
+    }
+
+    /// Handles the message that another process uses this node's id. That process may say so
+    /// itself, but only another member can know that it has replaced this one.
+    pub(super) fn handle_duplicate_id(&mut self, by: Identity, of: &Identity, from: SocketAddr) {
+        let me = *self.swim.identity();
+        if *of == me && by.node() == me.node() && by.address != me.address && self.takes_part() {
+            let mut members = self.swim.iter_membership_state();
+            let is_from_member = members.any(|member| member.id().address == from);
+            let has_replaced_this = is_from_member && by.generation > me.generation;
+            self.id_in_use = Some(IdInUse { by: by.address, has_replaced_this });
+        }
+    }
+
+    /// Another process with this node's id, after that process has reported itself.
+    pub fn poll_id_in_use(&mut self) -> Option<IdInUse> {
+        self.id_in_use.take()
+    }
+
+    /// Whether a newcomer has to wait, because a node with its id may be alive at another address.
+    /// That node is told of the newcomer.
+    pub(super) fn must_wait_for_holder(&mut self, newcomer: Identity, incarnation: u16) -> bool {
+        let known = self.find_member(newcomer.node());
+        let holder = known.filter(|known| {
+            known.state != SwimState::Down && known.identity.address != newcomer.address
+        });
+        let Some(holder) = holder else {
+            self.id_claims.remove(&newcomer.node());
+            return false;
+        };
+        let now = self.effects.now;
+        if self.id_claims.len() >= ID_CLAIMS_MAX {
+            self.id_claims.clear();
+            return false;
+        }
+        let claim = self.id_claims.entry(newcomer.node()).or_insert((newcomer, now));
+        if claim.0 != newcomer {
+            *claim = (newcomer, now);
+        }
+        // The newcomer introduces itself in each of these periods, so the other process is told
+        // twice.
+        let valid_for = self.config.search_alone_period * 3 / 2;
+        if now.saturating_sub(claim.1) > valid_for {
+            self.id_claims.remove(&newcomer.node());
+            return false;
+        }
+        self.effects
+            .send(holder.identity.address, &GossipMessage::Hello { from: newcomer, incarnation });
+        true
+    }
+
+    /// Whether this node is still joining.
+    fn is_joining(&self) -> bool {
+        self.ledger.lock().infos.own().is_none_or(|own| own.state == NodeState::Joining)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::GossipConfig;
+    use super::super::samples::{address, info};
+    use super::*;
+    use ringcached_cluster::NodeInfo;
+    use std::collections::BTreeMap;
+    use std::time::Duration;
+
+    /// Agents by address. Their packets arrive at once.
+    struct Net {
+        agents: BTreeMap<SocketAddr, Agent>,
+        now: Duration,
+    }
+
+    impl Net {
+        fn start(&mut self, info: NodeInfo, seed: SocketAddr) {
+            let at = info.peer;
+            let mut agent = Agent::new(GossipConfig::lan(), info, 1, self.now);
+            agent.set_seeds(&[seed], self.now);
+            self.agents.insert(at, agent);
+        }
+
+        fn run_for(&mut self, time: Duration) {
+            let until = self.now + time;
+            while self.now < until {
+                self.now += Duration::from_millis(10);
+                self.agents.values_mut().for_each(|agent| agent.handle_timeout(self.now));
+                while let Some((from, to, bytes)) = self.next_packet() {
+                    if let Some(agent) = self.agents.get_mut(&to) {
+                        agent.handle_packet(from, &bytes, self.now);
+                    }
+                }
+            }
+        }
+
+        fn next_packet(&mut self) -> Option<(SocketAddr, SocketAddr, Vec<u8>)> {
+            self.agents.iter_mut().find_map(|(&from, agent)| {
+                agent.poll_transmit().map(|(to, bytes)| (from, to, bytes))
+            })
+        }
+    }
+
+    fn at(info: NodeInfo, number: u64, generation: u64, state: NodeState) -> NodeInfo {
+        NodeInfo { peer: address(number), generation, state, ..info }
+    }
+
+    /// A cluster of nodes 1 and 2, which serve and know each other.
+    fn cluster() -> Net {
+        let mut net = Net { agents: BTreeMap::new(), now: Duration::ZERO };
+        net.start(at(info(1), 1, 1, NodeState::Serving), address(2));
+        net.start(at(info(2), 2, 1, NodeState::Serving), address(1));
+        net.run_for(Duration::from_secs(1));
+        assert_eq!(net.agents[&address(1)].live(), 1);
+        net
+    }
+
+    #[test]
+    fn the_second_process_with_an_id_is_refused() {
+        for seed in [address(1), address(2)] {
+            let mut net = cluster();
+            net.start(at(info(2), 3, 2, NodeState::Joining), seed);
+            net.run_for(Duration::from_millis(100));
+            let mut refused = |number| {
+                let agent = net.agents.get_mut(&address(number)).unwrap();
+                agent.poll_id_in_use().map(|id| id.by)
+            };
+            assert_eq!(refused(3), Some(address(2)));
+            assert_eq!(
+                (refused(1), refused(2)),
+                (None, None),
+                "the earlier processes keep their ids"
+            );
+            assert_eq!(net.agents[&address(3)].live(), 0, "the second process has not joined");
+        }
+    }
+
+    #[test]
+    fn a_killed_node_may_return_at_another_address() {
+        let mut net = cluster();
+        net.agents.remove(&address(2));
+        net.start(at(info(2), 3, 2, NodeState::Joining), address(1));
+        net.run_for(Duration::from_millis(1500));
+        assert_eq!(net.agents[&address(3)].live(), 1);
+        assert_eq!(net.agents.get_mut(&address(3)).unwrap().poll_id_in_use(), None);
+    }
+
+    #[test]
+    fn a_process_that_was_replaced_while_it_stalled_is_told() {
+        let mut net = cluster();
+        let stalled = net.agents.remove(&address(2)).unwrap();
+        let replacement = at(info(2), 3, 2, NodeState::Joining);
+        net.start(replacement.clone(), address(1));
+        net.run_for(Duration::from_secs(2));
+        let served = NodeInfo { state: NodeState::Serving, sequence: 1, ..replacement };
+        net.agents.get_mut(&address(3)).unwrap().set_info(served, net.now);
+        net.agents.insert(address(2), stalled);
+        net.run_for(Duration::from_secs(1));
+        let mut told = |number| net.agents.get_mut(&address(number)).unwrap().poll_id_in_use();
+        let expected = IdInUse { by: address(3), has_replaced_this: true };
+        assert_eq!((told(2), told(3)), (Some(expected), None));
+    }
+
+    /// Somebody starts an empty process by mistake, with the id of a node that serves.
+    #[test]
+    fn a_process_that_no_member_knows_has_replaced_nobody() {
+        let mut net = cluster();
+        net.start(at(info(2), 3, 2, NodeState::Serving), address(9));
+        net.agents.get_mut(&address(2)).unwrap().set_seeds(&[address(3)], net.now);
+        net.run_for(Duration::from_secs(3));
+        let told = net.agents.get_mut(&address(2)).unwrap().poll_id_in_use();
+        assert!(told.is_some_and(|id| !id.has_replaced_this), "{told:?}");
+    }
+
+    #[test]
+    fn of_two_that_start_at_once_one_is_refused() {
+        let mut net = Net { agents: BTreeMap::new(), now: Duration::ZERO };
+        net.start(at(info(2), 2, 1, NodeState::Joining), address(3));
+        net.start(at(info(2), 3, 1, NodeState::Joining), address(2));
+        net.run_for(Duration::from_secs(1));
+        let refused = net.agents.values_mut().filter_map(Agent::poll_id_in_use).map(|id| id.by);
+        assert_eq!(refused.collect::<Vec<_>>(), [address(2)]);
+    }
+}

@@ -1,0 +1,119 @@
+//! The actions that the failure detector requests: datagrams to send, timers to set, and members
+//! whose state has changed.
+
+use super::config::GossipConfig;
+use super::health::LocalHealth;
+use super::limits::TRANSMITS_MAX;
+use super::timers::Timers;
+use foca::{Notification, Timer};
+use ringcached_ring::NodeId;
+use ringcached_wire::gossip::{GossipMessage, Identity, encode_gossip};
+use std::collections::VecDeque;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+/// An action planned for a certain time.
+#[derive(Debug)]
+pub(super) enum Task {
+    /// A timer of the failure detector.
+    Swim(Timer<Identity>),
+    /// Declare a suspect down. The number is the factor by which its time was extended.
+    DeclareDown(Timer<Identity>, u32),
+    /// Warn a suspect.
+    WarnSuspect(Identity, u16),
+    /// Compare node infos with a random member.
+    Exchange,
+    /// Request missing node infos.
+    CatchUp,
+    /// Search for members.
+    Search,
+    /// Rejoin with a new generation.
+    Rejoin,
+    /// Announce once more that this node leaves.
+    RepeatLeave(u8),
+}
+
+/// The pending actions of an agent.
+#[derive(Debug)]
+pub(super) struct Effects {
+    pub(super) now: Duration,
+    pub(super) health: LocalHealth,
+    pub(super) timers: Timers<Task>,
+    pub(super) transmits: VecDeque<(SocketAddr, Vec<u8>)>,
+    /// Members whose state has changed.
+    pub(super) changed: Vec<NodeId>,
+    /// Whether this node learned that the others have declared it down.
+    pub(super) is_declared_down: bool,
+}
+
+impl Effects {
+    pub(super) fn new(now: Duration) -> Self {
+        Self {
+            now,
+            health: LocalHealth::default(),
+            timers: Timers::new(),
+            transmits: VecDeque::new(),
+            changed: Vec::new(),
+            is_declared_down: false,
+        }
+    }
+
+    /// Queues a message. If the queue is full the message is dropped, like a packet lost on the
+    /// network.
+    pub(super) fn send(&mut self, to: SocketAddr, message: &GossipMessage<'_>) {
+        if self.transmits.len() < TRANSMITS_MAX {
+            self.transmits.push_back((to, encode_gossip(message)));
+        }
+    }
+
+    pub(super) fn plan(&mut self, after: Duration, task: Task) {
+        self.timers.plan(self.now + after, task);
+    }
+
+    /// Extends the time of a suspect if this node's own health is worse than when the suspicion
+    /// began. Otherwise returns the timer that declares the suspect down.
+    pub(super) fn extend_suspicion(
+        &mut self,
+        timer: Timer<Identity>,
+        granted: u32,
+        config: &GossipConfig,
+    ) -> Option<Timer<Identity>> {
+        let stretch = self.health.stretch();
+        if stretch <= granted {
+            return Some(timer);
+        }
+        self.plan(config.suspicion * (stretch - granted), Task::DeclareDown(timer, stretch));
+        None
+    }
+}
+
+impl foca::Runtime<Identity> for Effects {
+    fn notify(&mut self, notification: Notification<'_, Identity>) {
+        match notification {
+            Notification::MemberUp(member)
+            | Notification::MemberDown(member)
+            | Notification::Rename(_, member) => self.changed.push(member.node()),
+            Notification::Defunct => self.is_declared_down = true,
+            Notification::Active | Notification::Idle | Notification::Rejoin(_) => {}
+        }
+    }
+
+    fn send_to(&mut self, to: Identity, data: &[u8]) {
+        self.send(to.address, &GossipMessage::Swim(data));
+    }
+
+    fn submit_after(&mut self, timer: Timer<Identity>, after: Duration) {
+        let stretch = self.health.stretch();
+        match timer {
+            Timer::ChangeSuspectToDown { member_id, incarnation, .. } => {
+                self.changed.push(member_id.node());
+                self.plan(Duration::ZERO, Task::WarnSuspect(member_id, incarnation));
+                self.plan(after * stretch, Task::DeclareDown(timer, stretch));
+            }
+            Timer::ProbeRandomMember(_) | Timer::SendIndirectProbe { .. } => {
+                self.plan(after * stretch, Task::Swim(timer));
+            }
+            _ => self.plan(after, Task::Swim(timer)),
+        }
+    }
+}

@@ -1,0 +1,160 @@
+//! A node without a cluster that others can join. Until another node contacts it, it runs only a
+//! socket and a task that listens there.
+
+use super::limits::DATAGRAM_BYTES_MAX;
+use super::seal::{Seal, SealRefusal};
+use super::socket::ClusterTime;
+use ringcached_wire::gossip::{GossipMessage, Identity, decode_gossip, encode_gossip};
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::net::UdpSocket;
+use tokio::time::timeout;
+
+/// How long another node on this machine may take to answer.
+const NEIGHBOUR_MAX: Duration = Duration::from_millis(100);
+
+/// The socket on which a single node waits for others to join.
+#[derive(Debug)]
+pub struct JoinListener {
+    socket: UdpSocket,
+    seal: Seal,
+    time: Arc<dyn ClusterTime>,
+    me: Identity,
+}
+
+impl JoinListener {
+    /// Uses the socket on the current tokio runtime.
+    ///
+    /// # Errors
+    /// When the socket cannot be used.
+    pub fn new(
+        socket: std::net::UdpSocket,
+        seal: Seal,
+        time: Arc<dyn ClusterTime>,
+        me: Identity,
+    ) -> io::Result<Self> {
+        socket.set_nonblocking(true)?;
+        Ok(Self { socket: UdpSocket::from_std(socket)?, seal, time, me })
+    }
+
+    /// Waits until another node of the same cluster introduces itself, and returns its address.
+    /// Other messages do not count, because a late answer to [`JoinListener::has_neighbour`] may
+    /// arrive.
+    ///
+    /// # Errors
+    /// When the socket cannot be used any more.
+    pub async fn wait_for_hello(&mut self) -> io::Result<SocketAddr> {
+        loop {
+            if let Some((from, true)) = self.receive().await? {
+                return Ok(from);
+            }
+        }
+    }
+
+    /// Whether a node that this one could join listens at an address. The probe does not introduce
+    /// this node.
+    pub async fn has_neighbour(&mut self, at: SocketAddr) -> bool {
+        self.send(at, &GossipMessage::InfoSummary { from: self.me, infos: 0, checksum: 0 }).await;
+        let answer = async {
+            while let Ok(received) = self.receive().await {
+                if received.is_some_and(|(from, _)| from == at) {
+                    return true;
+                }
+            }
+            false
+        };
+        timeout(NEIGHBOUR_MAX, answer).await.unwrap_or(false)
+    }
+
+    /// Returns the socket and the seal, so that gossip can continue with them.
+    ///
+    /// # Errors
+    /// When the socket cannot be used any more.
+    pub fn into_parts(self) -> io::Result<(std::net::UdpSocket, Seal)> {
+        Ok((self.socket.into_std()?, self.seal))
+    }
+
+    /// Receives a datagram. Returns its sender and whether the sender introduces itself, or `None`
+    /// for a datagram of another cluster. Answers probes of other nodes.
+    async fn receive(&mut self) -> io::Result<Option<(SocketAddr, bool)>> {
+        let mut buffer = [0; DATAGRAM_BYTES_MAX + 1];
+        let (length, from) = match self.socket.recv_from(&mut buffer).await {
+            Ok(received) => received,
+            // The error reports that an earlier datagram reached a closed port.
+            Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => return Ok(None),
+            Err(error) => return Err(error),
+        };
+        match self.seal.open(&mut buffer[..length], self.time.unix_ms()) {
+            Ok((plain, sealed_ms)) => {
+                self.time.observe_time(sealed_ms);
+                let (is_probe, is_hello) = match decode_gossip(plain).ok() {
+                    Some(GossipMessage::InfoSummary { .. }) => (true, false),
+                    Some(GossipMessage::Hello { .. }) => (false, true),
+                    _ => (false, false),
+                };
+                if is_probe {
+                    self.answer_probe(from).await;
+                }
+                Ok(Some((from, is_hello)))
+            }
+            Err(SealRefusal::TooOld) => {
+                // The sender's clock is behind. It learns the time from any answer, and asks again.
+                self.answer_probe(from).await;
+                Ok(None)
+            }
+            Err(why) => {
+                if let Some(rejection) = self.seal.reject(why, &buffer[..length]) {
+                    let _ = self.socket.send_to(&rejection.bytes(), from).await;
+                }
+                Ok(None)
+            }
+        }
+    }
+
+    async fn answer_probe(&self, to: SocketAddr) {
+        let no_infos =
+            GossipMessage::InfoVersions { from: self.me, first: 0, last: 0, versions: Vec::new() };
+        self.send(to, &no_infos).await;
+    }
+
+    async fn send(&self, to: SocketAddr, message: &GossipMessage<'_>) {
+        if let Some(sealed) = self.seal.seal(&encode_gossip(message), self.time.unix_ms()) {
+            // A failed send is like a datagram lost on the network.
+            let _ = self.socket.send_to(&sealed, to).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::samples::Ahead;
+    use super::*;
+    use ringcached_ring::NodeId;
+
+    fn listener(node: u64, key: u8, ahead_ms: u64) -> (JoinListener, SocketAddr) {
+        let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+        let at = socket.local_addr().unwrap();
+        let me = Identity::new(NodeId(node), 1, at);
+        let seal = Seal::new(&[key; 32], "test");
+        let time = Arc::new(Ahead(ahead_ms.into()));
+        let listener = JoinListener::new(socket, seal, time, me).unwrap();
+        (listener, at)
+    }
+
+    #[tokio::test]
+    async fn a_neighbour_is_found_and_a_hello_is_reported() {
+        // The first node's clock is an hour ahead of the other one's.
+        let (mut one, at) = listener(1, 7, 3_600_000);
+        let (mut other, from) = listener(2, 7, 0);
+        let (mut stranger, _) = listener(3, 8, 0);
+        let other_node = async {
+            assert!(!stranger.has_neighbour(at).await, "the secrets differ");
+            assert!(other.has_neighbour(at).await);
+            other.send(at, &GossipMessage::Hello { from: other.me, incarnation: 0 }).await;
+        };
+        let (sender, ()) = tokio::join!(one.wait_for_hello(), other_node);
+        assert_eq!(sender.unwrap(), from);
+    }
+}

@@ -1,0 +1,40 @@
+//! Cluster membership by SWIM, and the exchange of node infos.
+//!
+//! [`Agent`] is a state machine without sockets and without a clock. [`Gossip`] runs it on a UDP
+//! socket of its own, with datagrams that [`Seal`] encrypts. Changes are reported as
+//! [`MemberEvent`]s, from which [`Members`](ringcached_cluster::Members) builds the member list.
+
+mod agent;
+mod config;
+mod dispute;
+mod duplicate_id;
+mod effects;
+mod health;
+mod infos;
+mod join_listener;
+mod ledger;
+mod limits;
+mod messages;
+mod missing_infos;
+mod reported;
+#[cfg(test)]
+mod samples;
+mod seal;
+mod seeds;
+mod service;
+mod settle;
+#[cfg(test)]
+mod simulation;
+mod socket;
+mod tcp_probe;
+mod timers;
+
+pub use agent::Agent;
+pub use config::GossipConfig;
+pub use duplicate_id::IdInUse;
+pub use join_listener::JoinListener;
+pub use ringcached_cluster::MemberEvent;
+pub use seal::{Rejection, Seal, SealRefusal};
+pub use seeds::{Seed, SeedsFound};
+pub use socket::{ClusterTime, Gossip, GossipReport, GossipStart};
+pub use tcp_probe::TcpService;

@@ -1,0 +1,401 @@
+//! Connections between nodes over QUIC.
+//!
+//! A lane is a UDP socket, served by one thread. A node has several lanes. For each pair of lanes
+//! there is one connection, with one stream that carries frames in both directions. The node with
+//! the smaller id dials it. For a slot transfer, the node that sends data dials a connection for
+//! that purpose alone.
+//!
+//! The caller tells [`LaneLinks`] which nodes exist ([`LaneLinks::add_peer`]). A [`Link`] is kept
+//! to each of them, and a [`PeerHandler`] receives the frames. The content of frames is not known
+//! here.
+//!
+//! Membership is not decided here either: a link is made to every node that proves to know the
+//! cluster's secret. The handler decides whether to answer.
+
+mod certificate;
+mod datagrams;
+mod handshake;
+mod link;
+mod liveness;
+mod refusal;
+mod registry;
+mod renewal;
+mod run;
+mod transport;
+
+pub use certificate::{NodeCertificate, PeerFiles};
+pub use link::{Link, SendRefused};
+pub use liveness::{LIVENESS_UNPROVEN_MAX, ProcessWatch};
+pub use refusal::LinkRefusal;
+pub use renewal::PeerCertificates;
+pub use run::LINK_PIECE_BYTES;
+pub use transport::PEER_IDLE_MS;
+
+use certificate::Proof;
+use registry::{PeerRegistry, Target, Wakeup};
+use ringcached_ring::NodeId;
+use ringcached_wire::{BULK_LANE, FRAME_BYTES_MAX, Hello};
+use std::net::{SocketAddr, UdpSocket};
+use std::rc::Rc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock, PoisonError, RwLock};
+use std::time::Duration;
+use std::{fmt, io};
+use tokio::sync::mpsc;
+use tokio::task::spawn_local;
+use tokio::time::timeout;
+
+/// Milliseconds that a stopping node gives its peers to read its last messages.
+pub const PEER_CLOSE_MS: u64 = 500;
+
+/// The deadline of a call in milliseconds. It is longer than the detection of a failed primary, so a
+/// client that retries after it reaches the next primary.
+pub const CALL_MS: u64 = 5000;
+
+/// Receives the events of all links of a lane. The methods run on the lane's thread, where all its
+/// other links wait, so they must never block.
+pub trait PeerHandler: 'static {
+    /// A link to a node was established. If there was an earlier one, it has ended.
+    fn linked(&self, link: Arc<Link>);
+
+    /// A frame arrived, given without its length prefix.
+    fn frame(&self, link: &Arc<Link>, frame: &[u8]);
+
+    /// All frames received so far have been handled. Work that was deferred to be done in one batch
+    /// can be done now.
+    fn idle(&self, link: &Arc<Link>);
+
+    /// Data arrived that does not complete a frame.
+    fn partial_frame(&self, link: &Arc<Link>) {
+        let _ = link;
+    }
+
+    /// A link has ended. [`Link::why_ended`] returns the reason.
+    fn unlinked(&self, link: &Arc<Link>);
+
+    /// This node has refused a connection. Strangers can cause any number of these reports.
+    fn refused(&self, addr: SocketAddr, why: &LinkRefusal);
+
+    /// This node cannot connect to another, or has lost the connection. Returns whether that is
+    /// enough: if not, a repeated failure for the same reason is reported again.
+    fn cannot_connect(&self, node: NodeId, addr: SocketAddr, why: &LinkRefusal) -> bool;
+}
+
+impl<H: PeerHandler + ?Sized> PeerHandler for Arc<H> {
+    fn linked(&self, link: Arc<Link>) {
+        (**self).linked(link);
+    }
+
+    fn frame(&self, link: &Arc<Link>, frame: &[u8]) {
+        (**self).frame(link, frame);
+    }
+
+    fn idle(&self, link: &Arc<Link>) {
+        (**self).idle(link);
+    }
+
+    fn partial_frame(&self, link: &Arc<Link>) {
+        (**self).partial_frame(link);
+    }
+
+    fn unlinked(&self, link: &Arc<Link>) {
+        (**self).unlinked(link);
+    }
+
+    fn refused(&self, addr: SocketAddr, why: &LinkRefusal) {
+        (**self).refused(addr, why);
+    }
+
+    fn cannot_connect(&self, node: NodeId, addr: SocketAddr, why: &LinkRefusal) -> bool {
+        (**self).cannot_connect(node, addr, why)
+    }
+}
+
+/// The lane number of an incoming slot transfer: the receiving end of the sender's [`BULK_LANE`].
+pub(crate) const BULK_IN: u16 = BULK_LANE - 1;
+
+/// The configuration of a lane.
+#[derive(Clone, Debug)]
+pub struct LaneConfig {
+    /// The certificate and keys that this node presents.
+    pub certificate: NodeCertificate,
+    /// The handshake message of this node.
+    pub hello: Hello,
+    /// The address to listen on and to dial from.
+    pub listen: SocketAddr,
+    /// Bytes that may wait for one peer. Frames beyond that are refused.
+    pub outbox_bytes_max: usize,
+    /// The longest frame to send or receive: the largest item with its header. It must be equal on
+    /// all nodes and no greater than `outbox_bytes_max`.
+    pub frame_bytes_max: usize,
+    /// A peer that was silent for this long counts as disconnected.
+    pub idle_timeout: Duration,
+    /// The interval of keep-alive packets. Only the dialling node sends them; the other one
+    /// acknowledges.
+    pub keep_alive: Duration,
+    /// Whether the kernel splits large sends into packets (GSO). That is much faster, but does not
+    /// work on some networks.
+    pub segmentation_offload: bool,
+    /// Bytes of the socket's receive buffer and of its send buffer.
+    pub socket_buffer_bytes: usize,
+}
+
+impl LaneConfig {
+    /// Defaults for machines in one local network.
+    #[must_use]
+    pub fn new(certificate: NodeCertificate, hello: Hello, listen: SocketAddr) -> Self {
+        Self {
+            certificate,
+            hello,
+            listen,
+            outbox_bytes_max: 16 << 20,
+            frame_bytes_max: 8 << 20,
+            idle_timeout: Duration::from_millis(PEER_IDLE_MS),
+            keep_alive: Duration::from_secs(1),
+            segmentation_offload: true,
+            socket_buffer_bytes: 4 << 20,
+        }
+    }
+}
+
+/// The links of one lane. Any thread may use it. [`Lane::run`] transfers the data.
+pub struct LaneLinks {
+    shared: Arc<LaneShared>,
+    /// Nodes to dial from now on.
+    dials: mpsc::UnboundedSender<Dial>,
+}
+
+/// A node to dial, with the notification for the task that dials it.
+struct Dial {
+    node: NodeId,
+    lane: u16,
+    wakeup: Wakeup,
+}
+
+/// A UDP socket, served by one thread, with one link to each other node. It works once
+/// [`Lane::run`] is called.
+pub struct Lane {
+    shared: Arc<LaneShared>,
+    socket: UdpSocket,
+    dials: mpsc::UnboundedReceiver<Dial>,
+}
+
+struct LaneShared {
+    config: LaneConfig,
+    address: SocketAddr,
+    registry: PeerRegistry,
+    /// The generation of this node, which grows when the node rejoins.
+    generation: AtomicU64,
+    /// The current certificate, with the client configuration made from it.
+    credentials: RwLock<Credentials>,
+    /// Set when the lane starts to run.
+    endpoint: OnceLock<quinn::Endpoint>,
+}
+
+struct Credentials {
+    certificate: NodeCertificate,
+    client: quinn::ClientConfig,
+}
+
+impl LaneShared {
+    fn hello(&self, lane: u16) -> Hello {
+        let generation = self.generation.load(Ordering::Relaxed);
+        Hello { generation, lane, ..self.config.hello.clone() }
+    }
+
+    fn client(&self) -> quinn::ClientConfig {
+        self.credentials.read().unwrap_or_else(PoisonError::into_inner).client.clone()
+    }
+
+    fn proof(&self) -> Proof {
+        self.credentials.read().unwrap_or_else(PoisonError::into_inner).certificate.proof
+    }
+}
+
+impl LaneLinks {
+    /// Binds the lane's socket. Peers get no answer before the lane runs.
+    ///
+    /// # Errors
+    /// When the address cannot be bound, or when a configured length exceeds its limit.
+    pub fn bind(config: LaneConfig) -> io::Result<(Self, Lane)> {
+        if config.frame_bytes_max > config.outbox_bytes_max.min(FRAME_BYTES_MAX) {
+            return Err(io::Error::other(
+                "the longest frame exceeds the outbox or the protocol's limit",
+            ));
+        }
+        if !config.hello.is_short() {
+            return Err(io::Error::other("the name of the node or of the cluster is too long"));
+        }
+        let socket = transport::socket(config.listen, config.socket_buffer_bytes)?;
+        let client = transport::client_config(&config.certificate, &config);
+        let credentials = Credentials { certificate: config.certificate.clone(), client };
+        let shared = Arc::new(LaneShared {
+            address: socket.local_addr()?,
+            registry: PeerRegistry::default(),
+            generation: AtomicU64::new(config.hello.generation),
+            credentials: RwLock::new(credentials),
+            endpoint: OnceLock::new(),
+            config,
+        });
+        let (dials, receiver) = mpsc::unbounded_channel();
+        let lane = Lane { shared: Arc::clone(&shared), socket, dials: receiver };
+        Ok((Self { shared, dials }, lane))
+    }
+
+    /// The address that this node listens on.
+    #[must_use]
+    pub fn local_addr(&self) -> SocketAddr {
+        self.shared.address
+    }
+
+    /// Sets the address of another node's lane, and the node's generation. The node with the
+    /// smaller id dials, again and again until [`LaneLinks::forget`] is called. For a slot transfer
+    /// the sending node dials.
+    ///
+    /// A greater generation than before ends the link to the earlier generation at once. A smaller
+    /// one is ignored.
+    pub fn add_peer(&self, node: NodeId, lane: u16, addr: SocketAddr, generation: u64) {
+        let ours = self.shared.config.hello.node;
+        if node == ours {
+            return;
+        }
+        let target = Target { node, lane, addr };
+        let is_dialled = ours < node || lane == BULK_LANE;
+        if let Some(wakeup) = self.shared.registry.add_peer(target, generation, is_dialled) {
+            // Sending fails only if the lane has ended.
+            let _ = self.dials.send(Dial { node, lane, wakeup });
+        }
+    }
+
+    /// Ends the links to generations of a node before this generation.
+    pub fn end_older_links(&self, node: NodeId, generation: u64) {
+        self.shared.registry.end_older_links(node, generation);
+    }
+
+    /// Ends all links to a node and stops dialling it. If that node dials this one, there is a link
+    /// again.
+    pub fn forget(&self, node: NodeId) {
+        self.shared.registry.forget(node);
+    }
+
+    /// Ends the link to one lane of a node and stops dialling that lane.
+    pub fn disconnect_lane(&self, node: NodeId, lane: u16) {
+        self.shared.registry.disconnect_lane(node, lane);
+    }
+
+    /// Ends the links to all lanes of a node above this number, and stops dialling them.
+    pub fn forget_above(&self, node: NodeId, lane: u16) {
+        self.shared.registry.forget_above(node, lane);
+    }
+
+    /// Uses another certificate for new connections. Existing links keep theirs.
+    pub fn renew(&self, certificate: &NodeCertificate) {
+        let config = &self.shared.config;
+        let client = transport::client_config(certificate, config);
+        let credentials = Credentials { certificate: certificate.clone(), client };
+        *self.shared.credentials.write().unwrap_or_else(PoisonError::into_inner) = credentials;
+        // An endpoint that is created later reads the new certificate itself.
+        if let Some(endpoint) = self.shared.endpoint.get() {
+            endpoint.set_server_config(Some(transport::server_config(certificate, config)));
+        }
+    }
+
+    /// Sets the generation that this node presents to peers, after it was declared down and
+    /// rejoined. Peers that know the new generation end the links to the earlier one.
+    pub fn set_generation(&self, generation: u64) {
+        self.shared.generation.store(generation, Ordering::Relaxed);
+    }
+
+    /// Ends all links, tells the peers, and closes the socket. Waits a limited time until the
+    /// handler has been told of the end of each link.
+    pub async fn stop(&self) {
+        let links = self.shared.registry.close();
+        let closing = async {
+            for link in links {
+                link.until_finished().await;
+            }
+            self.shared.close();
+            if let Some(endpoint) = self.shared.endpoint.get() {
+                endpoint.wait_idle().await;
+            }
+        };
+        if timeout(Duration::from_millis(PEER_CLOSE_MS), closing).await.is_err() {
+            self.shared.close();
+        }
+    }
+}
+
+impl Drop for LaneLinks {
+    fn drop(&mut self) {
+        self.shared.close();
+    }
+}
+
+impl LaneShared {
+    fn close(&self) {
+        if let Some(endpoint) = self.endpoint.get() {
+            endpoint.close(link::ENDED, refusal::STOPPING.as_bytes());
+        }
+    }
+}
+
+impl Lane {
+    /// The address that the lane listens on.
+    #[must_use]
+    pub fn local_addr(&self) -> SocketAddr {
+        self.shared.address
+    }
+
+    /// Transfers data and reports it to the handler, until [`LaneLinks::stop`] is called. It has to
+    /// run on a single-threaded runtime, where it spawns more tasks.
+    ///
+    /// # Errors
+    /// When the runtime does not accept the socket.
+    pub async fn run(self, handler: Rc<dyn PeerHandler>) -> io::Result<()> {
+        let Self { shared, socket, mut dials } = self;
+        let endpoint = {
+            let credentials = shared.credentials.read().unwrap_or_else(PoisonError::into_inner);
+            let config = &shared.config;
+            let config =
+                LaneConfig { certificate: credentials.certificate.clone(), ..config.clone() };
+            let endpoint = transport::endpoint(&config, socket)?;
+            shared.endpoint.get_or_init(|| endpoint).clone()
+        };
+        let running = Rc::new(RunningLane { shared, endpoint: endpoint.clone(), handler });
+        let mut accept = spawn_local(run::accept(Rc::clone(&running)));
+        loop {
+            tokio::select! {
+                dial = dials.recv() => match dial {
+                    Some(dial) => drop(spawn_local(run::dial(Rc::clone(&running), dial))),
+                    None => break,
+                },
+                _ = &mut accept => break,
+            }
+        }
+        running.shared.close();
+        let time_limit = Duration::from_millis(PEER_CLOSE_MS);
+        let _ = timeout(time_limit, endpoint.wait_idle()).await;
+        Ok(())
+    }
+}
+
+/// The state of a running lane.
+struct RunningLane {
+    shared: Arc<LaneShared>,
+    endpoint: quinn::Endpoint,
+    handler: Rc<dyn PeerHandler>,
+}
+
+impl fmt::Debug for Lane {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Lane").field("address", &self.shared.address).finish_non_exhaustive()
+    }
+}
+
+impl fmt::Debug for LaneLinks {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("LaneLinks")
+            .field("hello", &self.shared.config.hello)
+            .finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,343 @@
+//! The cluster secret and the keys derived from it.
+//!
+//! All nodes of a cluster know the secret. It makes a process a node: with it, a process can sign
+//! certificates that the other nodes trust, and write gossip that they accept.
+
+use ring::hkdf::{HKDF_SHA256, KeyType, Prk, Salt};
+use ringcached_ring::NodeId;
+use ringcached_wire::NodeGeneration;
+use std::fmt;
+use std::fs::{self, File, Metadata};
+use std::io::{self, Read};
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+
+/// Maximum bytes of a file with certificates, a key or passwords.
+pub const SECRETS_FILE_BYTES_MAX: u64 = 4 << 20;
+
+/// Maximum bytes of a cluster secret. A key fits in any encoding.
+const SECRET_BYTES_MAX: usize = 4 << 10;
+
+/// Separates these keys from those that other programs derive from the same string. The salt and
+/// the labels below must never change, because nodes with other keys are another cluster.
+const SALT: &[u8] = b"ringcached secret 1";
+
+/// Used in place of a secret if none is configured.
+const MACHINE_SECRET: &[u8] = b"no secret: whoever is on this machine may join";
+
+/// An id that all processes of this machine can read, also in containers, and no other machine.
+const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
+
+/// The cluster secret. The text itself is not kept.
+#[derive(Clone)]
+pub struct Secret {
+    keys: Prk,
+    /// An extra input for the seed of the ring's hashes.
+    ring_salt: Box<str>,
+}
+
+/// The reason why a secret was refused.
+#[derive(Debug)]
+pub enum SecretError {
+    /// The secret is empty.
+    Empty,
+    /// The secret is longer than [`SECRET_BYTES_MAX`].
+    TooLong,
+    /// The file cannot be read.
+    Unreadable(PathBuf, io::Error),
+    /// Every user of the machine can read the file.
+    Public(PathBuf),
+}
+
+impl fmt::Display for SecretError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Empty => f.write_str("the cluster's secret is empty"),
+            Self::TooLong => {
+                write!(f, "the cluster's secret has more than {SECRET_BYTES_MAX} bytes")
+            }
+            Self::Unreadable(path, error) => write!(f, "{}: {error}", path.display()),
+            Self::Public(path) => write!(
+                f,
+                "{}: everyone on this machine can read the cluster's secret: chmod o-r it",
+                path.display()
+            ),
+        }
+    }
+}
+
+impl std::error::Error for SecretError {}
+
+impl fmt::Debug for Secret {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Secret(not shown)")
+    }
+}
+
+impl Secret {
+    /// Creates the secret from its text, without surrounding white space.
+    ///
+    /// # Errors
+    /// When the text is empty or too long.
+    pub fn new(text: &str) -> Result<Self, SecretError> {
+        let text = text.trim();
+        match text.len() {
+            0 => Err(SecretError::Empty),
+            1..=SECRET_BYTES_MAX => Ok(Self::of_text(text.as_bytes())),
+            _ => Err(SecretError::TooLong),
+        }
+    }
+
+    /// The secret of nodes without a configured one, which can only talk to nodes on the same
+    /// machine: every process there may join. The ring's seed includes a number that the system
+    /// draws at boot. So clients on other machines cannot tell which keys share a slot.
+    #[must_use]
+    pub fn of_machine() -> Self {
+        let ring_salt = fs::read_to_string(BOOT_ID).unwrap_or_default().into();
+        Self { ring_salt, ..Self::of_text(MACHINE_SECRET) }
+    }
+
+    fn of_text(text: &[u8]) -> Self {
+        Self { keys: Salt::new(HKDF_SHA256, SALT).extract(text), ring_salt: "".into() }
+    }
+
+    /// Reads the secret from a file that contains nothing else.
+    ///
+    /// # Errors
+    /// As [`Secret::new`], and when the file is missing, is not text, or can be read by every user.
+    pub fn from_file(path: &Path) -> Result<Self, SecretError> {
+        let unreadable = |error| SecretError::Unreadable(path.to_owned(), error);
+        let file = File::open(path).map_err(unreadable)?;
+        if is_public(path, &file.metadata().map_err(unreadable)?) {
+            return Err(SecretError::Public(path.to_owned()));
+        }
+        let mut text = String::new();
+        // Reading one byte more than the maximum reveals a file that is too long.
+        file.take(SECRET_BYTES_MAX as u64 + 1).read_to_string(&mut text).map_err(unreadable)?;
+        if text.len() > SECRET_BYTES_MAX {
+            return Err(SecretError::TooLong);
+        }
+        Self::new(&text)
+    }
+
+    /// The seed of the ring's hashes. Outsiders do not know it, so they cannot aim keys at one
+    /// node.
+    #[must_use]
+    pub fn ring_seed(&self, cluster: &str) -> u64 {
+        let context = [cluster, &self.ring_salt].concat();
+        u64::from_le_bytes(self.derive("ring seed", context.as_bytes()))
+    }
+
+    /// The key that encrypts gossip.
+    #[must_use]
+    pub fn gossip_key(&self, cluster: &str) -> [u8; 32] {
+        self.derive("gossip key", cluster.as_bytes())
+    }
+
+    /// The seed of the Ed25519 key that signs node certificates. It does not depend on the
+    /// cluster's name: nodes of two clusters with one secret can then exchange hellos, which tell
+    /// the difference.
+    #[must_use]
+    pub fn ca_key(&self) -> [u8; 32] {
+        self.derive("certificate authority key", b"")
+    }
+
+    /// The token that operators present to a node. `context` is empty if a secret is configured,
+    /// so that the secret alone is enough to derive the token.
+    #[must_use]
+    pub fn admin_token(&self, context: &str) -> [u8; 32] {
+        self.derive("admin token", context.as_bytes())
+    }
+
+    /// The proof that a process is this generation of a node.
+    pub(super) fn process_proof(&self, cluster: &str, instance: NodeGeneration) -> [u8; 32] {
+        let context = [
+            &instance.node.0.to_le_bytes(),
+            &instance.generation.to_le_bytes(),
+            cluster.as_bytes(),
+        ];
+        self.derive("process proof", &context.concat())
+    }
+
+    /// The key for QUIC's stateless resets. It stays the same after a restart, so the node can tell
+    /// its peers that their old connections are gone.
+    pub(super) fn reset_key(&self, node: NodeId) -> [u8; 32] {
+        self.derive("connection reset key", &node.0.to_le_bytes())
+    }
+
+    fn derive<const BYTES: usize>(&self, label: &str, context: &[u8]) -> [u8; BYTES] {
+        let mut key = [0; BYTES];
+        // No label contains a zero byte, so no two inputs give the same key.
+        let info = [label.as_bytes(), b"\0", context];
+        let expanded = self.keys.expand(&info, Bytes(BYTES));
+        expanded.and_then(|okm| okm.fill(&mut key)).expect("few bytes and a fitting length");
+        key
+    }
+}
+
+/// Whether every user of this machine can read or change a file with a secret.
+#[must_use]
+pub fn is_public(path: &Path, file: &Metadata) -> bool {
+    const OPEN_TO_OTHERS: u32 = 0o006;
+    let is_mounted = || is_mounted_by_kubernetes(path) || is_container_secret(path, Path::new("/"));
+    file.permissions().mode() & OPEN_TO_OTHERS != 0 && !is_mounted()
+}
+
+/// Whether Kubernetes mounted the file, by default with mode 0644. Only the containers of one pod see
+/// such a folder. In it, the link `..data` leads to the current version of all files.
+fn is_mounted_by_kubernetes(path: &Path) -> bool {
+    let Some(folder) = path.parent() else { return false };
+    let file = fs::canonicalize(path);
+    let current = fs::canonicalize(folder.join("..data"));
+    matches!((file, current), (Ok(file), Ok(current)) if file.parent() == Some(&*current))
+}
+
+/// Whether Docker or Podman mounted the file as a secret, by default with mode 0444. Only the processes
+/// of one container see such a folder. In a container, these programs leave a marker file at the root.
+fn is_container_secret(path: &Path, root: &Path) -> bool {
+    let markers = [".dockerenv", "run/.containerenv"];
+    let is_container = markers.iter().any(|marker| root.join(marker).exists());
+    is_container
+        && fs::canonicalize(path).is_ok_and(|file| file.starts_with(root.join("run/secrets")))
+}
+
+struct Bytes(usize);
+
+impl KeyType for Bytes {
+    fn len(&self) -> usize {
+        self.0
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::fs::{Permissions, remove_file, set_permissions, write};
+    use std::os::unix::fs::symlink;
+
+    fn hex(bytes: &[u8]) -> String {
+        let digit = |digit| char::from_digit(u32::from(digit), 16).unwrap();
+        bytes.iter().flat_map(|byte| [digit(byte >> 4), digit(byte & 15)]).collect()
+    }
+
+    /// Nodes of different builds have to derive the same keys.
+    #[test]
+    fn keys_never_change() {
+        let secret = Secret::new("correct horse battery staple").unwrap();
+        assert_eq!(format!("{:016x}", secret.ring_seed("shop")), "65f6a3d1c48a1b0a");
+        assert_eq!(
+            hex(&secret.gossip_key("shop")),
+            "a6cd4f3a8156cc1001be3e8562e51097727407fb0b9e7269c4580dfb004b3530"
+        );
+        assert_eq!(
+            hex(&secret.ca_key()),
+            "10ae8f41086680c266ad81c4e132dd74223023622420dd9200e590e72d71f3ac"
+        );
+        assert_eq!(
+            hex(&secret.reset_key(NodeId(1))),
+            "b6d3773d0cf99652360ac9fbcfbdb1c1d3ab91556048e30edee6c35e48b5016e"
+        );
+    }
+
+    #[test]
+    fn tokens_never_change() {
+        let secret = Secret::new("correct horse battery staple").unwrap();
+        assert_eq!(
+            hex(&secret.admin_token("")),
+            "e0d8182b10e9fc9c86ba36ddfe81e9a111b8aadd43ab006726fd9839d7e62e6b"
+        );
+        assert_eq!(
+            hex(&Secret::of_machine().admin_token("shop")),
+            "c72fad675e69fada78d3e0cece02d86a0a010b5b3e752ad241aba6b57931c798"
+        );
+        let text = "no secret: whoever is on this machine may join";
+        let by_text = Secret::new(text).unwrap();
+        assert_eq!(Secret::of_machine().gossip_key("shop"), by_text.gossip_key("shop"));
+    }
+
+    #[test]
+    fn clusters_and_secrets_have_keys_of_their_own() {
+        let one = Secret::new("one").unwrap();
+        let other = Secret::new("other").unwrap();
+        assert_ne!(one.ring_seed("shop"), one.ring_seed("shop2"));
+        assert_ne!(one.gossip_key("shop"), one.gossip_key("shop2"));
+        assert_ne!(one.gossip_key("shop"), other.gossip_key("shop"));
+        assert_ne!(one.ca_key(), other.ca_key());
+        assert_ne!(one.ca_key(), one.gossip_key(""));
+    }
+
+    #[test]
+    fn debug_output_hides_the_text() {
+        let secret = Secret::new("hunter2").unwrap();
+        assert_eq!(format!("{secret:?}"), "Secret(not shown)");
+    }
+
+    #[test]
+    fn invalid_secrets_are_refused() {
+        let refusal = |text: &str| Secret::new(text).unwrap_err().to_string();
+        assert_eq!(refusal(" \n"), "the cluster's secret is empty");
+        assert!(refusal(&"x".repeat(SECRET_BYTES_MAX + 1)).contains("more than"));
+    }
+
+    /// Kubernetes replaces all files of a secret at once, by replacing the link `..data`.
+    #[test]
+    fn a_secret_mounted_by_kubernetes_may_be_readable() {
+        let folder = std::env::temp_dir().join(format!("ringcached-mount-{}", std::process::id()));
+        fs::create_dir_all(folder.join("..2026_12_24")).unwrap();
+        let mounted = folder.join("..2026_12_24/secret");
+        write(&mounted, "correct horse").unwrap();
+        set_permissions(&mounted, Permissions::from_mode(0o644)).unwrap();
+        let path = folder.join("secret");
+        symlink("..data/secret", &path).unwrap();
+        symlink("..2026_12_24", folder.join("..data")).unwrap();
+        let secret = Secret::from_file(&path);
+        let direct = Secret::from_file(&mounted);
+        // A file beside the mounted ones is an ordinary file.
+        let beside = folder.join("beside");
+        write(&beside, "correct horse").unwrap();
+        set_permissions(&beside, Permissions::from_mode(0o644)).unwrap();
+        let beside = Secret::from_file(&beside);
+        fs::remove_dir_all(&folder).unwrap();
+        assert_eq!(secret.unwrap().ca_key(), Secret::new("correct horse").unwrap().ca_key());
+        assert!(matches!(direct, Err(SecretError::Public(_))));
+        assert!(matches!(beside, Err(SecretError::Public(_))));
+    }
+
+    #[test]
+    fn a_secret_of_a_container_may_be_readable() {
+        let root = std::env::temp_dir().join(format!("ringcached-root-{}", std::process::id()));
+        fs::create_dir_all(root.join("run/secrets")).unwrap();
+        let root = fs::canonicalize(root).unwrap();
+        let mounted = root.join("run/secrets/ringcached");
+        let other = root.join("run/other");
+        write(&mounted, "correct horse").unwrap();
+        write(&other, "correct horse").unwrap();
+        let on_host = is_container_secret(&mounted, &root);
+        write(root.join(".dockerenv"), "").unwrap();
+        let in_container = [&mounted, &other].map(|file| is_container_secret(file, &root));
+        fs::remove_dir_all(&root).unwrap();
+        assert!(!on_host);
+        assert_eq!(in_container, [true, false]);
+    }
+
+    #[test]
+    fn a_file_is_read_if_it_is_secret() {
+        let path = std::env::temp_dir().join(format!("ringcached-secret-{}", std::process::id()));
+        write(&path, " correct horse\n").unwrap();
+        set_permissions(&path, Permissions::from_mode(0o644)).unwrap();
+        let public = Secret::from_file(&path).unwrap_err().to_string();
+        set_permissions(&path, Permissions::from_mode(0o600)).unwrap();
+        let secret = Secret::from_file(&path).unwrap();
+        write(&path, "\n").unwrap();
+        let empty = Secret::from_file(&path).unwrap_err();
+        write(&path, vec![b'x'; SECRET_BYTES_MAX + 2]).unwrap();
+        let long = Secret::from_file(&path).unwrap_err();
+        remove_file(&path).unwrap();
+        let missing = Secret::from_file(&path).unwrap_err();
+        assert!(public.ends_with("can read the cluster's secret: chmod o-r it"), "{public}");
+        assert_eq!(secret.ca_key(), Secret::new("correct horse").unwrap().ca_key());
+        assert!(matches!(empty, SecretError::Empty));
+        assert!(matches!(long, SecretError::TooLong));
+        assert!(matches!(missing, SecretError::Unreadable(..)));
+    }
+}

@@ -1,0 +1,7 @@
+//! Links between nodes, over real sockets.
+
+mod files;
+mod lanes;
+mod links;
+mod node;
+mod strangers;

@@ -1,0 +1,34 @@
+//! The protocol between nodes, versioned and with a limit for every length.
+//!
+//! A connection begins with a [`Hello`] from each side. After that come frames with one [`Message`]
+//! each. Every length is checked before it is used, and memory is allocated only for data that has
+//! arrived.
+
+mod codec;
+mod frame;
+pub mod gossip;
+mod hello;
+mod info;
+mod message;
+mod rings;
+#[cfg(test)]
+mod tests;
+mod version;
+
+pub use codec::{DecodeError, EXECUTE_REQUESTS_MAX, REPLICATE_ITEMS_MAX};
+pub use frame::{
+    FRAME_BYTES_MAX, FRAME_HEADROOM_BYTES, FRAME_PREFIX_BYTES, FrameTooLong, Frames, append_frame,
+};
+pub use hello::{
+    BULK_LANE, CLUSTER_NAME_BYTES_MAX, HELLO_BYTES_MAX, HandshakeError, HandshakeRefusal, Hello,
+    LANES_MAX, NodeGeneration, layout_fingerprint,
+};
+pub use info::{NODE_INFO_BYTES_MAX, NodeInfoError, decode_info, encode_info};
+pub use message::{
+    Ack, Announce, ApplyPhase, ClientProtocol, CompareDigests, ComparedDigests, Execute, ExecuteAs,
+    Executed, Flush, Inspect, Inspected, KeyListState, LeaseRequest, ListKeys, ListedKeys, Message,
+    PhaseApplied, RecentReads, RecoverWrites, RecoveryStatus, ReplicaBody, ReplicaItem, Replicate,
+    Reply, Request, StaleCopy, SyncDone, TransferKeys, WallClockNotice,
+};
+pub use rings::{RingDecodeError, decode_rings, encode_rings};
+pub use version::{MESSAGES, PROTOCOL_VERSION, Versions, knows_message};

@@ -1,0 +1,86 @@
+//! Properties of gossip messages and members for any input.
+
+use crate::gossip::{decode_gossip, swim_header, swim_member};
+use crate::{decode_info, encode_info};
+use proptest::prelude::*;
+use ringcached_cluster::{Cause, LivenessNotice, MemberEvent, Members, NodeInfo, NodeState};
+use ringcached_protocol::item::Version;
+use ringcached_ring::NodeId;
+use std::time::Duration;
+
+const NOW: Duration = Duration::from_secs(10);
+
+fn sample(node: u64, generation: u64, sequence: u64) -> NodeInfo {
+    NodeInfo {
+        node: NodeId(node),
+        name: format!("{node}").into(),
+        generation,
+        sequence,
+        client: "h:1".into(),
+        peer: "127.0.0.1:1".parse().unwrap(),
+        rpc_port: 2,
+        admin: None,
+        zone: "z".into(),
+        weight: 1,
+        state: NodeState::Serving,
+        serves_since: 0,
+        flush_floor: Version::ZERO,
+        build: "b".into(),
+        newer_fields: Box::default(),
+    }
+}
+
+fn notice(node: u64, generation: u64, incarnation: u16) -> LivenessNotice {
+    LivenessNotice { node: NodeId(node), generation, incarnation, cause: Cause::NoAnswer }
+}
+
+fn events() -> impl Strategy<Value = Vec<MemberEvent>> {
+    let event =
+        (0_u64..3, 0_u64..3, 0_u16..4, 0..4).prop_map(
+            |(node, generation, count, kind)| match kind {
+                0 => MemberEvent::NodeInfo(sample(node, generation, u64::from(count))),
+                1 => MemberEvent::Alive(notice(node, generation, count)),
+                2 => MemberEvent::Suspect(notice(node, generation, count)),
+                _ => MemberEvent::Down(notice(node, generation, count)),
+            },
+        );
+    prop::collection::vec(event, 0..24)
+}
+
+proptest! {
+    #[test]
+    fn any_order_gives_the_same_members(
+        (first, second) in events().prop_flat_map(|told| {
+            let twice: Vec<MemberEvent> = told.iter().chain(&told).cloned().collect();
+            (Just(told), Just(twice).prop_shuffle())
+        })
+    ) {
+        let mut one = Members::new();
+        let mut other = Members::new();
+        for event in &first {
+            one.apply(event, NOW);
+        }
+        for event in &second {
+            other.apply(event, NOW);
+        }
+        prop_assert_eq!(one, other);
+    }
+
+    #[test]
+    fn any_bytes_are_survived(bytes in prop::collection::vec(any::<u8>(), 0..1400)) {
+        let _ = decode_info(&bytes);
+        let _ = decode_gossip(&bytes);
+        let _ = swim_header(&bytes);
+        let _ = swim_member(&bytes);
+    }
+
+    #[test]
+    fn a_damaged_info_is_in_bounds_or_none(at: usize, byte: u8) {
+        let mut bytes = encode_info(&sample(1, 2, 3)).unwrap();
+        let at = at % bytes.len();
+        bytes[at] = byte;
+        if let Ok(read) = decode_info(&bytes) {
+            prop_assert!(read.is_short());
+        }
+    }
+}

@@ -1,0 +1,480 @@
+//! The encoding of every message, and the handling of invalid bytes.
+
+use crate::{
+    Ack, Announce, ApplyPhase, ClientProtocol, CompareDigests, ComparedDigests, DecodeError,
+    EXECUTE_REQUESTS_MAX, Execute, ExecuteAs, Executed, FRAME_BYTES_MAX, Flush, Frames, Hello,
+    Inspect, Inspected, KeyListState, LeaseRequest, ListKeys, ListedKeys, Message, PhaseApplied,
+    REPLICATE_ITEMS_MAX, RecentReads, RecoverWrites, RecoveryStatus, ReplicaBody, ReplicaItem,
+    Replicate, Reply, Request, StaleCopy, SyncDone, TransferKeys, WallClockNotice, append_frame,
+};
+use proptest::prelude::*;
+use ringcached_protocol::item::KEY_BYTES_MAX;
+use std::time::{Duration, Instant};
+
+fn encoded(message: &Message<'_>) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    message.encode(&mut bytes);
+    bytes
+}
+
+/// The body of the single frame that a message becomes.
+pub(crate) fn body(message: &Message<'_>) -> Vec<u8> {
+    encoded(message).split_off(4)
+}
+
+const ITEM: ReplicaItem<'_> = ReplicaItem {
+    key: b"user:1",
+    version: 0x0102_0304_0506_0708,
+    left_s: 1_800_000_000,
+    body: Some(ReplicaBody { cas: 300, flags: 70_000, stale: true, won: false, value: b"v\r\n" }),
+};
+
+const TOMBSTONE: ReplicaItem<'_> = ReplicaItem { key: b"k", version: 5, left_s: 0, body: None };
+
+/// One message of each kind and its bytes, which must never change.
+fn golden() -> Vec<(Message<'static>, &'static str)> {
+    let requests = vec![
+        Request { protocol: ClientProtocol::Text, bytes: b"get a\r\n" },
+        Request { protocol: ClientProtocol::Binary, bytes: b"\x80\x00" },
+    ];
+    let primary = ExecuteAs::Primary;
+    let few = Execute { call: 7, executor: primary, requests };
+    let none = Execute { call: 251, executor: ExecuteAs::HedgedRead, requests: vec![] };
+    let copy = Execute { call: 1, executor: ExecuteAs::ReplicaRead, requests: vec![] };
+    let applied = PhaseApplied { coordinator_epoch: 2, coordinator: 300, ring_epoch: 7 };
+    let owned = Reply::Versioned { version: 300, owners: 3, bytes: b"EN\r\n" };
+    let done = Reply::Done(b"END\r\n");
+    let replies =
+        vec![done, owned, Reply::NotPrimary, Reply::ReplyLimitReached, Reply::Unacknowledged];
+    vec![
+        (
+            Message::Execute(few),
+            r"\x11\x00\x00\x00\x00\x07\x00\x02\x00\x07get a\r\n\x01\x02\x80\x00",
+        ),
+        (Message::Execute(none), r"\x06\x00\x00\x00\x00\xfb\xfb\x00\x01\x00"),
+        (Message::Execute(copy), r"\x04\x00\x00\x00\x00\x01\x02\x00"),
+        (
+            Message::Executed(Executed { call: 7, replies }),
+            r"\x17\x00\x00\x00\x01\x07\x05\x00\x05END\r\n\x01\xfb,\x01\x03\x04EN\r\n\x02\x03\x04",
+        ),
+        (
+            Message::Replicate(Replicate { call: 70_000, floor: 9, items: vec![ITEM, TOMBSTONE] }),
+            r"1\x00\x00\x00\x02\xfcp\x11\x01\x00\t\x02\x06user:1\xfd\x08\x07\x06\x05\x04\x03\x02\x01\xfc\x00\xd2Ik\x01\xfb,\x01\xfcp\x11\x01\x00\x01\x00\x03v\r\n\x01k\x05\x00\x00",
+        ),
+        (Message::Ack(Ack { call: 1, accepted: true }), r"\x03\x00\x00\x00\x03\x01\x01"),
+        (
+            Message::LeaseRequest(LeaseRequest { call: 2, term_ms: 4000, open_since_ms: 300 }),
+            r"\x08\x00\x00\x00\x04\x02\xfb\xa0\x0f\xfb,\x01",
+        ),
+        (
+            Message::Announce(Announce { call: 4, info: b"card" }),
+            r"\x07\x00\x00\x00\x05\x04\x04card",
+        ),
+        (
+            Message::SyncDone(SyncDone {
+                floor: 9,
+                generation: 300,
+                sequence: 7,
+                ring: 8,
+                own_sequence: 5,
+                live: b"nodes",
+            }),
+            r"\x0e\x00\x00\x00\x06\t\xfb,\x01\x07\x08\x05\x05nodes",
+        ),
+        (Message::Flush(Flush { call: 3, floor: 300 }), r"\x05\x00\x00\x00\x07\x03\xfb,\x01"),
+        (
+            Message::RecoveryStatus(RecoveryStatus {
+                floor: 9,
+                node: 7,
+                generation: 300,
+                is_complete: true,
+            }),
+            r"\x07\x00\x00\x00\x08\t\x07\xfb,\x01\x01",
+        ),
+        (
+            Message::ApplyPhase(ApplyPhase { call: Some(7), rings: b"rings" }),
+            r"\t\x00\x00\x00\x0b\x01\x07\x05rings",
+        ),
+        (Message::PhaseApplied(applied), r"\x06\x00\x00\x00\x0c\x02\xfb,\x01\x07"),
+        (
+            Message::ApplyPhase(ApplyPhase { call: None, rings: b"" }),
+            r"\x03\x00\x00\x00\x0b\x00\x00",
+        ),
+    ]
+}
+
+pub(crate) fn all_golden() -> impl Iterator<Item = (Message<'static>, &'static str)> {
+    golden().into_iter().chain(golden_of_copies())
+}
+
+fn listed(state: KeyListState, items: &'static [u8]) -> Message<'static> {
+    Message::ListedKeys(ListedKeys { number: 7, state, items })
+}
+
+/// The messages by which nodes compare their copies.
+fn golden_of_copies() -> Vec<(Message<'static>, &'static str)> {
+    vec![
+        (Message::StaleCopy(StaleCopy { slot: 300, node: 7 }), r"\x05\x00\x00\x00\t\xfb,\x01\x07"),
+        (
+            Message::RecoverWrites(RecoverWrites { node: 7, generation: 300 }),
+            r"\x05\x00\x00\x00\n\x07\xfb,\x01",
+        ),
+        (
+            Message::CompareDigests(CompareDigests { call: 7, slots: b"slot" }),
+            r"\x07\x00\x00\x00\r\x07\x04slot",
+        ),
+        (
+            Message::ComparedDigests(ComparedDigests {
+                call: 7,
+                has_evicted_lately: true,
+                digests: b"a digest",
+            }),
+            r"\x0c\x00\x00\x00\x0e\x07\x01\x08a digest",
+        ),
+        (
+            Message::ListKeys(ListKeys { number: 300, slots: b"slot" }),
+            r"\t\x00\x00\x00\x0f\xfb,\x01\x04slot",
+        ),
+        (listed(KeyListState::TooLarge, b""), r"\x04\x00\x00\x00\x10\x07\x00\x00"),
+        (listed(KeyListState::Complete, b"an item"), r"\x0b\x00\x00\x00\x10\x07\x01\x07an item"),
+        (listed(KeyListState::HasEvictedLately, b""), r"\x04\x00\x00\x00\x10\x07\x02\x00"),
+        (listed(KeyListState::Busy, b""), r"\x04\x00\x00\x00\x10\x07\x03\x00"),
+        (listed(KeyListState::InProgress, b""), r"\x04\x00\x00\x00\x10\x07\x04\x00"),
+        (
+            Message::TransferKeys(TransferKeys { node: 7, hashes: b"a hash" }),
+            r"\t\x00\x00\x00\x11\x07\x06a hash",
+        ),
+        (Message::WallClock(WallClockNotice { unix_ms: 300 }), r"\x04\x00\x00\x00\x12\xfb,\x01"),
+        (
+            Message::RecentReads(RecentReads { hashes: b"a hash" }),
+            r"\x08\x00\x00\x00\x13\x06a hash",
+        ),
+        (
+            Message::Inspect(Inspect { call: 7, key: Some(b"a key") }),
+            r"\t\x00\x00\x00\x14\x07\x01\x05a key",
+        ),
+        (
+            Message::Inspected(Inspected { call: 7, report: b"a report" }),
+            r"\x0b\x00\x00\x00\x15\x07\x08a report",
+        ),
+    ]
+}
+
+/// Nodes of neighbouring releases must understand each other. So no message ever changes: what else
+/// there is to say is a new message.
+#[test]
+fn the_bytes_of_words_never_change() {
+    for (message, expected) in all_golden() {
+        let bytes = encoded(&message);
+        assert_eq!(bytes.escape_ascii().to_string(), expected, "{message:?}");
+        assert_eq!(Message::decode(&bytes[4..]), Ok(message));
+    }
+}
+
+#[test]
+fn bytes_behind_a_message_are_refused() {
+    for (message, _) in all_golden() {
+        let mut bytes = body(&message);
+        bytes.push(0);
+        assert_eq!(Message::decode(&bytes), Err(DecodeError::Trailing), "{message:?}");
+    }
+}
+
+#[test]
+fn a_message_cut_anywhere_is_refused() {
+    for (message, _) in all_golden() {
+        let bytes = body(&message);
+        for end in 0..bytes.len() {
+            assert_eq!(Message::decode(&bytes[..end]), Err(DecodeError::Malformed), "{message:?}");
+        }
+    }
+}
+
+#[test]
+fn lists_and_keys_have_a_maximum() {
+    let request = Request { protocol: ClientProtocol::Text, bytes: b"" };
+    let ask = |count| {
+        let requests = vec![request; count];
+        let ask = Execute { call: 0, executor: ExecuteAs::HedgedRead, requests };
+        body(&Message::Execute(ask))
+    };
+    let told = |count| {
+        body(&Message::Executed(Executed {
+            call: 0,
+            replies: vec![Reply::ReplyLimitReached; count],
+        }))
+    };
+    let keep = |count| {
+        body(&Message::Replicate(Replicate { call: 0, floor: 0, items: vec![TOMBSTONE; count] }))
+    };
+    let holds = |of: &dyn Fn(usize) -> Vec<u8>, most| {
+        assert!(Message::decode(&of(most)).is_ok());
+        assert_eq!(Message::decode(&of(most + 1)), Err(DecodeError::LimitExceeded));
+    };
+    holds(&ask, EXECUTE_REQUESTS_MAX);
+    holds(&told, EXECUTE_REQUESTS_MAX);
+    holds(&keep, REPLICATE_ITEMS_MAX);
+    let keyed = |bytes: usize| {
+        let key = vec![b'k'; bytes];
+        let item = ReplicaItem { key: &key, ..ITEM };
+        let keep = body(&Message::Replicate(Replicate { call: 0, floor: 0, items: vec![item] }));
+        Message::decode(&keep).err()
+    };
+    assert_eq!(keyed(KEY_BYTES_MAX), None);
+    assert_eq!(keyed(KEY_BYTES_MAX + 1), Some(DecodeError::LimitExceeded));
+}
+
+/// A list that claims thousands of elements but has none must take little memory.
+#[test]
+fn a_claimed_list_is_not_believed() {
+    let mut bytes = body(&Message::Replicate(Replicate { call: 0, floor: 0, items: vec![] }));
+    bytes.pop();
+    bytes.extend_from_slice(&[251, 0, 16]);
+    assert_eq!(Message::decode(&bytes), Err(DecodeError::Malformed));
+    bytes.splice(bytes.len() - 3.., [253, 255, 255, 255, 255, 255, 255, 255, 255]);
+    assert_eq!(Message::decode(&bytes), Err(DecodeError::LimitExceeded));
+}
+
+/// A frame can hold the largest possible item.
+#[test]
+fn frames_hold_the_largest_item() {
+    let key = [b'k'; KEY_BYTES_MAX];
+    let body = ReplicaBody { cas: u64::MAX, flags: u32::MAX, stale: true, won: true, value: b"" };
+    let item = ReplicaItem { key: &key, version: u64::MAX, left_s: u32::MAX, body: Some(body) };
+    let message =
+        Message::Replicate(Replicate { call: u32::MAX, floor: u64::MAX, items: vec![item] });
+    assert!(encoded(&message).len() + 8 + (1 << 30) <= FRAME_BYTES_MAX);
+}
+
+/// Memory that a message owns in addition to the frame that it borrows from.
+fn held(message: &Message<'_>) -> usize {
+    match message {
+        Message::Execute(ask) => ask.requests.capacity() * size_of::<Request<'_>>(),
+        Message::Executed(told) => told.replies.capacity() * size_of::<Reply<'_>>(),
+        Message::Replicate(keep) => keep.items.capacity() * size_of::<ReplicaItem<'_>>(),
+        Message::Ack(_)
+        | Message::LeaseRequest(_)
+        | Message::Announce(_)
+        | Message::SyncDone(_)
+        | Message::Flush(_)
+        | Message::RecoveryStatus(_)
+        | Message::StaleCopy(_)
+        | Message::RecoverWrites(_)
+        | Message::ApplyPhase(_)
+        | Message::PhaseApplied(_)
+        | Message::CompareDigests(_)
+        | Message::ComparedDigests(_)
+        | Message::ListKeys(_)
+        | Message::ListedKeys(_)
+        | Message::TransferKeys(_)
+        | Message::WallClock(_)
+        | Message::RecentReads(_)
+        | Message::Inspect(_)
+        | Message::Inspected(_) => 0,
+    }
+}
+
+/// Checks that any bytes are either refused or decoded, and that the decoded message owns bounded
+/// memory.
+fn judge(bytes: &[u8]) {
+    if let Ok(message) = Message::decode(bytes) {
+        let elements = 2 * (bytes.len() + 16) * size_of::<Option<ReplicaItem<'_>>>();
+        assert!(held(&message) <= elements, "{} of {} bytes", held(&message), bytes.len());
+        assert!(held(&message) <= 2 * REPLICATE_ITEMS_MAX * size_of::<Option<ReplicaItem<'_>>>());
+        let again = body(&message);
+        assert_eq!(Message::decode(&again), Ok(message), "{}", bytes.escape_ascii());
+    }
+    let mut frames = Frames::new(64 << 10);
+    frames.push(bytes);
+    while let Ok(Some(_)) = frames.next_frame() {}
+    assert!(frames.bytes_held() <= (8 << 10).max(4 * bytes.len()));
+}
+
+/// A generator whose whole state is its seed, so that every failure can be repeated.
+struct Dice(u64);
+
+impl Dice {
+    fn below(&mut self, most: usize) -> usize {
+        self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        ((self.0 >> 33) as usize) % most.max(1)
+    }
+
+    fn mutated(&mut self, corpus: &[Vec<u8>]) -> Vec<u8> {
+        let mut bytes = corpus[self.below(corpus.len())].clone();
+        for _ in 0..=self.below(4) {
+            let at = self.below(bytes.len());
+            match self.below(5) {
+                0 => bytes.truncate(at),
+                1 => bytes.insert(at, self.below(256) as u8),
+                2 => bytes.splice(at.., corpus[self.below(corpus.len())].clone()).for_each(drop),
+                3 => bytes.splice(at..at, [253, 255, 255, 255, 255]).for_each(drop),
+                _ => bytes.iter_mut().skip(at).take(1).for_each(|byte| *byte = self.0 as u8),
+            }
+        }
+        bytes
+    }
+}
+
+/// `FUZZ_SECONDS` sets how long to run, `FUZZ_SEED` where to start.
+#[test]
+fn broken_messages_are_refused_or_read() {
+    let number = |name: &str, usual: u64| {
+        std::env::var(name).map_or(usual, |text| text.parse().expect("a number"))
+    };
+    let corpus: Vec<Vec<u8>> = all_golden().map(|(message, _)| body(&message)).collect();
+    let time = Duration::from_secs(number("FUZZ_SECONDS", 2));
+    let started = Instant::now();
+    let first = number("FUZZ_SEED", 1);
+    let mut seed = first;
+    while started.elapsed() < time {
+        let bytes = Dice(seed).mutated(&corpus);
+        let outcome = std::panic::catch_unwind(|| judge(&bytes));
+        assert!(outcome.is_ok(), "FUZZ_SEED={seed}: {}", bytes.escape_ascii());
+        seed += 1;
+    }
+    println!("{} inputs", seed - first);
+}
+
+/// Some bytes, with a few bits and a number that belong to them.
+type Text = (Vec<u8>, u8, u64);
+
+/// The parts of a message, with owned bytes.
+#[derive(Clone, Debug)]
+struct Parts {
+    kind: u8,
+    call: u32,
+    term_ms: u32,
+    flag: bool,
+    texts: Vec<Text>,
+}
+
+impl Parts {
+    fn item((text, tag, number): &Text) -> ReplicaItem<'_> {
+        let stale = *tag & 2 > 0;
+        let won = *tag & 4 > 0;
+        let cas = number / 3;
+        let flags = *number as u32;
+        let value = &text[..];
+        let body = (*tag & 1 > 0).then_some(ReplicaBody { cas, flags, stale, won, value });
+        let key = &text[..text.len().min(KEY_BYTES_MAX)];
+        ReplicaItem { key, version: *number, left_s: (*number >> 7) as u32, body }
+    }
+
+    fn request((text, tag, _): &Text) -> Request<'_> {
+        let protocol = if tag & 1 > 0 { ClientProtocol::Text } else { ClientProtocol::Binary };
+        Request { protocol, bytes: text }
+    }
+
+    fn reply((text, tag, number): &Text) -> Reply<'_> {
+        match tag % 5 {
+            0 => Reply::Done(text),
+            4 => Reply::Versioned { version: *number, owners: *tag, bytes: text },
+            1 => Reply::NotPrimary,
+            2 => Reply::ReplyLimitReached,
+            _ => Reply::Unacknowledged,
+        }
+    }
+
+    fn first(&self) -> &[u8] {
+        self.texts.first().map_or(b"", |(text, ..)| text)
+    }
+
+    fn message(&self) -> Message<'_> {
+        let call = self.call;
+        let texts = self.texts.iter();
+        match self.kind % 11 {
+            0 => {
+                let executors = [ExecuteAs::Primary, ExecuteAs::HedgedRead, ExecuteAs::ReplicaRead];
+                let executor = executors[self.term_ms as usize % executors.len()];
+                let requests = texts.map(Self::request).collect();
+                Message::Execute(Execute { call, executor, requests })
+            }
+            1 => Message::Executed(Executed { call, replies: texts.map(Self::reply).collect() }),
+            2 => Message::Replicate(Replicate {
+                call,
+                floor: 300,
+                items: texts.map(Self::item).collect(),
+            }),
+            3 => Message::Ack(Ack { call, accepted: self.flag }),
+            4 => Message::StaleCopy(StaleCopy { slot: call, node: self.term_ms.into() }),
+            7 => Message::ListKeys(ListKeys { number: call.into(), slots: self.first() }),
+            8 => {
+                let state =
+                    if self.flag { KeyListState::Complete } else { KeyListState::InProgress };
+                Message::ListedKeys(ListedKeys { number: call.into(), state, items: self.first() })
+            }
+            9 => Message::TransferKeys(TransferKeys { node: call.into(), hashes: self.first() }),
+            5 => Message::CompareDigests(CompareDigests { call, slots: self.first() }),
+            6 => {
+                let evicts = self.flag;
+                let digests = self.first();
+                Message::ComparedDigests(ComparedDigests {
+                    call,
+                    has_evicted_lately: evicts,
+                    digests,
+                })
+            }
+            _ => Message::LeaseRequest(LeaseRequest {
+                call,
+                term_ms: self.term_ms,
+                open_since_ms: 7,
+            }),
+        }
+    }
+}
+
+fn parts() -> impl Strategy<Value = Parts> {
+    let text = (prop::collection::vec(any::<u8>(), 0..300), any::<u8>(), any::<u64>());
+    let texts = prop::collection::vec(text, 0..20);
+    (any::<u8>(), any::<u32>(), any::<u32>(), any::<bool>(), texts)
+        .prop_map(|(kind, call, term_ms, flag, texts)| Parts { kind, call, term_ms, flag, texts })
+}
+
+proptest! {
+    #[test]
+    fn messages_are_read_as_they_were_written(parts in parts()) {
+        let message = parts.message();
+        let mut frames = Frames::new(FRAME_BYTES_MAX);
+        frames.push(&encoded(&message));
+        let frame = frames.next_frame().unwrap().unwrap();
+        prop_assert_eq!(Message::decode(frame), Ok(message));
+    }
+
+    #[test]
+    fn frames_come_as_they_were_sent_however_split(
+        bodies in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..9000), 0..8),
+        pieces in prop::collection::vec(1_usize..5000, 1..20),
+    ) {
+        let mut stream = Vec::new();
+        for body in &bodies {
+            append_frame(&mut stream, |into| into.extend_from_slice(body));
+        }
+        let mut frames = Frames::new(9000);
+        let mut seen = Vec::new();
+        let mut rest = &stream[..];
+        for piece in pieces.iter().cycle() {
+            let (now, later) = rest.split_at((*piece).min(rest.len()));
+            frames.push(now);
+            while let Some(frame) = frames.next_frame().unwrap() {
+                seen.push(frame.to_vec());
+            }
+            rest = later;
+            if rest.is_empty() {
+                break;
+            }
+        }
+        prop_assert_eq!(seen, bodies);
+    }
+
+    #[test]
+    fn any_bytes_are_no_hello_or_one(mut bytes in prop::collection::vec(any::<u8>(), 0..200)) {
+        let _ = Hello::decode(&bytes);
+        bytes.splice(0..0, *b"ringcach\x01\x00\x01\x00");
+        let _ = Hello::decode(&bytes);
+    }
+
+    #[test]
+    fn any_bytes_are_refused_or_read_whole(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
+        judge(&bytes);
+    }
+}

@@ -1,0 +1,5 @@
+//! The bytes of every message, and what neighbouring releases may rely on.
+
+mod gossip;
+mod messages;
+mod versions;

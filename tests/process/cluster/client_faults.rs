@@ -1,0 +1,318 @@
+//! The client and `ringcached lock` among slow servers, refused writes and commands that linger.
+
+use crate::cluster::client::{FLAGS, run};
+use crate::support::cluster::{listed, nodes};
+use crate::support::node::{Node, PATIENCE, path, program, stable_port, wait_until};
+use ringcached::LocalNode;
+use ringcached_client::{Client, ClientError};
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::io::{BufRead, BufReader, Write};
+use std::net::{TcpListener, TcpStream};
+use std::sync::Barrier;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::thread;
+use std::time::Duration;
+use tokio::sync::Notify;
+
+const MINUTE: Duration = Duration::from_secs(60);
+
+/// Starts a server that answers each command line by a script. Returns its address.
+fn scripted_server(script: impl Fn(&str) -> String + Clone + Send + 'static) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    let serve = move |stream: TcpStream| {
+        let mut lines = BufReader::new(&stream).lines().map_while(Result::ok);
+        while let Some(line) = lines.next() {
+            if line.starts_with("ms ") {
+                lines.next();
+            }
+            let _ = (&stream).write_all(script(&line).as_bytes());
+        }
+    };
+    thread::spawn(move || {
+        for stream in listener.incoming().map_while(Result::ok) {
+            let serve = serve.clone();
+            thread::spawn(move || serve(stream));
+        }
+    });
+    address
+}
+
+/// Starts a server that knows only meta commands, and answers these by a script.
+fn plain_server(script: impl Fn(&str) -> &'static str + Clone + Send + 'static) -> String {
+    scripted_server(move |line| {
+        if line.starts_with('m') { script(line) } else { "ERROR\r\n" }.into()
+    })
+}
+
+#[test]
+fn slow_servers_get_the_whole_timeout() {
+    run(async {
+        let timeout = Duration::from_secs(4);
+        let server = plain_server(move |_| {
+            thread::sleep(timeout / 3);
+            "EN\r\n"
+        });
+        let cache = Client::builder().nodes([server]).timeout(timeout).connect().await?;
+        assert_eq!(cache.get("k").await.unwrap(), None);
+        assert_eq!(cache.delete("k").await.unwrap(), false);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_refusing_seed_is_passed_over() {
+    let nodes = nodes("client-seed", 1, FLAGS);
+    run(async {
+        let full = scripted_server(|_| "ERROR Too many open connections\r\n".into());
+        assert!(matches!(Client::connect([&full]).await, Err(ClientError::Refused(_))));
+        Client::connect([full, nodes[0].address().to_string()]).await?.set("k", "v", None).await
+    });
+}
+
+#[test]
+fn an_endpoint_lists_the_servers() {
+    static ASKED: AtomicUsize = AtomicUsize::new(0);
+    let [a, b, c] = ["VA 1\r\na\r\n", "VA 1\r\nb\r\n", "VA 1\r\nc\r\n"]
+        .map(|reply| plain_server(move |_| reply).replace(':', "||"));
+    let endpoint = scripted_server(move |line| {
+        let asked = (line == "config get cluster").then(|| ASKED.fetch_add(1, Ordering::Relaxed));
+        let list = match asked {
+            Some(0) => format!("1\n{a} {b}\n"),
+            // Without a new list, the old one stays.
+            None | Some(1) => return "ERROR\r\n".into(),
+            Some(_) => format!("2\n{b} {c}\n"),
+        };
+        format!("CONFIG cluster 0 {}\r\n{list}\r\nEND\r\n", list.len())
+    });
+    run(async {
+        let cache = Client::builder().nodes([endpoint]).timeout(PATIENCE).connect().await?;
+        loop {
+            let found = cache.get_many((0..100).map(|number| format!("key-{number}"))).await?;
+            let servers: BTreeSet<_> = found.values().map(|value| value[0]).collect();
+            if servers == BTreeSet::from(*b"bc") {
+                return Ok(());
+            }
+            assert_eq!(servers, BTreeSet::from(*b"ab"));
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    });
+}
+
+fn silence(_: &str) -> &'static str {
+    loop {
+        thread::park();
+    }
+}
+
+/// Starts a seed whose ring has only this node. The client asks the seeds after that node.
+fn seed_of(owner: &str, script: impl Fn(&str) -> &'static str + Clone + Send + 'static) -> String {
+    let ring = format!(
+        "cluster yes,view 0,seed 7,slot_bits 12,vnodes 64,bound_permille 50,copies 1,\
+         1:client {owner},1:weight 1,1:able executes"
+    );
+    let ring = format!("STAT {}\r\nEND\r\n", ring.replace(',', "\r\nSTAT "));
+    scripted_server(move |line| match line {
+        "stats ring" => ring.clone(),
+        _ => script(line).into(),
+    })
+}
+
+#[test]
+fn a_write_passes_two_silent_nodes() {
+    let seeds = [seed_of(&plain_server(silence), silence), plain_server(|_| "HD\r\n")];
+    run(async {
+        let cache = Client::builder().nodes(seeds).timeout(PATIENCE / 2).connect().await?;
+        cache.set("k", "v", None).await
+    });
+}
+
+#[test]
+fn a_write_waits_for_the_last_node() {
+    let timeout = Duration::from_secs(6);
+    let slow = seed_of(&plain_server(silence), move |_| {
+        thread::sleep(timeout / 3);
+        "HD\r\n"
+    });
+    run(async {
+        let cache = Client::builder().nodes([slow]).timeout(timeout).connect().await?;
+        cache.set("k", "v", None).await
+    });
+}
+
+#[test]
+fn a_write_returns_to_a_node_that_refused_it() {
+    static WRITES: AtomicUsize = AtomicUsize::new(0);
+    let owner = plain_server(|line| {
+        if line.starts_with("ms ") && WRITES.fetch_add(1, Ordering::Relaxed) == 0 {
+            "SERVER_ERROR not enough live nodes for writes\r\n"
+        } else {
+            "HD\r\n"
+        }
+    });
+    run(async {
+        let builder = Client::builder().nodes([seed_of(&owner, silence)]);
+        builder.timeout(PATIENCE / 2).connect().await?.set("k", "v", None).await
+    });
+}
+
+#[test]
+fn a_refused_lease_ends_at_once() {
+    static REFUSALS: AtomicUsize = AtomicUsize::new(0);
+    let server = plain_server(|line| {
+        if !line.contains(" N") {
+            return "EN\r\n";
+        }
+        REFUSALS.fetch_add(1, Ordering::Relaxed);
+        "SERVER_ERROR not enough live nodes for writes\r\n"
+    });
+    run(async {
+        let cache = Client::builder().nodes([server]).timeout(PATIENCE).connect().await?;
+        let fetch = async || Ok::<_, ClientError>("computed");
+        assert_eq!(cache.get_or_fetch("k", MINUTE, fetch).await?, "computed");
+        Ok(())
+    });
+    assert_eq!(REFUSALS.load(Ordering::Relaxed), 1);
+}
+
+#[test]
+fn a_query_goes_on_while_its_lease_is_extended() {
+    static EXTENDING: Notify = Notify::const_new();
+    static WENT_ON: Barrier = Barrier::new(2);
+    static EXTENSIONS: AtomicUsize = AtomicUsize::new(0);
+    let server = plain_server(|line| match line {
+        "mg k v c t" => "EN\r\n",
+        "mg k c" => {
+            EXTENDING.notify_one();
+            WENT_ON.wait();
+            "HD c7\r\n"
+        }
+        _ if line.contains(" N") => "VA 0 c7 W\r\n\r\n",
+        _ => {
+            EXTENSIONS.fetch_add((line == "mg k T5").into(), Ordering::Relaxed);
+            "HD\r\n"
+        }
+    });
+    run(async {
+        let cache = Client::builder().nodes([server]).timeout(PATIENCE / 2).connect().await?;
+        let fetch = async || {
+            EXTENDING.notified().await;
+            WENT_ON.wait();
+            Ok::<_, ClientError>("computed")
+        };
+        cache.get_or_fetch("k", MINUTE, fetch).await.map(drop)
+    });
+    assert_eq!(
+        EXTENSIONS.load(Ordering::Relaxed),
+        1,
+        "the extension neither timed out nor was cut"
+    );
+}
+
+#[test]
+fn a_failed_read_loses_no_lock() {
+    let server = plain_server(|line| match line {
+        "mg job v" => "EN\r\n",
+        _ if line.starts_with("mg") => "SERVER_ERROR out of memory\r\n",
+        _ => "HD c7\r\n",
+    });
+    run(async {
+        let cache = Client::builder().nodes([server]).timeout(PATIENCE).connect().await?;
+        assert_eq!(cache.try_lock("job", MINUTE).await?.map(|lock| lock.token()), Some(7));
+        Ok(())
+    });
+}
+
+#[test]
+fn cached_queries_need_no_writes() {
+    let mut nodes = nodes("client-minority", 2, &format!("{FLAGS} --min-nodes-for-writes 2"));
+    run(async {
+        let cache = Client::connect([nodes[0].address().to_string()]).await?;
+        cache.set("old", "cached", MINUTE).await?;
+        drop(nodes.pop());
+        wait_until("one node is left", || listed(&nodes[0]) == 1);
+        let cache = Client::connect([nodes[0].address().to_string()]).await?;
+        let fetch = async || Ok::<_, ClientError>("computed");
+        assert_eq!(cache.get_or_fetch("new", MINUTE, fetch).await?, "computed");
+        assert_eq!(cache.get_or_fetch("old", MINUTE, fetch).await?, "cached");
+        Ok(())
+    });
+}
+
+#[test]
+fn a_local_node_needs_its_majority() {
+    run(async {
+        let first = LocalNode::builder().min_nodes_for_writes(2).start().await.unwrap();
+        let refused = first.add("k", "v", None).await;
+        assert!(matches!(refused, Err(ClientError::Refused(_))), "{refused:?}");
+        let _second = LocalNode::builder().join([first.peer_address()]).start().await.unwrap();
+        // The protocol reads so many seconds as a date.
+        first.lock("job", MINUTE * 60 * 24 * 31).await?.release().await
+    });
+}
+
+#[test]
+fn a_stall_ends_no_wait_for_a_lock() {
+    let node = Node::start("client-lock-stall", "--peer-listen off --admin-listen off");
+    run(async {
+        let cache = Client::connect([node.address().to_string()]).await?;
+        node.stall();
+        let resume = async {
+            for _ in 0..2 {
+                assert!(cache.get("k").await.is_err());
+            }
+            node.signal("CONT");
+        };
+        tokio::join!(cache.lock("job", PATIENCE), resume).0?.release().await
+    });
+}
+
+#[test]
+fn the_longest_duration_means_forever() {
+    let node = Node::start("client-forever", "--peer-listen off --admin-listen off");
+    run(async {
+        let builder = Client::builder().nodes([node.address().to_string()]);
+        let cache = builder.timeout(Duration::MAX).connect().await?;
+        let century = MINUTE * 60 * 24 * 36_500;
+        for (value, ttl) in [("first", Duration::MAX), ("second", century)] {
+            let fetch = async || Ok::<_, ClientError>(value);
+            assert_eq!(cache.get_or_fetch("k", ttl, fetch).await?, "first");
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn debug_output_shows_no_secrets() {
+    let builders =
+        (Client::builder().user("shop", "s3cret"), LocalNode::builder().secret("s3cret"));
+    assert!(!format!("{builders:?}").contains("s3cret"));
+}
+
+#[test]
+fn a_lock_outlasts_all_its_processes() {
+    let nodes = nodes("client-lock-orphan", 1, FLAGS);
+    let job = format!("lock job --server {}", nodes[0].address());
+    // The shell ends at once. One orphan is stopped; the other tries to get the lock for some time.
+    let second = format!("{} {job} --no-wait -- echo twice", env!("CARGO_BIN_EXE_ringcached"));
+    let script = format!(
+        "sleep 600 & trap '' TERM; (for try in $(seq 10); do {second}; done; echo over) & exit 7"
+    );
+    let output = program(&format!("{job} -- sh -c")).arg(script).output().unwrap();
+    assert_eq!(String::from_utf8_lossy(&output.stdout), "over\n");
+    assert_eq!(output.status.code(), Some(7));
+}
+
+#[test]
+fn lead_waits_for_the_first_node() {
+    let port = stable_port();
+    let log = path("client-lead-early.log");
+    let mut lead = program(&format!("lead job --server 127.0.0.1:{port} -- true"));
+    let mut lead = lead.stderr(File::create(&log).unwrap()).spawn().unwrap();
+    wait_until("it finds no node", || fs::metadata(&log).unwrap().len() > 0);
+    let flags = format!("-p {port} --peer-listen off --admin-listen off");
+    let _node = Node::start_as("client-lead-early", &flags);
+    wait_until("the command has run", || lead.try_wait().unwrap().is_some());
+    assert!(lead.wait().unwrap().success());
+}

@@ -1,0 +1,43 @@
+//! Runs the transcripts of `src/node/tests` against a real cluster, through a node that owns almost
+//! nothing: nearly every request is forwarded.
+//!
+//! Some of those tests stay out: those about a single node (statistics, dumps, users, shutdown),
+//! those that move the clock, and those with requests that never end.
+
+mod client;
+mod pieces;
+#[path = "../../../src/node/tests/transcripts/mod.rs"]
+mod transcripts;
+
+use crate::support::node::{program, wait_until};
+use serde_json::Value;
+
+#[test]
+fn the_node_that_is_asked_owns_next_to_nothing() {
+    let nodes = crate::support::cluster::start_with_non_owner("thin", "");
+    let thin = &nodes[2];
+    let mut client = thin.connect();
+    for number in 0..400 {
+        client.ask(&format!("set key-{number} 0 0 1\r\nx\r\n"), "STORED\r\n");
+    }
+    let line = format!("members --server {} -o json", thin.address());
+    let members: Value = serde_json::from_slice(&program(&line).output().unwrap().stdout).unwrap();
+    let me = |member: &&Value| member["node_id"] == members["node_id"];
+    let me = members["members"].as_array().unwrap().iter().find(me).unwrap();
+    let owns = me["primary_share"].as_f64();
+    assert!(owns.is_some_and(|owns| owns < 0.05), "{owns:?} {members}");
+    let items = |line: &String| line.strip_prefix("STAT curr_items ")?.parse::<u32>().ok();
+    let kept = client.lines("stats\r\n").iter().find_map(items);
+    assert!(kept.is_some_and(|kept| kept < 60), "{kept:?}");
+}
+
+#[test]
+fn items_expire_for_all() {
+    let nodes = crate::support::cluster::start_with_non_owner("expiry", "");
+    let mut clients: Vec<_> = nodes.iter().map(crate::support::node::Node::connect).collect();
+    clients[2].ask("set short 0 1 1\r\nx\r\nset long 0 100 1\r\nx\r\n", "STORED\r\nSTORED\r\n");
+    for client in &mut clients {
+        wait_until("it expires", || client.lines("get short\r\n").is_empty());
+        client.ask("get short long\r\n", "VALUE long 0 1\r\nx\r\nEND\r\n");
+    }
+}

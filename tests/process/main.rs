@@ -1,0 +1,13 @@
+//! The programs as their users run them: real processes, on real sockets. These tests need nothing
+//! but Rust and a Linux shell.
+
+#![allow(clippy::format_push_string, reason = "the pieces of a request are short")]
+
+mod cli;
+mod cluster;
+mod docs;
+mod forwarding;
+mod load_generator;
+mod server;
+#[path = "../support/mod.rs"]
+mod support;

@@ -1,0 +1,219 @@
+//! Files with secrets, which are read again while the program runs.
+
+use crate::support::node::{Client, Node, path, program};
+use std::fs::{self, Permissions};
+use std::io::{self, BufRead, BufReader, Read, Write};
+use std::net::TcpStream;
+use std::os::unix::fs::PermissionsExt;
+use std::path::PathBuf;
+use std::sync::Arc;
+use tokio_rustls::rustls::pki_types::CertificateDer;
+use tokio_rustls::rustls::pki_types::pem::PemObject;
+use tokio_rustls::rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned, crypto};
+
+/// A file of users that only its owner may read.
+fn users(name: &str, text: &str) -> PathBuf {
+    let users = path(name);
+    fs::write(&users, text).unwrap();
+    fs::set_permissions(&users, Permissions::from_mode(0o600)).unwrap();
+    users
+}
+
+/// The reply to a new client that logs in with this name and password.
+fn introduction(node: &Node, pair: &str) -> String {
+    let Client(mut stream) = node.connect();
+    write!(stream.get_mut(), "set a 0 0 {}\r\n{pair}\r\n", pair.len()).unwrap();
+    let mut line = String::new();
+    stream.read_line(&mut line).unwrap();
+    line
+}
+
+#[test]
+fn users_are_read_again() {
+    let users = users("renewed-users", "ann:one\n");
+    let node = Node::start("renewed", &format!("-Y {}", users.display()));
+    assert_eq!(introduction(&node, "ann one"), "STORED\r\n");
+    fs::write(&users, "bob:two\ncarol:three\n").unwrap();
+    node.signal("HUP");
+    node.wait_for_log("SIGHUP: 2 users");
+    assert_eq!(introduction(&node, "bob two"), "STORED\r\n");
+    assert_eq!(introduction(&node, "ann one"), "CLIENT_ERROR authentication failure\r\n");
+    fs::write(&users, "dan:four\nno colon\n").unwrap();
+    node.signal("HUP");
+    let said = node.wait_for_log("SIGHUP: nothing has changed");
+    assert!(said.contains("renewed-users:2: "), "{said}");
+    assert_eq!(introduction(&node, "bob two"), "STORED\r\n");
+    assert_eq!(introduction(&node, "dan four"), "CLIENT_ERROR authentication failure\r\n");
+    assert!(!said.contains("warning"), "{said}");
+}
+
+#[test]
+fn options_are_read_again_all_or_none() {
+    let file = path("renewed.toml");
+    fs::write(&file, "memory = 64\nslow-request = \"1h\"\n").unwrap();
+    let node = Node::start("options", &format!("--config {}", file.display()));
+    let setting = |name: &str| {
+        let settings = node.connect().lines("stats settings\r\n");
+        let of_name =
+            |line: &String| Some(line.strip_prefix("STAT ")?.split_once(' ')?.1.to_owned());
+        settings.iter().find(|line| line.contains(&format!(" {name} "))).and_then(of_name).unwrap()
+    };
+    assert_eq!(setting("maxbytes"), (64 << 20).to_string());
+
+    let admin = node.ready["admin"].as_str().unwrap();
+    let reload = || {
+        let output = program(&format!("reload --admin {admin}")).output().unwrap();
+        (output.status.code(), String::from_utf8(output.stderr).unwrap())
+    };
+    fs::write(&file, "memory = \"128m\"\nslow-request = \"1h\"\nthreads = 2\n").unwrap();
+    let (code, said) = reload();
+    assert!(said.ends_with(": memory = 128m; needs a restart: threads\n"), "{said}");
+    assert_eq!((code, setting("maxbytes")), (Some(0), (128 << 20).to_string()));
+
+    fs::write(&file, "memory = 256\nslow-request = \"soon\"\n").unwrap();
+    let (code, said) = reload();
+    assert!(said.contains("renewed.toml:2: "), "{said}");
+    assert_eq!((code, setting("maxbytes")), (Some(1), (128 << 20).to_string()));
+    node.signal("HUP");
+    // One line, without those that the error quotes.
+    node.wait_for_log(": `soon` is not a unit here; write us, ms, s, m or h\n");
+    fs::write(&file, "listen = 127.0.0.1\n").unwrap();
+    node.signal("HUP");
+    node.wait_for_log(": TOML parse error at line 1, column 15: string values must be quoted\n");
+
+    fs::write(&file, "memory = 256\nverbose = 1\n").unwrap();
+    node.signal("HUP");
+    node.wait_for_log("SIGHUP: memory = 256; slow-request = 10ms; verbose = 1");
+    assert_eq!(setting("verbosity"), "1");
+}
+
+#[test]
+fn rate_limits_change_for_connected_clients() {
+    let file = path("limited.toml");
+    fs::write(&file, "").unwrap();
+    let node = Node::start("limited", &format!("--config {}", file.display()));
+    let Client(mut stream) = node.connect();
+    let mut answered = || {
+        stream.get_mut().write_all(b"get a b c d e f g h\r\n").unwrap();
+        let mut line = String::new();
+        stream.read_line(&mut line).unwrap();
+        line
+    };
+    assert_eq!(answered(), "END\r\n");
+
+    fs::write(&file, "rate-limit = 4\n").unwrap();
+    node.signal("HUP");
+    node.wait_for_log("SIGHUP: rate-limit = 4");
+    // A request of eight keys is admitted once the limit is not used up.
+    assert_eq!(
+        [answered(), answered()],
+        ["END\r\n", "SERVER_ERROR too many requests a second\r\n"]
+    );
+
+    fs::write(&file, "").unwrap();
+    node.signal("HUP");
+    node.wait_for_log("SIGHUP: rate-limit = none");
+    assert_eq!([answered(), answered()], ["END\r\n", "END\r\n"]);
+}
+
+#[test]
+fn more_memory_than_there_is_is_warned_of() {
+    let machine = fs::read_to_string("/proc/meminfo").unwrap();
+    let total_kb = machine.lines().next().unwrap().split_whitespace().nth(1).unwrap();
+    let node =
+        Node::start("much-memory", &format!("-m {}", total_kb.parse::<u64>().unwrap() / 500));
+    assert!(node.stop().contains("warning: -m: "));
+}
+
+#[test]
+fn passwords_that_all_may_read_are_warned_of() {
+    let users = users("public-users", "ann:one\n");
+    fs::set_permissions(&users, Permissions::from_mode(0o644)).unwrap();
+    let node = Node::start("public", &format!("-Y {}", users.display()));
+    assert_eq!(introduction(&node, "ann one"), "STORED\r\n");
+    assert!(node.stop().contains("warning: -Y"));
+}
+
+/// A self-signed certificate, in the files that the program reads.
+struct Certificate {
+    chain: PathBuf,
+    key: PathBuf,
+    pem: String,
+}
+
+impl Certificate {
+    fn new(name: &str) -> Self {
+        let chain = path(&format!("{name}.pem"));
+        let key = path(&format!("{name}.key"));
+        let mut certificate = Self { chain, key, pem: String::new() };
+        certificate.renew();
+        certificate
+    }
+
+    fn renew(&mut self) {
+        let made = rcgen::generate_simple_self_signed(["cache.test".to_owned()]).unwrap();
+        self.pem = made.cert.pem();
+        fs::write(&self.chain, &self.pem).unwrap();
+        fs::write(&self.key, made.signing_key.serialize_pem()).unwrap();
+    }
+
+    /// The reply to a client that trusts only this certificate.
+    fn ask(&self, node: &Node, request: &str) -> io::Result<String> {
+        let mut roots = RootCertStore::empty();
+        roots.add(CertificateDer::from_pem_slice(self.pem.as_bytes()).unwrap()).unwrap();
+        let config = ClientConfig::builder_with_provider(crypto::ring::default_provider().into())
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_root_certificates(roots)
+            .with_no_client_auth();
+        let name = "cache.test".try_into().unwrap();
+        let session = ClientConnection::new(Arc::new(config), name).unwrap();
+        let Client(plain) = node.connect();
+        let stream: TcpStream = plain.into_inner();
+        let mut stream = BufReader::new(StreamOwned::new(session, stream));
+        stream.get_mut().write_all(format!("{request}\r\nquit\r\n").as_bytes())?;
+        let mut reply = String::new();
+        stream.read_to_string(&mut reply)?;
+        Ok(reply)
+    }
+}
+
+#[test]
+fn certificates_are_read_again() {
+    let mut certificate = Certificate::new("renewed");
+    let chain = certificate.chain.display();
+    let key = certificate.key.display();
+    let key = key.to_string();
+    let flags = format!("-Z --tls-cert {chain} --tls-key {key} -o ssl_min_version=3");
+    let node = Node::start("certificates", &flags);
+    assert_eq!(certificate.ask(&node, "mn").unwrap(), "MN\r\n");
+    let settings = certificate.ask(&node, "stats settings").unwrap();
+    for line in ["ssl_enabled yes", &format!("ssl_key {key}"), "ssl_min_version tlsv1.3"] {
+        assert!(settings.contains(&format!("STAT {line}\r\n")), "{line}: {settings}");
+    }
+
+    certificate.renew();
+    certificate.ask(&node, "mn").unwrap_err();
+    node.signal("HUP");
+    node.wait_for_log("SIGHUP: new connections get the new certificates");
+    assert_eq!(certificate.ask(&node, "mn").unwrap(), "MN\r\n");
+
+    let figures = certificate.ask(&node, "stats").unwrap();
+    for name in ["ssl_handshake_errors 1", "ssl_proto_errors 0", "time_since_server_cert_refresh "]
+    {
+        assert!(figures.contains(&format!("STAT {name}")), "{name}: {figures}");
+    }
+
+    let old = Certificate { pem: certificate.pem.clone(), ..Certificate::new("renewed") };
+    assert_eq!(old.ask(&node, "refresh_certs").unwrap(), "OK\r\n");
+    old.ask(&node, "mn").unwrap_err();
+    let new = Certificate { pem: fs::read_to_string(&old.chain).unwrap(), ..old };
+    assert_eq!(new.ask(&node, "mn").unwrap(), "MN\r\n");
+
+    fs::write(&new.chain, "no certificate").unwrap();
+    let refused = new.ask(&node, "refresh_certs").unwrap();
+    assert!(refused.starts_with("Error loading the certificates"), "{refused}");
+    node.signal("HUP");
+    node.wait_for_log("SIGHUP: nothing has changed");
+    assert_eq!(new.ask(&node, "mn").unwrap(), "MN\r\n");
+}

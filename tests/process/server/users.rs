@@ -1,0 +1,136 @@
+//! Users with rights, from a file.
+
+use crate::support::node::{Client, Node, path, program};
+use argon2::password_hash::PasswordHasher;
+use argon2::{Argon2, Params};
+use rcgen::{CertificateParams, DnType, KeyPair};
+use std::fs::{self, Permissions};
+use std::io::Write;
+use std::os::unix::fs::PermissionsExt;
+use std::path::PathBuf;
+
+/// Writes a file that only its owner may read.
+fn file(name: &str, text: &str) -> PathBuf {
+    let file = path(name);
+    fs::write(&file, text).unwrap();
+    fs::set_permissions(&file, Permissions::from_mode(0o600)).unwrap();
+    file
+}
+
+/// A hash whose check takes this much memory.
+fn hash(password: &str, kib: u32) -> String {
+    let argon2 = Argon2::from(Params::new(kib, 1, 1, None).unwrap());
+    argon2.hash_password(password.as_bytes()).unwrap().to_string()
+}
+
+const NO_KEY: &str = "CLIENT_ERROR permission denied: no right to this key\r\n";
+
+#[test]
+fn rights_are_read_again() {
+    let app = format!("[app]\npassword = \"{}\"\n", hash("secret", 64));
+    let users = file("rights", &format!("{app}key-prefixes = [\"a:\"]\n"));
+    let node = Node::start("rights", &format!("-Y {}", users.display()));
+    let mut client = node.connect();
+    client.ask("get a:1\r\n", "CLIENT_ERROR unauthenticated\r\n");
+    let failed = "CLIENT_ERROR authentication failure\r\n";
+    client.ask("set auth 0 0 9\r\napp wrong\r\nset auth 0 0 5\r\nb\ta c\r\n", &failed.repeat(2));
+    let said = node.wait_for_log(" as user app failed: wrong name or password");
+    assert_eq!(said.matches("WARN login by 127.0.0.1:").count(), 1, "once in a while: {said}");
+    client.ask("set auth 0 0 10\r\napp secret\r\nget a:1\r\n", "STORED\r\nEND\r\n");
+    client.ask("get b:1\r\nget b:2\r\nmn\r\n", &format!("{NO_KEY}{NO_KEY}MN\r\n"));
+    let said = node.wait_for_log(" as user app was denied: no right to this key");
+    assert_eq!(said.matches("WARN get by 127.0.0.1:").count(), 1, "once in a while: {said}");
+
+    fs::write(&users, format!("{app}key-prefix = [\"b:\"]\n")).unwrap();
+    node.signal("HUP");
+    let said = node.wait_for_log("SIGHUP: nothing has changed: ");
+    assert!(
+        said.contains("rights:3: no setting `key-prefix`; did you mean `key-prefixes`?"),
+        "{said}"
+    );
+    client.ask("get a:1\r\n", "END\r\n");
+
+    fs::write(&users, format!("{app}key-prefixes = [\"b:\"]\ncommands = [\"read\", \"stats\"]\n"))
+        .unwrap();
+    node.signal("HUP");
+    node.wait_for_log("SIGHUP: 1 users");
+    client.ask("get b:1\r\nget a:1\r\n", &format!("END\r\n{NO_KEY}"));
+    let stats = client.lines("stats\r\n");
+    assert!(stats.iter().any(|line| line == "STAT requests_denied 3"), "{stats:?}");
+}
+
+/// A self-signed certificate with this common name and host name, and its key.
+fn certificate(name: &str, host: &str) -> (PathBuf, PathBuf) {
+    let mut params = CertificateParams::new([host.to_owned()]).unwrap();
+    params.distinguished_name.push(DnType::CommonName, name);
+    let key = KeyPair::generate().unwrap();
+    let certificate = params.self_signed(&key).unwrap().pem();
+    (file(&format!("{name}.pem"), &certificate), file(&format!("{name}.key"), &key.serialize_pem()))
+}
+
+#[test]
+fn certificates_log_in() {
+    let (chain, key) = certificate("node", "127.0.0.1");
+    let known = [("billing", "x.test"), ("any", "web.test"), ("stranger", "y.test")];
+    let known = known.map(|(name, host)| certificate(name, host));
+    let all = known.iter().map(|(certificate, _)| fs::read_to_string(certificate).unwrap());
+    let authorities = file("clients.pem", &all.collect::<String>());
+    let users = "[billing]\ncommands = [\"write\"]\n[\"web.test\"]\ncommands = [\"read\"]\n";
+    let users = file("certified", users);
+    let chain = chain.display();
+    let key = key.display();
+    let node = Node::start(
+        "certified",
+        &format!(
+            "-Z --tls-cert {chain} --tls-key {key} --tls-ca {} -Y {}",
+            authorities.display(),
+            users.display()
+        ),
+    );
+    let ask = |command: &str, (certificate, key): &(PathBuf, PathBuf)| {
+        let at = node.address();
+        let mine = certificate.display();
+        let key = key.display();
+        let access = format!("--server {at} --ca {chain} --cert {mine} --key {key}");
+        let output = program(&format!("{command} {access}")).output().unwrap();
+        String::from_utf8(output.stderr).unwrap()
+    };
+    let [billing, web, stranger] = &known;
+    assert_eq!(ask("set k v", billing), "");
+    assert!(ask("get k", billing).contains("needs the right `read`"));
+    assert_eq!(ask("get k", web), "");
+    assert!(ask("set k v", web).contains("needs the right `write`"));
+    assert!(ask("get k", stranger).contains("requires a login"));
+}
+
+/// A wrong password keeps the node busy for long. Many must neither stop it nor fill its memory.
+#[test]
+fn a_flood_of_logins_delays_nobody_else() {
+    const CHECK_KIB: u32 = 16 << 10;
+    const FLOOD: usize = 300;
+    let users = ["ann", "bob"].map(|name| {
+        let commands = "commands = [\"read\", \"stats\"]";
+        format!("[{name}]\npassword = \"{}\"\n{commands}\n", hash(name, CHECK_KIB))
+    });
+    let users = file("flooded", &users.concat());
+    let node = Node::start("flooded", &format!("-t 1 -Y {}", users.display()));
+    let mut ann = node.connect_from("127.0.0.2");
+    ann.ask("set auth 0 0 7\r\nann ann\r\n", "STORED\r\n");
+    let peak_kb = node.peak_kb();
+    let flood: Vec<Client> = (0..FLOOD)
+        .map(|number| {
+            let mut client = node.connect_from("127.0.0.1");
+            let login = format!("set auth 0 0 8\r\nann {number:04}\r\n");
+            client.0.get_mut().write_all(login.as_bytes()).unwrap();
+            client
+        })
+        .collect();
+    ann.ask("get k\r\n", "END\r\n");
+    node.connect_from("127.0.0.2").ask("set auth 0 0 7\r\nann ann\r\n", "STORED\r\n");
+    node.connect_from("127.0.0.3").ask("set auth 0 0 7\r\nbob bob\r\n", "STORED\r\n");
+    let stats = ann.lines("stats\r\n");
+    let finished = stats.iter().find_map(|line| line.strip_prefix("STAT auth_cmds ")).unwrap();
+    assert!(finished.parse::<usize>().unwrap() < FLOOD, "most of the {} still wait", flood.len());
+    let grown_kb = node.peak_kb() - peak_kb;
+    assert!(grown_kb < u64::from(CHECK_KIB), "one check at a time: {grown_kb} KiB");
+}

@@ -1,9 +1,0 @@
-//! The guarantees of the ring, checked on random and on fixed clusters.
-
-mod clusters;
-mod errors;
-mod golden;
-mod hashing;
-mod plans;
-mod properties;
-mod size;

@@ -1,0 +1,67 @@
+//! A client of the admin port that sends exactly the bytes it is given.
+
+use crate::support::node::{Node, PATIENCE};
+use serde_json::Value;
+use std::io::{Read, Write};
+use std::net::{SocketAddr, TcpStream};
+
+/// A reply of the admin port.
+#[derive(Debug)]
+pub(crate) struct AdminReply {
+    pub(crate) status: u16,
+    pub(crate) head: String,
+    pub(crate) body: Value,
+}
+
+pub(crate) fn address(node: &Node) -> SocketAddr {
+    node.ready["admin"].as_str().unwrap().parse().unwrap()
+}
+
+pub(crate) fn connect(address: SocketAddr) -> TcpStream {
+    let stream = TcpStream::connect(address).unwrap();
+    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream
+}
+
+/// Sends these bytes and returns everything that the node answers before it closes the connection.
+pub(crate) fn raw(address: SocketAddr, request: &[u8]) -> String {
+    let mut stream = connect(address);
+    // The node may refuse the request before it has read everything.
+    let _ = stream.write_all(request);
+    rest(&mut stream)
+}
+
+pub(crate) fn rest(stream: &mut TcpStream) -> String {
+    let mut answer = Vec::new();
+    // Bytes that arrived before a reset count.
+    let _ = stream.read_to_end(&mut answer);
+    String::from_utf8(answer).unwrap()
+}
+
+/// Sends a request with these headers in addition to `Host`, and returns the reply.
+#[track_caller]
+pub(crate) fn ask(address: SocketAddr, method: &str, path: &str, headers: &str) -> AdminReply {
+    let request = format!("{method} {path} HTTP/1.1\r\nHost: {address}\r\n{headers}\r\n");
+    parse_reply(&raw(address, request.as_bytes()))
+}
+
+#[track_caller]
+pub(crate) fn parse_reply(answer: &str) -> AdminReply {
+    let (head, body) = answer.split_once("\r\n\r\n").unwrap_or_else(|| panic!("{answer:?}"));
+    let status = head.split(' ').nth(1).unwrap().parse().unwrap();
+    let body = if body.is_empty() { Value::Null } else { serde_json::from_str(body).unwrap() };
+    AdminReply { status, head: head.to_lowercase(), body }
+}
+
+/// Sends a `GET` request without a token.
+#[track_caller]
+pub(crate) fn get(node: &Node, path: &str) -> AdminReply {
+    ask(address(node), "GET", path, "")
+}
+
+/// The reasons in a reply.
+#[allow(dead_code, reason = "only where there are several nodes")]
+pub(crate) fn reasons(told: &AdminReply) -> Vec<&str> {
+    let reasons = told.body["reasons"].as_array().unwrap().iter();
+    reasons.map(|reason| reason["reason"].as_str().or(reason.as_str()).unwrap()).collect()
+}
