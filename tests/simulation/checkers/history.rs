@@ -1,0 +1,337 @@
+//! Records what clients did and saw, and checks that it is consistent.
+
+use crate::checkers::{append_checker, counter_checker, register_checker};
+use crate::harness::client::BatchResult;
+use crate::harness::requests::{
+    Command, Done, Form, Observed, Request, RequestResult, parse_batch,
+};
+use std::collections::BTreeMap;
+
+/// A request for one key, and its result.
+#[derive(Debug)]
+pub(crate) struct Operation {
+    pub(crate) client: usize,
+    pub(crate) command: Command,
+    pub(crate) form: Form,
+    /// Requests with equal `batch` were sent in one batch, in the order of `position`.
+    pub(crate) batch: u64,
+    pub(crate) position: usize,
+    /// When the request was sent and when its reply was read, in events so far.
+    pub(crate) began: u64,
+    pub(crate) ended: u64,
+    pub(crate) at_ms: u64,
+    /// `None` if the result is unknown.
+    pub(crate) done: Option<Done>,
+}
+
+impl Operation {
+    /// The latest time at which the operation can take effect; unbounded if its result is unknown.
+    pub(crate) fn latest_end(&self) -> u64 {
+        if self.done.is_some() { self.ended } else { u64::MAX }
+    }
+
+    /// Whether its reply says that it wrote.
+    pub(crate) fn has_written(&self) -> bool {
+        self.done.as_ref().is_some_and(|done| done.wrote)
+    }
+
+    /// Whether it wrote, or may still write.
+    pub(crate) fn may_write(&self) -> bool {
+        self.done.as_ref().is_none_or(|done| done.wrote)
+    }
+
+    pub(crate) fn observed(&self) -> Option<&Observed> {
+        self.done.as_ref().map(|done| &done.observed)
+    }
+
+    pub(crate) fn version(&self) -> Option<u64> {
+        self.done.as_ref()?.version
+    }
+}
+
+impl std::fmt::Display for Operation {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let Self { client, command, form, batch, position, at_ms, began, ended, done } = self;
+        let ended = if done.is_some() { format!("{ended}") } else { "?".to_owned() };
+        write!(
+            f,
+            "[{began}..{ended} until {at_ms} ms, client {client}, {batch}/{position}: {form:?} {command:?} -> "
+        )?;
+        match done {
+            Some(Done { observed, wrote, version }) => {
+                write!(f, "{observed:?} {wrote} {version:?}]")
+            }
+            None => f.write_str("unknown]"),
+        }
+    }
+}
+
+/// A flush that took effect between `began` and `latest_end`.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Flush {
+    pub(crate) began: u64,
+    /// `u64::MAX` as long as the end is unknown.
+    pub(crate) latest_end: u64,
+    /// Whether the flush certainly took effect by `latest_end`.
+    pub(crate) is_certain: bool,
+}
+
+/// The findings about one key.
+#[derive(Debug, Default)]
+pub(crate) struct Findings {
+    /// Results that no fault explains.
+    pub(crate) impossible: Vec<String>,
+    /// Results that only a network partition explains.
+    pub(crate) violations: Vec<String>,
+    pub(crate) checked: Checked,
+}
+
+/// How many checks of each kind were made.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Checked {
+    pub(crate) reads: u64,
+    pub(crate) versions: u64,
+    pub(crate) cas_writes: u64,
+    pub(crate) increments: u64,
+    pub(crate) pieces: u64,
+}
+
+/// A batch of a client that is in flight.
+#[derive(Debug)]
+pub(crate) struct Batch {
+    client: usize,
+    number: u64,
+    began: u64,
+    requests: Vec<Request>,
+}
+
+/// Everything that clients did and saw in one run.
+#[derive(Debug, Default)]
+pub(crate) struct History {
+    seed: u64,
+    /// Whether the fault of this run may refuse requests.
+    may_refuse: bool,
+    /// The number of events so far.
+    ticks: u64,
+    log: BTreeMap<String, Vec<Operation>>,
+    flushes: Vec<Flush>,
+    /// Delayed flushes: when they are certainly done, and their index in `flushes`.
+    delayed_flushes: Vec<(u64, usize)>,
+    /// The newest version that any client saw of each key.
+    pub(crate) tokens: BTreeMap<String, u64>,
+    operations: u64,
+    refused: u64,
+    unknown: u64,
+    impossible: Vec<String>,
+    /// Differences between the nodes at the end.
+    pub(crate) differences: Vec<String>,
+}
+
+/// How many errors are shown.
+const VIOLATIONS_SHOWN: usize = 12;
+
+/// No request is retried after five seconds, and the last attempt may wait as long again. The rest
+/// is slack: timers are checked only now and then.
+const WAIT_MS_MAX: u64 = 10_500;
+
+/// A read without an answer for this long counts as a miss.
+const MISS_AFTER_MS: u64 = 4_900;
+
+/// A flush with a delay of two seconds is done on all nodes after this time.
+const DELAYED_FLUSH_MS: u64 = 3_500;
+
+impl History {
+    pub(crate) fn new(seed: u64, may_refuse: bool) -> Self {
+        Self { seed, may_refuse, ..Self::default() }
+    }
+
+    pub(crate) fn keys(&self) -> Vec<String> {
+        self.log.keys().cloned().collect()
+    }
+
+    fn tick(&mut self) -> u64 {
+        self.ticks += 1;
+        self.ticks
+    }
+
+    pub(crate) fn begin(&mut self, client: usize, requests: Vec<Request>) -> Batch {
+        let began = self.tick();
+        Batch { client, number: began, began, requests }
+    }
+
+    /// Records the result of a batch that waited for `waited_ms`.
+    pub(crate) fn end(&mut self, batch: Batch, ended: &BatchResult, waited_ms: u64, at_ms: u64) {
+        let Batch { client, number, began, requests } = batch;
+        let ended_at = self.tick();
+        if waited_ms > WAIT_MS_MAX {
+            self.impossible
+                .push(format!("at {at_ms} ms client {client} had waited for {waited_ms} ms"));
+        }
+        let results = match ended {
+            BatchResult::Answer(answer) => parse_batch(&requests, answer),
+            BatchResult::Unknown => requests
+                .iter()
+                .map(|request| vec![RequestResult::Unknown; request.keys.len()])
+                .collect(),
+        };
+        if results.len() > requests.len() {
+            self.impossible.push(format!("at {at_ms} ms replies without a request: {results:?}"));
+        }
+        for (position, (request, results)) in requests.into_iter().zip(results).enumerate() {
+            let may_miss = self.is_uncertain_miss(&request, waited_ms);
+            for (key, result) in request.keys.into_iter().zip(results) {
+                let command = request.command.clone();
+                let form = request.form;
+                let done = match result {
+                    RequestResult::Done(Done { observed: Observed::Nothing, .. }) if may_miss => {
+                        None
+                    }
+                    RequestResult::Done(done) => Some(done),
+                    RequestResult::Unknown => None,
+                    RequestResult::Unexpected(answer) => {
+                        self.impossible.push(format!("at {at_ms} ms {command:?} read {answer:?}"));
+                        None
+                    }
+                };
+                if done.is_none() && form != Form::Noreply {
+                    self.refused += u64::from(*ended != BatchResult::Unknown);
+                    self.unknown += u64::from(*ended == BatchResult::Unknown);
+                }
+                let batch = number;
+                let ended = ended_at;
+                self.record(
+                    key,
+                    Operation { client, command, form, batch, position, began, ended, at_ms, done },
+                );
+            }
+        }
+    }
+
+    /// Whether a reported miss proves nothing. If no node answers, single reads and requests for
+    /// several keys report a miss. A read is retried while there is time, so an early miss is
+    /// certain.
+    fn is_uncertain_miss(&self, request: &Request, waited_ms: u64) -> bool {
+        let is_certain = !self.may_refuse && matches!(request.command, Command::GetAndTouch { .. });
+        let reads = matches!(request.command, Command::Get { .. });
+        (reads || request.keys.len() > 1) && !is_certain && !(reads && waited_ms <= MISS_AFTER_MS)
+    }
+
+    fn record(&mut self, key: String, operation: Operation) {
+        self.operations += 1;
+        if let Some(version) = operation.version() {
+            let known = self.tokens.entry(key.clone()).or_default();
+            *known = version.max(*known);
+        }
+        match operation.command {
+            Command::Flush { delay } => self.record_flush(&operation, delay),
+            _ => self.log.entry(key).or_default().push(operation),
+        }
+    }
+
+    fn record_flush(&mut self, operation: &Operation, delay: u64) {
+        let is_certain = operation.done.is_some() && delay == 0;
+        if operation.done.is_some() && delay > 0 {
+            self.delayed_flushes.push((operation.at_ms + DELAYED_FLUSH_MS, self.flushes.len()));
+        }
+        let latest_end = if is_certain { operation.ended } else { u64::MAX };
+        self.flushes.push(Flush { began: operation.began, latest_end, is_certain });
+    }
+
+    /// Marks delayed flushes as done once they are due.
+    pub(crate) fn complete_due_flushes(&mut self, now_ms: u64) {
+        let due = |&(by, _): &(u64, usize)| by <= now_ms;
+        while let Some(position) = self.delayed_flushes.iter().position(due) {
+            let (_, flush) = self.delayed_flushes.remove(position);
+            self.flushes[flush].latest_end = self.tick();
+        }
+    }
+
+    /// Checks the history of every key.
+    fn findings(&self, is_fault_free: bool) -> Findings {
+        let mut all = Findings::default();
+        for (key, operations) in &self.log {
+            let check = match key.split('-').next() {
+                Some("count") => counter_checker::check,
+                Some("tail") => append_checker::check,
+                _ => register_checker::check,
+            };
+            let findings = check(key, operations, &self.flushes, is_fault_free);
+            all.impossible.extend(findings.impossible);
+            all.violations.extend(findings.violations);
+            all.checked.add(findings.checked);
+        }
+        all
+    }
+
+    fn assert_no_violations(&self, violations: &[String], checked: Checked) {
+        let Self { operations, refused, unknown, .. } = self;
+        let violations: Vec<&str> =
+            violations.iter().map(String::as_str).take(VIOLATIONS_SHOWN).collect();
+        assert!(
+            violations.is_empty(),
+            "seed {}: {refused} of {operations} operations refused, {unknown} unknown\n{}",
+            self.seed,
+            violations.join("\n")
+        );
+        if std::env::var_os("SIMULATION_LOG").is_some() {
+            println!(
+                "seed {}: {operations} operations, {refused} refused, {unknown} unknown, {} flushes, {checked:?}",
+                self.seed,
+                self.flushes.len()
+            );
+        }
+        checked.assert_enough(self.seed);
+    }
+
+    /// Checks that all copies are equal in the end, and that no value appears twice or from
+    /// nowhere. Lost writes are allowed.
+    pub(crate) fn check_converged(self) {
+        let findings = self.findings(false);
+        let violations =
+            [self.impossible.clone(), findings.impossible, self.differences.clone()].concat();
+        self.assert_no_violations(&violations, findings.checked);
+    }
+
+    /// Checks that no acknowledged write is lost and no deleted value returns.
+    pub(crate) fn check_nothing_lost(self) {
+        self.check(false);
+    }
+
+    /// Checks that nothing was refused and each request was done exactly once.
+    pub(crate) fn check_exactly_once(mut self) {
+        if self.refused + self.unknown > 0 {
+            self.impossible.push("something was refused".into());
+        }
+        self.check(true);
+    }
+
+    fn check(&self, is_fault_free: bool) {
+        let findings = self.findings(is_fault_free);
+        let violations = [
+            self.impossible.clone(),
+            findings.impossible,
+            findings.violations,
+            self.differences.clone(),
+        ]
+        .concat();
+        self.assert_no_violations(&violations, findings.checked);
+    }
+}
+
+impl Checked {
+    fn add(&mut self, other: Self) {
+        self.reads += other.reads;
+        self.versions += other.versions;
+        self.cas_writes += other.cas_writes;
+        self.increments += other.increments;
+        self.pieces += other.pieces;
+    }
+
+    /// Fails if too little was checked: such a run proves nothing.
+    fn assert_enough(self, seed: u64) {
+        let Self { reads, versions, cas_writes, increments, pieces } = self;
+        let enough =
+            reads > 500 && versions > 500 && cas_writes > 10 && increments > 30 && pieces > 80;
+        assert!(enough, "seed {seed}: too little was checked: {self:?}");
+    }
+}

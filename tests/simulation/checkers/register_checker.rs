@@ -1,0 +1,308 @@
+//! Checks the reads of one key, where each write wrote a unique value.
+
+use crate::checkers::history::{Findings, Flush, Operation};
+use crate::checkers::running_max::RunningMax;
+use crate::harness::requests::{Command, Form, Observed};
+use std::collections::BTreeMap;
+
+/// The value that an operation writes.
+fn value(operation: &Operation) -> Option<String> {
+    match operation.command {
+        Command::Set { value }
+        | Command::Add { value }
+        | Command::Replace { value }
+        | Command::Cas { value, .. } => Some(value.to_string()),
+        _ => None,
+    }
+}
+
+fn is_delete(operation: &Operation) -> bool {
+    matches!(operation.command, Command::Delete)
+}
+
+/// Everything known about one key.
+struct Register<'a> {
+    key: &'a str,
+    all: &'a [Operation],
+    /// Writes by their value.
+    writes: BTreeMap<String, &'a Operation>,
+    /// The version of each value.
+    versions: BTreeMap<String, u64>,
+    /// The value of each version.
+    values: BTreeMap<u64, String>,
+    /// The latest start of all acknowledged operations that ended before a given time: of writes in
+    /// `stored`, of deletes and flushes in `deleted`.
+    stored: RunningMax<u64>,
+    deleted: RunningMax<u64>,
+    /// Until when operations that began before a given time may take effect: writes in `may_store`,
+    /// deletes and flushes in `may_be_deleted`.
+    may_store: RunningMax<u64>,
+    may_be_deleted: RunningMax<u64>,
+    /// The greatest version acknowledged before a given time.
+    newest: RunningMax<u64>,
+    /// Acknowledged writes by their version.
+    written: BTreeMap<u64, &'a Operation>,
+    /// For each place in a batch, the last change before it in that batch.
+    preceding: BTreeMap<(u64, usize), &'a Operation>,
+    findings: Findings,
+}
+
+pub(crate) fn check(
+    key: &str,
+    all: &[Operation],
+    flushes: &[Flush],
+    is_fault_free: bool,
+) -> Findings {
+    let mut register = Register::new(key, all, flushes, is_fault_free);
+    for operation in all {
+        register.check_value(operation, flushes);
+        register.check_version(operation);
+        register.check_conditional_write(operation, flushes);
+    }
+    register.findings
+}
+
+impl<'a> Register<'a> {
+    fn new(key: &'a str, all: &'a [Operation], flushes: &[Flush], is_fault_free: bool) -> Self {
+        let writes = || all.iter().filter(|operation| value(operation).is_some());
+        let deletes = || all.iter().filter(|operation| is_delete(operation));
+        let is_acknowledged = |operation: &&Operation| operation.has_written();
+        let may_have_written = |operation: &&Operation| operation.may_write();
+        let span = |operation: &Operation| (operation.ended, operation.began);
+        let possible_span = |operation: &Operation| (operation.began, operation.latest_end());
+        let known_flushes = flushes.iter().filter(|flush| flush.is_certain);
+        let mut register = Self {
+            key,
+            all,
+            writes: writes().map(|write| (value(write).unwrap_or_default(), write)).collect(),
+            versions: BTreeMap::new(),
+            values: BTreeMap::new(),
+            stored: writes().filter(is_acknowledged).map(span).collect(),
+            deleted: deletes()
+                .filter(is_acknowledged)
+                .map(span)
+                .chain(known_flushes.map(|flush| (flush.latest_end, flush.began)))
+                .collect(),
+            may_store: writes().filter(may_have_written).map(possible_span).collect(),
+            may_be_deleted: deletes()
+                .filter(may_have_written)
+                .map(possible_span)
+                .chain(flushes.iter().map(|flush| (flush.began, flush.latest_end)))
+                .collect(),
+            newest: RunningMax::from_iter([]),
+            written: BTreeMap::new(),
+            preceding: BTreeMap::new(),
+            findings: Findings::default(),
+        };
+        register.learn_versions();
+        let version = |write: &&'a Operation| register.versions.get(&value(write)?).copied();
+        let known =
+            || writes().filter(is_acknowledged).filter_map(|write| Some((version(&write)?, write)));
+        register.newest = known().map(|(version, write)| (write.ended, version)).collect();
+        register.written = known().collect();
+        register.learn_order(is_fault_free);
+        register
+    }
+
+    /// Learns the versions of all values. Each version has one value, and each value one version.
+    fn learn_versions(&mut self) {
+        for operation in self.all {
+            let Some(version) = operation.version() else { continue };
+            let text = match (operation.observed(), value(operation)) {
+                (_, Some(written)) if operation.has_written() => written,
+                (Some(Observed::Value(text)), _) => text.clone(),
+                _ => continue,
+            };
+            let known = self.versions.entry(text.clone()).or_insert(version);
+            let known_value = self.values.entry(version).or_insert_with(|| text.clone());
+            if *known != version || *known_value != text {
+                let known_value = format!("{text} is {known}, {version} is {known_value}");
+                self.findings.impossible.push(format!("{}: {known_value}: {operation}", self.key));
+            }
+        }
+    }
+
+    /// Requests of one batch are done in order, even those without a reply.
+    fn learn_order(&mut self, is_fault_free: bool) {
+        let mut last: Option<&Operation> = None;
+        for operation in self.all {
+            if let Some(before) = last.filter(|before| before.batch == operation.batch) {
+                self.preceding.insert((operation.batch, operation.position), before);
+            }
+            let is_done =
+                operation.has_written() || is_fault_free && operation.form == Form::Noreply;
+            if is_done && (is_delete(operation) || value(operation).is_some()) {
+                last = Some(operation);
+            }
+        }
+    }
+
+    fn report(&mut self, what: &str, operation: &Operation, other: Option<&Operation>) {
+        let other = other.map(|other| format!(", and {other}")).unwrap_or_default();
+        self.findings.violations.push(format!("{}: {what}: {operation}{other}", self.key));
+    }
+
+    /// The latest start of all operations in `done` that ended before this one. An earlier change
+    /// in the same batch counts as well.
+    fn latest_start(
+        &self,
+        operation: &Operation,
+        done: &RunningMax<u64>,
+        matches: impl Fn(&Operation) -> bool,
+    ) -> Option<u64> {
+        let preceding = self
+            .preceding
+            .get(&(operation.batch, operation.position))
+            .filter(|preceding| matches(preceding));
+        done.before(operation.began).max(preceding.map(|_| operation.began))
+    }
+
+    fn check_value(&mut self, operation: &Operation, flushes: &[Flush]) {
+        let text = match operation.observed() {
+            None | Some(Observed::NotRead) => return,
+            Some(Observed::Nothing) => return self.check_miss(operation, flushes),
+            Some(Observed::Something) => return self.check_hit(operation),
+            Some(Observed::Value(text)) => text.clone(),
+            Some(Observed::Version(version)) => match self.values.get(version) {
+                Some(text) => text.clone(),
+                None => return,
+            },
+        };
+        self.findings.checked.reads += 1;
+        let Some(&write) = self.writes.get(&text) else {
+            self.findings
+                .impossible
+                .push(format!("{}: a value that was never written: {operation}", self.key));
+            return;
+        };
+        let was_refused = write.done.as_ref().is_some_and(|done| !done.wrote);
+        if was_refused || write.began > operation.ended {
+            self.findings
+                .impossible
+                .push(format!("{}: not written yet: {operation}, {write}", self.key));
+        }
+        let stored = self.latest_start(operation, &self.stored, |_| true);
+        let deleted = self.latest_start(operation, &self.deleted, is_delete);
+        if deleted > Some(write.latest_end()) {
+            self.report("a deleted value came back", operation, Some(write));
+        } else if stored > Some(write.latest_end()) {
+            self.report("stale read", operation, Some(write));
+        }
+        let preceding = self.preceding.get(&(operation.batch, operation.position)).copied();
+        if let Some(preceding) = preceding.filter(|preceding| {
+            write.batch == preceding.batch && write.position < preceding.position
+        }) {
+            self.report("a batch read a value that it had overwritten", operation, Some(preceding));
+        }
+    }
+
+    /// Checks a miss: the key was never written, or was deleted.
+    fn check_miss(&mut self, operation: &Operation, flushes: &[Flush]) {
+        self.findings.checked.reads += 1;
+        // An earlier request of the same batch failed at the same node. No other owner is asked
+        // then, and a multiget reports a miss.
+        let failed = |other: &&Operation| {
+            other.batch == operation.batch
+                && other.position < operation.position
+                && other.may_write()
+                && !other.has_written()
+        };
+        if self.all.iter().any(|other| failed(&other)) {
+            return;
+        }
+        if self.stored.before(operation.began) > self.may_be_deleted.before(operation.ended) {
+            self.report("an acknowledged write is lost", operation, None);
+        }
+        let preceding = self.preceding.get(&(operation.batch, operation.position)).copied();
+        if let Some(preceding) = preceding.filter(|preceding| !is_delete(preceding)) {
+            let deletes = self.all.iter().filter(|other| {
+                is_delete(other)
+                    && (other.batch != operation.batch || other.position > preceding.position)
+                    && other.may_write()
+            });
+            let spans = deletes.map(|delete| (delete.began, delete.latest_end()));
+            let mut spans =
+                spans.chain(flushes.iter().map(|flush| (flush.began, flush.latest_end)));
+            if !spans
+                .any(|(began, latest_end)| began < operation.ended && latest_end > operation.began)
+            {
+                self.report("a batch missed its own write", operation, Some(preceding));
+            }
+        }
+    }
+
+    /// Checks a hit without a value: the key was not deleted, or was written again.
+    fn check_hit(&mut self, operation: &Operation) {
+        self.findings.checked.reads += 1;
+        if self.latest_start(operation, &self.deleted, is_delete)
+            > self.may_store.before(operation.ended)
+        {
+            self.report("a hit on a deleted key", operation, None);
+        }
+    }
+
+    /// An operation that begins after an acknowledged write sees the version of that write or a
+    /// newer one.
+    fn check_version(&mut self, operation: &Operation) {
+        let written = value(operation).filter(|_| operation.has_written());
+        let version = match (&written, operation.observed()) {
+            (Some(text), _) | (None, Some(Observed::Value(text))) => {
+                self.versions.get(text).copied()
+            }
+            _ => None,
+        };
+        let Some(version) = version else { return };
+        self.findings.checked.versions += 1;
+        let least =
+            self.newest.before(operation.began).map(|newest| newest + u64::from(written.is_some()));
+        if least > Some(version) {
+            let newer = least
+                .and_then(|least| self.written.range(..=least).next_back())
+                .map(|(_, &newer)| newer);
+            self.report("stale version", operation, newer);
+        }
+        let preceding = self.preceding.get(&(operation.batch, operation.position)).copied();
+        let before = preceding.and_then(|preceding| self.versions.get(&value(preceding)?).copied());
+        if before > Some(version) {
+            self.report("the version went backwards within a batch", operation, preceding);
+        }
+    }
+
+    /// Checks that a `cas` replaced the version that it named, and that an `add` replaced nothing.
+    fn check_conditional_write(&mut self, operation: &Operation, flushes: &[Flush]) {
+        // Even if the result of the write is unknown, a read may have shown its version.
+        let version = value(operation).and_then(|text| self.versions.get(&text).copied());
+        let Some(version) = version else { return };
+        let before =
+            self.written.range(..version).next_back().map(|(&before, &other)| (before, other));
+        match operation.command {
+            Command::Cas { token, .. } => {
+                self.findings.checked.cas_writes += 1;
+                if let Some((_, other)) = before.filter(|&(before, _)| before > token) {
+                    self.report("cas succeeded despite a newer write", operation, Some(other));
+                }
+                if version <= token {
+                    self.report(
+                        "cas wrote a version that is not newer than its token",
+                        operation,
+                        None,
+                    );
+                }
+            }
+            Command::Add { .. } => {
+                let Some((_, other)) = before else { return };
+                let deletes =
+                    self.all.iter().filter(|delete| is_delete(delete) && delete.may_write());
+                let spans = deletes.map(|delete| (delete.began, delete.latest_end()));
+                let mut spans =
+                    spans.chain(flushes.iter().map(|flush| (flush.began, flush.latest_end)));
+                if !spans
+                    .any(|(began, latest_end)| began < operation.ended && latest_end > other.began)
+                {
+                    self.report("add succeeded although the key existed", operation, Some(other));
+                }
+            }
+            _ => {}
+        }
+    }
+}

@@ -1,0 +1,12 @@
+//! The simulated cluster: its nodes, network and clients, and the faults that a run injects.
+
+pub(crate) mod client;
+pub(crate) mod faults;
+pub(crate) mod incompatible_nodes;
+pub(crate) mod network_faults;
+pub(crate) mod requests;
+pub(crate) mod run;
+pub(crate) mod shutdown;
+pub(crate) mod snapshot;
+pub(crate) mod workload;
+pub(crate) mod world;

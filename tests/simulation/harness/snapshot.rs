@@ -1,0 +1,74 @@
+//! The content of a node's store, kept over a restart as in a warm file.
+
+use crate::harness::world::World;
+use ringcached_cluster::NodeState;
+use ringcached_protocol::item::{
+    Expiry, HashedKey, Key, RecacheState, ReplicatedBody, ReplicatedItem, Timestamp, Version,
+};
+
+use ringcached_store::{FullWalk, Store};
+
+/// The content of a node's store.
+#[derive(Default)]
+pub(crate) struct Snapshot {
+    /// When the content was copied, by the clock of its node.
+    at: Option<Timestamp>,
+    floor: Version,
+    items: Vec<Item>,
+}
+
+struct Item {
+    key: Vec<u8>,
+    version: Version,
+    expiry: Expiry,
+    /// `None` for a tombstone.
+    body: Option<(u32, u64, RecacheState, Vec<u8>)>,
+}
+
+impl World {
+    /// Copies the content of a node's store. It is empty if the node does not serve yet: such a
+    /// node would write no warm file.
+    pub(crate) fn snapshot_of(&self, number: usize) -> Snapshot {
+        let mut snapshot = Snapshot::default();
+        let now = self.now_at(number);
+        let up = self.nodes[number].up.as_ref();
+        let Some(up) = up.filter(|up| up.controller.info().state == NodeState::Serving) else {
+            return snapshot;
+        };
+        let store = &up.shared.store;
+        snapshot.at = Some(now);
+        snapshot.floor = store.flush_floor(now);
+        let mut walk = FullWalk::default();
+        while store.walk_all(&mut walk, now, |key, found| {
+            let meta = found.meta();
+            let body = (!found.is_tombstone()).then(|| {
+                let mut value = Vec::new();
+                found.append_value(&mut value);
+                (meta.flags, meta.cas, meta.recache, value)
+            });
+            let key = key.bytes().to_vec();
+            let version = meta.version;
+            let expiry = meta.expiry;
+            snapshot.items.push(Item { key, version, expiry, body });
+            true
+        }) {}
+        snapshot
+    }
+}
+
+impl Snapshot {
+    pub(crate) fn restore_into(&self, store: &Store, seed: u64, now: Timestamp) {
+        store.raise_floor(self.floor);
+        for Item { key, version, expiry, body } in &self.items {
+            let body = body.as_ref().map(|(flags, cas, lease, value)| ReplicatedBody {
+                flags: *flags,
+                cas: *cas,
+                lease: *lease,
+                value,
+            });
+            let expiry = expiry.by_other_clock(self.at.unwrap_or(now), now);
+            let item = ReplicatedItem { version: *version, expiry, body };
+            let _ = store.merge(HashedKey::new(seed, Key::new(key).unwrap()), now, &item);
+        }
+    }
+}

@@ -1,0 +1,193 @@
+//! Draws the requests of clients from the seed.
+
+use crate::harness::requests::{Command, Form, Request};
+use ringcached_random::Random;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Keys that all clients write.
+const KEYS: usize = 12;
+const COUNTERS: usize = 4;
+
+/// The most requests in one batch.
+const BATCH_REQUESTS_MAX: usize = 5;
+
+/// Pieces that one growing value takes before the next key is used.
+const PIECES_PER_KEY: u64 = 40;
+
+/// The most keys in one multiget.
+const MULTIGET_KEYS_MAX: usize = 5;
+
+/// In runs with flushes, one in this many batches ends with one.
+const FLUSH_EVERY: usize = 400;
+
+/// Draws the requests of one run.
+#[derive(Debug)]
+pub(crate) struct Workload {
+    /// Whether clients flush now and then.
+    pub(crate) flushes: bool,
+    /// Whether some flushes are delayed.
+    pub(crate) delayed_flushes: bool,
+    requests_drawn: u64,
+    adds: u64,
+    /// How many pieces each client has added to its own keys.
+    pieces: BTreeMap<usize, u64>,
+    /// Clients that have just flushed, and read all keys next.
+    flushed: BTreeSet<usize>,
+}
+
+impl Workload {
+    pub(crate) fn new(flushes: bool, delayed_flushes: bool) -> Self {
+        let requests_drawn = 0;
+        let adds = 0;
+        let pieces = BTreeMap::new();
+        Self { flushes, delayed_flushes, requests_drawn, adds, pieces, flushed: BTreeSet::new() }
+    }
+
+    /// Draws the next batch of a client. `tokens` holds the known CAS token of each key.
+    pub(crate) fn draw(
+        &mut self,
+        random: &mut Random,
+        client: usize,
+        tokens: &BTreeMap<String, u64>,
+    ) -> Vec<Request> {
+        if self.flushed.remove(&client) {
+            let keys = (0..KEYS).map(|number| format!("key-{number}")).collect();
+            return vec![self.read_all(keys)];
+        }
+        let count = match random.below(10) {
+            0..6 => 1,
+            _ => 2 + random.below(BATCH_REQUESTS_MAX - 1),
+        };
+        let hot_key = random.below(KEYS);
+        let mut requests = Vec::new();
+        for _ in 0..count {
+            let number = if random.below(2) == 0 { hot_key } else { random.below(KEYS) };
+            requests.push(self.draw_request(random, client, &format!("key-{number}"), tokens));
+        }
+        if self.flushes && random.below(FLUSH_EVERY) == 0 {
+            self.flushed.insert(client);
+            let delay = if self.delayed_flushes && random.below(3) == 0 { 2 } else { 0 };
+            requests.push(self.single_key("*".into(), Command::Flush { delay }, Form::Classic));
+        }
+        requests
+    }
+
+    fn draw_request(
+        &mut self,
+        random: &mut Random,
+        client: usize,
+        key: &str,
+        tokens: &BTreeMap<String, u64>,
+    ) -> Request {
+        let value = self.requests_drawn + 1;
+        let form = if random.below(2) == 0 { Form::Classic } else { Form::Meta };
+        let key = key.to_owned();
+        match random.below(100) {
+            0..16 => self.single_key(key, Command::Set { value }, any_form(random)),
+            16..18 => self.single_key(key, Command::Replace { value }, form),
+            18..30 => match tokens.get(&key) {
+                Some(&token) => self.single_key(key, Command::Cas { token, value }, form),
+                None => self.single_key(key, Command::Get { token: true }, form),
+            },
+            30..36 => self.single_key(key, Command::Delete, any_form(random)),
+            36..40 => self.single_key(key, Command::Add { value }, form),
+            40..45 => self.single_key(key, Command::Get { token: false }, Form::Classic),
+            45..61 => {
+                let key = self.any_key(random, key);
+                self.single_key(key, Command::Get { token: true }, form)
+            }
+            61..69 => self.draw_multiget(random, key),
+            69..74 => {
+                let token = random.below(2) == 0;
+                let seconds = draw_ttl(random);
+                self.single_key(key, Command::GetAndTouch { token, seconds }, Form::Classic)
+            }
+            74..77 => {
+                let seconds = draw_ttl(random);
+                self.single_key(key, Command::Touch { seconds }, Form::Classic)
+            }
+            77..87 => {
+                let key = format!("count-{}", random.below(COUNTERS));
+                self.single_key(key, Command::Increment, form)
+            }
+            87..95 => {
+                let pieces = self.pieces.entry(client).or_default();
+                *pieces += 1;
+                let key = append_key(client, *pieces);
+                let front = random.below(2) == 0;
+                self.single_key(key, Command::Extend { front, piece: value }, form)
+            }
+            _ => {
+                self.adds += random.below(2) as u64;
+                self.single_key(format!("add-{}", self.adds), Command::Add { value }, form)
+            }
+        }
+    }
+
+    /// A request for several keys.
+    fn draw_multiget(&mut self, random: &mut Random, key: String) -> Request {
+        let mut keys = vec![key];
+        for _ in 0..=random.below(MULTIGET_KEYS_MAX - 1) {
+            let key = format!("key-{}", random.below(KEYS));
+            let key = self.any_key(random, key);
+            if !keys.contains(&key) {
+                keys.push(key);
+            }
+        }
+        let (command, form) = match random.below(4) {
+            0 => (Command::Get { token: false }, Form::Classic),
+            1 => (Command::Get { token: true }, Form::Classic),
+            2 => (Command::GetAndTouch { token: true, seconds: draw_ttl(random) }, Form::Classic),
+            _ => (Command::Get { token: true }, Form::Quiet),
+        };
+        self.request(keys, command, form)
+    }
+
+    /// Returns `key`, or a key of another kind.
+    fn any_key(&self, random: &mut Random, key: String) -> String {
+        match random.below(6) {
+            0 => format!("count-{}", random.below(COUNTERS)),
+            1 if !self.pieces.is_empty() => {
+                let client = random.below(self.pieces.len());
+                self.pieces
+                    .iter()
+                    .nth(client)
+                    .map_or(key, |(&client, &pieces)| append_key(client, pieces))
+            }
+            2 => format!("add-{}", self.adds),
+            _ => key,
+        }
+    }
+
+    /// A request that reads all these keys.
+    pub(crate) fn read_all(&mut self, keys: Vec<String>) -> Request {
+        self.request(keys, Command::Get { token: true }, Form::Quiet)
+    }
+
+    fn single_key(&mut self, key: String, command: Command, form: Form) -> Request {
+        self.request(vec![key], command, form)
+    }
+
+    fn request(&mut self, keys: Vec<String>, command: Command, form: Form) -> Request {
+        self.requests_drawn += 1;
+        Request { command, keys, form, number: self.requests_drawn }
+    }
+}
+
+fn any_form(random: &mut Random) -> Form {
+    match random.below(8) {
+        0 => Form::Noreply,
+        1 => Form::Quiet,
+        2..5 => Form::Classic,
+        _ => Form::Meta,
+    }
+}
+
+/// No expiry, or one long after the run.
+fn draw_ttl(random: &mut Random) -> u64 {
+    20_000 * random.below(2) as u64
+}
+
+fn append_key(client: usize, pieces: u64) -> String {
+    format!("tail-{client}-{}", pieces / PIECES_PER_KEY)
+}

@@ -1,0 +1,824 @@
+//! The nodes, the packets and frames between them, and the clock.
+
+use crate::harness::faults::GRACE_MS;
+use crate::harness::incompatible_nodes::Incompatibility;
+use crate::harness::run::Plan;
+use crate::harness::shutdown::Leaving;
+use crate::harness::snapshot::Snapshot;
+use crate::scenarios::transfer_plan::corrupt_plan;
+use ringcached_cluster::{
+    BuiltRings, ClusterView, NodeInfo, NodeState, ReadFrom, RingPhase, Seeds,
+};
+use ringcached_node::testing::{
+    ControlEffect, Controller, ControllerConfig, Session, Shared, SharedView, SlotTransfer,
+};
+use ringcached_node::{Settings, WriteAck};
+use ringcached_protocol::item::{Timestamp, Version};
+use ringcached_random::Random;
+use ringcached_ring::{Layout, NodeId, Ring};
+use ringcached_store::{Store, StoreConfig};
+use ringcached_transport::gossip::{Agent, ClusterTime, GossipConfig};
+use ringcached_transport::peers::{Link, PEER_IDLE_MS};
+use ringcached_wire::{Frames, NodeGeneration};
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Write;
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::Waker;
+use std::time::Duration;
+
+/// 15 January 2027.
+const START_MS: u64 = 1_800_000_000_000;
+
+/// How often a node checks its clock by itself.
+const TICK_MS: u64 = 5;
+
+/// A packet sealed longer ago than this is rejected.
+const PACKET_AGE_MS_MAX: u64 = 60_000;
+
+/// How often a node retries a link to a peer that it cannot reach.
+const REDIAL_MS: u64 = 200;
+
+pub(crate) struct World {
+    clock: Arc<AtomicU64>,
+    pub(crate) random: Random,
+    pub(crate) nodes: Vec<Node>,
+    /// Clients use only the first `regular_nodes` nodes.
+    pub(crate) regular_nodes: usize,
+    layout: Layout,
+    write_ack: WriteAck,
+    read_from: ReadFrom,
+    min_nodes_for_writes: usize,
+    strict_quorum: bool,
+    zones: usize,
+    /// Clocks differ by up to this much, and change when a node restarts.
+    skew_ms: u64,
+    loss: u64,
+    duplicates: u64,
+    /// Every delivery takes this much longer.
+    latency_ms: u64,
+    gossip: GossipConfig,
+    log: bool,
+    /// Pending deliveries, by time and order.
+    pub(crate) pending: BTreeMap<(u64, u64), Delivery>,
+    sequence: u64,
+    /// Nodes that are cut off, and that no client uses.
+    pub(crate) minority: BTreeSet<usize>,
+    /// Pairs `(from, to)` between which nothing arrives.
+    pub(crate) cuts: BTreeSet<(usize, usize)>,
+    /// Pairs `(from, to)` between which only gossip arrives.
+    pub(crate) link_cuts: BTreeSet<(usize, usize)>,
+    /// Pairs `(from, to)` between which links deliver nothing, but do not end.
+    pub(crate) stalls: BTreeSet<(usize, usize)>,
+    /// Gossip to these nodes is delayed.
+    pub(crate) gossip_delayed: BTreeSet<usize>,
+    /// Frames sent over links that are cut. They are sent again until they arrive or the link ends.
+    pub(crate) held: Vec<Delivery>,
+    /// Nodes whose transfer plans lack a transfer.
+    pub(crate) flawed_plans: BTreeSet<usize>,
+    /// What nodes told operators about clocks, writes and stuck ring changes, and when.
+    pub(crate) reports: Vec<(u64, usize, ControlEffect)>,
+    /// The last arrival over each link: frames sent later arrive later.
+    arrivals: BTreeMap<(usize, usize), u64>,
+}
+
+pub(crate) struct Node {
+    pub(crate) up: Option<Up>,
+    /// The node does nothing until then.
+    stalled_until: u64,
+    pub(crate) generation: u64,
+    /// How far its clock was ahead when it started.
+    pub(crate) skew_ms: u64,
+    /// How far its clock is ahead now.
+    pub(crate) wall_ms: Arc<AtomicU64>,
+    /// Why it cannot take part, if so.
+    pub(crate) incompatibility: Option<Incompatibility>,
+    /// Its shutdown stage, if it was told to leave.
+    pub(crate) leaving: Option<Leaving>,
+    /// The phase of the ring change that it follows.
+    pub(crate) phase: Option<RingPhase>,
+    /// Counts the batches of its clients that are in flight.
+    pub(crate) busy: Rc<()>,
+}
+
+impl Node {
+    /// A node that is not started yet.
+    pub(crate) fn new(skew_ms: u64) -> Self {
+        Self {
+            up: None,
+            stalled_until: 0,
+            generation: 0,
+            skew_ms,
+            wall_ms: Arc::new(AtomicU64::new(skew_ms)),
+            incompatibility: None,
+            leaving: None,
+            phase: None,
+            busy: Rc::new(()),
+        }
+    }
+}
+
+pub(crate) struct Up {
+    pub(crate) controller: Controller,
+    /// The work of the transfer thread.
+    transfer: SlotTransfer,
+    pub(crate) agent: Agent,
+    pub(crate) shared: Arc<Shared>,
+    pub(crate) links: BTreeMap<usize, LinkEnd>,
+}
+
+/// One end of a link.
+pub(crate) struct LinkEnd {
+    /// Unique to this link, and equal at both of its ends.
+    pub(crate) number: u64,
+    pub(crate) link: Arc<Link>,
+    frames: Frames,
+    /// The generation at the other end.
+    peer_generation: u64,
+}
+
+pub(crate) enum Delivery {
+    Packet {
+        to: usize,
+        from: usize,
+        /// When the packet was sealed, by the sender's clock.
+        unix_ms: u64,
+        bytes: Vec<u8>,
+    },
+    Frames {
+        to: usize,
+        from: usize,
+        number: u64,
+        bytes: Vec<u8>,
+    },
+    Link {
+        one: usize,
+        other: usize,
+        generations: (u64, u64),
+    },
+    /// Ends a link; with `only_if_cut`, only if it is still cut.
+    Unlink {
+        at: usize,
+        from: usize,
+        number: u64,
+        only_if_cut: bool,
+    },
+    /// The operating system of a peer reports that this generation has ended.
+    Ended {
+        at: usize,
+        instance: NodeGeneration,
+    },
+    /// Rings that a node has computed; ignored if the node has restarted since.
+    RingsBuilt {
+        at: usize,
+        shared: Arc<Shared>,
+        built: Box<BuiltRings>,
+    },
+}
+
+fn address(node: usize) -> SocketAddr {
+    SocketAddr::from(([127, 0, 0, 1], 1000 + node as u16))
+}
+
+pub(crate) fn id(node: usize) -> NodeId {
+    NodeId::from_name(&format!("node-{node}"))
+}
+
+impl Delivery {
+    fn receiver(&self) -> usize {
+        match self {
+            Self::Packet { to, .. } | Self::Frames { to, .. } => *to,
+            Self::Link { one, .. } => *one,
+            Self::Unlink { at, .. } | Self::RingsBuilt { at, .. } | Self::Ended { at, .. } => *at,
+        }
+    }
+}
+
+impl World {
+    pub(crate) fn new(seed: u64, plan: &Plan) -> Self {
+        Self::with_latency(seed, plan, 0, GossipConfig::lan())
+    }
+
+    /// A world with this one-way latency between nodes.
+    pub(crate) fn with_latency(
+        seed: u64,
+        plan: &Plan,
+        latency_ms: u64,
+        gossip: GossipConfig,
+    ) -> Self {
+        let nodes = plan.nodes;
+        let copies = plan.copies;
+        let layout = Layout { seed, copies, slot_bits: 8, vnodes: 64, ..Layout::default() };
+        let mut world = Self {
+            clock: Arc::new(AtomicU64::new(START_MS)),
+            random: Random::new(seed),
+            nodes: Vec::new(),
+            regular_nodes: nodes,
+            layout,
+            write_ack: plan.write_ack,
+            read_from: plan.read_from,
+            min_nodes_for_writes: plan.min_nodes_for_writes,
+            strict_quorum: plan.strict_quorum,
+            zones: plan.zones,
+            skew_ms: plan.faults.skew_ms,
+            loss: plan.faults.loss,
+            duplicates: plan.faults.duplicates,
+            latency_ms,
+            gossip,
+            log: std::env::var_os("SIMULATION_LOG").is_some(),
+            pending: BTreeMap::new(),
+            sequence: 0,
+            minority: BTreeSet::new(),
+            cuts: BTreeSet::new(),
+            link_cuts: BTreeSet::new(),
+            stalls: BTreeSet::new(),
+            gossip_delayed: BTreeSet::new(),
+            held: Vec::new(),
+            flawed_plans: BTreeSet::new(),
+            reports: Vec::new(),
+            arrivals: BTreeMap::new(),
+        };
+        for _ in 0..nodes {
+            let skew_ms = world.draw_skew();
+            world.nodes.push(Node::new(skew_ms));
+        }
+        for node in 0..nodes {
+            world.start(node, true);
+        }
+        world
+    }
+
+    /// Changes the clock of a node that is not running.
+    pub(crate) fn set_clock(&mut self, number: usize) {
+        self.nodes[number].skew_ms = self.draw_skew();
+    }
+
+    /// Draws how far a clock is ahead: from seconds to hours.
+    pub(crate) fn draw_skew(&mut self) -> u64 {
+        match self.skew_ms {
+            0 => 0,
+            most_ms => {
+                let most_ms = most_ms >> self.random.below(12);
+                self.random.below(most_ms as usize) as u64
+            }
+        }
+    }
+
+    /// Changes the latency between all nodes.
+    pub(crate) fn set_latency(&mut self, ms: u64) {
+        self.latency_ms = ms;
+    }
+
+    pub(crate) fn now(&self) -> Timestamp {
+        Timestamp::from_unix_ms(self.clock.load(Ordering::Relaxed))
+    }
+
+    pub(crate) fn now_ms(&self) -> u64 {
+        self.now().unix_ms() - START_MS
+    }
+
+    /// The time by the clock of a node.
+    pub(crate) fn now_at(&self, number: usize) -> Timestamp {
+        Timestamp::from_unix_ms(self.now().unix_ms() + self.nodes[number].skew_ms)
+    }
+
+    pub(crate) fn since_start(&self) -> Duration {
+        Duration::from_millis(self.now_ms())
+    }
+
+    /// Starts a node with an empty memory. Without seeds, the other nodes have to find it.
+    pub(crate) fn start(&mut self, number: usize, has_seeds: bool) {
+        self.start_with(number, has_seeds, &Snapshot::default());
+    }
+
+    /// Starts a node with the memory that it had before.
+    pub(crate) fn start_with(&mut self, number: usize, has_seeds: bool, snapshot: &Snapshot) {
+        // Each process needs its own start time: that is its generation.
+        while self.now_at(number).unix_ms() == self.nodes[number].generation {
+            self.step();
+        }
+        let now = self.now_at(number);
+        let layout =
+            self.nodes[number].incompatibility.map_or(self.layout, |it| it.layout(self.layout));
+        self.nodes[number].generation = now.unix_ms();
+        let info = self.info(number, now.unix_ms());
+        let config = StoreConfig {
+            memory: 64 << 20,
+            item_bytes_max: 1 << 20,
+            seed: layout.seed,
+            slot_bits: layout.slot_bits,
+            node: info.node.0,
+            evicts: true,
+        };
+        let store = Store::new(&config, now);
+        snapshot.restore_into(&store, layout.seed, now);
+        let ring = Ring::new(&layout, &[info.ring_node()]).unwrap();
+        let clock = Arc::clone(&self.clock);
+        let skew_ms = self.nodes[number].skew_ms;
+        let ticks =
+            Box::new(move || Timestamp::from_unix_ms(clock.load(Ordering::Relaxed) + skew_ms));
+        let view = SharedView::new(ClusterView::settled(&ring));
+        let read_from = self.read_from;
+        let settings = Settings {
+            threads: 2,
+            layout,
+            read_from,
+            min_nodes_for_writes: self.min_nodes_for_writes,
+            strict_quorum: self.strict_quorum,
+            ..Settings::default()
+        };
+        let mut shared = Shared::new(store, view, settings, ticks);
+        let clock = Arc::clone(&self.clock);
+        shared.elapsed =
+            Box::new(move || Duration::from_millis(clock.load(Ordering::Relaxed) - START_MS));
+        let clock = Arc::clone(&self.clock);
+        let wall_ms = Arc::clone(&self.nodes[number].wall_ms);
+        shared.wall_ms =
+            Box::new(move || clock.load(Ordering::Relaxed) + wall_ms.load(Ordering::Relaxed));
+        let shared = Arc::new(shared.in_cluster(info.node, self.write_ack));
+        let others = if has_seeds { self.nodes.len() } else { 0 };
+        let seeds: Vec<SocketAddr> = (0..others).map(address).collect();
+        let config = ControllerConfig {
+            layout,
+            grace: Duration::from_millis(GRACE_MS),
+            seeds: Seeds {
+                addresses: seeds.iter().copied().collect(),
+                unresolved: 0,
+                has_names: false,
+            },
+            bootstrap_wait_all_met: Duration::from_secs(2),
+            bootstrap_wait_most_met: Duration::from_secs(2),
+            rediscovery_period: self.gossip.search_alone_period,
+            detection_time: self.gossip.detection_time(),
+        };
+        let mut agent =
+            Agent::new(self.gossip.clone(), info.clone(), self.random.word(), self.since_start());
+        agent.set_seeds(&seeds, self.since_start());
+        let controller = Controller::new(config, info, &shared, 0);
+        let transfer = SlotTransfer::new(&shared, None);
+        self.nodes[number].up =
+            Some(Up { controller, transfer, agent, shared, links: BTreeMap::new() });
+        self.process_effects(number);
+    }
+
+    /// The node info that a node announces when it starts.
+    fn info(&self, number: usize, generation: u64) -> NodeInfo {
+        NodeInfo {
+            node: id(number),
+            name: format!("node-{number}").into(),
+            generation,
+            sequence: 1,
+            client: "127.0.0.1:1".into(),
+            peer: address(number),
+            rpc_port: address(number).port(),
+            admin: None,
+            zone: format!("zone-{}", number % self.zones).into(),
+            weight: 1,
+            state: NodeState::Joining,
+            serves_since: 0,
+            flush_floor: Version::ZERO,
+            build: "".into(),
+            newer_fields: Box::default(),
+        }
+    }
+
+    /// Kills a node like SIGKILL. With odd seeds its machine still reports the end to all peers
+    /// that it reaches; with even seeds the machine has lost power.
+    pub(crate) fn kill(&mut self, number: usize) {
+        self.trace(&format!("node-{number} is killed"));
+        if let Some(up) = self.nodes[number].up.as_ref().filter(|_| self.layout.seed % 2 == 1) {
+            let instance =
+                NodeGeneration { node: id(number), generation: up.controller.info().generation };
+            let reached = (0..self.nodes.len()).filter(|&at| !self.is_cut(at, number));
+            for at in reached.collect::<Vec<_>>() {
+                let heard_ms = self.now_ms() + self.delay();
+                self.schedule(heard_ms, Delivery::Ended { at, instance });
+            }
+        }
+        let node = &mut self.nodes[number];
+        node.up = None;
+        node.leaving = None;
+        node.phase = None;
+        // Frames that were still in flight may be lost with the node.
+        for other in 0..self.nodes.len() {
+            if self.random.below(2) == 0 {
+                self.pending.retain(|_, delivery| {
+                    !matches!(delivery, Delivery::Frames { from, to, .. } if (*from, *to) == (number, other))
+                });
+            }
+        }
+        for other in 0..self.nodes.len() {
+            self.close_link_later(other, number, false);
+        }
+    }
+
+    /// Stalls a node.
+    pub(crate) fn stall(&mut self, number: usize, ms: u64) {
+        self.trace(&format!("node-{number} stalls for {ms} ms"));
+        self.nodes[number].stalled_until = self.now_ms() + ms;
+        if ms > PEER_IDLE_MS {
+            for other in 0..self.nodes.len() {
+                self.close_link_later(other, number, false);
+                self.close_link_later(number, other, false);
+            }
+        }
+    }
+
+    /// Ends the current link after its idle timeout; with `only_if_cut`, only if it is still cut
+    /// then.
+    pub(crate) fn close_link_later(&mut self, at: usize, from: usize, only_if_cut: bool) {
+        let up = self.nodes[at].up.as_ref();
+        if let Some(link_end) = up.and_then(|up| up.links.get(&from)) {
+            let number = link_end.number;
+            let when = self.now_ms() + PEER_IDLE_MS;
+            self.schedule(when, Delivery::Unlink { at, from, number, only_if_cut });
+        }
+    }
+
+    pub(crate) fn is_cut(&self, one: usize, other: usize) -> bool {
+        self.is_link_cut(one, other) || self.is_link_cut(other, one)
+    }
+
+    fn is_link_cut(&self, from: usize, to: usize) -> bool {
+        self.cuts.contains(&(from, to)) || self.link_cuts.contains(&(from, to))
+    }
+
+    pub(crate) fn is_up(&self, number: usize) -> bool {
+        self.nodes[number].up.is_some() && !self.is_stalled(number)
+    }
+
+    fn is_stalled(&self, number: usize) -> bool {
+        self.nodes[number].stalled_until > self.now_ms()
+    }
+
+    /// Whether all regular nodes that are up serve and see each other.
+    pub(crate) fn is_settled(&self) -> bool {
+        let regular_nodes = self.nodes[..self.regular_nodes].iter();
+        let up: Vec<&Up> = regular_nodes.filter_map(|node| node.up.as_ref()).collect();
+        let leaving =
+            up.iter().filter(|node| node.controller.info().state == NodeState::Leaving).count();
+        up.iter().all(|node| {
+            let live = node.controller.members().iter().filter(|(_, member)| {
+                member.is_live()
+                    && member.current_info().is_some_and(|info| info.state == NodeState::Serving)
+            });
+            let sees_all = live.count() + 1 >= up.len() - leaving;
+            node.controller.is_settled() && sees_all
+        })
+    }
+
+    /// Describes the state of all nodes, for the message of a failed test.
+    pub(crate) fn describe(&self) -> String {
+        let mut text = String::new();
+        for (number, node) in self.nodes.iter().enumerate() {
+            let Some(up) = &node.up else {
+                let _ = writeln!(text, "node-{number} is gone");
+                continue;
+            };
+            let phase = up.controller.info().state;
+            let links: Vec<_> = up.links.keys().collect();
+            let _ = writeln!(text, "node-{number} {phase:?}, links {links:?}, {:?}", up.controller);
+            for (_, member) in up.controller.members().iter() {
+                let info = member.info.as_ref().map(|info| (&info.name, info.state));
+                let _ = writeln!(text, "  {info:?} {:?} {}", member.liveness, member.generation);
+            }
+        }
+        text
+    }
+
+    pub(crate) fn session(&self, number: usize) -> Session {
+        Session::new(&self.nodes[number].up.as_ref().unwrap().shared, 1)
+    }
+
+    /// Advances the clock by a millisecond and does everything that is due.
+    pub(crate) fn step(&mut self) {
+        self.clock.fetch_add(1, Ordering::Relaxed);
+        let now_ms = self.now_ms();
+        while let Some(entry) = self.pending.first_entry() {
+            if entry.key().0 > now_ms {
+                break;
+            }
+            let delivery = entry.remove();
+            self.deliver(delivery);
+        }
+        for number in 0..self.nodes.len() {
+            if self.is_stalled(number) {
+                continue;
+            }
+            let now = self.now_at(number);
+            let since = self.since_start();
+            let Some(up) = &mut self.nodes[number].up else { continue };
+            if up.agent.next_timeout().is_some_and(|due| due <= since) {
+                up.agent.handle_timeout(since);
+            }
+            let is_running = self.nodes[number].leaving != Some(Leaving::Announcing);
+            let Some(up) = &mut self.nodes[number].up else { continue };
+            if is_running && (now_ms + number as u64).is_multiple_of(TICK_MS) {
+                up.controller.handle_tick(now).unwrap();
+                // The next tick continues the transfer.
+                up.transfer.step(now, Waker::noop());
+            }
+            self.process_effects(number);
+            self.continue_leaving(number);
+        }
+    }
+
+    /// Logs an event if `SIMULATION_LOG` is set.
+    pub(crate) fn trace(&self, what: &str) {
+        if self.log {
+            println!("{:6} {what}", self.now_ms());
+        }
+    }
+
+    pub(crate) fn schedule(&mut self, at_ms: u64, delivery: Delivery) {
+        self.sequence += 1;
+        self.pending.insert((at_ms, self.sequence), delivery);
+    }
+
+    fn delay(&mut self) -> u64 {
+        let more_ms = match self.random.below(20) {
+            0 => 1 + self.random.below(30) as u64,
+            _ => 1 + self.random.below(2) as u64,
+        };
+        self.latency_ms + more_ms
+    }
+
+    fn receive_packet(&mut self, to: usize, from: usize, unix_ms: u64, bytes: Vec<u8>) {
+        let since = self.since_start();
+        if self.gossip_delayed.contains(&to) {
+            let again = Delivery::Packet { to, from, unix_ms, bytes };
+            return self.schedule(self.now_ms() + 1, again);
+        }
+        let Some(up) = &mut self.nodes[to].up else { return };
+        if unix_ms + PACKET_AGE_MS_MAX < up.shared.unix_ms() {
+            // The packet is rejected as too old, and the answer tells its sender the time.
+            up.agent.greet(address(from), since);
+        } else {
+            up.shared.observe_time(unix_ms);
+            up.agent.handle_packet(address(from), &bytes, since);
+        }
+        self.process_effects(to);
+    }
+
+    fn deliver(&mut self, delivery: Delivery) {
+        let number = delivery.receiver();
+        let now = self.now_at(number);
+        let stalled_until = self.nodes[number].stalled_until;
+        if stalled_until > self.now_ms() {
+            // The delivery waits in the socket buffer of the stalled node.
+            return self.schedule(stalled_until, delivery);
+        }
+        match delivery {
+            Delivery::Packet { to, from, unix_ms, bytes } => {
+                self.receive_packet(to, from, unix_ms, bytes);
+            }
+            Delivery::Frames { to, from, number, bytes } => {
+                if self.is_link_cut(from, to) || self.stalls.contains(&(from, to)) {
+                    return self.held.push(Delivery::Frames { to, from, number, bytes });
+                }
+                if self.nodes[to].leaving == Some(Leaving::Announcing) {
+                    return;
+                }
+                let Some(up) = &mut self.nodes[to].up else { return };
+                let Some(link_end) = up.links.get_mut(&from) else { return };
+                if link_end.number != number {
+                    return;
+                }
+                link_end.frames.push(&bytes);
+                while let Some(frame) = link_end.frames.next_frame().unwrap() {
+                    let frame = frame.to_vec();
+                    assert!(
+                        up.controller.handle_frame(&link_end.link, &frame, now).unwrap(),
+                        "the frame is not a message"
+                    );
+                }
+                up.controller.handle_idle().unwrap();
+                self.process_effects(to);
+            }
+            Delivery::Link { one, other, generations } => {
+                let (first, second) = generations;
+                if !self.may_link(one, other, first, second) {
+                    return;
+                }
+                if self.is_cut(one, other) || self.is_stalled(other) {
+                    let again = Delivery::Link { one, other, generations };
+                    self.schedule(self.now_ms() + REDIAL_MS, again);
+                } else if !self.refuse_if_incompatible(one, other) {
+                    self.sequence += 1;
+                    let number = self.sequence;
+                    self.link(one, other, second, number);
+                    self.link(other, one, first, number);
+                }
+            }
+            Delivery::RingsBuilt { at, shared, built } => self.finish_rings(at, &shared, *built),
+            Delivery::Ended { at, instance } => {
+                let Some(up) = &mut self.nodes[at].up else { return };
+                up.controller.handle_process_exit(instance, now);
+                self.process_effects(at);
+            }
+            Delivery::Unlink { at, from, number, only_if_cut } => {
+                if only_if_cut && !self.is_cut(at, from) {
+                    return;
+                }
+                let Some(up) = &mut self.nodes[at].up else { return };
+                if up.links.get(&from).is_some_and(|link_end| link_end.number == number) {
+                    let link_end = up.links.remove(&from).unwrap();
+                    up.controller.handle_unlinked(&link_end.link).unwrap();
+                    self.process_effects(at);
+                    self.link_later(at, from);
+                }
+            }
+        }
+    }
+
+    fn finish_rings(&mut self, at: usize, shared: &Arc<Shared>, mut built: BuiltRings) {
+        if self.flawed_plans.contains(&at) {
+            corrupt_plan(&mut built, id(at));
+        }
+        let up = self.nodes[at].up.as_mut();
+        let Some(up) = up.filter(|up| Arc::ptr_eq(&up.shared, shared)) else { return };
+        up.controller.handle_built_rings(built).unwrap();
+        self.process_effects(at);
+    }
+
+    /// Whether both nodes are still the generations that met, and have no newer link.
+    fn may_link(&self, one: usize, other: usize, first: u64, second: u64) -> bool {
+        let ends = [(one, other, first, second), (other, one, second, first)];
+        ends.into_iter().all(|(at, peer, ours, theirs)| {
+            let node = &self.nodes[at];
+            let Some(up) = node.up.as_ref().filter(|_| node.generation == ours) else {
+                return false;
+            };
+            let is_linked =
+                up.links.get(&peer).is_some_and(|link_end| link_end.peer_generation >= theirs);
+            at != one || !is_linked
+        })
+    }
+
+    fn link(&mut self, at: usize, peer: usize, theirs: u64, number: u64) {
+        let Some(up) = &mut self.nodes[at].up else { return };
+        if let Some(old) = up.links.remove(&peer) {
+            up.controller.handle_unlinked(&old.link).unwrap();
+        }
+        let link = Arc::new(Link::detached(id(peer), theirs, 16 << 20, || {}));
+        up.controller.handle_linked(&link).unwrap();
+        up.links.insert(
+            peer,
+            LinkEnd { number, link, frames: Frames::new(16 << 20), peer_generation: theirs },
+        );
+        self.process_effects(at);
+    }
+
+    /// Ends the link between two nodes at once.
+    fn unlink(&mut self, one: usize, other: usize) {
+        for (at, peer) in [(one, other), (other, one)] {
+            let Some(up) = &mut self.nodes[at].up else { continue };
+            if let Some(link_end) = up.links.remove(&peer) {
+                up.controller.handle_unlinked(&link_end.link).unwrap();
+            }
+        }
+        // The other node still knows this one, and links it again.
+        self.link_later(other, one);
+    }
+
+    /// Drops a link that this node has ended. What it still had to send is lost. The other node
+    /// learns of it later.
+    fn drop_link(&mut self, at: usize, peer: usize) {
+        let Some(up) = &mut self.nodes[at].up else { return };
+        let Some(link_end) = up.links.remove(&peer) else { return };
+        up.controller.handle_unlinked(&link_end.link).unwrap();
+        self.held.retain(|held| match held {
+            Delivery::Frames { from, number, .. } => (*from, *number) != (at, link_end.number),
+            _ => true,
+        });
+        self.close_link_later(peer, at, false);
+        self.link_later(at, peer);
+    }
+
+    /// Links two nodes that know each other after a short delay.
+    fn link_later(&mut self, one: usize, other: usize) {
+        let generations = (self.nodes[one].generation, self.nodes[other].generation);
+        let at = self.now_ms() + 1 + self.delay();
+        self.schedule(at, Delivery::Link { one, other, generations });
+    }
+
+    fn send_packet(&mut self, from: usize, to: usize, bytes: Vec<u8>) {
+        let unix_ms = self.nodes[from].up.as_ref().map_or(0, |up| up.shared.unix_ms());
+        if self.random.below(100) as u64 >= self.loss && !self.cuts.contains(&(from, to)) {
+            if (self.random.below(100) as u64) < self.duplicates {
+                let at = self.now_ms() + 1 + self.random.below(300) as u64;
+                self.schedule(at, Delivery::Packet { to, from, unix_ms, bytes: bytes.clone() });
+            }
+            let at = self.now_ms() + self.delay();
+            self.schedule(at, Delivery::Packet { to, from, unix_ms, bytes });
+        }
+    }
+
+    /// Carries out everything that a node wants done, until nothing is left.
+    pub(crate) fn process_effects(&mut self, number: usize) {
+        let now = self.now_at(number);
+        let since = self.since_start();
+        loop {
+            let Some(up) = &mut self.nodes[number].up else { return };
+            while let Some(event) = up.agent.poll_event() {
+                up.controller.handle_event(&event, now).unwrap();
+            }
+            let mut effects = Vec::new();
+            while let Some(effect) = up.controller.poll_effect() {
+                effects.push(effect);
+            }
+            for effect in &effects {
+                match effect {
+                    ControlEffect::GossipInfo(info) => up.agent.set_info(info.clone(), since),
+                    ControlEffect::Claim(claim) => up.agent.set_claim(*claim, since),
+                    ControlEffect::Ended(instance) => {
+                        up.agent.process_ended(instance.node, instance.generation, since);
+                    }
+                    ControlEffect::Greet(address) => up.agent.greet(*address, since),
+                    _ => {}
+                }
+            }
+            let mut packets = Vec::new();
+            while let Some(packet) = up.agent.poll_transmit() {
+                packets.push(packet);
+            }
+            let Some(up) = &mut self.nodes[number].up else { return };
+            let build =
+                up.controller.poll_ring_build().map(|build| (Arc::clone(&up.shared), build));
+            let ended = up.links.iter().filter(|(_, link_end)| link_end.link.is_ended());
+            let ended: Vec<usize> = ended.map(|(&peer, _)| peer).collect();
+            let sent: Vec<(usize, u64, Vec<u8>)> = up
+                .links
+                .iter()
+                .map(|(&peer, link_end)| (peer, link_end.number, link_end.link.take_outgoing()))
+                .filter(|(_, _, bytes)| !bytes.is_empty())
+                .collect();
+            let is_idle = effects.is_empty() && packets.is_empty() && sent.is_empty();
+            if is_idle && build.is_none() && ended.is_empty() {
+                return;
+            }
+            for peer in ended {
+                self.drop_link(number, peer);
+            }
+            if let Some((shared, build)) = build {
+                let at = self.now_ms() + self.delay();
+                let built = Box::new(build.build());
+                self.schedule(at, Delivery::RingsBuilt { at: number, shared, built });
+            }
+            for (to, bytes) in packets {
+                self.send_packet(number, usize::from(to.port()) - 1000, bytes);
+            }
+            for (to, link, bytes) in sent {
+                let at = (self.now_ms() + self.delay())
+                    .max(self.arrivals.get(&(number, to)).copied().unwrap_or(0));
+                self.arrivals.insert((number, to), at);
+                self.schedule(at, Delivery::Frames { to, from: number, number: link, bytes });
+            }
+            for effect in &effects {
+                self.apply_effect(number, effect);
+            }
+        }
+    }
+
+    /// Logs and carries out the remaining effects of a node.
+    fn apply_effect(&mut self, number: usize, effect: &ControlEffect) {
+        match effect {
+            ControlEffect::LogMember(change, name) => {
+                self.trace(&format!("node-{number}: {name} {:?}, {}", change.what, change.cause));
+            }
+            ControlEffect::LogRingPhase(phase, count) => {
+                self.nodes[number].phase = Some(*phase);
+                self.trace(&format!("node-{number} follows ring epoch {count}, {phase}"));
+            }
+            ControlEffect::LogRefusedPlan(..)
+            | ControlEffect::LogPhaseWait(_)
+            | ControlEffect::LogWritesAccepted(..)
+            | ControlEffect::LogClock(_) => {
+                self.trace(&format!("node-{number}: {effect:?}"));
+                self.reports.push((self.now_ms(), number, effect.clone()));
+            }
+            ControlEffect::GossipInfo(info) => {
+                self.trace(&format!("node-{number} is {:?}, {}", info.state, info.generation));
+            }
+            ControlEffect::Forget(node) => {
+                if let Some(other) = (0..self.nodes.len()).find(|&other| id(other) == *node) {
+                    self.unlink(number, other);
+                }
+            }
+            ControlEffect::Link { address, .. } => {
+                let other = usize::from(address.port()) - 1000;
+                let is_linked = self.nodes[number].up.as_ref().is_some_and(|up| {
+                    up.links.get(&other).is_some_and(|link_end| {
+                        link_end.peer_generation == self.nodes[other].generation
+                    })
+                });
+                if !is_linked && other != number {
+                    self.link_later(number, other);
+                }
+            }
+            _ => {}
+        }
+    }
+}

@@ -1,0 +1,9 @@
+//! A model checker for ring changes, and the three-node model that it explores.
+
+mod checker;
+mod cluster;
+mod node;
+mod protocol;
+mod random_walks;
+mod ring_changes;
+mod slot_views;

@@ -1,0 +1,123 @@
+//! A node that accepts requests and never answers.
+
+use crate::harness::client::Client;
+use crate::harness::run::{Plan, ask, wait_until_settled};
+use crate::harness::world::{World, id};
+
+/// How long a read waits for the primary before it asks a second replica.
+const HEDGE_MS: u64 = 25;
+
+/// The breaker opens after fewer slow reads than this.
+const SLOW_READS_MAX: usize = 8;
+
+/// A key with this primary and this other owner.
+pub(crate) fn key_owned_by(world: &World, primary: usize, other: usize) -> String {
+    let mut reader = world.nodes[0].up.as_ref().unwrap().shared.view.reader();
+    let view = reader.view();
+    let has_these_owners = |key: &String| {
+        let owners =
+            view.read_owners(view.hash(key.as_bytes())).iter().map(|owner| view.node(owner));
+        owners.eq([id(primary), id(other)])
+    };
+    (0..10_000).map(|number| format!("key-{number}")).find(has_these_owners).unwrap()
+}
+
+/// Reads an existing key and returns how many milliseconds that took.
+fn read(world: &mut World, client: &mut Client, key: &str) -> u64 {
+    let from = world.now_ms();
+    let answer = ask(world, client, &format!("get {key}\r\n"));
+    assert_eq!(answer, format!("VALUE {key} 0 1\r\nx\r\nEND\r\n"));
+    world.now_ms() - from
+}
+
+fn stat(world: &mut World, name: &str) -> String {
+    let text = ask(world, &mut Client::new(0), "stats cluster\r\n");
+    let start = format!("STAT {name} ");
+    text.lines().find_map(|line| line.strip_prefix(&start)).unwrap().to_owned()
+}
+
+fn three_nodes(seed: u64) -> World {
+    let mut world = World::new(seed, &Plan::DEFAULT);
+    wait_until_settled(&mut world, seed, "at the start");
+    world
+}
+
+#[test]
+fn an_unresponsive_node_slows_only_the_first_reads() {
+    for (seed, other) in [(1, 0), (2, 2)] {
+        let mut world = three_nodes(seed);
+        let mut client = Client::new(0);
+        let key = key_owned_by(&world, 1, other);
+        ask(&mut world, &mut client, &format!("set {key} 0 0 1\r\nx\r\n"));
+        let breaker = format!("{}:breaker", id(1));
+        assert_eq!(stat(&mut world, &breaker), "closed");
+
+        world.cut(0, 1);
+        let mut first = Vec::new();
+        while stat(&mut world, &breaker) == "closed" && first.len() < SLOW_READS_MAX {
+            first.push(read(&mut world, &mut client, &key));
+        }
+        assert!(
+            first.len() < SLOW_READS_MAX && first.iter().all(|&ms| ms >= HEDGE_MS),
+            "{first:?}"
+        );
+        let from = world.now_ms();
+        let mut later: Vec<u64> = (0..20).map(|_| read(&mut world, &mut client, &key)).collect();
+        later.sort_unstable();
+        assert!(later[later.len() / 2] < 10, "{later:?}");
+        // From time to time, one slow read probes the node.
+        let mut slow = 0;
+        while world.now_ms() < from + 1000 {
+            slow += usize::from(read(&mut world, &mut client, &key) >= HEDGE_MS);
+        }
+        // Some answers of other nodes are late too. Without the breaker all reads would be slow:
+        // about forty.
+        assert!((1..20).contains(&slow), "{slow}");
+        assert_eq!(stat(&mut world, "breakers_opened"), "1");
+        assert!(stat(&mut world, "reads_past_breakers").parse::<usize>().unwrap() >= 20);
+
+        world.heal();
+        let healed = world.now_ms();
+        while stat(&mut world, &breaker) == "open" {
+            world.step();
+            assert!(
+                world.now_ms() < healed + 1000,
+                "the breaker stays open although the node answers"
+            );
+        }
+        let bypassed = stat(&mut world, "reads_past_breakers");
+        read(&mut world, &mut client, &key);
+        assert_eq!(stat(&mut world, "reads_past_breakers"), bypassed);
+    }
+}
+
+#[test]
+fn writes_go_to_the_primary_while_the_breaker_is_open() {
+    let mut world = three_nodes(3);
+    let mut client = Client::new(0);
+    let key = key_owned_by(&world, 1, 2);
+    ask(&mut world, &mut client, &format!("set {key} 0 0 1\r\nx\r\n"));
+    world.cut(0, 1);
+    for _ in 0..SLOW_READS_MAX {
+        read(&mut world, &mut client, &key);
+    }
+    assert_eq!(stat(&mut world, "breakers_opened"), "1");
+    // A write waits for its primary, and a read behind it waits for the write.
+    let request = format!("set {key} 0 0 1\r\ny\r\nget {key}\r\n");
+    let mut writer = Client::new(0);
+    assert_eq!(writer.begin(&mut world, &request), None);
+    for _ in 0..100 {
+        world.step();
+        assert_eq!(writer.poll(&world), None);
+    }
+    assert!(read(&mut world, &mut client, &key) < HEDGE_MS);
+    world.heal();
+    let answer = loop {
+        world.step();
+        if let Some(answer) = writer.poll(&world) {
+            break answer;
+        }
+    };
+    let expected = format!("STORED\r\nVALUE {key} 0 1\r\ny\r\nEND\r\n");
+    assert_eq!(answer, crate::harness::client::BatchResult::Answer(expected));
+}

@@ -1,0 +1,135 @@
+//! While a ring change hands slots over, their keys have no executor. That stays short, even if a
+//! node dies, stalls or is heard of late.
+
+use crate::harness::run::{Plan, wait_until_settled};
+use crate::harness::world::{World, id};
+use crate::scenarios::transfer_plan::coordinator;
+use ringcached_cluster::{Cause, LivenessNotice, MemberEvent, RingPhase};
+use ringcached_node::testing::HAND_OVER_MS;
+use ringcached_ring::NodeId;
+
+/// A node returns to the old owners once the coordinator has noticed the timeout and its message
+/// has arrived.
+const ROLLBACK_MS: u64 = HAND_OVER_MS + 50;
+
+/// How long each node has been in the `hand_over` phase without interruption.
+#[derive(Default)]
+struct Phases {
+    since_ms: Vec<Option<u64>>,
+    longest_ms: u64,
+    count: usize,
+}
+
+impl Phases {
+    /// Advances the clock by a millisecond and records the phases of all nodes except `stalled`.
+    fn step(&mut self, world: &mut World, stalled: Option<usize>) {
+        world.step();
+        self.since_ms.resize(world.nodes.len(), None);
+        for (number, since_ms) in self.since_ms.iter_mut().enumerate() {
+            if world.nodes[number].phase != Some(RingPhase::HandOver) || stalled == Some(number) {
+                *since_ms = None;
+                continue;
+            }
+            if since_ms.is_none() {
+                self.count += 1;
+            }
+            let since_ms = *since_ms.get_or_insert(world.now_ms());
+            self.longest_ms = self.longest_ms.max(world.now_ms() - since_ms);
+        }
+    }
+
+    fn step_until(
+        &mut self,
+        world: &mut World,
+        stalled: Option<usize>,
+        is_done: impl Fn(&World) -> bool,
+    ) {
+        let from = world.now_ms();
+        while !is_done(world) {
+            self.step(world, stalled);
+            assert!(world.now_ms() < from + 60_000, "{}", world.describe());
+        }
+    }
+
+    fn check(&self, seed: u64, what: &str) {
+        assert!(self.count > 0, "seed {seed}: nothing was handed over");
+        let longest_ms = self.longest_ms;
+        assert!(longest_ms <= ROLLBACK_MS, "seed {seed}, {what}: no executor for {longest_ms} ms");
+    }
+}
+
+fn is_at_hand_over(world: &World) -> bool {
+    world.nodes.iter().any(|node| node.phase == Some(RingPhase::HandOver))
+}
+
+fn three_nodes(seed: u64) -> World {
+    let mut world = World::new(seed, &Plan::DEFAULT);
+    wait_until_settled(&mut world, seed, "at the start");
+    world
+}
+
+#[test]
+fn replacing_a_node_keeps_hand_overs_short() {
+    for seed in 0..8 {
+        let mut world = three_nodes(seed);
+        let mut phases = Phases::default();
+        let leaver = seed as usize % 3;
+        world.drain(leaver);
+        phases.step_until(&mut world, None, |world| world.nodes[leaver].up.is_none());
+        world.add_node();
+        phases
+            .step_until(&mut world, None, |world| world.nodes[3].phase == Some(RingPhase::Settled));
+        phases.step_until(&mut world, None, World::is_settled);
+        phases.check(seed, "a replacement");
+    }
+}
+
+/// During the hand-over, all nodes hear of a node that was gone before they started.
+#[test]
+fn late_news_of_a_departure_does_not_delay_a_hand_over() {
+    for seed in 0..4 {
+        let mut world = three_nodes(seed);
+        let mut phases = Phases::default();
+        world.add_node();
+        phases.step_until(&mut world, None, is_at_hand_over);
+        let node = NodeId::from_name("gone");
+        let cause = Cause::ReportedBy(id(0));
+        let notice = LivenessNotice { node, generation: 1, incarnation: 0, cause };
+        for number in 0..4 {
+            let now = world.now_at(number);
+            let controller = &mut world.nodes[number].up.as_mut().unwrap().controller;
+            controller.handle_event(&MemberEvent::Alive(notice), now).unwrap();
+            controller.handle_event(&MemberEvent::Down(notice), now).unwrap();
+        }
+        let started = world.now_ms();
+        phases.step_until(&mut world, None, |world| {
+            world.nodes.iter().all(|node| node.phase == Some(RingPhase::Settled))
+        });
+        phases.check(seed, "a departure");
+        assert!(world.now_ms() < started + 1000, "seed {seed}: the ring change should not wait");
+    }
+}
+
+/// The old owners continue at once, and the ring change completes when all nodes answer again.
+#[test]
+fn a_stalled_node_does_not_prolong_a_hand_over() {
+    for seed in 0..4 {
+        for after in 1..4 {
+            let mut world = three_nodes(seed);
+            let mut phases = Phases::default();
+            let coordinator_node = coordinator(&world);
+            let stalled = (coordinator_node + after) % 4;
+            world.add_node();
+            phases.step_until(&mut world, None, |world| {
+                world.nodes[coordinator_node].phase == Some(RingPhase::HandOver)
+            });
+            world.stall(stalled, 900);
+            let until = world.now_ms() + 900;
+            phases.step_until(&mut world, Some(stalled), |world| world.now_ms() >= until);
+            let has_joined = |world: &World| world.nodes[3].phase == Some(RingPhase::Settled);
+            phases.step_until(&mut world, None, has_joined);
+            wait_until_settled(&mut world, seed, "at the end");
+            phases.check(seed, &format!("node-{stalled} stalls"));
+        }
+    }
+}

@@ -1,0 +1,405 @@
+//! Reads that do not have to go to the primary: which node answers, and how stale copies are
+//! repaired.
+
+use crate::harness::client::{BatchResult, Client};
+use crate::harness::run::{Plan, advance, ask, wait_until_settled};
+use crate::harness::world::{World, id};
+use crate::{FIVE, FIVE_NEAREST_READS, FIVE_QUORUM_READS};
+use ringcached_net::{ConnectionHandler, Output};
+use ringcached_node::testing::BATCH_BYTES_HIGH;
+use ringcached_protocol::item::{
+    Expiry, HashedKey, Key, RecacheState, ReplicatedBody, ReplicatedItem, Timestamp, Version,
+};
+use ringcached_wire::{ClientProtocol, Execute, ExecuteAs, Message, Reply, Request, StaleCopy};
+use std::sync::Arc;
+
+fn world(plan: &Plan) -> World {
+    let mut world = World::new(3, plan);
+    wait_until_settled(&mut world, 3, "at the start");
+    world
+}
+
+/// The owners of a key, the primary first.
+fn owners(world: &World, key: &str) -> Vec<usize> {
+    let mut reader = world.nodes[0].up.as_ref().unwrap().shared.view.reader();
+    let view = reader.view();
+    let number = |owner| (0..world.nodes.len()).find(|&node| id(node) == view.node(owner));
+    view.read_owners(view.hash(key.as_bytes())).iter().filter_map(number).collect()
+}
+
+/// Bytes that a node has queued for other nodes.
+fn unsent(world: &World, node: usize) -> usize {
+    let links = world.nodes[node].up.as_ref().unwrap().links.values();
+    links.map(|link_end| link_end.link.bytes_waiting()).sum()
+}
+
+/// The sum of a counter over all nodes.
+fn sum_counter(world: &World, counter: impl Fn(&ringcached_node::testing::Sums) -> u64) -> u64 {
+    let up = world.nodes.iter().filter_map(|node| node.up.as_ref());
+    up.map(|up| counter(&up.shared.sums())).sum()
+}
+
+/// Stores a copy written `age_ms` ago on one node only; `None` stores a tombstone.
+fn put(world: &World, node: usize, key: &str, age_ms: u64, value: Option<&str>) {
+    let shared = &world.nodes[node].up.as_ref().unwrap().shared;
+    let version = Version::end_of(Timestamp::from_unix_ms(world.now().unix_ms() - age_ms));
+    let body = value.map(|value| ReplicatedBody {
+        flags: 0,
+        cas: version.0,
+        lease: RecacheState::default(),
+        value: value.as_bytes(),
+    });
+    let hash = shared.view.reader().view().hash(key.as_bytes());
+    let item = ReplicatedItem { version, expiry: Expiry::Never, body };
+    shared.store.merge(
+        HashedKey { hash, key: Key::new(key.as_bytes()).unwrap() },
+        world.now(),
+        &item,
+    );
+}
+
+/// Reads a key several times through each node, so that all nodes can compare copies.
+fn read_everywhere(world: &mut World, key: &str) -> Vec<String> {
+    let mut answers = Vec::new();
+    for _ in 0..3 {
+        for node in 0..world.nodes.len() {
+            answers.push(ask(world, &mut Client::new(node), &format!("get {key}\r\n")));
+        }
+        advance(world, 1500);
+    }
+    answers
+}
+
+#[test]
+fn an_owner_answers_reads_locally() {
+    let mut world = world(&FIVE_NEAREST_READS);
+    for number in 0..8 {
+        let key = format!("key-{number}");
+        ask(&mut world, &mut Client::new(0), &format!("set {key} 0 0 1\r\nx\r\n"));
+        let owners = owners(&world, &key);
+        let reads = [
+            (format!("get {key}\r\n"), format!("VALUE {key} 0 1\r\nx\r\nEND\r\n")),
+            (format!("mg {key} v\r\n"), "VA 1\r\nx\r\n".to_owned()),
+            (
+                format!("get {key} {key}\r\n"),
+                format!("{0}{0}END\r\n", format_args!("VALUE {key} 0 1\r\nx\r\n")),
+            ),
+        ];
+        for node in 0..5 {
+            for (read, expected) in &reads {
+                let mut client = Client::new(node);
+                let result = client.begin(&mut world, read);
+                let is_owner = owners.contains(&node);
+                assert_eq!(unsent(&world, node) == 0, is_owner, "{read:?} at {node}");
+                let at_once = is_owner.then(|| BatchResult::Answer(expected.clone()));
+                assert_eq!(result, at_once, "{read:?} at {node}, owners {owners:?}");
+                advance(&mut world, 200);
+                let answer = result.or_else(|| client.poll(&world));
+                assert_eq!(answer, Some(BatchResult::Answer(expected.clone())));
+            }
+        }
+        // A read that changes the item goes to the primary.
+        let touch = format!("gat 100 {key}\r\n");
+        let at_once = |&node: &usize| Client::new(node).begin(&mut world, &touch).is_some();
+        assert_eq!(owners.iter().map(at_once).collect::<Vec<_>>(), [false; 3]);
+        advance(&mut world, 50);
+    }
+    assert!(sum_counter(&world, |sums| sums.reads_from_copies) >= 8 * 3 * 2);
+}
+
+#[test]
+fn a_non_owner_reads_from_a_replica_in_its_own_zone() {
+    let mut world = world(&Plan { zones: 2, ..FIVE_NEAREST_READS });
+    let mut skipped = 0;
+    for number in 0..20 {
+        let key = format!("key-{number}");
+        let owners = owners(&world, &key);
+        for node in (0..5).filter(|node| !owners.contains(node)) {
+            let _ = Client::new(node).begin(&mut world, &format!("get {key}\r\n"));
+            let links = &world.nodes[node].up.as_ref().unwrap().links;
+            let asked = links.iter().filter(|(_, link_end)| link_end.link.bytes_waiting() > 0);
+            let asked: Vec<usize> = asked.map(|(&peer, _)| peer).collect();
+            // The first owner in the zone of the node.
+            let near = owners.iter().position(|owner| owner % 2 == node % 2).unwrap();
+            assert_eq!(asked, [owners[near]], "{key} at {node}, owners {owners:?}");
+            skipped += near;
+            advance(&mut world, 100);
+        }
+    }
+    assert!(skipped > 5);
+}
+
+#[test]
+fn a_read_sees_earlier_writes_in_its_batch() {
+    for plan in [FIVE_NEAREST_READS, FIVE_QUORUM_READS] {
+        let mut world = world(&plan);
+        for node in 0..5 {
+            let mut client = Client::new(node);
+            for value in 0..9 {
+                let batch = format!("set own 0 0 1\r\n{value}\r\nget own\r\nmg own v\r\n");
+                let expected =
+                    format!("STORED\r\nVALUE own 0 1\r\n{value}\r\nEND\r\nVA 1\r\n{value}\r\n");
+                assert_eq!(ask(&mut world, &mut client, &batch), expected);
+            }
+        }
+    }
+}
+
+#[test]
+fn only_the_primary_grants_a_recache() {
+    for plan in [FIVE_NEAREST_READS, FIVE_QUORUM_READS] {
+        let mut world = world(&plan);
+        for number in 0..6 {
+            let key = format!("key-{number}");
+            ask(&mut world, &mut Client::new(0), &format!("ms {key} 1\r\nx\r\n"));
+            ask(&mut world, &mut Client::new(0), &format!("md {key} I\r\n"));
+            let read = format!("mg {key} v\r\n");
+            let hedged = sum_counter(&world, |sums| sums.reads_hedged);
+            let answers: Vec<String> = (0..10)
+                .map(|client| ask(&mut world, &mut Client::new((number + client) % 5), &read))
+                .collect();
+            let won = answers.iter().filter(|&answer| answer == "VA 1 X W\r\nx\r\n").count();
+            let lost = answers.iter().filter(|&answer| answer == "VA 1 Z X\r\nx\r\n").count();
+            // If the winning reply is late, the read is hedged, and another owner answers that it
+            // lost.
+            let was_late = sum_counter(&world, |sums| sums.reads_hedged) > hedged;
+            assert!(won <= 1 && (was_late || (won, lost) == (1, 9)), "{answers:?}");
+        }
+    }
+}
+
+#[test]
+fn quorum_reads_repair_stale_replicas() {
+    for newest in [Some("new"), None] {
+        let mut world = world(&FIVE_QUORUM_READS);
+        let owners = owners(&world, "torn");
+        for &owner in &owners {
+            put(&world, owner, "torn", 40_000, Some("old"));
+        }
+        put(&world, owners[1], "torn", 30_000, newest);
+        advance(&mut world, 5000);
+        assert!(
+            !world.replica_differences().is_empty(),
+            "nothing should be repaired before a read"
+        );
+        let answers = read_everywhere(&mut world, "torn");
+        assert_eq!(world.replica_differences(), Vec::<String>::new());
+        let last = newest.map_or_else(
+            || "END\r\n".to_owned(),
+            |new| format!("VALUE torn 0 3\r\n{new}\r\nEND\r\n"),
+        );
+        assert_eq!(answers[10..], vec![last; 5]);
+        assert!(sum_counter(&world, |sums| sums.read_repairs) >= 2);
+    }
+}
+
+/// The primary is stalled, so the other two owners are asked.
+#[test]
+fn hedged_reads_repair_stale_replicas() {
+    let mut world = world(&FIVE);
+    let owners = owners(&world, "torn");
+    let non_owner = (0..5).find(|node| !owners.contains(node)).unwrap();
+    for &owner in &owners {
+        put(&world, owner, "torn", 40_000, Some("old"));
+    }
+    put(&world, owners[1], "torn", 30_000, Some("new"));
+    world.stall(owners[0], 500);
+    let answer = ask(&mut world, &mut Client::new(non_owner), "get torn\r\n");
+    assert_eq!(answer, "VALUE torn 0 3\r\nnew\r\nEND\r\n");
+    advance(&mut world, 3000);
+    let has = |node: usize| {
+        let shared = &world.nodes[node].up.as_ref().unwrap().shared;
+        let hash = shared.view.reader().view().hash(b"torn");
+        let key = Key::new(b"torn").unwrap();
+        shared.store.version(HashedKey { key, hash }, world.now())
+    };
+    assert_eq!(has(owners[2]), has(owners[1]));
+    assert!(has(owners[0]) < has(owners[1]), "the stalled primary should not be repaired");
+    assert_eq!(sum_counter(&world, |sums| sums.read_repairs), 1);
+    assert!(sum_counter(&world, |sums| sums.reads_hedged) > 0);
+}
+
+/// A node that catches up takes writes, but answers no reads. The primary is stalled, so one owner
+/// is left.
+#[test]
+fn reads_do_not_wait_for_a_replica_that_is_catching_up() {
+    let mut world = world(&Plan { nodes: 3, copies: 3, ..Plan::DEFAULT });
+    let key = (0..).map(|number| format!("key-{number}"));
+    let key = key.into_iter().find(|key| owners(&world, key)[0] == 0).unwrap();
+    ask(&mut world, &mut Client::new(0), &format!("set {key} 0 0 1\r\nx\r\n"));
+    let sources = [0, 1].map(|node| Arc::clone(&world.nodes[node].up.as_ref().unwrap().shared));
+    for source in &sources {
+        source.transfers().unwrap().pause();
+    }
+    world.kill(2);
+    advance(&mut world, 3000);
+    world.start(2, true);
+    advance(&mut world, 2000);
+    let phases = {
+        let mut reader = sources[1].view.reader();
+        let view = reader.view();
+        let index = view.index_of(id(2)).unwrap();
+        (view.keeps_copies(index), view.executes(index))
+    };
+    assert_eq!(phases, (true, false), "it should accept writes while it catches up");
+    world.stall(0, 900);
+    let mut client = Client::new(1);
+    assert_eq!(client.begin(&mut world, &format!("get {key}\r\n")), None);
+    let began = world.now_ms();
+    let result = loop {
+        world.step();
+        match client.poll(&world) {
+            None if world.now_ms() < began + 200 => {}
+            result => break result,
+        }
+    };
+    assert_eq!(result, Some(BatchResult::Answer(format!("VALUE {key} 0 1\r\nx\r\nEND\r\n"))));
+    assert!(sum_counter(&world, |sums| sums.reads_hedged) > 0);
+}
+
+/// An item that one owner has evicted is not sent there again after each read.
+#[test]
+fn read_repair_does_not_restore_evicted_items() {
+    let mut world = world(&FIVE_QUORUM_READS);
+    let owners = owners(&world, "evicted");
+    for &owner in &owners[..2] {
+        put(&world, owner, "evicted", 30_000, Some("there"));
+    }
+    let answers = read_everywhere(&mut world, "evicted");
+    assert!(answers.iter().all(|answer| answer == "VALUE evicted 0 5\r\nthere\r\nEND\r\n"));
+    assert!(!world.replica_differences().is_empty());
+    assert_eq!(sum_counter(&world, |sums| sums.read_repairs), 0);
+}
+
+/// While a write is in flight, some owners do not have it yet.
+#[test]
+fn read_repair_ignores_recent_writes() {
+    let mut world = world(&FIVE_QUORUM_READS);
+    let owners = owners(&world, "young");
+    for &owner in &owners {
+        put(&world, owner, "young", 30_000, Some("old"));
+    }
+    put(&world, owners[1], "young", 0, Some("new"));
+    read_everywhere(&mut world, "young");
+    assert_eq!(sum_counter(&world, |sums| sums.read_repairs), 0);
+    advance(&mut world, 10_000);
+    read_everywhere(&mut world, "young");
+    assert_eq!(world.replica_differences(), Vec::<String>::new());
+}
+
+#[test]
+fn stale_replica_reports_apply_only_to_owners() {
+    let mut world = world(&FIVE_QUORUM_READS);
+    let owners = owners(&world, "key");
+    let non_owner = (0..5).find(|node| !owners.contains(node)).unwrap();
+    let slot = {
+        let mut reader = world.nodes[0].up.as_ref().unwrap().shared.view.reader();
+        let view = reader.view();
+        view.slot(view.hash(b"key"))
+    };
+    let mut report_stale = |to: usize, slot, node: u64| {
+        let mut frame = Vec::new();
+        Message::StaleCopy(StaleCopy { slot, node }).encode(&mut frame);
+        let now = world.now();
+        let up = world.nodes[to].up.as_mut().unwrap();
+        let link = up.links.values().next().unwrap().link.clone();
+        assert_eq!(up.controller.handle_frame(&link, &frame[4..], now), Ok(true));
+        up.shared.sums().read_repairs
+    };
+    let one = owners[0];
+    let other = id(owners[1]).0;
+    assert_eq!(report_stale(non_owner, slot, other), 0, "it does not own the slot");
+    assert_eq!(report_stale(one, slot, id(non_owner).0), 0, "the stale node does not own the slot");
+    assert_eq!(report_stale(one, slot, id(one).0), 0, "a node cannot be behind itself");
+    assert_eq!(report_stale(one, slot, 7), 0, "there is no such node");
+    assert_eq!(report_stale(one, 256, other), 0, "there is no such slot");
+    assert_eq!(report_stale(one, u32::MAX, other), 0, "there is no such slot");
+    assert_eq!(report_stale(one, slot, other), 1);
+}
+
+/// A read of a replica never changes it, and a node that does not own the key answers nothing.
+#[test]
+fn replica_reads_are_read_only_and_served_only_by_owners() {
+    let mut world = world(&FIVE_NEAREST_READS);
+    ask(&mut world, &mut Client::new(0), "set key 0 0 1\r\nx\r\n");
+    let owners = owners(&world, "key");
+    let non_owner = (0..5).find(|node| !owners.contains(node)).unwrap();
+    let mut answer = |to: usize, executor, bytes: &str| {
+        let requests = vec![Request { protocol: ClientProtocol::Text, bytes: bytes.as_bytes() }];
+        let mut frame = Vec::new();
+        Message::Execute(Execute { call: 1, executor, requests }).encode(&mut frame);
+        let now = world.now();
+        let up = world.nodes[to].up.as_mut().unwrap();
+        let link = up.links.values().next().unwrap().link.clone();
+        assert_eq!(up.controller.handle_frame(&link, &frame[4..], now), Ok(true));
+        let response = link.take_outgoing();
+        match Message::decode(&response[4..]) {
+            Ok(Message::Executed(response)) => match response.replies[..] {
+                [Reply::Versioned { bytes, .. }] => Some(bytes.escape_ascii().to_string()),
+                [Reply::NotPrimary] => None,
+                _ => panic!("{response:?}"),
+            },
+            other => panic!("{other:?}"),
+        }
+    };
+    let value = Some(r"VALUE key 0 1\r\nx\r\nEND\r\n".to_owned());
+    assert_eq!(answer(owners[2], ExecuteAs::ReplicaRead, "get key\r\n"), value);
+    assert_eq!(answer(non_owner, ExecuteAs::ReplicaRead, "get key\r\n"), None);
+    for executor in [ExecuteAs::ReplicaRead, ExecuteAs::HedgedRead] {
+        for write in [
+            "set key 0 0 1\r\ny\r\n",
+            "gat 9 key\r\n",
+            "delete key\r\n",
+            "mg key T9\r\n",
+            "mg new N9\r\n",
+        ] {
+            assert_eq!(answer(owners[2], executor, write), None, "{write}");
+        }
+    }
+    assert_eq!(answer(owners[2], ExecuteAs::ReplicaRead, "get key\r\n"), value);
+}
+
+/// Values read from local copies may have to wait for earlier replies. Their memory must not grow
+/// with the pipeline.
+#[test]
+fn buffered_local_reads_are_bounded() {
+    let mut world = world(&FIVE_QUORUM_READS);
+    let value = "x".repeat(60_000);
+    ask(&mut world, &mut Client::new(0), &format!("set key 0 0 60000\r\n{value}\r\n"));
+    wait_until_settled(&mut world, 3, "once all owners have it");
+    let mut session = world.session(owners(&world, "key")[1]);
+    let batch = "get key\r\n".repeat(100);
+    let progress = session.answer(batch.as_bytes(), &mut Output::default());
+    let most = BATCH_BYTES_HIGH.div_ceil(value.len()) * "get key\r\n".len();
+    assert!(progress.used > 0 && progress.used <= most, "{} bytes", progress.used);
+}
+
+/// The nearest copy cannot grant it, and passes the read on to the primary.
+#[test]
+fn a_recache_is_granted_through_every_node() {
+    let mut world = world(&Plan { zones: 3, ..FIVE_NEAREST_READS });
+    for (node, key) in (0..5).flat_map(|node| (0..20).map(move |key| (node, key))) {
+        let mut client = Client::new(node);
+        let mut read_stale = || {
+            ask(&mut world, &mut client, &format!("set k{key} 0 0 1\r\nx\r\nmd k{key} I\r\n"));
+            ask(&mut world, &mut client, &format!("mg k{key}\r\n"))
+        };
+        // The network delays some frames for so long that a read is hedged, and grants nothing.
+        let answers = [(); 3].map(|()| read_stale());
+        assert!(answers.contains(&"HD X W\r\n".into()), "k{key} at {node}: {answers:?}");
+    }
+}
+
+/// The first read goes to copies, which pass it on. The second follows a write, so it goes to the
+/// primary at once.
+#[test]
+fn the_first_read_of_a_pipeline_gets_the_recache() {
+    let mut world = world(&FIVE_QUORUM_READS);
+    for node in 0..5 {
+        let mut client = Client::new(node);
+        ask(&mut world, &mut client, "set k 0 0 1\r\nx\r\nmd k I\r\n");
+        advance(&mut world, 100);
+        let answer = ask(&mut world, &mut client, "mg k\r\nms other 1\r\nx\r\nmg k\r\n");
+        assert_eq!(answer, "HD X W\r\nHD\r\nHD Z X\r\n", "at {node}");
+    }
+}

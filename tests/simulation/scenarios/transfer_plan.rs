@@ -1,0 +1,142 @@
+//! A ring change with a flawed transfer plan is not carried out.
+
+use crate::harness::client::Client;
+use crate::harness::run::{Plan, advance, ask, wait_until_settled};
+use crate::harness::world::{World, id};
+use ringcached_cluster::{BuiltRings, PlanFlaw, RingPhase};
+use ringcached_node::testing::{ControlEffect, PHASE_WAIT_LOG_MS};
+use ringcached_ring::NodeId;
+
+const KEYS: usize = 50;
+
+/// Replaces the transfers of a node by the outcome of a plan with one transfer missing.
+pub(crate) fn corrupt_plan(built: &mut BuiltRings, me: NodeId) {
+    if built.rings.phase == RingPhase::Fill {
+        let applied = built.applied.as_ref().unwrap();
+        let mut plan = applied.plan().unwrap();
+        plan.moves.pop();
+        built.transfers = applied.check(plan).map(|checked| checked.transfers_from(me));
+    }
+}
+
+fn stat(world: &mut World, node: usize, name: &str) -> String {
+    let text = ask(world, &mut Client::new(node), "stats cluster\r\n");
+    let start = format!("STAT {name} ");
+    text.lines().find_map(|line| line.strip_prefix(&start)).unwrap().to_owned()
+}
+
+fn check_keys(world: &mut World, nodes: usize) {
+    for number in 0..KEYS {
+        let get = format!("get key-{number}\r\n");
+        let answer = ask(world, &mut Client::new(number % nodes), &get);
+        assert_eq!(answer, format!("VALUE key-{number} 0 1\r\nx\r\nEND\r\n"));
+    }
+}
+
+/// Runs three nodes, of which those from number `from` on compute a flawed plan, and lets one more
+/// join.
+fn check_refused(seed: u64, from: usize) {
+    let mut world = World::new(seed, &Plan::DEFAULT);
+    wait_until_settled(&mut world, seed, "at the start");
+    for number in 0..KEYS {
+        let set = format!("set key-{number} 0 0 1\r\nx\r\n");
+        assert_eq!(ask(&mut world, &mut Client::new(number % 3), &set), "STORED\r\n");
+    }
+    for node in from..3 {
+        world.kill(node);
+        world.flawed_plans.insert(node);
+        world.start(node, true);
+        wait_until_settled(&mut world, seed, "when it is back");
+    }
+    world.flawed_plans.insert(3);
+    world.add_node();
+    let joined = world.now_ms();
+    while world.now_ms() < joined + 12_000 {
+        world.step();
+    }
+    assert_eq!(stat(&mut world, 0, "ring_phase"), "fill");
+    let refusing = world.reports.iter().filter_map(|(_, node, effect)| match effect {
+        ControlEffect::LogRefusedPlan(_, PlanFlaw::NoSource { .. }) => Some(*node),
+        _ => None,
+    });
+    let mut refusing: Vec<usize> = refusing.collect();
+    refusing.sort_unstable();
+    assert_eq!(refusing, (from..4).collect::<Vec<_>>(), "each node should log it once");
+    check_keys(&mut world, 3);
+    check_wait_reports(&mut world, joined, from);
+    // The owners did not change, and still serve.
+    world.kill(3);
+    wait_until_settled(&mut world, seed, "at the end");
+    check_keys(&mut world, 3);
+    for node in 0..3 {
+        assert_eq!(stat(&mut world, node, "ring_phase"), "settled");
+        assert_eq!(stat(&mut world, node, "ring_phase_waits_for"), "");
+    }
+}
+
+/// The coordinator among the first three nodes, which all serve: the one that has served longest.
+pub(crate) fn coordinator(world: &World) -> usize {
+    let served_since = |&node: &usize| {
+        let controller = &world.nodes[node].up.as_ref().unwrap().controller;
+        (controller.info().serves_since, id(node))
+    };
+    (0..3).min_by_key(served_since).unwrap()
+}
+
+/// The coordinator names the nodes that do not follow, after 5 s and after 10 s.
+fn check_wait_reports(world: &mut World, joined: u64, from: usize) {
+    let coordinator_node = coordinator(world);
+    let reports: Vec<_> = world
+        .reports
+        .iter()
+        .filter_map(|(at, node, effect)| match effect {
+            ControlEffect::LogPhaseWait(waits) => Some((*at, *node, waits.clone())),
+            _ => None,
+        })
+        .collect();
+    assert_eq!(reports.len(), 2, "{reports:?}");
+    let mut names: Vec<(NodeId, String)> =
+        (from..4).map(|node| (id(node), format!("node-{node}"))).collect();
+    names.sort_unstable();
+    let names: Vec<String> = names.into_iter().map(|(_, name)| name).collect();
+    for ((at, node, waits), after_ms) in
+        reports.iter().zip([PHASE_WAIT_LOG_MS, 2 * PHASE_WAIT_LOG_MS])
+    {
+        assert_eq!((*node, waits.phase), (coordinator_node, RingPhase::Fill));
+        assert!(waits.names.iter().map(|name| &**name).eq(names.iter().map(String::as_str)));
+        // A join reaches this phase in less than a second.
+        assert!((after_ms..after_ms + 1000).contains(&(at - joined)), "{at} - {joined}");
+    }
+    for node in 0..3 {
+        let shown = if node == coordinator_node { names.join(",") } else { String::new() };
+        assert_eq!(stat(world, node, "ring_phase_waits_for"), shown);
+    }
+}
+
+/// The time since the last ring change says nothing about how long the coordinator has waited for a
+/// node.
+#[test]
+fn a_crash_long_after_a_ring_change_logs_no_phase_wait() {
+    for seed in 1..4 {
+        let mut world = World::new(seed, &Plan::DEFAULT);
+        wait_until_settled(&mut world, seed, "at the start");
+        for victim in 0..3 {
+            advance(&mut world, 2 * PHASE_WAIT_LOG_MS);
+            world.kill(victim);
+            advance(&mut world, 3000);
+            world.start(victim, true);
+            wait_until_settled(&mut world, seed, "once it is back");
+        }
+        let waits = |effect: &ControlEffect| matches!(effect, ControlEffect::LogPhaseWait(_));
+        let reports: Vec<_> = world.reports.iter().filter(|(.., effect)| waits(effect)).collect();
+        assert!(reports.is_empty(), "seed {seed}: {reports:?}");
+    }
+}
+
+#[test]
+fn a_flawed_plan_blocks_the_ring_change() {
+    // Several sending nodes compute a flawed plan, or only the joining node does.
+    for (seed, from) in [(1, 1), (2, 3)] {
+        check_refused(seed, from);
+    }
+}
