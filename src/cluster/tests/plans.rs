@@ -17,20 +17,20 @@ fn ring(copies: u8, nodes: &[Node]) -> Ring {
 struct Change {
     before: Ring,
     after: Ring,
-    brings: BTreeMap<NodeId, SlotSource>,
+    sources: BTreeMap<NodeId, SlotSource>,
 }
 
 impl Change {
-    fn brings(&self) -> impl Fn(NodeId) -> SlotSource {
-        |node| self.brings.get(&node).copied().unwrap_or(SlotSource::Complete)
+    fn sources(&self) -> impl Fn(NodeId) -> SlotSource {
+        |node| self.sources.get(&node).copied().unwrap_or(SlotSource::Complete)
     }
 
     fn plan(&self) -> TransferPlan {
-        TransferPlan::new(&self.before, &self.after, self.brings()).unwrap()
+        TransferPlan::new(&self.before, &self.after, self.sources()).unwrap()
     }
 
     fn check(&self, plan: TransferPlan) -> Result<CheckedPlan, PlanFlaw> {
-        plan.check(&self.before, &self.after, self.brings())
+        plan.check(&self.before, &self.after, self.sources())
     }
 }
 
@@ -44,25 +44,25 @@ prop_compose! {
         let node = |(&id, &(zone, weight, ..)): (&u64, &(u64, u32, u8, u8))| {
             Node { id: NodeId(id), zone: ZoneId(zone), weight }
         };
-        // A side without any node gets all of them.
-        let side = |leaves_out: u8, copies: u8| {
-            let is_there = |it: &(&u64, &(u64, u32, u8, u8))| it.1.2 != leaves_out;
-            let mut there: Vec<Node> = nodes.iter().filter(is_there).map(node).collect();
-            if there.is_empty() {
-                there = nodes.iter().map(node).collect();
+        // If a side would be empty, it gets all nodes.
+        let side = |excluded: u8, copies: u8| {
+            let is_present = |it: &(&u64, &(u64, u32, u8, u8))| it.1.2 != excluded;
+            let mut present: Vec<Node> = nodes.iter().filter(is_present).map(node).collect();
+            if present.is_empty() {
+                present = nodes.iter().map(node).collect();
             }
-            ring(copies, &there)
+            ring(copies, &present)
         };
         let before = side(1, copies.0);
         let after = side(2, copies.1);
-        let brings = nodes.iter().map(|(&id, &(.., what))| (NodeId(id), match what {
+        let sources = nodes.iter().map(|(&id, &(.., what))| (NodeId(id), match what {
             0 => SlotSource::Down,
             1 => SlotSource::Partial,
             2 => SlotSource::CompleteButLeaving,
             _ => SlotSource::Complete,
         }));
-        let brings = brings.collect();
-        Change { before, after, brings }
+        let sources = sources.collect();
+        Change { before, after, sources }
     }
 }
 
@@ -79,59 +79,69 @@ fn damaged(
     };
     let which = which % plan.moves.len();
     let it = &plan.moves[which];
-    let here = change.before.nodes().iter().map(|node| node.id);
-    let stranger = NodeId(1000);
-    let dead = here.filter(|&node| change.brings()(node) == SlotSource::Down);
-    let has = change.before.slot_owners(it.slots.start);
-    let has = has.iter().map(|owner| change.before.node(owner).id).find(|&id| id != it.source);
+    let old_nodes = change.before.nodes().iter().map(|node| node.id);
+    let unknown = NodeId(1000);
+    let dead = old_nodes.filter(|&node| change.sources()(node) == SlotSource::Down);
+    let holder = change.before.slot_owners(it.slots.start);
+    let holder =
+        holder.iter().map(|owner| change.before.node(owner).id).find(|&id| id != it.source);
     let mut damaged = vec![
         ("a move is dropped", with(&|moves| _ = moves.remove(which))),
-        ("a move is doubled", with(&|moves| moves.push(it.clone()))),
+        ("a move is duplicated", with(&|moves| moves.push(it.clone()))),
         ("a move is cut short", with(&|moves| moves[which].slots.end -= 1)),
-        ("a move goes on too long", with(&|moves| moves[which].slots.end += 1)),
-        ("it comes from nobody", with(&|moves| moves[which].source = stranger)),
-        ("it goes to nobody", with(&|moves| moves[which].target = stranger)),
-        ("it goes to itself", with(&|moves| moves[which].target = it.source)),
-        ("it is said to be lost", TransferPlan { lost: vec![it.slots.clone()], ..plan.clone() }),
+        ("a move covers too many slots", with(&|moves| moves[which].slots.end += 1)),
+        ("the source is unknown", with(&|moves| moves[which].source = unknown)),
+        ("the target is unknown", with(&|moves| moves[which].target = unknown)),
+        ("the target is the source", with(&|moves| moves[which].target = it.source)),
+        (
+            "moved slots are listed as lost",
+            TransferPlan { lost: vec![it.slots.clone()], ..plan.clone() },
+        ),
     ];
     for dead in dead {
-        damaged.push(("a source is dead", with(&|moves| moves[which].source = dead)));
+        damaged.push(("the source is down", with(&|moves| moves[which].source = dead)));
     }
-    if let Some(has) = has {
-        damaged.push(("who has it gets it", with(&|moves| moves[which].target = has)));
-        let again = Move { source: has, ..it.clone() };
-        damaged.push(("another one brings it too", with(&|moves| moves.push(again.clone()))));
+    if let Some(holder) = holder {
+        damaged.push((
+            "the target already has the slots",
+            with(&|moves| moves[which].target = holder),
+        ));
+        let duplicate = Move { source: holder, ..it.clone() };
+        damaged.push((
+            "a second source sends the same slots",
+            with(&|moves| moves.push(duplicate.clone())),
+        ));
     }
     damaged
 }
 
 proptest! {
     #[test]
-    fn what_is_planned_passes(change in change()) {
+    fn generated_plans_pass_the_check(change in change()) {
         let plan = change.plan();
         let checked = change.check(plan.clone());
         prop_assert_eq!(checked.as_ref().err(), None);
         // If all nodes can send everything, the plan has as many copies as the difference of the
         // rings.
-        let whole = TransferPlan::new(&change.before, &change.after, |_| SlotSource::Complete).unwrap();
+        let complete = TransferPlan::new(&change.before, &change.after, |_| SlotSource::Complete).unwrap();
         let diff = Diff::new(&change.before, &change.after).unwrap();
-        prop_assert_eq!(whole.copies(), u64::from(diff.copies()));
-        prop_assert!(whole.lost.is_empty());
+        prop_assert_eq!(complete.copies(), u64::from(diff.copies()));
+        prop_assert!(complete.lost.is_empty());
     }
 
     #[test]
-    fn whatever_is_damaged_is_found(change in change(), which in any::<usize>()) {
+    fn damaged_plans_fail_the_check(change in change(), which in any::<usize>()) {
         let plan = change.plan();
         prop_assume!(!plan.moves.is_empty());
         for (what, damaged) in damaged(&change, &plan, which) {
             prop_assert!(change.check(damaged).is_err(), "{what}");
         }
         for run in 0..plan.lost.len() {
-            let mut unsaid = plan.clone();
-            unsaid.lost.remove(run);
-            let flaw = change.check(unsaid).unwrap_err();
-            let is_named = matches!(flaw, PlanFlaw::UnlistedLoss { slot } if slot == plan.lost[run].start);
-            prop_assert!(is_named, "{flaw}");
+            let mut unlisted = plan.clone();
+            unlisted.lost.remove(run);
+            let flaw = change.check(unlisted).unwrap_err();
+            let names_the_slot = matches!(flaw, PlanFlaw::UnlistedLoss { slot } if slot == plan.lost[run].start);
+            prop_assert!(names_the_slot, "{flaw}");
         }
     }
 }

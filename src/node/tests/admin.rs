@@ -8,7 +8,7 @@ use crate::tests::client::{Client, START_S, transcript};
 use std::sync::mpsc;
 
 #[test]
-fn servers_answer_for_themselves() {
+fn admin_commands_get_the_expected_replies() {
     transcript(
         &mut Client::new(),
         &[
@@ -37,26 +37,26 @@ fn servers_answer_for_themselves() {
 }
 
 #[test]
-fn quitting_closes() {
+fn quit_closes_the_connection() {
     let mut client = Client::new();
     assert_eq!(client.ask("mn\r\nquit now\r\nmn\r\n"), "MN\r\n");
     assert!(client.closed);
 }
 
 #[test]
-fn flushes_make_all_unreadable() {
+fn flush_all_invalidates_every_item() {
     let mut client = Client::new();
     client.ask("set k 0 0 1\r\n1\r\n");
     transcript(&mut client, &[("flush_all\r\nget k\r\n", "OK\r\nEND\r\n")]);
     client.ask("set k 0 0 1\r\n1\r\n");
     transcript(&mut client, &[("flush_all 1\r\nget k\r\n", "OK\r\nEND\r\n")]);
     client.ask("set k 0 0 1\r\n1\r\n");
-    let no_time = "CLIENT_ERROR invalid exptime argument\r\n";
+    let bad_exptime = "CLIENT_ERROR invalid exptime argument\r\n";
     transcript(
         &mut client,
         &[
-            ("flush_all noreply 5\r\n", no_time),
-            ("flush_all x\r\n", no_time),
+            ("flush_all noreply 5\r\n", bad_exptime),
+            ("flush_all x\r\n", bad_exptime),
             ("flush_all noreply noreply\r\n", ""),
             ("get k\r\n", "VALUE k 0 1\r\n1\r\nEND\r\n"),
             ("flush_all noreply\r\nget k\r\n", "END\r\n"),
@@ -67,23 +67,23 @@ fn flushes_make_all_unreadable() {
 }
 
 #[test]
-fn shutdown_is_obeyed_if_allowed() {
+fn shutdown_works_when_enabled() {
     let settings = Settings { shutdown_enabled: true, ..Settings::default() };
-    let (told, heard) = mpsc::channel();
+    let (sender, receiver) = mpsc::channel();
     let mut client = Client::of(settings, |shared| {
         shared.on_shutdown = Box::new({
-            let told = std::sync::Mutex::new(told);
-            move |ending| told.lock().unwrap().send(ending).unwrap()
+            let sender = std::sync::Mutex::new(sender);
+            move |mode| sender.lock().unwrap().send(mode).unwrap()
         });
     });
     assert_eq!(client.ask("shutdown foo\r\n"), "CLIENT_ERROR invalid shutdown mode\r\n");
     assert_eq!(client.ask("shutdown graceful\r\n"), "");
     assert!(client.closed);
-    assert_eq!(heard.try_iter().collect::<Vec<_>>(), [ShutdownMode::Graceful]);
+    assert_eq!(receiver.try_iter().collect::<Vec<_>>(), [ShutdownMode::Graceful]);
 }
 
 #[test]
-fn items_are_listed() {
+fn metadump_and_mgdump_list_items() {
     let mut client = Client::new();
     client.ask("ms a:1 1 F7 T100 E5\r\n1\r\nms YSBi 1 b E6\r\n1\r\n");
     let la = START_S;
@@ -108,9 +108,9 @@ fn items_are_listed() {
     assert_eq!(client.ask("lru_crawler metadump all\r\n"), "ERROR metadump not allowed\r\n");
 }
 
-/// Each list walks through all of the memory.
+/// Each dump walks the whole store.
 #[test]
-fn one_client_at_a_time_lists_all_items() {
+fn only_one_dump_runs_at_a_time() {
     let mut client = Client::new();
     for number in 0..10_000 {
         client.ask(&format!("set {number:0250} 0 0 1 noreply\r\n1\r\n"));
@@ -125,7 +125,7 @@ fn one_client_at_a_time_lists_all_items() {
 }
 
 #[test]
-fn each_list_has_a_turn_of_its_own() {
+fn each_dump_yields_to_other_clients() {
     let mut client = Client::new();
     client.ask("set a 0 0 1\r\n1\r\n");
     for (request, reply) in [
@@ -140,7 +140,7 @@ fn each_list_has_a_turn_of_its_own() {
 }
 
 #[test]
-fn cachedump_lists_so_many_and_no_more() {
+fn cachedump_output_is_limited() {
     let mut client = Client::new();
     for number in 0..10_000 {
         client.ask(&format!("set {number:0250} 0 0 1 noreply\r\n1\r\n"));
@@ -155,14 +155,15 @@ fn cachedump_lists_so_many_and_no_more() {
 }
 
 #[test]
-fn watchers_are_told() {
+fn watchers_receive_events() {
     let mut client = Client::new();
     let mut watcher = client.another();
     assert_eq!(watcher.ask("watch fetchers mutations deletions\r\n"), "OK\r\n");
     client.ask("get a\r\nset a 3 10 2\r\n12\r\nmg a\r\nappend a 0 0 1\r\n3\r\n");
     client.ask("ms a 1 MP T99\r\n0\r\ngat 0 a\r\nmd a\r\nmd a\r\nappend a 0 7 1\r\n3\r\n");
-    let news = watcher.news();
-    let lines: Vec<&str> = news.lines().map(|line| line.split_once("gid=").unwrap().1).collect();
+    let watch_output = watcher.watch_output();
+    let lines: Vec<&str> =
+        watch_output.lines().map(|line| line.split_once("gid=").unwrap().1).collect();
     assert_eq!(
         lines,
         [
@@ -185,15 +186,19 @@ fn watchers_are_told() {
 }
 
 #[test]
-fn clients_with_copies_hear_of_changes() {
+fn caching_clients_are_notified_of_changes() {
     let mut client = Client::new();
     client.ask("set k 0 0 1\r\n1\r\nset other 0 0 1\r\n1\r\n");
-    assert_eq!(client.ask("mg k v A\r\n"), "VA 1\r\n1\r\n", "nobody would hear of a change");
+    assert_eq!(
+        client.ask("mg k v A\r\n"),
+        "VA 1\r\n1\r\n",
+        "no watcher would be notified of a change"
+    );
     let mut watcher = client.another();
     assert_eq!(watcher.ask("watch changes\r\n"), "OK\r\n");
     let changes = "set k 0 0 1\r\n2\r\nset other 0 0 1\r\n2\r\ntouch k 0\r\n";
     client.ask(changes);
-    assert_eq!(client.shared.watch.count().sent, 0, "nobody has asked");
+    assert_eq!(client.shared.watch.count().sent, 0, "no client tracks these keys");
     // The first 18 bits of the XXH3 hash of `k`.
     let bucket = xxhash_rust::xxh3::xxh3_64(b"k") >> 46;
     for change in ["set k 0 0 1\r\n3\r\n", "incr k 1\r\n", "touch k 0\r\n", "delete k\r\n"] {
@@ -202,9 +207,12 @@ fn clients_with_copies_hear_of_changes() {
         client.ask(&changes.replace("set k 0 0 1\r\n2\r\n", "").replace("touch k 0\r\n", ""));
         client.ask(change);
         client.ask(change);
-        let news = watcher.news();
+        let watch_output = watcher.watch_output();
         let end = format!("type=changed bucket={bucket}\n");
-        assert!(news.ends_with(&end) && news.lines().count() == 1, "{change}: {news}");
+        assert!(
+            watch_output.ends_with(&end) && watch_output.lines().count() == 1,
+            "{change}: {watch_output}"
+        );
     }
     assert_eq!(client.ask("mg k v A\r\n"), "EN\r\n");
 }

@@ -4,7 +4,7 @@ use crate::tests::client::{Client, transcript};
 use crate::tests::transcripts::binary::{request, status_of};
 
 #[test]
-fn strangers_may_only_say_who_they_are() {
+fn unauthenticated_clients_can_only_log_in() {
     transcript(
         &mut Client::of_user("ann", "secret"),
         &[
@@ -21,7 +21,7 @@ fn strangers_may_only_say_who_they_are() {
 }
 
 #[test]
-fn strangers_who_leave_are_let_go() {
+fn quit_or_mn_before_login_closes_the_connection() {
     for line in ["mn\r\n", "quit\r\n"] {
         let mut client = Client::of_user("ann", "secret");
         assert_eq!(client.ask(line), "");
@@ -30,7 +30,7 @@ fn strangers_who_leave_are_let_go() {
 }
 
 #[test]
-fn attempts_are_counted() {
+fn login_attempts_are_counted() {
     let mut client = Client::of_user("ann", "secret");
     client.ask("set a 0 0 9\r\nann wrong\r\nset a 0 0 10\r\nann secret\r\n");
     let stats = client.ask("stats\r\n");
@@ -38,7 +38,7 @@ fn attempts_are_counted() {
 }
 
 #[test]
-fn sasl_says_it_in_binary() {
+fn binary_clients_log_in_with_sasl() {
     let mut client = Client::of_user("ann", "secret");
     let answer = client.send(&request(0x20, b"", b"", b""));
     assert!(answer.ends_with(b"PLAIN"));
@@ -47,7 +47,7 @@ fn sasl_says_it_in_binary() {
     let answer = client.send(&request(0x21, b"", b"PLAIN", b"\0ann\0secret"));
     assert_eq!((status_of(&answer), &answer[24..]), (0, &b"Authenticated"[..]));
     assert_eq!(status_of(&client.send(&request(0x0a, b"", b"", b""))), 0);
-    let mut stranger = client.another();
-    assert_eq!(status_of(&stranger.send(&request(0x0a, b"", b"", b""))), 0x20);
-    assert!(stranger.closed);
+    let mut anonymous = client.another();
+    assert_eq!(status_of(&anonymous.send(&request(0x0a, b"", b"", b""))), 0x20);
+    assert!(anonymous.closed);
 }

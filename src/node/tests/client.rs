@@ -33,7 +33,7 @@ pub(crate) struct Client {
     pub(crate) closed: bool,
     /// How often it has called the session.
     pub(crate) turns: usize,
-    /// How often it has waited for the check of a password.
+    /// How often it has waited for a password check.
     pub(crate) waits: usize,
     pub(crate) shared: Arc<Shared>,
     clock_ms: Arc<AtomicU64>,
@@ -71,20 +71,20 @@ impl Client {
         let store = Store::new(&config, Timestamp::from_unix_ms(START_S * 1000));
         let view = SharedView::new(ClusterView::settled(&RING));
         let clock_ms = Arc::new(AtomicU64::new(START_S * 1000));
-        let hand = Arc::clone(&clock_ms);
-        let ticks = move || Timestamp::from_unix_ms(hand.load(Ordering::Relaxed));
-        let mut shared = Shared::new(store, view, settings, Box::new(ticks));
+        let clock = Arc::clone(&clock_ms);
+        let now = move || Timestamp::from_unix_ms(clock.load(Ordering::Relaxed));
+        let mut shared = Shared::new(store, view, settings, Box::new(now));
         change(&mut shared);
         let shared = Arc::new(shared);
-        Self::beside(&shared, &clock_ms)
+        Self::connect(&shared, &clock_ms)
     }
 
     /// Another connection to the same node.
     pub(crate) fn another(&self) -> Self {
-        Self::beside(&self.shared, &self.clock_ms)
+        Self::connect(&self.shared, &self.clock_ms)
     }
 
-    fn beside(shared: &Arc<Shared>, clock_ms: &Arc<AtomicU64>) -> Self {
+    fn connect(shared: &Arc<Shared>, clock_ms: &Arc<AtomicU64>) -> Self {
         Self {
             session: Session::new(shared, 0),
             input: Vec::new(),
@@ -97,9 +97,9 @@ impl Client {
         }
     }
 
-    /// Prepares a check of seconds that should take no time. This client needs no preparation: its
-    /// clock stands still.
-    #[allow(clippy::unused_self, reason = "where the clock is real it is used")]
+    /// Waits for a new second to start, so that TTLs can be checked exactly. A no-op here: this
+    /// client's clock stands still.
+    #[allow(clippy::unused_self, reason = "the client with a real clock needs `self`")]
     pub(crate) fn begin_second(&self) {}
 
     pub(crate) fn wait_s(&self, seconds: u64) {
@@ -120,18 +120,18 @@ impl Client {
             return answers;
         }
         self.input.extend_from_slice(bytes);
-        while self.value_is_whole(&mut answers) {
+        while self.finish_value(&mut answers) {
             let mut out = Output::default();
             self.turns += 1;
             let progress = self.session.answer(&self.input, &mut out);
-            assert!(progress.used <= self.input.len(), "more is used than there is");
+            assert!(progress.used <= self.input.len(), "the session used more input than it got");
             self.input.drain(..progress.used);
             assert!(out.len() < OUTPUT_BYTES_HIGH + (2 << 20), "answers are bounded");
             answers.extend(out.take());
             match progress.next {
                 Next::Read => break,
                 Next::Write => {}
-                // A node alone waits for no other node, but for the check of a password.
+                // A single node never waits for a peer, only for a password check.
                 Next::Wait => self.wait(),
                 // The exact capacity, as in a real connection: the memory of items is accounted by
                 // it.
@@ -165,7 +165,7 @@ impl Client {
     }
 
     /// Moves input into the value that is being read. Returns whether no such value is left.
-    fn value_is_whole(&mut self, answers: &mut Vec<u8>) -> bool {
+    fn finish_value(&mut self, answers: &mut Vec<u8>) -> bool {
         let Some((len, mut value)) = self.value.take() else { return true };
         let more = (len - value.len()).min(self.input.len());
         value.extend(self.input.drain(..more));
@@ -175,13 +175,13 @@ impl Client {
         }
         let mut out = Output::default();
         let progress = self.session.body(value, &mut out);
-        assert_eq!(progress.used, 0, "the body is no input");
+        assert_eq!(progress.used, 0, "a body uses no input");
         answers.extend(out.take());
         self.closed = progress.next == Next::Close;
         true
     }
 
-    /// Waits until the session has something to say.
+    /// Waits until the session has output.
     fn wait(&mut self) {
         self.waits += 1;
         let waker = Waker::from(Arc::new(Unparker(thread::current())));
@@ -191,10 +191,10 @@ impl Client {
     }
 
     /// Returns the lines that a watcher waits for.
-    pub(crate) fn news(&mut self) -> String {
+    pub(crate) fn watch_output(&mut self) -> String {
         assert!(
             self.session.has_pending_output(std::task::Waker::noop()),
-            "there is something to say"
+            "the watcher has pending output"
         );
         self.ask("")
     }

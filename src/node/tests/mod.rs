@@ -3,11 +3,11 @@
 mod admin;
 mod auth;
 mod client;
-mod clock;
+mod expiry;
 mod fuzz;
-mod rates;
-mod splits;
+mod incomplete_requests;
+mod rate_limits;
+mod split_input;
 mod statistics;
 mod transcripts;
-mod unfinished;
 mod users;

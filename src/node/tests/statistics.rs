@@ -1,4 +1,4 @@
-//! Statistics have all names of memcached, in its order.
+//! `stats` reports the same names as memcached, in the same order.
 
 use crate::tests::client::{Client, transcript};
 
@@ -21,7 +21,7 @@ fn value(client: &mut Client, topic: &str, name: &str) -> String {
 }
 
 #[test]
-fn names_are_memcacheds_in_its_order() {
+fn stat_names_and_order_match_memcached() {
     let mut client = Client::new();
     client.ask("set a 0 0 1\r\n1\r\n");
     for (request, heading) in [
@@ -76,7 +76,7 @@ fn bytes_are_counted() {
 }
 
 #[test]
-fn prefixes_are_counted_if_wanted() {
+fn stats_detail_counts_by_prefix_when_enabled() {
     let usage = "CLIENT_ERROR usage: stats detail on|off|dump\r\n";
     transcript(
         &mut Client::new(),
@@ -101,7 +101,7 @@ fn prefixes_are_counted_if_wanted() {
 }
 
 #[test]
-fn topics_are_known_or_not() {
+fn stats_subcommands_get_the_expected_replies() {
     let mut client = Client::new();
     client.ask("set a 0 100 1\r\n1\r\n");
     transcript(

@@ -92,7 +92,7 @@ fn each_group_allows_its_commands() {
 }
 
 #[test]
-fn every_key_needs_a_prefix_of_the_user() {
+fn every_key_must_match_an_allowed_prefix() {
     let both = &[CommandGroup::Read, CommandGroup::Write];
     let (mut client, _) = client_of([restricted("app", both, &["app:", "s:"])]);
     log_in(&mut client, "app");
@@ -114,7 +114,7 @@ fn every_key_needs_a_prefix_of_the_user() {
 }
 
 #[test]
-fn denied_values_are_passed_over() {
+fn denied_values_are_skipped() {
     let (mut client, _) = client_of([restricted("app", &[CommandGroup::Read], &[""])]);
     log_in(&mut client, "app");
     let denied = &format!("{DENIED}it needs the right `write`\r\n");
@@ -138,7 +138,7 @@ fn denied_values_are_passed_over() {
 }
 
 #[test]
-fn binary_requests_are_denied_by_their_status() {
+fn denied_binary_requests_get_the_auth_error_status() {
     let get = 0x00;
     let set = 0x01;
     let quiet_get = 0x09;
@@ -192,7 +192,7 @@ fn clients_without_a_login_have_the_rights_of_the_default_user() {
 }
 
 #[test]
-fn clients_without_a_login_learn_that_one_may_help() {
+fn denied_anonymous_clients_are_told_to_log_in() {
     let readers = default_user(&[CommandGroup::Read], &[""]);
     let (mut client, _) = client_of([readers, user("ann", "secret")]);
     let denied = &format!("{DENIED}it needs the right `write`; log in first\r\n");
@@ -212,7 +212,7 @@ fn clients_without_a_login_learn_that_one_may_help() {
 }
 
 #[test]
-fn clients_can_log_in_where_all_may_do_everything() {
+fn login_works_when_the_default_user_has_all_rights() {
     let everybody = User { rights: Rights::ALL, ..default_user(&[], &[]) };
     let (mut client, _) = client_of([everybody, user("ann", "secret")]);
     transcript(
@@ -225,7 +225,7 @@ fn clients_can_log_in_where_all_may_do_everything() {
 }
 
 #[test]
-fn connections_follow_the_users() {
+fn user_changes_apply_to_open_connections() {
     let (mut client, users) = client_of([restricted("app", &[CommandGroup::Read], &[""])]);
     log_in(&mut client, "app");
     let mut watcher = client.another();
@@ -242,7 +242,11 @@ fn connections_follow_the_users() {
 
     users.replace([restricted("app", &[CommandGroup::Read], &["a"])]);
     assert_eq!(client.ask("get a\r\n"), "END\r\n");
-    assert_eq!((watcher.ask(""), watcher.closed), (String::new(), true), "it sees no more keys");
+    assert_eq!(
+        (watcher.ask(""), watcher.closed),
+        (String::new(), true),
+        "the watcher is disconnected"
+    );
 
     let other = Some(Password::Plain(b"another".as_slice().into()));
     users.replace([User { password: other, ..restricted("app", &groups, &["a"]) }]);
@@ -250,7 +254,7 @@ fn connections_follow_the_users() {
 }
 
 #[test]
-fn rights_count_after_a_logout_within_a_multiget() {
+fn rights_are_enforced_after_a_logout_during_a_multiget() {
     let guest = || restricted("guest", &[CommandGroup::Read], &["a"]);
     let (mut client, users) = client_of([user("app", "secret"), guest()]);
     log_in(&mut client, "app");

@@ -1,6 +1,6 @@
 //! The keys with the largest values.
 
-use crate::tests::{Caller, NOW, Random, delete, expiring, value_of};
+use crate::tests::{NOW, Random, TestCache, delete, expiring, value_of};
 use ringcached_protocol::item::{Expiry, Outcome};
 use std::collections::BTreeMap;
 
@@ -9,15 +9,15 @@ fn key(number: u64) -> Vec<u8> {
 }
 
 /// The lengths that the store reports, after a comparison with those of all its items.
-fn checked(caller: &Caller, count: usize) -> Vec<u64> {
-    let items = caller.walk();
+fn checked_lengths(cache: &TestCache, count: usize) -> Vec<u64> {
+    let items = cache.walk();
     let mut lengths: Vec<u64> = items.values().map(|value| value.len() as u64).collect();
     lengths.sort_unstable_by(|one, other| other.cmp(one));
     lengths.truncate(count);
-    let largest = caller.store.largest(count, caller.now);
+    let largest = cache.store.largest(count, cache.now);
     assert!(largest.iter().all(|(key, len)| items[key].len() as u64 == *len), "{largest:?}");
     let keys: BTreeMap<_, _> = largest.iter().cloned().collect();
-    assert_eq!(keys.len(), largest.len(), "no key comes twice");
+    assert_eq!(keys.len(), largest.len(), "no key is reported twice");
     let reported: Vec<u64> = largest.into_iter().map(|(_, len)| len).collect();
     assert_eq!(reported, lengths);
     reported
@@ -25,66 +25,66 @@ fn checked(caller: &Caller, count: usize) -> Vec<u64> {
 
 /// Values of all sizes come and go, and segments are compacted, evicted and used again.
 #[test]
-fn the_largest_are_found_whatever_happened_before() {
-    let caller = Caller::new(32 << 20);
+fn largest_values_are_found_after_random_operations() {
+    let cache = TestCache::new(32 << 20);
     let mut random = Random::new(5);
     for round in 0..30_000 {
         let number = random.below(5000);
         match random.below(10) {
             0 => {
-                caller.apply(&key(number), &delete());
+                cache.apply(&key(number), &delete());
             }
             1 => {
-                caller.get(&key(number));
+                cache.get(&key(number));
             }
             _ => {
                 let bits = random.below(18);
                 let len = random.below(1 << bits) as usize;
-                caller.set(&key(number), &value_of(number, round, len));
+                cache.set(&key(number), &value_of(number, round, len));
             }
         }
         if round % 3000 == 0 {
-            checked(&caller, 20);
+            checked_lengths(&cache, 20);
         }
     }
-    assert!(caller.store.stats().evicted > 0);
-    assert!(checked(&caller, 10)[0] > 1 << 16, "large values count too");
+    assert!(cache.store.stats().evicted > 0);
+    assert!(checked_lengths(&cache, 10)[0] > 1 << 16, "large values count too");
 }
 
 #[test]
-fn a_value_may_grow_in_its_place() {
-    let caller = Caller::new(8 << 20);
-    caller.set(b"one", b"12345");
-    caller.set(b"other", b"123456");
-    assert_eq!(checked(&caller, 1), [6]);
+fn a_value_that_grows_in_place_is_reported() {
+    let cache = TestCache::new(8 << 20);
+    cache.set(b"one", b"12345");
+    cache.set(b"other", b"123456");
+    assert_eq!(checked_lengths(&cache, 1), [6]);
     // The padded record has the same length.
-    caller.set(b"one", b"12345678");
-    assert_eq!(caller.store.largest(1, caller.now), [(b"one".to_vec(), 8)]);
+    cache.set(b"one", b"12345678");
+    assert_eq!(cache.store.largest(1, cache.now), [(b"one".to_vec(), 8)]);
 }
 
 #[test]
-fn what_is_not_there_is_not_reported() {
-    let caller = Caller::new(8 << 20);
-    assert!(caller.store.largest(10, caller.now).is_empty());
-    assert!((0..100).all(|number| caller.set(&key(number), &[b'v'; 1000]) == Outcome::Stored));
-    caller.set(b"largest", &vec![b'v'; 100_000]);
-    assert!(caller.store.largest(0, caller.now).is_empty());
-    assert_eq!(caller.store.largest(1, caller.now), [(b"largest".to_vec(), 100_000)]);
-    caller.apply(b"largest", &delete());
-    assert_eq!(checked(&caller, 200), [1000; 100]);
-    caller.store.flush(caller.now, caller.now);
-    assert!(caller.store.largest(10, caller.now).is_empty());
+fn deleted_and_flushed_values_are_not_reported() {
+    let cache = TestCache::new(8 << 20);
+    assert!(cache.store.largest(10, cache.now).is_empty());
+    assert!((0..100).all(|number| cache.set(&key(number), &[b'v'; 1000]) == Outcome::Stored));
+    cache.set(b"largest", &vec![b'v'; 100_000]);
+    assert!(cache.store.largest(0, cache.now).is_empty());
+    assert_eq!(cache.store.largest(1, cache.now), [(b"largest".to_vec(), 100_000)]);
+    cache.apply(b"largest", &delete());
+    assert_eq!(checked_lengths(&cache, 200), [1000; 100]);
+    cache.store.flush(cache.now, cache.now);
+    assert!(cache.store.largest(10, cache.now).is_empty());
 }
 
 /// One call searches only part of these segments. The next calls have to search the others.
 #[test]
-fn expired_values_hide_no_others_for_long() {
-    let mut caller = Caller::new(64 << 20);
-    caller.set(b"other", b"v");
+fn expired_values_do_not_hide_live_ones_for_long() {
+    let mut cache = TestCache::new(64 << 20);
+    cache.set(b"other", b"v");
     let value = [b'v'; 1000];
     let op = expiring(&value, Expiry::after(10, NOW));
-    assert!((0..40_000).all(|number| caller.apply(&key(number), &op) == Outcome::Stored));
-    caller.now = NOW.after_ms(11_000);
-    let found = (0..10).any(|_| caller.store.largest(1, caller.now) == [(b"other".to_vec(), 1)]);
+    assert!((0..40_000).all(|number| cache.apply(&key(number), &op) == Outcome::Stored));
+    cache.now = NOW.after_ms(11_000);
+    let found = (0..10).any(|_| cache.store.largest(1, cache.now) == [(b"other".to_vec(), 1)]);
     assert!(found);
 }

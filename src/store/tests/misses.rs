@@ -1,7 +1,7 @@
 //! Why reads miss.
 
 use crate::MissCounts;
-use crate::tests::{Caller, NOW, SEED, delete, expiring, store};
+use crate::tests::{NOW, SEED, TestCache, delete, expiring, store};
 use ringcached_protocol::item::{Expiry, Get, Op, Outcome, StoreMode, Timestamp};
 use ringcached_ring::KeyHash;
 
@@ -16,15 +16,15 @@ fn later(seconds: u64) -> Timestamp {
     NOW.after_ms(seconds * 1000)
 }
 
-fn set_all(caller: &Caller, op: &Op<'_>) {
-    assert!((0..KEYS).all(|number| caller.apply(&key(number), op) == Outcome::Stored));
+fn set_all(cache: &TestCache, op: &Op<'_>) {
+    assert!((0..KEYS).all(|number| cache.apply(&key(number), op) == Outcome::Stored));
 }
 
 /// Reads every key, and returns the misses that this adds: absent, expired, evicted, flushed and
 /// lost.
-fn misses(caller: &Caller, read: impl Fn(&[u8])) -> [u64; 5] {
+fn misses(cache: &TestCache, read: impl Fn(&[u8])) -> [u64; 5] {
     let counts = || {
-        let MissCounts { absent, expired, evicted, flushed, lost } = caller.store.stats().misses;
+        let MissCounts { absent, expired, evicted, flushed, lost } = cache.store.stats().misses;
         [absent, expired, evicted, flushed, lost]
     };
     let before = counts();
@@ -33,142 +33,145 @@ fn misses(caller: &Caller, read: impl Fn(&[u8])) -> [u64; 5] {
     std::array::from_fn(|reason| after[reason] - before[reason])
 }
 
-fn misses_of_get(caller: &Caller) -> [u64; 5] {
-    misses(caller, |key| {
-        caller.get(key);
+fn misses_from_get(cache: &TestCache) -> [u64; 5] {
+    misses(cache, |key| {
+        cache.get(key);
     })
 }
 
 /// Checks that nearly all keys missed for one reason.
-fn assert_all(misses: [u64; 5], reason: usize) {
+fn assert_miss_reason(misses: [u64; 5], reason: usize) {
     let total: u64 = misses.iter().sum();
     assert!(misses[reason].abs_diff(KEYS) < KEYS / 10, "{misses:?}");
     assert!(total - misses[reason] <= KEYS / 200, "{misses:?}");
 }
 
 #[test]
-fn few_misses_are_counted_exactly() {
-    let mut caller = Caller::new(64 << 20);
+fn small_numbers_of_misses_are_counted_exactly() {
+    let mut cache = TestCache::new(64 << 20);
     for number in 0..20 {
         let expires = expiring(b"v", Expiry::after(10, NOW));
-        assert_eq!(caller.apply(&key(number), &expires), Outcome::Stored);
+        assert_eq!(cache.apply(&key(number), &expires), Outcome::Stored);
     }
-    caller.now = later(11);
-    caller.crawl_all();
-    (0..50).for_each(|number| _ = caller.get(&key(number)));
+    cache.now = later(11);
+    cache.crawl_all();
+    (0..50).for_each(|number| _ = cache.get(&key(number)));
     let expected = MissCounts { absent: 30, expired: 20, ..MissCounts::default() };
-    assert_eq!(caller.store.stats().misses, expected);
+    assert_eq!(cache.store.stats().misses, expected);
 }
 
 #[test]
-fn a_hit_and_a_write_count_nothing() {
-    let caller = Caller::new(64 << 20);
-    set_all(&caller, &store(StoreMode::Set, b"v"));
-    assert_eq!(misses_of_get(&caller), [0; 5]);
+fn hits_and_writes_are_not_counted_as_misses() {
+    let cache = TestCache::new(64 << 20);
+    set_all(&cache, &store(StoreMode::Set, b"v"));
+    assert_eq!(misses_from_get(&cache), [0; 5]);
     let add = store(StoreMode::Add, b"v");
     assert_eq!(
-        misses(&caller, |key| assert_eq!(caller.apply(key, &add), Outcome::NotStored)),
+        misses(&cache, |key| assert_eq!(cache.apply(key, &add), Outcome::NotStored)),
         [0; 5]
     );
     assert_eq!(
-        misses(&caller, |key| assert_eq!(caller.apply(key, &delete()), Outcome::Deleted)),
+        misses(&cache, |key| assert_eq!(cache.apply(key, &delete()), Outcome::Deleted)),
         [0; 5]
     );
     assert_eq!(
-        misses(&caller, |key| assert_eq!(caller.apply(key, &delete()), Outcome::NotFound)),
+        misses(&cache, |key| assert_eq!(cache.apply(key, &delete()), Outcome::NotFound)),
         [0; 5]
     );
 }
 
 #[test]
-fn reads_of_both_kinds_count() {
-    let caller = Caller::new(64 << 20);
-    assert_all(misses_of_get(&caller), 0);
+fn misses_are_counted_by_both_get_and_apply() {
+    let cache = TestCache::new(64 << 20);
+    assert_miss_reason(misses_from_get(&cache), 0);
     let get = Op::Get(Get::default());
-    assert_all(misses(&caller, |key| assert_eq!(caller.apply(key, &get), Outcome::NotFound)), 0);
+    assert_miss_reason(
+        misses(&cache, |key| assert_eq!(cache.apply(key, &get), Outcome::NotFound)),
+        0,
+    );
 }
 
 #[test]
-fn an_expired_item_is_one_before_and_after_its_removal() {
+fn expired_items_count_as_expired_even_after_removal() {
     for crawls in [false, true] {
-        let mut caller = Caller::new(64 << 20);
-        set_all(&caller, &expiring(b"v", Expiry::after(10, NOW)));
-        caller.now = later(11);
+        let mut cache = TestCache::new(64 << 20);
+        set_all(&cache, &expiring(b"v", Expiry::after(10, NOW)));
+        cache.now = later(11);
         if crawls {
-            caller.crawl_all();
-            assert_eq!(caller.store.stats().items, 0);
+            cache.crawl_all();
+            assert_eq!(cache.store.stats().items, 0);
         }
-        assert_all(misses_of_get(&caller), 1);
-        assert_all(misses_of_get(&caller), 1);
+        assert_miss_reason(misses_from_get(&cache), 1);
+        assert_miss_reason(misses_from_get(&cache), 1);
     }
 }
 
 #[test]
-fn a_flushed_item_is_one_before_and_after_its_removal() {
+fn flushed_items_count_as_flushed_even_after_removal() {
     for crawls in [false, true] {
-        let caller = Caller::new(64 << 20);
-        set_all(&caller, &store(StoreMode::Set, b"v"));
-        caller.store.flush(NOW, NOW);
+        let cache = TestCache::new(64 << 20);
+        set_all(&cache, &store(StoreMode::Set, b"v"));
+        cache.store.flush(NOW, NOW);
         if crawls {
-            caller.crawl_all();
+            cache.crawl_all();
         }
-        assert_all(misses_of_get(&caller), 3);
+        assert_miss_reason(misses_from_get(&cache), 3);
     }
 }
 
 #[test]
-fn evicted_items_are_told_from_keys_that_never_were() {
-    let caller = Caller::new(8 << 20);
-    set_all(&caller, &store(StoreMode::Set, &[b'v'; 400]));
-    let evicted = caller.store.stats().evicted;
+fn evicted_keys_are_distinguished_from_absent_keys() {
+    let cache = TestCache::new(8 << 20);
+    set_all(&cache, &store(StoreMode::Set, &[b'v'; 400]));
+    let evicted = cache.store.stats().evicted;
     assert!(evicted > KEYS / 4, "{evicted}");
-    let [absent, expired, counted, flushed, lost] = misses_of_get(&caller);
+    let [absent, expired, counted, flushed, lost] = misses_from_get(&cache);
     assert!(counted.abs_diff(evicted) < evicted / 5, "{counted} of {evicted}");
     assert_eq!([expired, flushed, lost], [0; 3]);
     assert!(absent < evicted / 5, "only the oldest are forgotten: {absent} of {evicted}");
 }
 
-/// A client that deletes a key wants the misses after it, whatever happened to the key before.
+/// Misses after a delete are intended, whatever happened to the key before.
 #[test]
 fn deleted_keys_are_absent() {
     for tombstones in [false, true] {
-        let mut caller = Caller::new(64 << 20);
+        let mut cache = TestCache::new(64 << 20);
         if tombstones {
-            caller.store.keep_tombstones();
+            cache.store.keep_tombstones();
         }
-        set_all(&caller, &expiring(b"v", Expiry::after(10, NOW)));
-        caller.now = later(11);
-        assert_all(misses_of_get(&caller), 1);
-        set_all(&caller, &store(StoreMode::Set, b"v"));
+        set_all(&cache, &expiring(b"v", Expiry::after(10, NOW)));
+        cache.now = later(11);
+        assert_miss_reason(misses_from_get(&cache), 1);
+        set_all(&cache, &store(StoreMode::Set, b"v"));
         (0..KEYS)
-            .for_each(|number| assert_eq!(caller.apply(&key(number), &delete()), Outcome::Deleted));
-        assert_all(misses_of_get(&caller), 0);
+            .for_each(|number| assert_eq!(cache.apply(&key(number), &delete()), Outcome::Deleted));
+        assert_miss_reason(misses_from_get(&cache), 0);
     }
 }
 
 #[test]
-fn misses_of_lost_slots_are_lost_for_ten_minutes() {
-    let mut caller = Caller::new(64 << 20);
+fn misses_in_lost_slots_count_as_lost_for_ten_minutes() {
+    let mut cache = TestCache::new(64 << 20);
     let slot = |key: &[u8]| (KeyHash::new(SEED, key).0 >> 52) as u32;
-    caller.store.note_lost_slots((0..2048).chain([u32::MAX]), NOW);
-    caller.now = later(599);
-    let get_of_half = |is_lost: bool| {
-        misses(&caller, |key| {
+    cache.store.note_lost_slots((0..2048).chain([u32::MAX]), NOW);
+    cache.now = later(599);
+    let read_half = |is_lost: bool| {
+        misses(&cache, |key| {
             if (slot(key) < 2048) == is_lost {
-                caller.get(key);
+                cache.get(key);
             }
         })
     };
-    let [absent, .., lost] = get_of_half(true);
+    let [absent, .., lost] = read_half(true);
     assert!(absent == 0 && lost.abs_diff(KEYS / 2) < KEYS / 10, "{absent} {lost}");
-    let [absent, .., lost] = get_of_half(false);
+    let [absent, .., lost] = read_half(false);
     assert!(lost == 0 && absent.abs_diff(KEYS / 2) < KEYS / 10, "{absent} {lost}");
-    // A reason that is known counts first.
-    set_all(&caller, &expiring(b"v", Expiry::after(0, caller.now)));
-    assert_all(misses_of_get(&caller), 1);
-    caller.now = later(600);
-    let others = misses(&caller, |key| {
-        caller.get(&[key, b"-other"].concat());
+    // A known reason takes precedence.
+    set_all(&cache, &expiring(b"v", Expiry::after(0, cache.now)));
+    assert_miss_reason(misses_from_get(&cache), 1);
+    cache.now = later(600);
+    let others = misses(&cache, |key| {
+        cache.get(&[key, b"-other"].concat());
     });
-    assert_all(others, 0);
+    assert_miss_reason(others, 0);
 }

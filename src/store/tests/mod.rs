@@ -1,15 +1,15 @@
 //! The store compared with a plain map, at its limit, and under many threads.
 
-mod at_once;
-mod copies;
+mod expiry;
+mod full_walk;
 mod largest;
-mod limit;
+mod memory_limit;
 mod misses;
 mod model;
 mod purge;
+mod replication;
+mod stress;
 mod threads;
-mod time;
-mod walks;
 
 use crate::{Store, StoreConfig, WalkPosition};
 use ringcached_protocol::item::{
@@ -26,13 +26,13 @@ pub(crate) fn config(memory: u64) -> StoreConfig {
     StoreConfig { memory, item_bytes_max, seed: SEED, slot_bits: 12, node: 1, evicts: true }
 }
 
-/// A store with the calls that its users make: it hashes each key once and copies values out.
-pub(crate) struct Caller {
+/// A store and its clock, with shorthand methods that hash the key and copy the value out.
+pub(crate) struct TestCache {
     pub(crate) store: Store,
     pub(crate) now: Timestamp,
 }
 
-impl Caller {
+impl TestCache {
     pub(crate) fn new(memory: u64) -> Self {
         Self::with(&config(memory))
     }
@@ -73,7 +73,7 @@ impl Caller {
             from = self.store.walk(at, self.now, |key, found| {
                 let mut value = Vec::new();
                 found.append_value(&mut value);
-                assert!(items.insert(key.bytes().to_vec(), value).is_none(), "shown twice");
+                assert!(items.insert(key.bytes().to_vec(), value).is_none(), "visited twice");
             });
         }
         items
@@ -104,7 +104,7 @@ pub(crate) fn delete() -> Op<'static> {
     Op::Delete(Delete::default())
 }
 
-/// Pseudo-random numbers that are equal in every run.
+/// Pseudo-random numbers that are the same in every run.
 pub(crate) struct Random(ringcached_random::Random);
 
 impl Random {
@@ -138,7 +138,7 @@ pub(crate) fn value_of(key: u64, salt: u64, len: usize) -> Vec<u8> {
 }
 
 /// Whether `value` is one that [`value_of`] made for this key.
-pub(crate) fn belongs(key: u64, value: &[u8]) -> bool {
+pub(crate) fn is_value_of(key: u64, value: &[u8]) -> bool {
     let Some((salt, _)) = value.split_first_chunk::<8>() else { return false };
     value_of(key, u64::from_le_bytes(*salt), value.len()) == value
 }

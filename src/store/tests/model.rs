@@ -1,6 +1,6 @@
 //! Random operations on the store and on a plain map, with equal results.
 
-use crate::tests::{Caller, Random, delete, increment, store};
+use crate::tests::{Random, TestCache, delete, increment, store};
 use ringcached_protocol::item::{Outcome, StoreMode};
 use ringcached_ring::KeyHash;
 use std::collections::BTreeMap;
@@ -55,52 +55,52 @@ fn key(random: &mut Random) -> Vec<u8> {
 #[test]
 fn behaves_like_a_map() {
     for seed in 0..4 {
-        let caller = Caller::new(256 << 20);
+        let cache = TestCache::new(256 << 20);
         let mut model = Model::default();
         let mut random = Random::new(seed);
         for step in 0..4000 {
             let key = key(&mut random);
             let length = LENGTHS[random.below(LENGTHS.len() as u64) as usize];
             let value = vec![b'a' + (step % 26) as u8; length];
-            let (ours, theirs) = match random.below(12) {
-                0..=3 => both(&caller, &mut model, StoreMode::Set, &key, &value),
-                4 => both(&caller, &mut model, StoreMode::Add, &key, &value),
-                5 => both(&caller, &mut model, StoreMode::Replace, &key, &value),
-                6 => both(&caller, &mut model, StoreMode::Append, &key, &value),
-                7 => both(&caller, &mut model, StoreMode::Prepend, &key, &value),
-                8 => both(&caller, &mut model, StoreMode::Set, &key, b"97"),
-                9 => (caller.apply(&key, &increment(5)), model.increment(&key, 5)),
+            let (actual, expected) = match random.below(12) {
+                0..=3 => store_in_both(&cache, &mut model, StoreMode::Set, &key, &value),
+                4 => store_in_both(&cache, &mut model, StoreMode::Add, &key, &value),
+                5 => store_in_both(&cache, &mut model, StoreMode::Replace, &key, &value),
+                6 => store_in_both(&cache, &mut model, StoreMode::Append, &key, &value),
+                7 => store_in_both(&cache, &mut model, StoreMode::Prepend, &key, &value),
+                8 => store_in_both(&cache, &mut model, StoreMode::Set, &key, b"97"),
+                9 => (cache.apply(&key, &increment(5)), model.increment(&key, 5)),
                 10 => {
                     let gone = model.0.remove(&key).is_some();
-                    let said = if gone { Outcome::Deleted } else { Outcome::NotFound };
-                    (caller.apply(&key, &delete()), said)
+                    let outcome = if gone { Outcome::Deleted } else { Outcome::NotFound };
+                    (cache.apply(&key, &delete()), outcome)
                 }
                 _ => {
-                    assert_eq!(caller.get(&key), model.0.get(&key).cloned());
+                    assert_eq!(cache.get(&key), model.0.get(&key).cloned());
                     continue;
                 }
             };
-            assert_eq!(ours, theirs, "seed {seed}, step {step}");
-            assert_eq!(caller.get(&key), model.0.get(&key).cloned(), "seed {seed}, step {step}");
+            assert_eq!(actual, expected, "seed {seed}, step {step}");
+            assert_eq!(cache.get(&key), model.0.get(&key).cloned(), "seed {seed}, step {step}");
         }
-        assert_eq!(caller.walk(), model.0);
-        assert_eq!(caller.store.stats().items, model.0.len() as u64);
-        digests_tell_what_is_there(&caller, &model);
+        assert_eq!(cache.walk(), model.0);
+        assert_eq!(cache.store.stats().items, model.0.len() as u64);
+        assert_digests_match_contents(&cache, &model);
     }
 }
 
-fn both(
-    caller: &Caller,
+fn store_in_both(
+    cache: &TestCache,
     model: &mut Model,
     mode: StoreMode,
     key: &[u8],
     value: &[u8],
 ) -> (Outcome, Outcome) {
-    (caller.apply(key, &store(mode, value)), model.store(mode, key, value))
+    (cache.apply(key, &store(mode, value)), model.store(mode, key, value))
 }
 
 /// Once all items are removed, every digest is as it was at the start.
-fn digests_tell_what_is_there(caller: &Caller, model: &Model) {
+fn assert_digests_match_contents(cache: &TestCache, model: &Model) {
     let mut slots: Vec<usize> = model
         .0
         .keys()
@@ -109,27 +109,27 @@ fn digests_tell_what_is_there(caller: &Caller, model: &Model) {
     slots.sort_unstable();
     slots.dedup();
     let other = (0..1 << 12).filter(|slot| slots.binary_search(slot).is_err());
-    assert!(other.into_iter().all(|slot| caller.store.digest(slot) == Some(0)));
-    assert!(slots.iter().all(|&slot| caller.store.digest(slot) != Some(0)));
+    assert!(other.into_iter().all(|slot| cache.store.digest(slot) == Some(0)));
+    assert!(slots.iter().all(|&slot| cache.store.digest(slot) != Some(0)));
     for key in model.0.keys() {
-        assert_eq!(caller.apply(key, &delete()), Outcome::Deleted);
+        assert_eq!(cache.apply(key, &delete()), Outcome::Deleted);
     }
-    assert!((0..1 << 12).all(|slot| caller.store.digest(slot) == Some(0)));
-    assert_eq!(caller.store.stats().items, 0);
-    assert_eq!(caller.store.stats().bytes, 0);
+    assert!((0..1 << 12).all(|slot| cache.store.digest(slot) == Some(0)));
+    assert_eq!(cache.store.stats().items, 0);
+    assert_eq!(cache.store.stats().bytes, 0);
 }
 
 #[test]
-fn versions_of_a_key_rise() {
-    let caller = Caller::new(8 << 20);
+fn versions_of_a_key_always_increase() {
+    let cache = TestCache::new(8 << 20);
     let mut last = 0;
     for n in 0..1000_u32 {
-        caller.set(b"k", &n.to_le_bytes());
-        let version = caller.version(b"k").unwrap();
+        cache.set(b"k", &n.to_le_bytes());
+        let version = cache.version(b"k").unwrap();
         assert!(version > last);
         last = version;
         if n % 100 == 0 {
-            caller.apply(b"k", &delete());
+            cache.apply(b"k", &delete());
         }
     }
 }

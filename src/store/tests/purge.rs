@@ -1,7 +1,7 @@
 //! Removes the slots that a node does not own any more.
 
 use super::{
-    Caller, NOW, Random, SEED, belongs, config, delete, expiring, increment, store, value_of,
+    NOW, Random, SEED, TestCache, config, delete, expiring, increment, is_value_of, store, value_of,
 };
 use crate::{FullWalk, MergeOutcome, Store, StoreConfig, StoreStats};
 use ringcached_protocol::item::{
@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 const SLOT_BITS: u32 = 12;
 
-const WAIT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn slot_of(key: &[u8]) -> u32 {
     (KeyHash::new(SEED, key).0 >> (64 - SLOT_BITS)) as u32
@@ -56,10 +56,10 @@ fn dropped(digests: &[u64]) -> impl Iterator<Item = u64> {
 }
 
 /// The keys of all items, and whether each is a tombstone.
-fn all(caller: &Caller) -> Vec<(Vec<u8>, bool)> {
+fn all(cache: &TestCache) -> Vec<(Vec<u8>, bool)> {
     let mut walk = FullWalk::default();
     let mut all = Vec::new();
-    while caller.store.walk_all(&mut walk, caller.now, |key, found| {
+    while cache.store.walk_all(&mut walk, cache.now, |key, found| {
         all.push((key.bytes().to_vec(), found.is_tombstone()));
         true
     }) {}
@@ -67,10 +67,10 @@ fn all(caller: &Caller) -> Vec<(Vec<u8>, bool)> {
 }
 
 /// Another store with the same items, whose digests are computed anew.
-fn copy_of(caller: &Caller) -> Store {
+fn copy_of(cache: &TestCache) -> Store {
     let copy = Store::new(&config(64 << 20), NOW);
     let mut walk = FullWalk::default();
-    while caller.store.walk_all(&mut walk, caller.now, |key, found| {
+    while cache.store.walk_all(&mut walk, cache.now, |key, found| {
         let meta = found.meta();
         let mut value = Vec::new();
         found.append_value(&mut value);
@@ -87,109 +87,113 @@ fn copy_of(caller: &Caller) -> Store {
 
 /// A store with all kinds of items: small and large, read and unread, expired, appended to and
 /// incremented.
-fn mixed(memory: u64, items: u64) -> Caller {
-    let mut caller = Caller::new(memory);
+fn mixed_cache(memory: u64, items: u64) -> TestCache {
+    let mut cache = TestCache::new(memory);
     for number in 0..items {
         let len = if number % 200 == 0 { 70_000 } else { 10 + number as usize % 500 };
-        caller.set(&key(number), &value_of(number, 0, len));
+        cache.set(&key(number), &value_of(number, 0, len));
         match number % 7 {
-            0 => drop(caller.get(&key(number))),
-            1 => drop(caller.apply(&key(number), &expiring(b"over", Expiry::after(5, NOW)))),
-            2 => drop(caller.apply(&key(number), &store(StoreMode::Append, b"more"))),
+            0 => drop(cache.get(&key(number))),
+            1 => drop(cache.apply(&key(number), &expiring(b"over", Expiry::after(5, NOW)))),
+            2 => drop(cache.apply(&key(number), &store(StoreMode::Append, b"more"))),
             3 => {
-                caller.set(&key(number), b"7");
-                caller.apply(&key(number), &increment(1));
+                cache.set(&key(number), b"7");
+                cache.apply(&key(number), &increment(1));
             }
             _ => {}
         }
     }
-    caller.now = Timestamp::from_unix_ms(NOW.unix_ms() + 60_000);
-    caller
+    cache.now = Timestamp::from_unix_ms(NOW.unix_ms() + 60_000);
+    cache
 }
 
 #[test]
-fn all_of_dropped_slots_goes_and_nothing_else() {
+fn purge_removes_exactly_the_dropped_slots() {
     const ITEMS: u64 = 20_000;
-    let caller = mixed(64 << 20, ITEMS);
-    let twin = mixed(64 << 20, ITEMS);
-    let before = digests(&caller.store);
-    let gone = purge(&caller.store, is_kept);
-    let due = (0..ITEMS).filter(|&number| !is_kept(slot_of(&key(number)))).count();
-    assert_eq!(gone, due);
-    let after = digests(&caller.store);
+    let cache = mixed_cache(64 << 20, ITEMS);
+    let control = mixed_cache(64 << 20, ITEMS);
+    let before = digests(&cache.store);
+    let removed = purge(&cache.store, is_kept);
+    let expected = (0..ITEMS).filter(|&number| !is_kept(slot_of(&key(number)))).count();
+    assert_eq!(removed, expected);
+    let after = digests(&cache.store);
     for slot in 0..1 << SLOT_BITS {
         let left = if is_kept(slot) { before[slot as usize] } else { 0 };
         assert_eq!(after[slot as usize], left, "slot {slot}");
     }
     // Compare before a read removes expired items.
-    let ours = caller.store.stats();
-    let others = twin.store.stats();
-    assert_eq!(ours.items, ITEMS - due as u64);
+    let ours = cache.store.stats();
+    let others = control.store.stats();
+    assert_eq!(ours.items, ITEMS - expected as u64);
     assert!(ours.bytes < others.bytes / 3, "{} of {}", ours.bytes, others.bytes);
-    assert_eq!(StoreStats { expired: 0, ..others }, others, "what is over was still there");
+    assert_eq!(
+        StoreStats { expired: 0, ..others },
+        others,
+        "expired items were not removed earlier"
+    );
     let StoreStats { items, bytes, memory, .. } = ours;
     assert_eq!(ours, StoreStats { items, bytes, memory, ..others }, "nothing else was counted");
     for key in (0..ITEMS).map(key) {
         if is_kept(slot_of(&key)) {
-            assert_eq!(caller.get(&key), twin.get(&key));
-            assert_eq!(caller.version(&key), twin.version(&key));
+            assert_eq!(cache.get(&key), control.get(&key));
+            assert_eq!(cache.version(&key), control.version(&key));
         } else {
-            assert_eq!(caller.get(&key), None)
+            assert_eq!(cache.get(&key), None)
         }
     }
     // The purge did not change the version clocks.
     for key in keys(false).take(300) {
-        caller.set(&key, b"again");
-        twin.set(&key, b"again");
-        assert_eq!(caller.version(&key), twin.version(&key));
+        cache.set(&key, b"again");
+        control.set(&key, b"again");
+        assert_eq!(cache.version(&key), control.version(&key));
     }
 }
 
 #[test]
-fn a_purge_evicts_nothing_and_tells_nobody() {
-    let caller = mixed(64 << 20, 2000);
-    let _ = caller.store.take_evicted(true);
-    assert_eq!(purge(&caller.store, |_| false), 2000);
-    assert_eq!(caller.store.take_evicted(false).count(), 0);
-    assert_eq!(all(&caller), []);
+fn purge_reports_no_evictions_and_leaves_no_tombstones() {
+    let cache = mixed_cache(64 << 20, 2000);
+    let _ = cache.store.take_evicted(true);
+    assert_eq!(purge(&cache.store, |_| false), 2000);
+    assert_eq!(cache.store.take_evicted(false).count(), 0);
+    assert_eq!(all(&cache), []);
 }
 
 #[test]
-fn tombstones_of_dropped_slots_go_too() {
-    let caller = Caller::new(64 << 20);
-    caller.store.keep_tombstones();
+fn purge_removes_tombstones_of_dropped_slots() {
+    let cache = TestCache::new(64 << 20);
+    cache.store.keep_tombstones();
     for key in keys(true).take(100).chain(keys(false).take(100)) {
-        caller.set(&key, b"value");
-        caller.apply(&key, &delete());
+        cache.set(&key, b"value");
+        cache.apply(&key, &delete());
     }
     for key in keys(false).skip(100).take(10) {
-        caller.set(&key, b"value");
+        cache.set(&key, b"value");
     }
-    assert_eq!(purge(&caller.store, is_kept), 110);
-    let mut left = all(&caller);
+    assert_eq!(purge(&cache.store, is_kept), 110);
+    let mut left = all(&cache);
     let mut kept: Vec<_> = keys(true).take(100).map(|key| (key, true)).collect();
     left.sort_unstable();
     kept.sort_unstable();
-    assert_eq!(left, kept, "no tombstones came");
-    assert_eq!(caller.store.stats().items, 0);
+    assert_eq!(left, kept, "the purge added no tombstones");
+    assert_eq!(cache.store.stats().items, 0);
 }
 
 #[test]
-fn a_step_is_short() {
-    let caller = Caller::new(64 << 20);
+fn purge_steps_are_bounded() {
+    let cache = TestCache::new(64 << 20);
     for number in 0..40_000 {
-        caller.set(&key(number), b"small");
+        cache.set(&key(number), b"small");
     }
     for number in 40_000..40_030 {
-        caller.set(&key(number), &vec![7; 1_000_000]);
+        cache.set(&key(number), &vec![7; 1_000_000]);
     }
     let mut walk = FullWalk::default();
     let mut steps = 0;
     loop {
-        let before = caller.store.stats();
-        let purged = caller.store.purge(&mut walk, |_| false);
+        let before = cache.store.stats();
+        let purged = cache.store.purge(&mut walk, |_| false);
         assert!(purged.items <= 500, "{} items", purged.items);
-        let bytes = before.bytes - caller.store.stats().bytes;
+        let bytes = before.bytes - cache.store.stats().bytes;
         assert!(bytes < 6_000_000, "{bytes} bytes");
         if !purged.more {
             break;
@@ -197,140 +201,141 @@ fn a_step_is_short() {
         steps += 1;
     }
     assert!(steps > 10);
-    assert_eq!(caller.store.stats().bytes, 0);
+    assert_eq!(cache.store.stats().bytes, 0);
 }
 
 /// The store may not evict, so new items need the memory of removed ones.
 #[test]
-fn memory_of_dropped_slots_is_used_again() {
-    let caller = Caller::with(&StoreConfig { evicts: false, ..config(16 << 20) });
+fn memory_of_dropped_slots_is_reused() {
+    let cache = TestCache::with(&StoreConfig { evicts: false, ..config(16 << 20) });
     let value = vec![b'v'; 300];
-    let full = (0..).take_while(|&number| caller.set(&key(number), &value) == Outcome::Stored);
+    let full = (0..).take_while(|&number| cache.set(&key(number), &value) == Outcome::Stored);
     let fitted = full.count();
-    let gone = purge(&caller.store, is_kept);
-    assert!(gone > fitted / 2, "{gone} of {fitted}");
+    let removed = purge(&cache.store, is_kept);
+    assert!(removed > fitted / 2, "{removed} of {fitted}");
     // Some memory stays free: up to an eighth may hold dead items.
-    for key in keys(true).skip(fitted).take(gone * 3 / 4) {
-        assert_eq!(caller.set(&key, &value), Outcome::Stored);
+    for key in keys(true).skip(fitted).take(removed * 3 / 4) {
+        assert_eq!(cache.set(&key, &value), Outcome::Stored);
     }
-    let taken = caller.store.stats().memory;
-    let left = caller.store.stats().items;
-    assert_eq!(purge(&caller.store, |_| false) as u64, left);
-    caller.crawl_all();
-    let figures = caller.store.stats();
-    assert_eq!((figures.items, figures.bytes), (0, 0));
-    assert!(figures.memory < taken / 3, "{} of {taken}", figures.memory);
+    let taken = cache.store.stats().memory;
+    let left = cache.store.stats().items;
+    assert_eq!(purge(&cache.store, |_| false) as u64, left);
+    cache.crawl_all();
+    let stats = cache.store.stats();
+    assert_eq!((stats.items, stats.bytes), (0, 0));
+    assert!(stats.memory < taken / 3, "{} of {taken}", stats.memory);
 }
 
 /// Dropped items do not escape when concurrent writes move them.
 #[test]
-fn a_purge_misses_nothing_that_moves() {
+fn purge_finds_items_moved_by_compaction() {
     for seed in 0..4 {
-        let caller = Caller::new(64 << 20);
+        let cache = TestCache::new(64 << 20);
         let mut random = Random::new(seed);
-        let stay: Vec<_> = keys(true).take(30_000).collect();
-        let go: Vec<_> = keys(false).take(60_000).collect();
-        for (at, go) in go.iter().enumerate() {
-            caller.set(&stay[at / 2], &[b's'; 300]);
-            caller.set(go, &[b'g'; 80]);
+        let kept_keys: Vec<_> = keys(true).take(30_000).collect();
+        let dropped_keys: Vec<_> = keys(false).take(60_000).collect();
+        for (at, dropped_key) in dropped_keys.iter().enumerate() {
+            cache.set(&kept_keys[at / 2], &[b's'; 300]);
+            cache.set(dropped_key, &[b'g'; 80]);
         }
         let mut walk = FullWalk::default();
-        while caller.store.purge(&mut walk, is_kept).more {
+        while cache.store.purge(&mut walk, is_kept).more {
             for _ in 0..500 {
                 let value = vec![b's'; 200 + random.below(400) as usize];
-                caller.set(&stay[random.below(30_000) as usize], &value);
+                cache.set(&kept_keys[random.below(30_000) as usize], &value);
             }
         }
-        assert_eq!(caller.store.stats().evicted, 0);
-        let missed = go.iter().filter(|key| caller.get(key).is_some()).count();
-        assert_eq!(missed, 0, "of {}", go.len());
-        assert!(stay.iter().all(|key| caller.get(key).is_some()));
-        assert!(dropped(&digests(&caller.store)).all(|digest| digest == 0));
+        assert_eq!(cache.store.stats().evicted, 0);
+        let missed = dropped_keys.iter().filter(|key| cache.get(key).is_some()).count();
+        assert_eq!(missed, 0, "of {}", dropped_keys.len());
+        assert!(kept_keys.iter().all(|key| cache.get(key).is_some()));
+        assert!(dropped(&digests(&cache.store)).all(|digest| digest == 0));
     }
 }
 
 /// Two writers overwrite their own kept keys with changing sizes, so that segments are emptied by
 /// copying. Nothing is evicted.
 #[test]
-fn writers_beside_a_purge_lose_nothing() {
-    const EACH: usize = 2000;
-    let caller = Caller::new(32 << 20);
+fn concurrent_writes_survive_a_purge() {
+    const KEYS_PER_WRITER: usize = 2000;
+    let cache = TestCache::new(32 << 20);
     for key in keys(false).take(20_000) {
-        caller.set(&key, &[b'g'; 200]);
+        cache.set(&key, &[b'g'; 200]);
     }
     std::thread::scope(|scope| {
         let writers = [0, 1].map(|writer| {
-            let caller = &caller;
+            let cache = &cache;
             scope.spawn(move || {
-                let mine: Vec<_> = keys(true).skip(writer * EACH).take(EACH).collect();
+                let mine: Vec<_> =
+                    keys(true).skip(writer * KEYS_PER_WRITER).take(KEYS_PER_WRITER).collect();
                 let mut random = Random::new(writer as u64);
-                let mut last = vec![None; EACH];
+                let mut last = vec![None; KEYS_PER_WRITER];
                 for _ in 0..60_000 {
-                    let at = random.below(EACH as u64) as usize;
-                    assert_eq!(caller.get(&mine[at]), last[at]);
+                    let at = random.below(KEYS_PER_WRITER as u64) as usize;
+                    assert_eq!(cache.get(&mine[at]), last[at]);
                     let value = vec![b's'; random.within(8..=600) as usize];
-                    caller.set(&mine[at], &value);
+                    cache.set(&mine[at], &value);
                     last[at] = Some(value);
                 }
                 for (key, value) in mine.iter().zip(last) {
-                    assert_eq!(caller.get(key), value);
+                    assert_eq!(cache.get(key), value);
                 }
             })
         });
-        let mut gone = 0;
+        let mut removed = 0;
         while writers.iter().any(|writer| !writer.is_finished()) {
-            gone += purge(&caller.store, is_kept);
+            removed += purge(&cache.store, is_kept);
         }
-        assert_eq!(gone, 20_000);
+        assert_eq!(removed, 20_000);
     });
-    assert_eq!(caller.store.stats().evicted, 0);
-    assert_eq!(digests(&caller.store), digests(&copy_of(&caller)));
+    assert_eq!(cache.store.stats().evicted, 0);
+    assert_eq!(digests(&cache.store), digests(&copy_of(&cache)));
 }
 
 /// The store is always full, and writers also write to dropped slots.
 #[test]
-fn a_purge_beside_eviction_leaves_all_in_order() {
-    let caller = Caller::new(8 << 20);
+fn purge_during_eviction_keeps_the_store_consistent() {
+    let cache = TestCache::new(8 << 20);
     std::thread::scope(|scope| {
         let writers = [0, 1].map(|seed| {
-            let caller = &caller;
+            let cache = &cache;
             scope.spawn(move || {
                 let mut random = Random::new(seed);
                 for round in 0..60_000 {
                     let number = random.below(30_000);
-                    if let Some(value) = caller.get(&key(number)) {
-                        assert!(belongs(number, &value), "{number}");
+                    if let Some(value) = cache.get(&key(number)) {
+                        assert!(is_value_of(number, &value), "{number}");
                     }
                     let number = random.below(30_000);
                     let len = if round % 200 == 0 { 70_000 } else { random.within(8..=2000) };
-                    caller.set(&key(number), &value_of(number, round, len as usize));
+                    cache.set(&key(number), &value_of(number, round, len as usize));
                 }
             })
         });
         while writers.iter().any(|writer| !writer.is_finished()) {
-            purge(&caller.store, is_kept);
+            purge(&cache.store, is_kept);
         }
     });
-    purge(&caller.store, is_kept);
-    assert!(caller.store.stats().evicted > 1000);
-    let left = digests(&caller.store);
+    purge(&cache.store, is_kept);
+    assert!(cache.store.stats().evicted > 1000);
+    let left = digests(&cache.store);
     assert!(dropped(&left).all(|digest| digest == 0));
-    assert!(all(&caller).iter().all(|(key, _)| is_kept(slot_of(key))));
-    assert_eq!(caller.walk().len() as u64, caller.store.stats().items);
-    assert_eq!(left, digests(&copy_of(&caller)));
+    assert!(all(&cache).iter().all(|(key, _)| is_kept(slot_of(key))));
+    assert_eq!(cache.walk().len() as u64, cache.store.stats().items);
+    assert_eq!(left, digests(&copy_of(&cache)));
 }
 
 /// A purge asks whether a slot is kept at the moment when it would remove an item, not earlier.
 #[test]
-fn a_slot_kept_again_loses_no_write() {
-    let caller = Caller::new(16 << 20);
+fn a_slot_regained_during_a_purge_loses_no_writes() {
+    let cache = TestCache::new(16 << 20);
     let kept = AtomicBool::new(false);
     let asked = AtomicU64::new(0);
     let purges = AtomicU64::new(0);
     let wait_for_more = |count: &AtomicU64, before: u64| {
-        let deadline = Instant::now() + WAIT;
+        let deadline = Instant::now() + TIMEOUT;
         while count.load(Ordering::SeqCst) == before {
-            assert!(Instant::now() < deadline, "no purge goes on");
+            assert!(Instant::now() < deadline, "the purge makes no progress");
             std::thread::yield_now();
         }
     };
@@ -341,21 +346,21 @@ fn a_slot_kept_again_loses_no_write() {
                 // All items may be removed, with none left to ask about, before all are written.
                 let before = asked.load(Ordering::SeqCst);
                 for number in 0..4 {
-                    caller.set(&key(number), &value_of(number, round, 100));
+                    cache.set(&key(number), &value_of(number, round, 100));
                 }
                 wait_for_more(&asked, before);
                 kept.store(true, Ordering::SeqCst);
                 let value = |number| value_of(number, round + 1, 100);
-                (0..4).for_each(|number| _ = caller.set(&key(number), &value(number)));
+                (0..4).for_each(|number| _ = cache.set(&key(number), &value(number)));
                 // By then, every purge that ran during the writes has ended.
                 wait_for_more(&purges, purges.load(Ordering::SeqCst));
                 for number in 0..4 {
-                    assert_eq!(caller.get(&key(number)), Some(value(number)), "round {round}");
+                    assert_eq!(cache.get(&key(number)), Some(value(number)), "round {round}");
                 }
             }
         });
         while !writer.is_finished() {
-            purge(&caller.store, |_| {
+            purge(&cache.store, |_| {
                 asked.fetch_add(1, Ordering::SeqCst);
                 kept.load(Ordering::SeqCst)
             });

@@ -49,10 +49,10 @@ fn events() -> impl Strategy<Value = Vec<MemberEvent>> {
 
 proptest! {
     #[test]
-    fn any_order_gives_the_same_members(
-        (first, second) in events().prop_flat_map(|told| {
-            let twice: Vec<MemberEvent> = told.iter().chain(&told).cloned().collect();
-            (Just(told), Just(twice).prop_shuffle())
+    fn members_converge_in_any_event_order(
+        (first, second) in events().prop_flat_map(|original| {
+            let twice: Vec<MemberEvent> = original.iter().chain(&original).cloned().collect();
+            (Just(original), Just(twice).prop_shuffle())
         })
     ) {
         let mut one = Members::new();
@@ -67,7 +67,7 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_survived(bytes in prop::collection::vec(any::<u8>(), 0..1400)) {
+    fn arbitrary_bytes_never_panic_the_decoders(bytes in prop::collection::vec(any::<u8>(), 0..1400)) {
         let _ = decode_info(&bytes);
         let _ = decode_gossip(&bytes);
         let _ = swim_header(&bytes);
@@ -75,7 +75,7 @@ proptest! {
     }
 
     #[test]
-    fn a_damaged_info_is_in_bounds_or_none(at: usize, byte: u8) {
+    fn corrupt_node_info_is_rejected_or_within_limits(at: usize, byte: u8) {
         let mut bytes = encode_info(&sample(1, 2, 3)).unwrap();
         let at = at % bytes.len();
         bytes[at] = byte;

@@ -38,21 +38,21 @@ fn golden() -> Vec<(Message<'static>, &'static str)> {
         Request { protocol: ClientProtocol::Binary, bytes: b"\x80\x00" },
     ];
     let primary = ExecuteAs::Primary;
-    let few = Execute { call: 7, executor: primary, requests };
-    let none = Execute { call: 251, executor: ExecuteAs::HedgedRead, requests: vec![] };
-    let copy = Execute { call: 1, executor: ExecuteAs::ReplicaRead, requests: vec![] };
+    let two_requests = Execute { call: 7, executor: primary, requests };
+    let no_requests = Execute { call: 251, executor: ExecuteAs::HedgedRead, requests: vec![] };
+    let replica_read = Execute { call: 1, executor: ExecuteAs::ReplicaRead, requests: vec![] };
     let applied = PhaseApplied { coordinator_epoch: 2, coordinator: 300, ring_epoch: 7 };
-    let owned = Reply::Versioned { version: 300, owners: 3, bytes: b"EN\r\n" };
+    let versioned = Reply::Versioned { version: 300, owners: 3, bytes: b"EN\r\n" };
     let done = Reply::Done(b"END\r\n");
     let replies =
-        vec![done, owned, Reply::NotPrimary, Reply::ReplyLimitReached, Reply::Unacknowledged];
+        vec![done, versioned, Reply::NotPrimary, Reply::ReplyLimitReached, Reply::Unacknowledged];
     vec![
         (
-            Message::Execute(few),
+            Message::Execute(two_requests),
             r"\x11\x00\x00\x00\x00\x07\x00\x02\x00\x07get a\r\n\x01\x02\x80\x00",
         ),
-        (Message::Execute(none), r"\x06\x00\x00\x00\x00\xfb\xfb\x00\x01\x00"),
-        (Message::Execute(copy), r"\x04\x00\x00\x00\x00\x01\x02\x00"),
+        (Message::Execute(no_requests), r"\x06\x00\x00\x00\x00\xfb\xfb\x00\x01\x00"),
+        (Message::Execute(replica_read), r"\x04\x00\x00\x00\x00\x01\x02\x00"),
         (
             Message::Executed(Executed { call: 7, replies }),
             r"\x17\x00\x00\x00\x01\x07\x05\x00\x05END\r\n\x01\xfb,\x01\x03\x04EN\r\n\x02\x03\x04",
@@ -104,7 +104,7 @@ fn golden() -> Vec<(Message<'static>, &'static str)> {
 }
 
 pub(crate) fn all_golden() -> impl Iterator<Item = (Message<'static>, &'static str)> {
-    golden().into_iter().chain(golden_of_copies())
+    golden().into_iter().chain(golden_anti_entropy())
 }
 
 fn listed(state: KeyListState, items: &'static [u8]) -> Message<'static> {
@@ -112,7 +112,7 @@ fn listed(state: KeyListState, items: &'static [u8]) -> Message<'static> {
 }
 
 /// The messages by which nodes compare their copies.
-fn golden_of_copies() -> Vec<(Message<'static>, &'static str)> {
+fn golden_anti_entropy() -> Vec<(Message<'static>, &'static str)> {
     vec![
         (Message::StaleCopy(StaleCopy { slot: 300, node: 7 }), r"\x05\x00\x00\x00\t\xfb,\x01\x07"),
         (
@@ -160,10 +160,10 @@ fn golden_of_copies() -> Vec<(Message<'static>, &'static str)> {
     ]
 }
 
-/// Nodes of neighbouring releases must understand each other. So no message ever changes: what else
-/// there is to say is a new message.
+/// Nodes of neighbouring releases must understand each other. So no message ever changes: new
+/// information needs a new message.
 #[test]
-fn the_bytes_of_words_never_change() {
+fn message_encoding_never_changes() {
     for (message, expected) in all_golden() {
         let bytes = encoded(&message);
         assert_eq!(bytes.escape_ascii().to_string(), expected, "{message:?}");
@@ -172,7 +172,7 @@ fn the_bytes_of_words_never_change() {
 }
 
 #[test]
-fn bytes_behind_a_message_are_refused() {
+fn trailing_bytes_are_rejected() {
     for (message, _) in all_golden() {
         let mut bytes = body(&message);
         bytes.push(0);
@@ -181,7 +181,7 @@ fn bytes_behind_a_message_are_refused() {
 }
 
 #[test]
-fn a_message_cut_anywhere_is_refused() {
+fn truncated_messages_are_rejected() {
     for (message, _) in all_golden() {
         let bytes = body(&message);
         for end in 0..bytes.len() {
@@ -191,42 +191,43 @@ fn a_message_cut_anywhere_is_refused() {
 }
 
 #[test]
-fn lists_and_keys_have_a_maximum() {
+fn list_and_key_lengths_are_limited() {
     let request = Request { protocol: ClientProtocol::Text, bytes: b"" };
-    let ask = |count| {
+    let execute = |count| {
         let requests = vec![request; count];
-        let ask = Execute { call: 0, executor: ExecuteAs::HedgedRead, requests };
-        body(&Message::Execute(ask))
+        let execute = Execute { call: 0, executor: ExecuteAs::HedgedRead, requests };
+        body(&Message::Execute(execute))
     };
-    let told = |count| {
+    let executed = |count| {
         body(&Message::Executed(Executed {
             call: 0,
             replies: vec![Reply::ReplyLimitReached; count],
         }))
     };
-    let keep = |count| {
+    let replicate = |count| {
         body(&Message::Replicate(Replicate { call: 0, floor: 0, items: vec![TOMBSTONE; count] }))
     };
-    let holds = |of: &dyn Fn(usize) -> Vec<u8>, most| {
-        assert!(Message::decode(&of(most)).is_ok());
-        assert_eq!(Message::decode(&of(most + 1)), Err(DecodeError::LimitExceeded));
+    let assert_limit = |encode: &dyn Fn(usize) -> Vec<u8>, limit| {
+        assert!(Message::decode(&encode(limit)).is_ok());
+        assert_eq!(Message::decode(&encode(limit + 1)), Err(DecodeError::LimitExceeded));
     };
-    holds(&ask, EXECUTE_REQUESTS_MAX);
-    holds(&told, EXECUTE_REQUESTS_MAX);
-    holds(&keep, REPLICATE_ITEMS_MAX);
-    let keyed = |bytes: usize| {
+    assert_limit(&execute, EXECUTE_REQUESTS_MAX);
+    assert_limit(&executed, EXECUTE_REQUESTS_MAX);
+    assert_limit(&replicate, REPLICATE_ITEMS_MAX);
+    let error_for_key_len = |bytes: usize| {
         let key = vec![b'k'; bytes];
         let item = ReplicaItem { key: &key, ..ITEM };
-        let keep = body(&Message::Replicate(Replicate { call: 0, floor: 0, items: vec![item] }));
-        Message::decode(&keep).err()
+        let replicate =
+            body(&Message::Replicate(Replicate { call: 0, floor: 0, items: vec![item] }));
+        Message::decode(&replicate).err()
     };
-    assert_eq!(keyed(KEY_BYTES_MAX), None);
-    assert_eq!(keyed(KEY_BYTES_MAX + 1), Some(DecodeError::LimitExceeded));
+    assert_eq!(error_for_key_len(KEY_BYTES_MAX), None);
+    assert_eq!(error_for_key_len(KEY_BYTES_MAX + 1), Some(DecodeError::LimitExceeded));
 }
 
 /// A list that claims thousands of elements but has none must take little memory.
 #[test]
-fn a_claimed_list_is_not_believed() {
+fn claimed_list_length_is_not_trusted() {
     let mut bytes = body(&Message::Replicate(Replicate { call: 0, floor: 0, items: vec![] }));
     bytes.pop();
     bytes.extend_from_slice(&[251, 0, 16]);
@@ -247,11 +248,11 @@ fn frames_hold_the_largest_item() {
 }
 
 /// Memory that a message owns in addition to the frame that it borrows from.
-fn held(message: &Message<'_>) -> usize {
+fn heap_bytes(message: &Message<'_>) -> usize {
     match message {
-        Message::Execute(ask) => ask.requests.capacity() * size_of::<Request<'_>>(),
-        Message::Executed(told) => told.replies.capacity() * size_of::<Reply<'_>>(),
-        Message::Replicate(keep) => keep.items.capacity() * size_of::<ReplicaItem<'_>>(),
+        Message::Execute(execute) => execute.requests.capacity() * size_of::<Request<'_>>(),
+        Message::Executed(executed) => executed.replies.capacity() * size_of::<Reply<'_>>(),
+        Message::Replicate(replicate) => replicate.items.capacity() * size_of::<ReplicaItem<'_>>(),
         Message::Ack(_)
         | Message::LeaseRequest(_)
         | Message::Announce(_)
@@ -276,11 +277,18 @@ fn held(message: &Message<'_>) -> usize {
 
 /// Checks that any bytes are either refused or decoded, and that the decoded message owns bounded
 /// memory.
-fn judge(bytes: &[u8]) {
+fn check_decoding(bytes: &[u8]) {
     if let Ok(message) = Message::decode(bytes) {
         let elements = 2 * (bytes.len() + 16) * size_of::<Option<ReplicaItem<'_>>>();
-        assert!(held(&message) <= elements, "{} of {} bytes", held(&message), bytes.len());
-        assert!(held(&message) <= 2 * REPLICATE_ITEMS_MAX * size_of::<Option<ReplicaItem<'_>>>());
+        assert!(
+            heap_bytes(&message) <= elements,
+            "{} of {} bytes",
+            heap_bytes(&message),
+            bytes.len()
+        );
+        assert!(
+            heap_bytes(&message) <= 2 * REPLICATE_ITEMS_MAX * size_of::<Option<ReplicaItem<'_>>>()
+        );
         let again = body(&message);
         assert_eq!(Message::decode(&again), Ok(message), "{}", bytes.escape_ascii());
     }
@@ -291,12 +299,12 @@ fn judge(bytes: &[u8]) {
 }
 
 /// A generator whose whole state is its seed, so that every failure can be repeated.
-struct Dice(u64);
+struct Mutator(u64);
 
-impl Dice {
-    fn below(&mut self, most: usize) -> usize {
+impl Mutator {
+    fn below(&mut self, limit: usize) -> usize {
         self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-        ((self.0 >> 33) as usize) % most.max(1)
+        ((self.0 >> 33) as usize) % limit.max(1)
     }
 
     fn mutated(&mut self, corpus: &[Vec<u8>]) -> Vec<u8> {
@@ -317,9 +325,9 @@ impl Dice {
 
 /// `FUZZ_SECONDS` sets how long to run, `FUZZ_SEED` where to start.
 #[test]
-fn broken_messages_are_refused_or_read() {
-    let number = |name: &str, usual: u64| {
-        std::env::var(name).map_or(usual, |text| text.parse().expect("a number"))
+fn mutated_messages_are_rejected_or_decoded() {
+    let number = |name: &str, fallback: u64| {
+        std::env::var(name).map_or(fallback, |text| text.parse().expect("a number"))
     };
     let corpus: Vec<Vec<u8>> = all_golden().map(|(message, _)| body(&message)).collect();
     let time = Duration::from_secs(number("FUZZ_SECONDS", 2));
@@ -327,8 +335,8 @@ fn broken_messages_are_refused_or_read() {
     let first = number("FUZZ_SEED", 1);
     let mut seed = first;
     while started.elapsed() < time {
-        let bytes = Dice(seed).mutated(&corpus);
-        let outcome = std::panic::catch_unwind(|| judge(&bytes));
+        let bytes = Mutator(seed).mutated(&corpus);
+        let outcome = std::panic::catch_unwind(|| check_decoding(&bytes));
         assert!(outcome.is_ok(), "FUZZ_SEED={seed}: {}", bytes.escape_ascii());
         seed += 1;
     }
@@ -432,7 +440,7 @@ fn parts() -> impl Strategy<Value = Parts> {
 
 proptest! {
     #[test]
-    fn messages_are_read_as_they_were_written(parts in parts()) {
+    fn messages_round_trip(parts in parts()) {
         let message = parts.message();
         let mut frames = Frames::new(FRAME_BYTES_MAX);
         frames.push(&encoded(&message));
@@ -441,7 +449,7 @@ proptest! {
     }
 
     #[test]
-    fn frames_come_as_they_were_sent_however_split(
+    fn frames_are_reassembled_however_the_stream_is_split(
         bodies in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..9000), 0..8),
         pieces in prop::collection::vec(1_usize..5000, 1..20),
     ) {
@@ -467,14 +475,14 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_no_hello_or_one(mut bytes in prop::collection::vec(any::<u8>(), 0..200)) {
+    fn arbitrary_bytes_never_panic_the_hello_decoder(mut bytes in prop::collection::vec(any::<u8>(), 0..200)) {
         let _ = Hello::decode(&bytes);
         bytes.splice(0..0, *b"ringcach\x01\x00\x01\x00");
         let _ = Hello::decode(&bytes);
     }
 
     #[test]
-    fn any_bytes_are_refused_or_read_whole(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
-        judge(&bytes);
+    fn arbitrary_bytes_are_rejected_or_fully_decoded(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
+        check_decoding(&bytes);
     }
 }

@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 /// More bytes than any variant needs. Zeros are valid fields of all of them.
 const FIELDS: [u8; 40] = [0; 40];
 
-/// The number of variants that are known where `before` ends.
+/// The number of variants that the decoder accepts for the enum that follows `before`.
 fn variants(before: &[u8], is_known: impl Fn(&[u8]) -> bool) -> u8 {
     let with = |variant| [before, &[variant], &FIELDS].concat();
     (0..u8::MAX).take_while(|&variant| is_known(&with(variant))).count() as u8
@@ -24,7 +24,7 @@ fn is_message(bytes: &[u8]) -> bool {
 }
 
 #[test]
-fn a_new_message_has_a_new_version() {
+fn a_new_message_needs_a_new_protocol_version() {
     let (version, messages) = *MESSAGES.last().unwrap();
     assert!(version <= PROTOCOL_VERSION);
     assert_eq!(variants(b"", is_message), messages, "count it in `MESSAGES`, under a new version");

@@ -18,7 +18,7 @@ use std::time::Duration;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Behavior {
     /// Like memcached.
-    Well,
+    Correct,
     /// It answers only requests for statistics.
     Silent,
     /// It closes each connection after this many replies.
@@ -26,20 +26,20 @@ enum Behavior {
     /// It stores nothing and reports that.
     Full,
     /// It sends a line that belongs to no protocol.
-    Babbling,
+    Garbage,
     /// It sends bytes without a line end.
-    Endless,
+    EndlessLine,
     /// It returns wrong values of the right length.
-    Lying,
+    WrongValues,
     /// It returns the values of another key.
-    Confused,
+    WrongKey,
     /// Its first reply is late.
     Slow(Duration),
 }
 
 /// What a server has received and stored.
 #[derive(Debug, Default)]
-struct Seen {
+struct ServerState {
     values: Mutex<BTreeMap<Vec<u8>, Vec<u8>>>,
     expiries: Mutex<Vec<String>>,
     gets: AtomicUsize,
@@ -49,19 +49,19 @@ struct Seen {
 
 struct Server {
     address: SocketAddr,
-    seen: Arc<Seen>,
+    state: Arc<ServerState>,
 }
 
 impl Server {
-    fn start(manner: Behavior) -> Self {
+    fn start(behavior: Behavior) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
-        let seen = Arc::new(Seen::default());
-        let server = Self { address, seen: Arc::clone(&seen) };
+        let state = Arc::new(ServerState::default());
+        let server = Self { address, state: Arc::clone(&state) };
         thread::spawn(move || {
             for stream in listener.incoming().map_while(Result::ok) {
                 stream.set_nodelay(true).unwrap();
-                serve(stream.try_clone().unwrap(), stream, manner, &seen);
+                serve(stream.try_clone().unwrap(), stream, behavior, &state);
             }
         });
         server
@@ -72,10 +72,10 @@ impl Server {
     }
 
     /// The only run of a successful `load`, as JSON.
-    fn figures(&self, options: &str) -> Value {
+    fn metrics(&self, options: &str) -> Value {
         let run = self.bench(&format!("-o json {options}"));
         assert_eq!(run.code, 0, "{run:?}");
-        run.figures()
+        run.metrics()
     }
 }
 
@@ -83,21 +83,21 @@ impl Server {
 fn serve(
     input: impl Read + Send + 'static,
     mut output: impl Write + Send + 'static,
-    manner: Behavior,
-    seen: &Arc<Seen>,
+    behavior: Behavior,
+    state: &Arc<ServerState>,
 ) {
-    let seen = Arc::clone(seen);
-    seen.connections.fetch_add(1, Ordering::SeqCst);
+    let state = Arc::clone(state);
+    state.connections.fetch_add(1, Ordering::SeqCst);
     thread::spawn(move || {
         let mut input = BufReader::new(input);
         let mut answered = 0;
         let mut line = String::new();
         while input.read_line(&mut line).is_ok_and(|bytes| bytes > 0) {
-            let answer = answer(line.trim_end(), &mut input, manner, &seen);
-            if manner == Behavior::Closing(answered) && !line.starts_with("stats") {
+            let answer = answer(line.trim_end(), &mut input, behavior, &state);
+            if behavior == Behavior::Closing(answered) && !line.starts_with("stats") {
                 return;
             }
-            if let (Behavior::Slow(delay), 0) = (manner, answered) {
+            if let (Behavior::Slow(delay), 0) = (behavior, answered) {
                 thread::sleep(delay);
             }
             answered += usize::from(!line.starts_with("stats"));
@@ -109,26 +109,31 @@ fn serve(
     });
 }
 
-fn answer(line: &str, input: &mut impl BufRead, manner: Behavior, seen: &Seen) -> Vec<u8> {
+fn answer(
+    line: &str,
+    input: &mut impl BufRead,
+    behavior: Behavior,
+    state: &ServerState,
+) -> Vec<u8> {
     let words: Vec<&str> = line.split(' ').collect();
     if words[0] == "stats" {
         return format!("STAT pid {}\r\nEND\r\n", std::process::id()).into_bytes();
     }
     let stored = match words[0] {
-        "set" | "ms" => Some(store(&words, input, seen)),
+        "set" | "ms" => Some(store(&words, input, state)),
         _ => None,
     };
-    match manner {
+    match behavior {
         Behavior::Silent => Vec::new(),
-        Behavior::Babbling => b"GOOD DAY\r\n".to_vec(),
-        Behavior::Endless => vec![b'x'; 10_000],
+        Behavior::Garbage => b"GOOD DAY\r\n".to_vec(),
+        Behavior::EndlessLine => vec![b'x'; 10_000],
         Behavior::Full if stored.is_some() => b"SERVER_ERROR out of memory\r\n".to_vec(),
-        _ => stored.unwrap_or_else(|| found(&words, manner, seen)),
+        _ => stored.unwrap_or_else(|| answer_read(&words, behavior, state)),
     }
 }
 
-fn store(words: &[&str], input: &mut impl BufRead, seen: &Seen) -> Vec<u8> {
-    seen.sets.fetch_add(1, Ordering::SeqCst);
+fn store(words: &[&str], input: &mut impl BufRead, state: &ServerState) -> Vec<u8> {
+    state.sets.fetch_add(1, Ordering::SeqCst);
     let (length, expiry, stored): (usize, _, _) = match words[0] {
         "set" => (words[4].parse().unwrap(), words[3], "STORED\r\n"),
         _ => (words[2].parse().unwrap(), words.get(3).copied().unwrap_or(""), "HD\r\n"),
@@ -136,25 +141,25 @@ fn store(words: &[&str], input: &mut impl BufRead, seen: &Seen) -> Vec<u8> {
     let mut value = vec![0; length + 2];
     input.read_exact(&mut value).unwrap();
     assert_eq!(value.split_off(length), b"\r\n");
-    seen.expiries.lock().unwrap().push(expiry.to_owned());
-    seen.values.lock().unwrap().insert(words[1].as_bytes().to_vec(), value);
+    state.expiries.lock().unwrap().push(expiry.to_owned());
+    state.values.lock().unwrap().insert(words[1].as_bytes().to_vec(), value);
     stored.into()
 }
 
-fn found(words: &[&str], manner: Behavior, seen: &Seen) -> Vec<u8> {
-    seen.gets.fetch_add(usize::from(words[0] != "mn"), Ordering::SeqCst);
-    let values = seen.values.lock().unwrap();
+fn answer_read(words: &[&str], behavior: Behavior, state: &ServerState) -> Vec<u8> {
+    state.gets.fetch_add(usize::from(words[0] != "mn"), Ordering::SeqCst);
+    let values = state.values.lock().unwrap();
     let value = |key: &str| {
         let value = values.get(key.as_bytes())?;
-        let is_lie = manner == Behavior::Lying;
-        Some(if is_lie { vec![b'?'; value.len()] } else { value.clone() })
+        let is_wrong = behavior == Behavior::WrongValues;
+        Some(if is_wrong { vec![b'?'; value.len()] } else { value.clone() })
     };
     let mut answer = Vec::new();
     match words[0] {
         "get" => {
             for key in &words[1..] {
                 let Some(value) = value(key) else { continue };
-                let key = if manner == Behavior::Confused { "other" } else { key };
+                let key = if behavior == Behavior::WrongKey { "other" } else { key };
                 write!(answer, "VALUE {key} 0 {}\r\n", value.len()).unwrap();
                 answer.extend_from_slice(&value);
                 answer.extend_from_slice(b"\r\n");
@@ -173,7 +178,7 @@ fn found(words: &[&str], manner: Behavior, seen: &Seen) -> Vec<u8> {
             None => answer.extend_from_slice(b"EN\r\n"),
         },
         "mn" => answer.extend_from_slice(b"MN\r\n"),
-        other => panic!("nobody sends `{other}`"),
+        other => panic!("unexpected command `{other}`"),
     }
     answer
 }
@@ -197,7 +202,7 @@ impl From<Output> for Run {
 }
 
 impl Run {
-    fn figures(&self) -> Value {
+    fn metrics(&self) -> Value {
         let value: Value = serde_json::from_str(&self.stdout).unwrap();
         assert_eq!(value["schema_version"], 2);
         assert_eq!(value["runs"].as_array().unwrap().len(), 1);
@@ -210,8 +215,8 @@ fn bench(options: &str) -> Run {
     program.arg("load").args(options.split_whitespace()).output().unwrap().into()
 }
 
-fn number(figures: &Value, name: &str) -> f64 {
-    figures[name].as_f64().unwrap_or_else(|| panic!("{name} in {figures}"))
+fn number(metrics: &Value, name: &str) -> f64 {
+    metrics[name].as_f64().unwrap_or_else(|| panic!("{name} in {metrics}"))
 }
 
 mod counts {
@@ -220,84 +225,84 @@ mod counts {
     #[test]
     fn every_request_is_counted() {
         for protocol in ["text", "meta"] {
-            let server = Server::start(Behavior::Well);
-            let figures = server.figures(&format!(
+            let server = Server::start(Behavior::Correct);
+            let metrics = server.metrics(&format!(
                 "--protocol {protocol} --requests 1003 --keys 100 --preload --connections 4 \
                  --threads 2 --pipeline 8 --value-bytes 50-150 --reads 80% --verify"
             ));
-            let count = |name| number(&figures, name) as usize;
-            assert_eq!((count("operations"), count("errors")), (1003, 0), "{figures}");
-            assert_eq!(count("gets"), server.seen.gets.load(Ordering::SeqCst));
-            assert_eq!(count("sets") + 100, server.seen.sets.load(Ordering::SeqCst));
-            assert_eq!(server.seen.values.lock().unwrap().len(), 100);
-            assert!((700..900).contains(&count("gets")), "{figures}");
-            assert_eq!(figures["hit_ratio"], 1.0);
+            let count = |name| number(&metrics, name) as usize;
+            assert_eq!((count("operations"), count("errors")), (1003, 0), "{metrics}");
+            assert_eq!(count("gets"), server.state.gets.load(Ordering::SeqCst));
+            assert_eq!(count("sets") + 100, server.state.sets.load(Ordering::SeqCst));
+            assert_eq!(server.state.values.lock().unwrap().len(), 100);
+            assert!((700..900).contains(&count("gets")), "{metrics}");
+            assert_eq!(metrics["hit_ratio"], 1.0);
         }
     }
 
     #[test]
     fn multigets_count_their_keys() {
         for protocol in ["text", "meta"] {
-            let server = Server::start(Behavior::Well);
+            let server = Server::start(Behavior::Correct);
             let line = "--requests 200 --reads 100% --multiget 10 --pipeline 3 --verify";
             // Half of the keys exist.
             let preload = "--keys 50 --preload --requests 1 --reads 100%";
-            server.figures(&format!("--protocol {protocol} {preload}"));
-            let figures = server.figures(&format!("--protocol {protocol} --keys 100 {line}"));
-            assert_eq!(figures["keys_read"], 2000);
-            let ratio = number(&figures, "hit_ratio");
-            assert!((0.4..0.6).contains(&ratio) && figures["errors"] == 0, "{figures}");
+            server.metrics(&format!("--protocol {protocol} {preload}"));
+            let metrics = server.metrics(&format!("--protocol {protocol} --keys 100 {line}"));
+            assert_eq!(metrics["keys_read"], 2000);
+            let ratio = number(&metrics, "hit_ratio");
+            assert!((0.4..0.6).contains(&ratio) && metrics["errors"] == 0, "{metrics}");
         }
     }
 
     #[test]
-    fn misses_are_written_once() {
-        let server = Server::start(Behavior::Well);
-        let figures = server.figures(
+    fn cache_aside_writes_each_miss_once() {
+        let server = Server::start(Behavior::Correct);
+        let metrics = server.metrics(
             "--cache-aside --reads 100% --dist sequential --keys 100 --requests 300 --connections 1",
         );
         // A hundred misses, each followed by a set, and then a hundred hits.
-        assert_eq!(figures["sets"], 100);
-        assert_eq!(figures["hit_ratio"], 0.5);
+        assert_eq!(metrics["sets"], 100);
+        assert_eq!(metrics["hit_ratio"], 0.5);
     }
 
     #[test]
-    fn scans_are_told_apart() {
-        let server = Server::start(Behavior::Well);
-        let figures = server.figures(
+    fn hit_ratio_is_also_reported_without_scans() {
+        let server = Server::start(Behavior::Correct);
+        let metrics = server.metrics(
             "--preload --cache-aside --reads 100% --keys 100 --requests 2k --scan 20% --pipeline 4",
         );
-        let all = number(&figures, "hit_ratio");
-        assert!((0.75..0.85).contains(&all), "{figures}");
-        assert_eq!(figures["hit_ratio_without_scan"], 1.0);
+        let all = number(&metrics, "hit_ratio");
+        assert!((0.75..0.85).contains(&all), "{metrics}");
+        assert_eq!(metrics["hit_ratio_without_scan"], 1.0);
     }
 
     #[test]
-    fn connections_are_held() {
-        let server = Server::start(Behavior::Well);
-        server.figures("--requests 100 --connections 5 --idle 20");
+    fn idle_connections_are_opened() {
+        let server = Server::start(Behavior::Correct);
+        server.metrics("--requests 100 --connections 5 --idle 20");
         // One more connection asks for the statistics.
-        assert_eq!(server.seen.connections.load(Ordering::SeqCst), 26);
+        assert_eq!(server.state.connections.load(Ordering::SeqCst), 26);
     }
 
     #[test]
-    fn values_may_expire() {
+    fn ttl_is_sent_with_each_write() {
         for (protocol, expiry) in [("text", "90"), ("meta", "T90")] {
-            let server = Server::start(Behavior::Well);
-            server.figures(&format!("--protocol {protocol} --reads 0% --requests 10 --ttl 90s"));
-            assert_eq!(*server.seen.expiries.lock().unwrap(), [expiry; 10]);
+            let server = Server::start(Behavior::Correct);
+            server.metrics(&format!("--protocol {protocol} --reads 0% --requests 10 --ttl 90s"));
+            assert_eq!(*server.state.expiries.lock().unwrap(), [expiry; 10]);
         }
         assert_eq!(bench("--ttl 1.5s").code, 2);
     }
 
     #[test]
-    fn large_values_come_whole() {
-        let server = Server::start(Behavior::Well);
-        let figures = server.figures(
+    fn large_values_arrive_intact() {
+        let server = Server::start(Behavior::Correct);
+        let metrics = server.metrics(
             "--preload --keys 20 --value-bytes 1-300k --reads 50% --pipeline 16 --connections 2 \
              --requests 300 --verify",
         );
-        assert_eq!((&figures["errors"], &figures["hit_ratio"]), (&0.into(), &1.0.into()));
+        assert_eq!((&metrics["errors"], &metrics["hit_ratio"]), (&0.into(), &1.0.into()));
     }
 }
 
@@ -305,42 +310,42 @@ mod time {
     use super::*;
 
     #[test]
-    fn rate_is_kept() {
-        let server = Server::start(Behavior::Well);
-        let figures = server.figures("--rate 200/s --requests 41 --connections 2");
+    fn requests_are_paced_at_the_given_rate() {
+        let server = Server::start(Behavior::Correct);
+        let metrics = server.metrics("--rate 200/s --requests 41 --connections 2");
         // The last request is due 40 / 200 s after the first, which may be sent before the clock is read.
-        let seconds = number(&figures, "seconds");
-        assert!((0.1..60.0).contains(&seconds), "{figures}");
-        assert_eq!(figures["operations"], 41);
+        let seconds = number(&metrics, "seconds");
+        assert!((0.1..60.0).contains(&seconds), "{metrics}");
+        assert_eq!(metrics["operations"], 41);
     }
 
     #[test]
-    fn late_answers_delay_those_behind() {
+    fn latency_avoids_coordinated_omission() {
         let server = Server::start(Behavior::Slow(Duration::from_millis(400)));
-        let figures = server.figures("--rate 100/s --requests 40 --connections 1");
+        let metrics = server.metrics("--rate 100/s --requests 40 --connections 1");
         // One reply was slow. All requests that were due meanwhile count as late too: 400, 390, 380
         // ms and so on. A generator that waits for each reply would hide that.
-        assert!(number(&figures, "p50_us") > 100_000.0, "{figures}");
-        assert!(number(&figures, "max_us") >= 400_000.0, "{figures}");
+        assert!(number(&metrics, "p50_us") > 100_000.0, "{metrics}");
+        assert!(number(&metrics, "max_us") >= 400_000.0, "{metrics}");
     }
 
     #[test]
-    fn warm_up_may_count_requests() {
-        let server = Server::start(Behavior::Well);
-        let figures = server.figures("--warm-up 500 --requests 300 --reads 100% --keys 10");
-        assert_eq!(figures["operations"], 300);
-        assert!(server.seen.gets.load(Ordering::SeqCst) >= 800);
+    fn warm_up_can_be_a_request_count() {
+        let server = Server::start(Behavior::Correct);
+        let metrics = server.metrics("--warm-up 500 --requests 300 --reads 100% --keys 10");
+        assert_eq!(metrics["operations"], 300);
+        assert!(server.state.gets.load(Ordering::SeqCst) >= 800);
     }
 
     #[test]
     fn duration_ends_the_run() {
-        let server = Server::start(Behavior::Well);
-        let figures = server.figures("--duration 1s --warm-up 1s --connections 2");
-        let seconds = number(&figures, "seconds");
-        assert!((1.0..60.0).contains(&seconds) && number(&figures, "operations") > 10.0);
+        let server = Server::start(Behavior::Correct);
+        let metrics = server.metrics("--duration 1s --warm-up 1s --connections 2");
+        let seconds = number(&metrics, "seconds");
+        assert!((1.0..60.0).contains(&seconds) && number(&metrics, "operations") > 10.0);
         // Requests of the warm-up were sent, but are not counted.
-        let sent = server.seen.gets.load(Ordering::SeqCst) as f64;
-        assert!(number(&figures, "gets") < sent, "{figures}");
+        let sent = server.state.gets.load(Ordering::SeqCst) as f64;
+        assert!(number(&metrics, "gets") < sent, "{metrics}");
     }
 }
 
@@ -348,7 +353,7 @@ mod faults {
     use super::*;
 
     #[test]
-    fn nobody_listens() {
+    fn connection_failure_ends_the_run() {
         // The socket keeps the port reserved, but never listens.
         let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
         socket.bind(&SocketAddr::from(([127, 0, 0, 1], 0)).into()).unwrap();
@@ -360,7 +365,7 @@ mod faults {
     }
 
     #[test]
-    fn silence_ends_the_run() {
+    fn timeout_ends_the_run() {
         for options in ["", "--preload", "--duration 1h"] {
             let server = Server::start(Behavior::Silent);
             let run = server.bench(&format!("--timeout 200ms {options}"));
@@ -370,7 +375,7 @@ mod faults {
     }
 
     #[test]
-    fn silent_statistics_end_it_too() {
+    fn stats_timeout_ends_the_run() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
         // The system accepts the connection; no thread ever reads from it.
@@ -380,7 +385,7 @@ mod faults {
     }
 
     #[test]
-    fn closing_ends_the_run() {
+    fn closed_connection_ends_the_run() {
         for answers in [0, 7] {
             let server = Server::start(Behavior::Closing(answers));
             let run = server.bench("--connections 1 --requests 100");
@@ -393,53 +398,53 @@ mod faults {
     fn errors_are_counted() {
         let server = Server::start(Behavior::Full);
         let run = server.bench("--requests 500 --pipeline 4 -o json");
-        let figures = run.figures();
+        let metrics = run.metrics();
         assert_eq!(run.code, 1);
-        assert!(figures["errors"] == figures["sets"] && number(&figures, "errors") > 10.0);
+        assert!(metrics["errors"] == metrics["sets"] && number(&metrics, "errors") > 10.0);
         assert!(run.stderr.contains("SERVER_ERROR out of memory"), "{run:?}");
-        assert_eq!(figures["first_error"], "unexpected reply to Set: `SERVER_ERROR out of memory`");
+        assert_eq!(metrics["first_error"], "unexpected reply to Set: `SERVER_ERROR out of memory`");
     }
 
     #[test]
-    fn preloading_counts_its_errors() {
+    fn preload_errors_are_counted() {
         let server = Server::start(Behavior::Full);
         let run = server.bench("--preload --keys 50 --reads 100% --requests 10 -o json");
-        assert_eq!((run.code, &run.figures()["errors"]), (1, &50.into()), "{run:?}");
+        assert_eq!((run.code, &run.metrics()["errors"]), (1, &50.into()), "{run:?}");
     }
 
     #[test]
-    fn babble_is_counted() {
-        let run = Server::start(Behavior::Babbling).bench("--requests 30 -o json");
-        assert_eq!((run.code, &run.figures()["errors"]), (1, &30.into()), "{run:?}");
+    fn garbage_replies_count_as_errors() {
+        let run = Server::start(Behavior::Garbage).bench("--requests 30 -o json");
+        assert_eq!((run.code, &run.metrics()["errors"]), (1, &30.into()), "{run:?}");
         assert!(run.stderr.contains("`GOOD DAY`"), "{run:?}");
     }
 
     #[test]
     fn endless_lines_end_the_run() {
-        let run = Server::start(Behavior::Endless).bench("--requests 30");
+        let run = Server::start(Behavior::EndlessLine).bench("--requests 30");
         assert_eq!(run.code, 1, "{run:?}");
         assert!(run.stderr.contains("a line exceeds the maximum length"), "{run:?}");
     }
 
     #[test]
-    fn lies_are_noticed() {
-        let server = Server::start(Behavior::Lying);
+    fn verify_detects_wrong_values() {
+        let server = Server::start(Behavior::WrongValues);
         let line = "--preload --keys 10 --requests 100 --reads 100%";
-        assert_eq!(server.figures(line)["errors"], 0);
+        assert_eq!(server.metrics(line)["errors"], 0);
         let run = server.bench(&format!("{line} --verify -o json"));
-        assert_eq!((run.code, &run.figures()["errors"]), (1, &100.into()), "{run:?}");
+        assert_eq!((run.code, &run.metrics()["errors"]), (1, &100.into()), "{run:?}");
     }
 
     #[test]
-    fn foreign_keys_are_noticed() {
-        let server = Server::start(Behavior::Confused);
+    fn replies_for_the_wrong_key_are_detected() {
+        let server = Server::start(Behavior::WrongKey);
         let run = server.bench("--preload --keys 10 --requests 100 --reads 100% -o json");
-        assert_eq!((run.code, &run.figures()["errors"]), (1, &100.into()), "{run:?}");
+        assert_eq!((run.code, &run.metrics()["errors"]), (1, &100.into()), "{run:?}");
         assert!(run.stderr.contains("of key `other`"), "{run:?}");
     }
 
     #[test]
-    fn senseless_options_are_refused() {
+    fn invalid_options_are_rejected() {
         let lines = [
             "--connections 0",
             "--pipeline x",
@@ -466,13 +471,13 @@ mod faults {
     }
 }
 
-mod answers {
+mod output {
     use super::*;
 
     #[test]
-    fn json_has_every_figure() {
-        let server = Server::start(Behavior::Well);
-        let figures = server.figures("--preload --keys 10 --requests 200");
+    fn json_has_every_metric() {
+        let server = Server::start(Behavior::Correct);
+        let metrics = server.metrics("--preload --keys 10 --requests 200");
         let fields = [
             "operations ops_per_s seconds gets sets keys_read hits hit_ratio errors",
             "sent_bytes_per_s received_bytes_per_s mean_us p50_us p90_us p99_us p999_us max_us",
@@ -480,32 +485,32 @@ mod answers {
             "connections pipeline",
         ];
         for field in fields.join(" ").split(' ') {
-            assert!(number(&figures, field) >= 0.0, "{field}");
+            assert!(number(&metrics, field) >= 0.0, "{field}");
         }
         // The server is this process.
-        assert_eq!(figures["server_pid"], std::process::id());
+        assert_eq!(metrics["server_pid"], std::process::id());
         let order = ["p50_us", "p90_us", "p99_us", "p999_us", "max_us"];
-        assert!(order.map(|name| number(&figures, name)).is_sorted(), "{figures}");
-        assert!(number(&figures, "received_bytes_per_s") * number(&figures, "seconds") > 20_000.0);
+        assert!(order.map(|name| number(&metrics, name)).is_sorted(), "{metrics}");
+        assert!(number(&metrics, "received_bytes_per_s") * number(&metrics, "seconds") > 20_000.0);
     }
 
     #[test]
-    fn own_costs_are_told_whatever_ends_the_run() {
-        let server = Server::start(Behavior::Well);
-        for extent in ["--requests 20k", "--warm-up 500 --requests 20k", "--duration 1s"] {
-            let figures = server.figures(&format!("{extent} --threads 2 --connections 2"));
+    fn client_cpu_is_reported_however_the_run_ends() {
+        let server = Server::start(Behavior::Correct);
+        for run_length in ["--requests 20k", "--warm-up 500 --requests 20k", "--duration 1s"] {
+            let metrics = server.metrics(&format!("{run_length} --threads 2 --connections 2"));
             // No client handles a request in less CPU time. Two threads, and the one that waits for
             // them, cannot use more.
-            let each = "client_cpu_us_per_op";
+            let per_op = "client_cpu_us_per_op";
             let share = "client_cpu_share";
-            assert!(number(&figures, each) > 0.5, "{extent}: {figures}");
-            assert!((0.01..3.0).contains(&number(&figures, share)), "{extent}: {figures}");
+            assert!(number(&metrics, per_op) > 0.5, "{run_length}: {metrics}");
+            assert!((0.01..3.0).contains(&number(&metrics, share)), "{run_length}: {metrics}");
         }
     }
 
     #[test]
     fn tables_and_csv_agree() {
-        let server = Server::start(Behavior::Well);
+        let server = Server::start(Behavior::Correct);
         let table = server.bench("--requests 50").stdout;
         assert!(table.starts_with("OPERATIONS") && table.contains("P99.9"), "{table}");
         let csv = server.bench("--requests 50 -o csv").stdout;
@@ -515,8 +520,8 @@ mod answers {
     }
 
     #[test]
-    fn checks_decide() {
-        let server = Server::start(Behavior::Well);
+    fn checks_decide_the_exit_code() {
+        let server = Server::start(Behavior::Correct);
         let line = "--preload --keys 10 --requests 50 --check errors==0,hit_ratio>=99%";
         assert_eq!(server.bench(line).code, 0);
         let run = server.bench(&format!("{line},p99_us<=0"));
@@ -525,28 +530,28 @@ mod answers {
     }
 
     #[test]
-    fn unix_sockets_serve_too() {
+    fn load_runs_over_a_unix_socket() {
         let path = format!("{}/bench-{}.sock", env!("CARGO_TARGET_TMPDIR"), std::process::id());
         // A killed run leaves its file, and its process ID may be reused.
         let _ = std::fs::remove_file(&path);
         let listener = UnixListener::bind(&path).unwrap();
-        let seen = Arc::new(Seen::default());
-        let its = Arc::clone(&seen);
+        let state = Arc::new(ServerState::default());
+        let server_state = Arc::clone(&state);
         thread::spawn(move || {
             for stream in listener.incoming().map_while(Result::ok) {
-                serve(stream.try_clone().unwrap(), stream, Behavior::Well, &its);
+                serve(stream.try_clone().unwrap(), stream, Behavior::Correct, &server_state);
             }
         });
         let run = bench(&format!("--server unix:{path} --requests 100 -o json"));
         std::fs::remove_file(&path).unwrap();
-        assert_eq!((run.code, &run.figures()["operations"]), (0, &100.into()), "{run:?}");
+        assert_eq!((run.code, &run.metrics()["operations"]), (0, &100.into()), "{run:?}");
     }
 
     #[test]
-    fn foreign_processes_may_be_named() {
-        let server = Server::start(Behavior::Well);
+    fn pid_option_selects_the_server_process() {
+        let server = Server::start(Behavior::Correct);
         let own = std::process::id();
-        assert_eq!(server.figures(&format!("--requests 9 --pid {own}"))["server_pid"], own);
+        assert_eq!(server.metrics(&format!("--requests 9 --pid {own}"))["server_pid"], own);
         let run = server.bench("--requests 9 --pid 4194305");
         assert_eq!(run.code, 1, "{run:?}");
         assert!(run.stderr.contains("process 4194305"), "{run:?}");

@@ -11,7 +11,7 @@ use std::thread;
 /// A primary, and its requests so far: the first word of each and the key.
 struct Primary {
     address: SocketAddr,
-    asked: Arc<Mutex<Vec<Vec<String>>>>,
+    requests: Arc<Mutex<Vec<Vec<String>>>>,
 }
 
 /// Two primaries with half of the slots each. `WAIT` returns this number of replicas.
@@ -26,22 +26,22 @@ fn cluster(replicas: usize) -> [Primary; 2] {
     let nodes = format!("${}\r\n{text}\r\n", text.len());
     let mut number = 0;
     listeners.map(|listener| {
-        let asked = Arc::new(Mutex::new(Vec::new()));
-        let its = Arc::clone(&asked);
+        let requests = Arc::new(Mutex::new(Vec::new()));
+        let log = Arc::clone(&requests);
         let nodes = nodes.clone();
         thread::spawn(move || {
             for stream in listener.incoming().map_while(Result::ok) {
-                let its = Arc::clone(&its);
+                let log = Arc::clone(&log);
                 let nodes = nodes.clone();
-                thread::spawn(move || serve(stream, &its, &nodes, replicas));
+                thread::spawn(move || serve(stream, &log, &nodes, replicas));
             }
         });
         number += 1;
-        Primary { address: addresses[number - 1], asked }
+        Primary { address: addresses[number - 1], requests }
     })
 }
 
-fn serve(stream: TcpStream, asked: &Mutex<Vec<Vec<String>>>, nodes: &str, replicas: usize) {
+fn serve(stream: TcpStream, requests: &Mutex<Vec<Vec<String>>>, nodes: &str, replicas: usize) {
     let mut output = stream.try_clone().unwrap();
     let mut input = BufReader::new(stream);
     while let Some(words) = request(&mut input) {
@@ -54,9 +54,9 @@ fn serve(stream: TcpStream, asked: &Mutex<Vec<Vec<String>>>, nodes: &str, replic
                 assert_eq!(words[1..], ["1", "0"]);
                 format!(":{replicas}\r\n")
             }
-            other => panic!("nobody sends `{other}`"),
+            other => panic!("unexpected command `{other}`"),
         };
-        asked.lock().unwrap().push(words);
+        requests.lock().unwrap().push(words);
         if output.write_all(answer.as_bytes()).is_err() {
             return;
         }
@@ -98,79 +98,84 @@ fn bench(primaries: &[Primary; 2], options: &str) -> (i32, Value, String) {
     let line = format!("load --protocol redis --server {server} -o json --keys 200 {options}");
     let mut program = Command::new(env!("CARGO_BIN_EXE_ringcached-bench"));
     let done = program.args(line.split_whitespace()).output().unwrap();
-    let said = String::from_utf8(done.stderr).unwrap();
-    let figures: Value = serde_json::from_slice(&done.stdout).unwrap_or_default();
-    (done.status.code().unwrap(), figures["runs"][0].clone(), said)
+    let stderr = String::from_utf8(done.stderr).unwrap();
+    let metrics: Value = serde_json::from_slice(&done.stdout).unwrap_or_default();
+    (done.status.code().unwrap(), metrics["runs"][0].clone(), stderr)
 }
 
 /// The requests that a primary got from clients since the last call.
-fn asked(primary: &Primary) -> Vec<Vec<String>> {
-    let mut asked = std::mem::take(&mut *primary.asked.lock().unwrap());
-    asked.retain(|words| !matches!(&*words[0], "CLUSTER" | "INFO"));
-    asked
+fn take_requests(primary: &Primary) -> Vec<Vec<String>> {
+    let mut requests = std::mem::take(&mut *primary.requests.lock().unwrap());
+    requests.retain(|words| !matches!(&*words[0], "CLUSTER" | "INFO"));
+    requests
 }
 
 #[test]
 fn keys_go_to_the_primary_of_their_slot() {
     let primaries = cluster(1);
-    let (code, figures, said) =
+    let (code, metrics, stderr) =
         bench(&primaries, "--ring --preload --requests 400 --connections 4");
-    assert_eq!(code, 0, "{said}");
-    assert_eq!((&figures["operations"], &figures["servers"]), (&400.into(), &2.into()));
+    assert_eq!(code, 0, "{stderr}");
+    assert_eq!((&metrics["operations"], &metrics["servers"]), (&400.into(), &2.into()));
     let mut written = 0;
     for (number, primary) in primaries.iter().enumerate() {
-        let asked = asked(primary);
-        assert!(asked.iter().all(|words| usize::from(slot(&words[1]) / 8192) == number));
-        written += asked.iter().filter(|words| words[0] == "SET").count();
+        let requests = take_requests(primary);
+        assert!(requests.iter().all(|words| usize::from(slot(&words[1]) / 8192) == number));
+        written += requests.iter().filter(|words| words[0] == "SET").count();
     }
     assert!(written >= 200, "{written}");
 }
 
 #[test]
-fn each_write_is_waited_for() {
+fn wait_each_follows_every_write() {
     let primaries = cluster(1);
     let line = "--ring --requests 200 --reads 50% --connections 2 --pipeline 8 --wait each";
-    let (code, figures, said) = bench(&primaries, line);
-    assert_eq!(code, 0, "{said}");
-    assert_eq!((&figures["operations"], &figures["wait"]), (&200.into(), &"each".into()));
+    let (code, metrics, stderr) = bench(&primaries, line);
+    assert_eq!(code, 0, "{stderr}");
+    assert_eq!((&metrics["operations"], &metrics["wait"]), (&200.into(), &"each".into()));
     let mut writes = 0;
     for primary in &primaries {
-        let asked = asked(primary);
-        for (number, words) in asked.iter().enumerate() {
-            let waits = asked.get(number + 1).is_some_and(|next| next[0] == "WAIT");
+        let requests = take_requests(primary);
+        for (number, words) in requests.iter().enumerate() {
+            let waits = requests.get(number + 1).is_some_and(|next| next[0] == "WAIT");
             assert_eq!(words[0] == "SET", waits, "{number}");
             writes += u64::from(words[0] == "SET");
         }
     }
-    assert_eq!(figures["sets"], writes);
+    assert_eq!(metrics["sets"], writes);
 }
 
 #[test]
-fn a_batch_of_writes_is_waited_for_once() {
+fn wait_batch_is_sent_once_per_batch() {
     let primaries = cluster(1);
     let line = "--ring --requests 160 --reads 0% --connections 2 --pipeline 8 --wait batch";
-    let (code, figures, said) = bench(&primaries, line);
-    assert_eq!((code, &figures["operations"]), (0, &160.into()), "{said}");
+    let (code, metrics, stderr) = bench(&primaries, line);
+    assert_eq!((code, &metrics["operations"]), (0, &160.into()), "{stderr}");
     for primary in &primaries {
-        let asked = asked(primary);
-        assert_eq!(asked.len(), 90);
-        let waits = asked.iter().skip(8).step_by(9);
+        let requests = take_requests(primary);
+        assert_eq!(requests.len(), 90);
+        let waits = requests.iter().skip(8).step_by(9);
         assert!(waits.clone().count() == 10 && waits.clone().all(|words| words[0] == "WAIT"));
     }
     // Batches that only read do not wait for replicas.
     bench(&primaries, "--ring --requests 160 --reads 100% --pipeline 8 --wait batch");
-    assert!(primaries.iter().all(|primary| asked(primary).iter().all(|words| words[0] == "GET")));
+    assert!(
+        primaries
+            .iter()
+            .all(|primary| take_requests(primary).iter().all(|words| words[0] == "GET"))
+    );
 }
 
 #[test]
 fn a_write_that_no_replica_has_is_an_error() {
-    let (code, figures, said) = bench(&cluster(0), "--ring --requests 100 --reads 0% --wait each");
-    assert_eq!((code, &figures["errors"]), (1, &100.into()), "{said}");
-    assert!(said.contains("unexpected reply to Wait: 0 replicas"), "{said}");
+    let (code, metrics, stderr) =
+        bench(&cluster(0), "--ring --requests 100 --reads 0% --wait each");
+    assert_eq!((code, &metrics["errors"]), (1, &100.into()), "{stderr}");
+    assert!(stderr.contains("unexpected reply to Wait: 0 replicas"), "{stderr}");
 }
 
 #[test]
-fn one_that_is_no_cluster_says_so() {
+fn server_without_cluster_support_is_an_error() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
     thread::spawn(move || {
@@ -179,8 +184,8 @@ fn one_that_is_no_cluster_says_so() {
             stream.write_all(refusal).unwrap();
         }
     });
-    let primaries = [(); 2].map(|()| Primary { address, asked: Arc::default() });
-    let (code, _, said) = bench(&primaries, "--ring --requests 10");
-    assert_eq!(code, 1, "{said}");
-    assert!(said.contains("reports no ring: -ERR This instance has cluster"), "{said}");
+    let primaries = [(); 2].map(|()| Primary { address, requests: Arc::default() });
+    let (code, _, stderr) = bench(&primaries, "--ring --requests 10");
+    assert_eq!(code, 1, "{stderr}");
+    assert!(stderr.contains("reports no ring: -ERR This instance has cluster"), "{stderr}");
 }

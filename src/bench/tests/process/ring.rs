@@ -41,13 +41,13 @@ fn number(row: &Value, name: &str) -> f64 {
 }
 
 /// The exit code and error message of a run that fails.
-fn complaint(options: &str) -> (Option<i32>, String) {
+fn code_and_stderr(options: &str) -> (Option<i32>, String) {
     let output = run(options);
     (output.status.code(), stderr(&output))
 }
 
 /// A folder for this process and test.
-fn tempfolder(name: &str) -> std::path::PathBuf {
+fn temp_dir(name: &str) -> std::path::PathBuf {
     let folder =
         Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("{name}-{}", std::process::id()));
     std::fs::create_dir_all(&folder).unwrap();
@@ -55,12 +55,12 @@ fn tempfolder(name: &str) -> std::path::PathBuf {
 }
 
 #[test]
-fn rows_are_every_combination() {
+fn every_combination_has_a_row() {
     let rows = rows("--nodes 3,5..6 --algo ring,vec-ring --bound 5%,none");
     let named =
         |row: &Value| (row["algorithm"].clone(), row["nodes"].clone(), row["bound"].clone());
     let mut seen: Vec<_> = rows.iter().map(named).collect();
-    // The ring appears with and without a bound, its rival once.
+    // The ring appears with and without a bound, the other algorithm once.
     assert_eq!(seen.len(), 3 * 3);
     seen.dedup();
     assert_eq!(seen.len(), 3 * 3);
@@ -68,7 +68,7 @@ fn rows_are_every_combination() {
 }
 
 #[test]
-fn equal_seeds_give_equal_figures() {
+fn same_seed_gives_the_same_results() {
     let options = "--nodes 10 --algo ring,vec-ring,rendezvous --seed";
     let without_time = |seed: u64| {
         let mut rows = rows(&format!("{options} {seed}"));
@@ -82,19 +82,19 @@ fn equal_seeds_give_equal_figures() {
 }
 
 #[test]
-fn bound_shows_in_the_figures() {
+fn load_bound_shows_in_the_results() {
     let rows = rows("--nodes 10 --bound 5%,none --repeat 5");
     let bounded = &rows[0];
-    let free = &rows[1];
+    let unbounded = &rows[1];
     assert!(number(bounded, "max_over_mean") <= 1.05);
     assert!(number(bounded, "copies_max_over_mean") <= 1.05);
-    assert!(number(free, "max_over_mean") > 1.05);
-    assert!(number(free, "add_misplaced") < 1e-9);
+    assert!(number(unbounded, "max_over_mean") > 1.05);
+    assert!(number(unbounded, "add_misplaced") < 1e-9);
     assert_eq!(bounded["counted"], "slots");
 }
 
 #[test]
-fn numbered_nodes_pay_for_leaving() {
+fn vec_ring_reports_movement_for_each_scenario() {
     // On a plain ring, every remaining node keeps its keys, and the report shows that.
     let rows =
         rows("--nodes 20 --algo vec-ring --scenario add,remove,remove-zone,resize --zones 4");
@@ -115,24 +115,24 @@ fn skewed_keys_load_one_node() {
 }
 
 #[test]
-fn rounds_bring_the_times() {
+fn timings_are_reported_only_with_rounds() {
     let row = &rows("--nodes 3 --rounds 2 --algo ring,ring-view,ring-batch")[2];
     for name in ["hash_ns", "lookup_ns", "owners_ns", "latency_ns", "owners_over_hash"] {
         assert!(number(row, name) > 0.0, "{name}");
     }
-    assert!(rows("--nodes 3")[0]["lookup_ns"].is_null(), "no time without a round");
+    assert!(rows("--nodes 3")[0]["lookup_ns"].is_null(), "no timings without rounds");
 }
 
 #[test]
 fn checks_decide_the_exit_code() {
-    assert_eq!(complaint("--nodes 10 --algo ring --check max_over_mean<=1.05").0, Some(0));
-    let (code, text) = complaint("--nodes 3,10 --check max_over_mean<=1.000001");
+    assert_eq!(code_and_stderr("--nodes 10 --algo ring --check max_over_mean<=1.05").0, Some(0));
+    let (code, text) = code_and_stderr("--nodes 3,10 --check max_over_mean<=1.000001");
     assert_eq!(code, Some(1));
     assert!(text.contains("max_over_mean") && text.contains("by ring at 10 nodes"), "{text}");
 }
 
 #[test]
-fn figures_that_are_not_there_cannot_be_checked() {
+fn unmeasured_metrics_cannot_be_checked() {
     for (options, names) in [
         ("--nodes 10 --check lookup_ns<=1000000", "lookup_ns"),
         (
@@ -141,7 +141,7 @@ fn figures_that_are_not_there_cannot_be_checked() {
         ),
         ("--nodes 3 --check remove_zone_moved<=1", "remove_zone_moved"),
     ] {
-        let (code, text) = complaint(options);
+        let (code, text) = code_and_stderr(options);
         assert_eq!(code, Some(2), "{options}: {text}");
         let words = format!("error: not measured here: {names} (add --rounds or --scenario)\n");
         assert!(text.ends_with(&words), "{options}: {text}");
@@ -150,7 +150,7 @@ fn figures_that_are_not_there_cannot_be_checked() {
 }
 
 #[test]
-fn mistakes_are_named() {
+fn invalid_options_are_explained() {
     for (options, words) in [
         ("--nodes 3 --algo rong", "no algorithm `rong`"),
         ("--nodes 0", "`0` is not a number of nodes"),
@@ -164,14 +164,14 @@ fn mistakes_are_named() {
         ("--nodes 3 --zones 0", "there must be 1 to 65535 zones"),
         ("--nodes 3 --zones 1000000000000", "there must be 1 to 65535 zones"),
     ] {
-        let (code, text) = complaint(options);
+        let (code, text) = code_and_stderr(options);
         assert_eq!(code, Some(2), "{options}: {text}");
         assert!(text.contains(words), "{options}: {text}");
     }
 }
 
 #[test]
-fn algorithms_that_cannot_are_left_out() {
+fn algorithms_without_weight_support_are_skipped() {
     let output = run("--nodes 4 --algo ring,rendezvous --weights 1,2 -o csv");
     assert!(output.status.success());
     assert!(stderr(&output).contains("rendezvous left out at 4 nodes"), "{}", stderr(&output));
@@ -179,8 +179,8 @@ fn algorithms_that_cannot_are_left_out() {
 }
 
 #[test]
-fn pictures_hold_every_algorithm() {
-    let folder = tempfolder("pictures");
+fn charts_include_every_algorithm() {
+    let folder = temp_dir("pictures");
     let options = "--nodes 3,4,5,6,7,40 --vnodes 32,64 --algo ring,vec-ring --rounds 1 --svg";
     let output = run(&format!("{options} {}", folder.display()));
     assert!(output.status.success(), "{}", stderr(&output));

@@ -17,7 +17,7 @@ fn rows(output: &Output) -> Vec<Value> {
 }
 
 #[test]
-fn each_size_and_event_is_a_row() {
+fn each_size_and_event_has_a_row() {
     let output = run("--nodes 12,30 --events join,zone --repeat 2 -o json \
         --check one_view_s<30,false_deaths<=0,moved<=1.1");
     let rows = rows(&output);
@@ -33,7 +33,7 @@ fn each_size_and_event_is_a_row() {
 }
 
 #[test]
-fn what_is_not_met_is_told() {
+fn failed_checks_timeouts_and_unknown_events_are_reported() {
     let output = run("--nodes 12 --events deaths --repeat 1 --check one_view_s<0.1");
     assert_eq!(output.status.code(), Some(1));
     let output = run("--nodes 12 --events deaths --repeat 1 --timeout 100ms -o json");
@@ -43,7 +43,7 @@ fn what_is_not_met_is_told() {
 }
 
 #[test]
-fn pictures_are_drawn_of_each_size() {
+fn charts_are_drawn_for_each_size() {
     let folder = std::env::temp_dir().join(format!("ringcached-scale-{}", std::process::id()));
     let options = "--nodes 12,30 --events deaths --repeat 1 --svg";
     let drawn = run(&format!("{options} {}", folder.display()));

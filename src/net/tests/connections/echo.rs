@@ -30,8 +30,8 @@ use std::task::Waker;
 pub(crate) struct Echo {
     value: Arc<Value>,
     gate: Arc<Gate>,
-    stands: bool,
-    waits: bool,
+    hold_next_body: bool,
+    is_waiting: bool,
 }
 
 /// Holds a worker at a chosen point, and counts the batches handled so far.
@@ -122,10 +122,15 @@ impl Echo {
         if gate.shut.load(Ordering::SeqCst) {
             gate.hold();
         }
-        Self { value: Arc::clone(value), gate: Arc::clone(gate), stands: false, waits: false }
+        Self {
+            value: Arc::clone(value),
+            gate: Arc::clone(gate),
+            hold_next_body: false,
+            is_waiting: false,
+        }
     }
 
-    fn one(&mut self, line: &str, rest: &[u8], out: &mut Output) -> Option<(usize, Next)> {
+    fn handle_line(&mut self, line: &str, rest: &[u8], out: &mut Output) -> Option<(usize, Next)> {
         let (word, argument) = line.split_once(' ').unwrap_or((line, ""));
         match word {
             "echo" => out.bytes().extend(argument.bytes().chain([b'\n'])),
@@ -147,15 +152,15 @@ impl Echo {
                     .unwrap();
             }
             "hold" => self.gate.hold(),
-            "stand" => self.stands = true,
+            "stand" => self.hold_next_body = true,
             "later" => {
-                self.waits = true;
+                self.is_waiting = true;
                 return Some((0, Next::Wait));
             }
             "turns" => out.bytes().extend(format!("{}\n", self.gate.turns()).bytes()),
             "panic" => panic!("a client asked for it"),
             "quit" => return Some((0, Next::Close)),
-            other => panic!("the test says {other:?}"),
+            other => panic!("unknown test command {other:?}"),
         }
         Some((0, if out.len() > OUTPUT_HIGH { Next::Write } else { Next::Read }))
     }
@@ -164,14 +169,14 @@ impl Echo {
 impl ConnectionHandler for Echo {
     fn answer(&mut self, input: &[u8], out: &mut Output) -> Progress {
         self.gate.turns.fetch_add(1, Ordering::SeqCst);
-        if std::mem::take(&mut self.waits) {
+        if std::mem::take(&mut self.is_waiting) {
             out.bytes().extend(b"later\n");
         }
         let mut used = 0;
         while let Some(end) = input[used..].iter().position(|&byte| byte == b'\n') {
             let line = std::str::from_utf8(&input[used..][..end]).unwrap();
             let rest = &input[used + end + 1..];
-            let Some((more, next)) = self.one(line, rest, out) else { break };
+            let Some((more, next)) = self.handle_line(line, rest, out) else { break };
             used += end + 1 + more;
             if next != Next::Read {
                 return Progress { used, next };
@@ -181,7 +186,7 @@ impl ConnectionHandler for Echo {
     }
 
     fn body(&mut self, body: Vec<u8>, out: &mut Output) -> Progress {
-        if std::mem::take(&mut self.stands) {
+        if std::mem::take(&mut self.hold_next_body) {
             self.gate.hold();
         }
         answer_sum(&body, out);
@@ -189,11 +194,11 @@ impl ConnectionHandler for Echo {
     }
 
     fn has_pending_output(&mut self, waker: &Waker) -> bool {
-        if self.waits {
+        if self.is_waiting {
             *self.gate.waker.lock().unwrap() = Some(waker.clone());
             self.gate.held.store(true, Ordering::SeqCst);
         }
-        self.waits && self.gate.open.load(Ordering::SeqCst)
+        self.is_waiting && self.gate.open.load(Ordering::SeqCst)
     }
 }
 

@@ -4,24 +4,24 @@
 //! what they mean.
 
 mod echo;
-mod ends;
-mod house;
+mod fairness;
 mod limits;
+mod server;
+mod shutdown;
 mod streams;
 mod tls;
-mod turns;
 
 use std::thread;
 use std::time::{Duration, Instant};
 
 /// Longer than anything here takes, unless it hangs.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Waits until something holds.
-fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
+/// Waits until the condition is true.
+fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
     let started = Instant::now();
-    while !holds() {
-        assert!(started.elapsed() < PATIENCE, "waited in vain: {what}");
+    while !condition() {
+        assert!(started.elapsed() < TIMEOUT, "timed out waiting until: {what}");
         thread::yield_now();
     }
 }

@@ -1,7 +1,7 @@
 //! Bytes arrive and leave complete, however they are split.
 
 use crate::echo::Value;
-use crate::house::{Client, TestServer, config};
+use crate::server::{Client, TestServer, config};
 use crate::wait_until;
 use ringcached_net::{ConnectionPhase, Listener, Transport};
 use std::io::{Read, Write};
@@ -11,8 +11,8 @@ use std::{fs, thread};
 
 #[test]
 fn pipeline_is_answered_in_order() {
-    let house = TestServer::new();
-    let mut client = house.connect();
+    let server = TestServer::new();
+    let mut client = server.connect();
     let lines = |word: &str| -> Vec<String> {
         (0..20_000).map(|index| format!("{word}{index}\n")).collect()
     };
@@ -26,9 +26,9 @@ fn pipeline_is_answered_in_order() {
 }
 
 #[test]
-fn batch_is_one_write() {
-    let house = TestServer::new();
-    let mut client = house.connect();
+fn replies_to_a_batch_are_sent_in_one_write() {
+    let server = TestServer::new();
+    let mut client = server.connect();
     client.ask("echo warm\n", "warm\n");
     // One segment arrives and one leaves: a single read finds all replies.
     client.send("echo a\n".repeat(100));
@@ -39,24 +39,24 @@ fn batch_is_one_write() {
 }
 
 #[test]
-fn requests_split_at_every_byte() {
-    let house = TestServer::new();
-    let mut client = house.connect();
+fn requests_can_be_split_at_any_byte() {
+    let server = TestServer::new();
+    let mut client = server.connect();
     let request = "echo one\nbody 5\nabcdewait 3\nabcecho two\n";
     for split in 1..request.len() {
         client.send(&request[..split]);
         // Waits until the server has read the first part; otherwise nothing would be split.
         let read_before = split as u64 + (split as u64 - 1) * request.len() as u64;
-        wait_until("first part", || house.figures().bytes_read >= read_before);
+        wait_until("the first part is read", || server.stats().bytes_read >= read_before);
         client.send(&request[split..]);
         client.expect("one\ngot 5 495\ngot 3 294\ntwo\n");
     }
 }
 
 #[test]
-fn byte_by_byte_is_as_good() {
-    let house = TestServer::new();
-    let mut client = house.connect();
+fn requests_can_arrive_byte_by_byte() {
+    let server = TestServer::new();
+    let mut client = server.connect();
     for byte in "echo one\nbody 5\nabcdewait 3\nabcecho two\n".bytes() {
         client.send([byte]);
     }
@@ -64,18 +64,18 @@ fn byte_by_byte_is_as_good() {
 }
 
 #[test]
-fn bodies_follow_each_other_in_one_batch() {
-    let house = TestServer::new();
-    let mut client = house.connect();
+fn one_batch_can_hold_many_bodies() {
+    let server = TestServer::new();
+    let mut client = server.connect();
     let bodies = "body 2\n\u{1}\u{1}body 0\nbody 3\n\u{1}\u{1}\u{1}echo end\n";
     client.send(bodies.repeat(500));
     client.expect("got 2 2\ngot 0 0\ngot 3 3\nend\n".repeat(500));
 }
 
 #[test]
-fn large_bodies_arrive_whole() {
-    let house = TestServer::new();
-    let mut client = house.connect();
+fn large_bodies_arrive_intact() {
+    let server = TestServer::new();
+    let mut client = server.connect();
     for len in [65_535, 65_536, 100_000, 1 << 20, 10_000_000] {
         for word in ["body", "wait"] {
             if word == "wait" && len > 1 << 20 {
@@ -86,26 +86,26 @@ fn large_bodies_arrive_whole() {
             client.ask("echo next\n", &format!("got {len} {}\nnext\n", 2 * len));
         }
     }
-    wait_until("nothing is held", || house.figures().current == 1);
+    wait_until("one connection is open", || server.stats().current == 1);
 }
 
 #[test]
-fn large_values_go_out_whole() {
-    let house = TestServer::new();
-    let mut client = house.connect();
+fn large_values_are_sent_intact() {
+    let server = TestServer::new();
+    let mut client = server.connect();
     client.send("echo a\nvalue\necho b\nvalue\nvalue\necho c\n");
     let value = Value::bytes();
     client.expect([b"a\n", &value[..], b"b\n", &value, &value, b"c\n"].concat());
 }
 
 #[test]
-fn values_go_out_whole_to_a_slow_reader() {
-    let house = TestServer::new();
-    let mut client = house.connect();
+fn slow_reader_receives_values_intact() {
+    let server = TestServer::new();
+    let mut client = server.connect();
     client.send("value\necho next\n".repeat(20));
     let mut member_phase = ConnectionPhase::Idle;
-    wait_until("answers wait", || {
-        house.lobby.registry.each(|member| member_phase = member.phase());
+    wait_until("replies are pending", || {
+        server.handle.registry.each(|member| member_phase = member.phase());
         member_phase == ConnectionPhase::Sending
     });
     let value = Value::bytes();
@@ -116,8 +116,8 @@ fn values_go_out_whole_to_a_slow_reader() {
 
 #[test]
 fn half_closed_client_reads_its_answers() {
-    let house = TestServer::new();
-    let mut client = house.connect();
+    let server = TestServer::new();
+    let mut client = server.connect();
     client.send("fill 5000000\necho end\n");
     client.0.get_ref().shutdown(std::net::Shutdown::Write).unwrap();
     client.expect("x".repeat(5_000_000));
@@ -126,37 +126,37 @@ fn half_closed_client_reads_its_answers() {
 }
 
 #[test]
-fn quit_ends_it_after_the_answers() {
-    let house = TestServer::new();
-    let mut client = house.connect();
+fn quit_closes_after_earlier_replies() {
+    let server = TestServer::new();
+    let mut client = server.connect();
     client.ask("echo a\nquit\necho b\n", "a\n");
     client.expect_end();
-    wait_until("it has gone", || house.figures().current == 0);
+    wait_until("the connection is closed", || server.stats().current == 0);
 }
 
 #[test]
-fn unix_sockets_serve_too() {
+fn clients_can_connect_over_unix_sockets() {
     let path = format!("{}/server-{}.sock", env!("CARGO_TARGET_TMPDIR"), std::process::id());
     let listener = Listener::unix(path.as_ref(), 0o700, 128).unwrap();
     assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o700);
     let taken = Listener::unix(path.as_ref(), 0o700, 128).unwrap_err();
     assert_eq!(taken.kind(), std::io::ErrorKind::AddrInUse);
 
-    let house = TestServer::open(&config(), None, vec![listener]);
+    let server = TestServer::open(&config(), None, vec![listener]);
     let mut client = Client::new(UnixStream::connect(&path).unwrap());
     client.ask("echo a\nbody 1\nb", "a\ngot 1 98\n");
-    house.lobby.registry.each(|member| {
+    server.handle.registry.each(|member| {
         assert_eq!(member.transport, Transport::Unix);
         assert_eq!(*member.listener, format!("unix:{path}"));
     });
-    drop(house);
-    assert!(!fs::exists(&path).unwrap(), "it goes with the server");
+    drop(server);
+    assert!(!fs::exists(&path).unwrap(), "the socket file is removed when the server stops");
 }
 
 #[test]
-fn dead_sockets_are_replaced() {
+fn stale_socket_files_are_replaced() {
     let path = format!("{}/dead-{}.sock", env!("CARGO_TARGET_TMPDIR"), std::process::id());
-    // An earlier run may have had this process ID, and its leftover file is no socket.
+    // An earlier run may have had this process ID, and its leftover file is not a socket.
     let _ = fs::remove_file(&path);
     // The file stays when the listener of the standard library is dropped.
     drop(std::os::unix::net::UnixListener::bind(&path).unwrap());

@@ -1,7 +1,7 @@
 //! TLS for clients, with certificates made by the tests.
 
 use crate::echo::Value;
-use crate::house::{Client, TestServer, config};
+use crate::server::{Client, TestServer, config};
 use crate::wait_until;
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 use ringcached_net::{ClientTimeouts, ClientsConfig, HANDSHAKE_S, Stop};
@@ -92,14 +92,14 @@ impl Authority {
         }
     }
 
-    fn client_config(&self, own: Option<(String, String)>) -> ClientConfig {
+    fn client_config(&self, identity: Option<(String, String)>) -> ClientConfig {
         let mut roots = RootCertStore::empty();
         roots.add(CertificateDer::from_pem_slice(self.pem.as_bytes()).unwrap()).unwrap();
         let builder = ClientConfig::builder_with_provider(crypto::ring::default_provider().into())
             .with_safe_default_protocol_versions()
             .unwrap()
             .with_root_certificates(roots);
-        match own {
+        match identity {
             None => builder.with_no_client_auth(),
             Some((certificate, key)) => {
                 let chain = vec![CertificateDer::from_pem_slice(certificate.as_bytes()).unwrap()];
@@ -110,13 +110,13 @@ impl Authority {
     }
 }
 
-type Secured = Client<StreamOwned<ClientConnection, TcpStream>>;
+type TlsClient = Client<StreamOwned<ClientConnection, TcpStream>>;
 
 /// Connects and completes the handshake.
-fn connect(house: &TestServer, name: &str, config: ClientConfig) -> io::Result<Secured> {
-    let server = name.to_owned().try_into().unwrap();
-    let mut session = ClientConnection::new(Arc::new(config), server).unwrap();
-    let mut stream = house.connect().0.into_inner();
+fn connect(server: &TestServer, name: &str, config: ClientConfig) -> io::Result<TlsClient> {
+    let server_name = name.to_owned().try_into().unwrap();
+    let mut session = ClientConnection::new(Arc::new(config), server_name).unwrap();
+    let mut stream = server.connect().0.into_inner();
     while session.is_handshaking() {
         session.complete_io(&mut stream)?;
     }
@@ -124,12 +124,12 @@ fn connect(house: &TestServer, name: &str, config: ClientConfig) -> io::Result<S
 }
 
 #[test]
-fn tls_serves_as_plain_does() {
+fn requests_work_over_tls() {
     let authority = Authority::new("plain");
     authority.renew("cache.test");
     let tls = Arc::new(Tls::open(authority.files(ClientCertificates::Ignored)).unwrap());
-    let house = TestServer::open(&config(), Some(tls), Vec::new());
-    let mut client = connect(&house, "cache.test", authority.client_config(None)).unwrap();
+    let server = TestServer::open(&config(), Some(tls), Vec::new());
+    let mut client = connect(&server, "cache.test", authority.client_config(None)).unwrap();
     client.ask("echo a\nbody 3\nabc", "a\ngot 3 294\n");
     client.send("echo b\nvalue\n");
     client.expect([b"b\n", &Value::bytes()[..]].concat());
@@ -139,26 +139,26 @@ fn tls_serves_as_plain_does() {
 }
 
 #[test]
-fn orderly_ends_are_said() {
+fn clean_close_sends_close_notify() {
     let authority = Authority::new("ends");
     authority.renew("cache.test");
     let tls = || Arc::new(Tls::open(authority.files(ClientCertificates::Ignored)).unwrap());
     let timeouts = ClientTimeouts { idle_s: 1, ..ClientTimeouts::default() };
-    let house = TestServer::open(&ClientsConfig { timeouts, ..config() }, Some(tls()), Vec::new());
-    let mut idle = connect(&house, "cache.test", authority.client_config(None)).unwrap();
+    let server = TestServer::open(&ClientsConfig { timeouts, ..config() }, Some(tls()), Vec::new());
+    let mut idle = connect(&server, "cache.test", authority.client_config(None)).unwrap();
     idle.ask("echo a\n", "a\n");
     // Without a `close_notify` alert, the client takes the end of the stream for an attack.
     idle.expect_end();
-    let mut quits = connect(&house, "cache.test", authority.client_config(None)).unwrap();
-    quits.ask("echo a\nquit\n", "a\n");
-    quits.expect_end();
+    let mut quitting = connect(&server, "cache.test", authority.client_config(None)).unwrap();
+    quitting.ask("echo a\nquit\n", "a\n");
+    quitting.expect_end();
 
-    let house = TestServer::open(&config(), Some(tls()), Vec::new());
-    let mut waits = connect(&house, "cache.test", authority.client_config(None)).unwrap();
-    waits.ask("echo a\n", "a\n");
-    house.lobby.stopper.stop(Stop::Graceful);
-    waits.expect_end();
-    house.wait();
+    let server = TestServer::open(&config(), Some(tls()), Vec::new());
+    let mut waiting = connect(&server, "cache.test", authority.client_config(None)).unwrap();
+    waiting.ask("echo a\n", "a\n");
+    server.handle.stopper.stop(Stop::Graceful);
+    waiting.expect_end();
+    server.wait();
 }
 
 #[test]
@@ -168,112 +168,118 @@ fn silent_clients_do_not_delay_a_stop() {
     let tls = Arc::new(Tls::open(authority.files(ClientCertificates::Ignored)).unwrap());
     // Longer than a handshake may take, so that the stop does not wait for its timeout either.
     let grace = Duration::from_secs(3600);
-    let house = TestServer::open(&ClientsConfig { grace, ..config() }, Some(tls), Vec::new());
-    let mut silent = house.connect();
-    wait_until("it is there", || house.figures().current == 1);
+    let server = TestServer::open(&ClientsConfig { grace, ..config() }, Some(tls), Vec::new());
+    let mut silent = server.connect();
+    wait_until("the client is connected", || server.stats().current == 1);
     let started = Instant::now();
-    house.lobby.stopper.stop(Stop::Graceful);
+    server.handle.stopper.stop(Stop::Graceful);
     silent.expect_end();
-    house.wait();
+    server.wait();
     assert!(started.elapsed() < Duration::from_secs(HANDSHAKE_S) / 2);
 }
 
 #[test]
-fn silent_client_is_idle_once() {
+fn silent_client_counts_as_idle_not_as_a_handshake_error() {
     let authority = Authority::new("idle");
     authority.renew("cache.test");
     let tls = Arc::new(Tls::open(authority.files(ClientCertificates::Ignored)).unwrap());
     let timeouts = ClientTimeouts { idle_s: 1, ..ClientTimeouts::default() };
-    let house = TestServer::open(&ClientsConfig { timeouts, ..config() }, Some(tls), Vec::new());
-    house.connect().expect_end();
-    wait_until("it has gone", || house.figures().current == 0);
-    let figures = house.figures();
-    assert_eq!((figures.idle_kicks, figures.handshake_errors), (1, 0));
+    let server = TestServer::open(&ClientsConfig { timeouts, ..config() }, Some(tls), Vec::new());
+    server.connect().expect_end();
+    wait_until("the connection is closed", || server.stats().current == 0);
+    let stats = server.stats();
+    assert_eq!((stats.idle_kicks, stats.handshake_errors), (1, 0));
 }
 
 #[test]
-fn certificates_change_while_connections_live() {
+fn certificate_reload_keeps_connections_open() {
     let authority = Authority::new("reload");
     authority.renew("old.test");
     let tls = Arc::new(Tls::open(authority.files(ClientCertificates::Ignored)).unwrap());
-    let house = TestServer::open(&config(), Some(Arc::clone(&tls)), Vec::new());
-    let mut old = connect(&house, "old.test", authority.client_config(None)).unwrap();
+    let server = TestServer::open(&config(), Some(Arc::clone(&tls)), Vec::new());
+    let mut old = connect(&server, "old.test", authority.client_config(None)).unwrap();
     authority.renew("new.test");
     tls.renewal().unwrap()();
-    let mut new = connect(&house, "new.test", authority.client_config(None)).unwrap();
+    let mut new = connect(&server, "new.test", authority.client_config(None)).unwrap();
     new.ask("echo a\n", "a\n");
     old.ask("echo b\n", "b\n");
 
     fs::write(authority.folder.join("chain.pem"), "no certificate").unwrap();
     let refused = tls.renewal().map(drop).unwrap_err().to_string();
     assert!(refused.contains("chain.pem: no certificate"), "{refused}");
-    let mut still = connect(&house, "new.test", authority.client_config(None)).unwrap();
-    still.ask("echo c\n", "c\n");
+    let mut after_failed_reload =
+        connect(&server, "new.test", authority.client_config(None)).unwrap();
+    after_failed_reload.ask("echo c\n", "c\n");
 }
 
 #[test]
-fn clients_show_certificates_when_asked() {
+fn client_certificates_can_be_required() {
     let authority = Authority::new("mutual");
     authority.renew("cache.test");
     let tls = Arc::new(Tls::open(authority.files(ClientCertificates::Required)).unwrap());
-    let house = TestServer::open(&config(), Some(tls), Vec::new());
-    let own = authority.sign("client.test");
-    let mut known = connect(&house, "cache.test", authority.client_config(Some(own))).unwrap();
+    let server = TestServer::open(&config(), Some(tls), Vec::new());
+    let identity = authority.sign("client.test");
+    let mut known =
+        connect(&server, "cache.test", authority.client_config(Some(identity))).unwrap();
     known.ask("echo a\n", "a\n");
     // With TLS 1.3, a client learns of a refusal only by its first read.
-    if let Ok(unknown) = connect(&house, "cache.test", authority.client_config(None)) {
+    if let Ok(unknown) = connect(&server, "cache.test", authority.client_config(None)) {
         let mut stream = unknown.0.into_inner();
         io::Read::read(&mut stream, &mut [0; 1]).unwrap_err();
     }
-    wait_until("it is counted", || house.figures().handshake_errors == 1);
+    wait_until("the handshake error is counted", || server.stats().handshake_errors == 1);
 }
 
 #[test]
-fn each_address_asks_for_its_own() {
+fn each_listener_has_its_own_client_certificate_policy() {
     let authority = Authority::new("own");
     authority.renew("cache.test");
     let tls = Tls::open(authority.files(ClientCertificates::Ignored)).unwrap();
     let known = authority.sign("client.test");
     let unknown = Authority::new("other").sign("x.test");
-    let comes_in = |tls: &Tls, own: Option<&(String, String)>| {
-        let house = TestServer::open(&config(), Some(Arc::new(tls.clone())), Vec::new());
-        let config = authority.client_config(own.cloned());
-        let Ok(client) = connect(&house, "cache.test", config) else { return false };
+    let is_accepted = |tls: &Tls, identity: Option<&(String, String)>| {
+        let server = TestServer::open(&config(), Some(Arc::new(tls.clone())), Vec::new());
+        let config = authority.client_config(identity.cloned());
+        let Ok(client) = connect(&server, "cache.test", config) else { return false };
         let mut stream = client.0.into_inner();
         stream.write_all(b"echo a\n").is_ok() && io::Read::read(&mut stream, &mut [0; 1]).is_ok()
     };
     let strict = tls.with_client_certificates(ClientCertificates::Required);
-    assert!(comes_in(&tls, None) && !comes_in(&strict, None) && comes_in(&strict, Some(&known)));
+    assert!(
+        is_accepted(&tls, None)
+            && !is_accepted(&strict, None)
+            && is_accepted(&strict, Some(&known))
+    );
     // Like memcached: without a configured authority, a client that shows a certificate is refused.
     let files = authority.files(ClientCertificates::Requested);
-    let nobodys = Tls::open(TlsFiles { client_ca: None, ..files }).unwrap();
-    assert!(comes_in(&nobodys, None) && !comes_in(&nobodys, Some(&known)));
-    assert!(!comes_in(&nobodys, Some(&unknown)));
-    assert!(!comes_in(
-        &nobodys.with_client_certificates(ClientCertificates::Required),
+    let without_ca = Tls::open(TlsFiles { client_ca: None, ..files }).unwrap();
+    assert!(is_accepted(&without_ca, None) && !is_accepted(&without_ca, Some(&known)));
+    assert!(!is_accepted(&without_ca, Some(&unknown)));
+    assert!(!is_accepted(
+        &without_ca.with_client_certificates(ClientCertificates::Required),
         Some(&known)
     ));
 }
 
 #[test]
-fn files_that_do_not_go_together_are_named() {
+fn key_errors_name_the_file() {
     let authority = Authority::new("wrong");
     authority.renew("cache.test");
     let files = authority.files(ClientCertificates::Ignored);
     let key = files.key.clone().unwrap();
-    let refusal = || Tls::open(files.clone()).unwrap_err().to_string();
+    let open_error = || Tls::open(files.clone()).unwrap_err().to_string();
     fs::write(&key, authority.sign("x.test").1).unwrap();
-    let said = refusal();
-    assert!(said.starts_with(&format!("{}: the key in ", files.chain.display())), "{said}");
+    let error = open_error();
+    assert!(error.starts_with(&format!("{}: the key in ", files.chain.display())), "{error}");
     fs::write(&key, P521).unwrap();
-    let said = refusal();
-    assert!(said.starts_with(&format!("{}: unsupported private key", key.display())), "{said}");
+    let error = open_error();
+    assert!(error.starts_with(&format!("{}: unsupported private key", key.display())), "{error}");
 }
 
 /// `openssl x509 -req` makes certificates of X.509 version 1, which lack the names that current
 /// clients check. Many memcached deployments use them.
 #[test]
-fn old_certificates_are_shown() {
+fn x509_v1_certificates_are_served() {
     let folder = Authority::new("old").folder;
     let chain = folder.join("chain.pem");
     let key = Some(folder.join("key.pem"));
@@ -283,21 +289,21 @@ fn old_certificates_are_shown() {
     let clients = ClientCertificates::Ignored;
     let oldest = TlsVersion::V1_2;
     let tls = Tls::open(TlsFiles { chain, key, client_ca, clients, oldest }).unwrap();
-    let house = TestServer::open(&config(), Some(Arc::new(tls)), Vec::new());
+    let server = TestServer::open(&config(), Some(Arc::new(tls)), Vec::new());
     // This client cannot read the certificate. Its error proves that it was sent.
-    let refused = connect(&house, "localhost", Authority::new("any").client_config(None));
+    let refused = connect(&server, "localhost", Authority::new("any").client_config(None));
     let why = refused.map(drop).unwrap_err().to_string();
     assert!(why.contains("UnsupportedCertVersion"), "{why}");
 }
 
 #[test]
-fn plain_text_is_no_handshake() {
+fn plain_text_fails_the_handshake() {
     let authority = Authority::new("garbage");
     authority.renew("cache.test");
     let tls = Arc::new(Tls::open(authority.files(ClientCertificates::Ignored)).unwrap());
-    let house = TestServer::open(&config(), Some(tls), Vec::new());
-    house.connect().send("echo a\n");
-    wait_until("it is counted", || house.figures().handshake_errors == 1);
-    let mut client = connect(&house, "cache.test", authority.client_config(None)).unwrap();
+    let server = TestServer::open(&config(), Some(tls), Vec::new());
+    server.connect().send("echo a\n");
+    wait_until("the handshake error is counted", || server.stats().handshake_errors == 1);
+    let mut client = connect(&server, "cache.test", authority.client_config(None)).unwrap();
     client.ask("echo b\n", "b\n");
 }

@@ -13,8 +13,8 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 use target::{client, parse};
 
-fn number(name: &str, usual: u64) -> u64 {
-    std::env::var(name).map_or(usual, |text| text.parse().expect("a number"))
+fn number(name: &str, fallback: u64) -> u64 {
+    std::env::var(name).map_or(fallback, |text| text.parse().expect("a number"))
 }
 
 /// All requests of one protocol.
@@ -66,16 +66,16 @@ fn check(bytes: &[u8], seed: u64) {
 }
 
 #[test]
-fn classic_commands_stand_anything() {
+fn classic_commands_survive_fuzzing() {
     fuzz("text");
 }
 
 #[test]
-fn meta_commands_stand_anything() {
+fn meta_commands_survive_fuzzing() {
     fuzz("meta");
 }
 
 #[test]
-fn binary_requests_stand_anything() {
+fn binary_requests_survive_fuzzing() {
     fuzz("binary");
 }

@@ -40,7 +40,7 @@ const WORDS: [&[u8]; 34] = [
     b"\0\0\0\0",
 ];
 
-/// Draws changes.
+/// Generates random mutations.
 pub(crate) struct Mutator(Random);
 
 impl Mutator {
@@ -58,12 +58,12 @@ impl Mutator {
         let mut bytes: Vec<u8> =
             (0..count).flat_map(|_| corpus[self.below(corpus.len())].clone()).collect();
         for _ in 0..self.below(6) {
-            self.harm(&mut bytes);
+            self.mutate_once(&mut bytes);
         }
         bytes
     }
 
-    fn harm(&mut self, bytes: &mut Vec<u8>) {
+    fn mutate_once(&mut self, bytes: &mut Vec<u8>) {
         let at = self.below(bytes.len() + 1);
         let end = (at + self.below(9)).min(bytes.len());
         match self.below(6) {

@@ -42,7 +42,7 @@ const FLAGS_7: &[u8] = &[0, 0, 0, 7, 0, 0, 0, 0];
 const IN_100_S: &[u8] = &[0, 0, 0, 100];
 const NOOP: u8 = 0x0a;
 
-fn counting(delta: u64, initial: u64, exptime: u32) -> Vec<u8> {
+fn counter_extras(delta: u64, initial: u64, exptime: u32) -> Vec<u8> {
     let delta = delta.to_be_bytes();
     let initial = initial.to_be_bytes();
     [&delta[..], &initial, &exptime.to_be_bytes()].concat()
@@ -71,11 +71,14 @@ fn single_requests_are_answered_as_recorded() {
         (request(0x04, b"", b"zz", b""), text(1, "Not found")),
         (request_with(0x04, b"", b"a", b"", 999), text(2, "Data exists for key.")),
         (request(0x04, b"", b"a", b""), text(0, "")),
-        (request(0x05, &counting(1, 5, 0), b"a", b""), text(0, "\0\0\0\0\0\0\0\u{2}")),
-        (request(0x06, &counting(1, 5, 0), b"a", b""), text(0, "\0\0\0\0\0\0\0\0")),
-        (request(0x05, &counting(1, 5, u32::MAX), b"zq", b""), text(1, "Not found")),
-        (request(0x05, &counting(1, 5, 0), b"zq", b""), text(0, "\0\0\0\0\0\0\0\u{5}")),
-        (request_with(0x05, &counting(1, 5, 0), b"a", b"", 999), text(2, "Data exists for key.")),
+        (request(0x05, &counter_extras(1, 5, 0), b"a", b""), text(0, "\0\0\0\0\0\0\0\u{2}")),
+        (request(0x06, &counter_extras(1, 5, 0), b"a", b""), text(0, "\0\0\0\0\0\0\0\0")),
+        (request(0x05, &counter_extras(1, 5, u32::MAX), b"zq", b""), text(1, "Not found")),
+        (request(0x05, &counter_extras(1, 5, 0), b"zq", b""), text(0, "\0\0\0\0\0\0\0\u{5}")),
+        (
+            request_with(0x05, &counter_extras(1, 5, 0), b"a", b"", 999),
+            text(2, "Data exists for key."),
+        ),
         (request(0x1c, IN_100_S, b"a", b""), text(0, "\0\0\0\u{7}")),
         (request(0x1c, IN_100_S, b"zz", b""), text(1, "Not found")),
         (request(0x1d, IN_100_S, b"a", b""), text(0, "\0\0\0\u{7}1")),
@@ -94,20 +97,24 @@ fn single_requests_are_answered_as_recorded() {
         let mut client = client();
         assert_eq!(ask(&mut client, &bytes), answer, "opcode {:#x}", bytes[1]);
         assert!(!client.closed);
-        assert_eq!(ask(&mut client, &request(NOOP, b"", b"", b"")), text(0, ""), "still in step");
+        assert_eq!(
+            ask(&mut client, &request(NOOP, b"", b"", b"")),
+            text(0, ""),
+            "the connection is still in sync"
+        );
     }
 }
 
 #[test]
-fn quiet_forms_say_only_what_is_unusual() {
+fn quiet_commands_reply_only_on_errors() {
     let silent = [
         request(0x09, b"", b"zz", b""),
         request(0x0d, b"", b"zz", b""),
         request(0x11, FLAGS_7, b"n", b"1"),
         request(0x12, FLAGS_7, b"m", b"1"),
         request(0x13, FLAGS_7, b"m", b"2"),
-        request(0x15, &counting(1, 5, 0), b"n", b""),
-        request(0x16, &counting(1, 5, 0), b"n", b""),
+        request(0x15, &counter_extras(1, 5, 0), b"n", b""),
+        request(0x16, &counter_extras(1, 5, 0), b"n", b""),
         request(0x19, b"", b"m", b"3"),
         request(0x1a, b"", b"m", b"1"),
         request(0x1e, IN_100_S, b"zz", b""),
@@ -119,18 +126,18 @@ fn quiet_forms_say_only_what_is_unusual() {
     for bytes in silent {
         assert_eq!(client.send(&bytes), b"", "opcode {:#x}", bytes[1]);
     }
-    let loud = [
+    let failing = [
         (request(0x14, b"", b"zz", b""), 1),
         (request(0x13, FLAGS_7, b"zz", b"1"), 1),
         (request(0x19, b"", b"zz", b"1"), 5),
     ];
-    for (bytes, status) in loud {
+    for (bytes, status) in failing {
         assert_eq!(ask(&mut client, &bytes).0, status, "opcode {:#x}", bytes[1]);
     }
 }
 
 #[test]
-fn broken_requests_close() {
+fn malformed_requests_close_the_connection() {
     let cases = [
         (request(0x00, b"1234", b"a", b""), 4),
         (request(0x00, b"", b"", b""), 4),
@@ -149,7 +156,7 @@ fn broken_requests_close() {
 }
 
 #[test]
-fn tokens_guard_writes() {
+fn cas_tokens_guard_writes() {
     let mut client = client();
     let cas = cas_of(&client.send(&request(0x01, FLAGS_7, b"a", b"2")));
     assert_eq!(cas_of(&client.send(&request(0x00, b"", b"a", b""))), cas);
@@ -160,7 +167,7 @@ fn tokens_guard_writes() {
 }
 
 #[test]
-fn large_values_come_apart() {
+fn large_values_can_arrive_in_pieces() {
     let mut client = client();
     let value = vec![b'v'; 300_000];
     let answer = client.send_split(&request(0x01, FLAGS_7, b"big", &value), 10_007);
@@ -171,7 +178,7 @@ fn large_values_come_apart() {
 }
 
 #[test]
-fn quitting_closes() {
+fn quit_closes_the_connection() {
     let mut client = client();
     assert_eq!(ask(&mut client, &request(0x07, b"", b"", b"")), text(0, ""));
     assert!(client.closed);
@@ -181,7 +188,7 @@ fn quitting_closes() {
 }
 
 #[test]
-fn statistics_end_with_an_empty_one() {
+fn stats_end_with_an_empty_packet() {
     let mut client = client();
     let answer = client.send(&request(0x10, b"", b"", b""));
     assert!(answer.windows(7).any(|window| window == b"cmd_set"));
@@ -191,7 +198,7 @@ fn statistics_end_with_an_empty_one() {
 }
 
 #[test]
-fn a_token_makes_every_store_a_comparison() {
+fn a_cas_token_makes_any_store_conditional() {
     let mut client = Client::new();
     for opcode in [0x01, 0x02, 0x03] {
         let answer = client.send(&request_with(opcode, &[0; 8], b"none", b"1", 5));
@@ -200,7 +207,7 @@ fn a_token_makes_every_store_a_comparison() {
 }
 
 #[test]
-fn the_greatest_expiry_is_to_come() {
+fn the_maximum_expiry_is_in_the_future() {
     let mut client = Client::new();
     client.send(&request(0x01, &[0, 0, 0, 0, 0xff, 0xff, 0xff, 0xff], b"k", b"1"));
     assert_eq!(client.send(&request(0x00, &[], b"k", b""))[7], 0);

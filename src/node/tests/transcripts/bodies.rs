@@ -3,14 +3,14 @@
 use super::client::{Client, transcript};
 
 #[test]
-fn values_may_hold_anything() {
+fn values_can_contain_any_bytes() {
     let mut client = Client::new();
     client.ask("set k 0 0 8\r\nget a\r\n\n\r\n");
     assert_eq!(client.ask("get k\r\n"), "VALUE k 0 8\r\nget a\r\n\n\r\nEND\r\n");
 }
 
 #[test]
-fn bad_chunks_are_told() {
+fn bad_data_chunks_are_reported() {
     let bad = "CLIENT_ERROR bad data chunk\r\n";
     let rest = "CLIENT_ERROR bad command line format\r\n";
     transcript(
@@ -25,7 +25,7 @@ fn bad_chunks_are_told() {
 }
 
 #[test]
-fn large_values_come_apart() {
+fn large_values_can_arrive_in_pieces() {
     for len in [65_534, 65_535, 65_536, 300_000] {
         let mut client = Client::new();
         let value = "v".repeat(len);
@@ -38,7 +38,7 @@ fn large_values_come_apart() {
 }
 
 #[test]
-fn large_bad_chunks_are_told() {
+fn large_bad_data_chunks_are_reported() {
     let mut client = Client::new();
     let set = format!("set k 0 0 70000\r\n{}\r\nmn\r\n", "v".repeat(70_002));
     let answer = "CLIENT_ERROR bad data chunk\r\nCLIENT_ERROR bad command line format\r\nMN\r\n";

@@ -4,7 +4,7 @@ use super::client::{Client, transcript};
 use std::collections::BTreeSet;
 
 #[test]
-fn values_come_back() {
+fn stored_values_can_be_read_replaced_and_deleted() {
     transcript(
         &mut Client::new(),
         &[
@@ -21,7 +21,7 @@ fn values_come_back() {
 }
 
 #[test]
-fn tokens_guard_writes() {
+fn cas_tokens_guard_writes() {
     let mut client = Client::new();
     client.ask("set k 0 0 1\r\n1\r\n");
     let shown = client.ask("gets k\r\n");
@@ -39,7 +39,7 @@ fn tokens_guard_writes() {
 }
 
 #[test]
-fn no_two_items_have_one_token() {
+fn cas_tokens_are_unique() {
     let mut client = Client::new();
     let keys: Vec<String> = (0..300).map(|key| format!("k{key}")).collect();
     for key in &keys {
@@ -52,7 +52,7 @@ fn no_two_items_have_one_token() {
 }
 
 #[test]
-fn numbers_are_counted() {
+fn incr_and_decr_update_counters() {
     let mut client = Client::new();
     client.begin_second();
     transcript(
@@ -73,7 +73,7 @@ fn numbers_are_counted() {
 }
 
 #[test]
-fn quiet_requests_are_quiet() {
+fn noreply_suppresses_replies() {
     transcript(
         &mut Client::new(),
         &[
@@ -90,7 +90,7 @@ fn quiet_requests_are_quiet() {
 }
 
 #[test]
-fn broken_lines_harm_no_neighbour() {
+fn malformed_lines_do_not_affect_later_requests() {
     transcript(
         &mut Client::new(),
         &[
@@ -105,7 +105,7 @@ fn broken_lines_harm_no_neighbour() {
 }
 
 #[test]
-fn long_keys_spoil_their_line_only() {
+fn an_overlong_key_fails_only_its_own_request() {
     let mut client = Client::new();
     client.ask("set a 0 0 1\r\n1\r\n");
     let line = format!("get a {}\r\nget a\r\n", "k".repeat(251));
@@ -114,14 +114,14 @@ fn long_keys_spoil_their_line_only() {
 }
 
 #[test]
-fn browsers_are_not_talked_to() {
+fn http_requests_close_the_connection() {
     let mut client = Client::new();
     assert_eq!(client.ask("POST / HTTP/1.1\r\nset k 0 0 1\r\n1\r\n"), "");
     assert!(client.closed);
 }
 
 #[test]
-fn refused_lines_are_quiet_where_asked() {
+fn noreply_suppresses_errors_for_invalid_arguments() {
     transcript(
         &mut Client::new(),
         &[

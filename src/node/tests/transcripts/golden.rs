@@ -51,7 +51,7 @@ fn latin_1(text: &str) -> Vec<u8> {
 }
 
 /// Whether the reply matches, where `<N>` stands for any number.
-fn answers(mut answer: &[u8], expected: &[u8]) -> bool {
+fn reply_matches(mut answer: &[u8], expected: &[u8]) -> bool {
     let text = expected.to_vec();
     let mut rest = &text[..];
     while let Some(at) = rest.windows(3).position(|window| window == b"<N>") {
@@ -84,19 +84,19 @@ fn check(exchange: &Exchange, piece: usize) {
         None => (&exchange.reply[..], false),
     };
     let shown = answer[..answer.len().min(500)].escape_ascii();
-    assert!(answers(&answer, &bytes(reply)), "{} by {piece}: {shown}", exchange.name);
+    assert!(reply_matches(&answer, &bytes(reply)), "{} by {piece}: {shown}", exchange.name);
     assert_eq!(client.closed, closes, "{} by {piece}", exchange.name);
 }
 
 #[test]
-fn answers_are_as_recorded() {
+fn replies_match_the_recording() {
     for exchange in &exchanges() {
         check(exchange, usize::MAX);
     }
 }
 
 #[test]
-fn answers_are_as_recorded_split_at_every_byte() {
+fn replies_match_the_recording_when_split_at_every_byte() {
     for exchange in exchanges() {
         let piece = if exchange.request.contains("*10") { 4093 } else { 1 };
         check(&exchange, piece);
@@ -104,22 +104,22 @@ fn answers_are_as_recorded_split_at_every_byte() {
 }
 
 #[test]
-fn answers_are_as_recorded_beside_others() {
+fn replies_match_the_recording_when_pipelined() {
     for exchange in exchanges().iter().filter(|exchange| !exchange.reply.ends_with("<EOF>")) {
         let mut client = client(exchange);
         let request = [b"mn\r\n", &bytes(&exchange.request)[..], b"mn\r\n"].concat();
         let answer = client.send(&request);
         let reply = [b"MN\r\n", &bytes(&exchange.reply)[..], b"MN\r\n"].concat();
-        assert!(answers(&answer, &reply), "{}: {}", exchange.name, answer.escape_ascii());
+        assert!(reply_matches(&answer, &reply), "{}: {}", exchange.name, answer.escape_ascii());
     }
 }
 
 #[test]
-fn differences_are_still_there() {
+fn listed_differences_still_differ() {
     let file = include_str!("../golden/memcached-1.6.45.jsonl");
     for (name, reply) in DIFFERENCES.into_iter().chain(client::DIFFERENCES) {
         let mut lines = file.lines().map(|line| serde_json::from_str::<Exchange>(line).unwrap());
         let exchange = lines.find(|exchange| exchange.name == name).unwrap();
-        assert_ne!(exchange.reply, reply, "{name} is no difference");
+        assert_ne!(exchange.reply, reply, "{name} no longer differs");
     }
 }

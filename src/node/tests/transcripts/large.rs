@@ -4,7 +4,7 @@ use super::binary::{request, status_of};
 use super::client::Client;
 
 #[test]
-fn long_answers_leave_in_parts() {
+fn long_replies_are_sent_in_parts() {
     let mut client = Client::new();
     let value = "v".repeat(10_000);
     client.ask(&format!("set k 0 0 10000\r\n{value}\r\n"));
@@ -15,7 +15,7 @@ fn long_answers_leave_in_parts() {
 }
 
 #[test]
-fn too_large_values_take_the_old_one_with_them() {
+fn an_oversized_set_deletes_the_old_value() {
     let large = "v".repeat(2 << 20);
     let error = "SERVER_ERROR object too large for cache\r\n";
     for command in ["set k 0 0", "ms k", "set k 0 4294967295"] {
@@ -31,7 +31,7 @@ fn too_large_values_take_the_old_one_with_them() {
 }
 
 #[test]
-fn only_sets_drop_what_they_cannot_replace() {
+fn an_oversized_append_keeps_the_old_value_unlike_set() {
     let mut client = Client::new();
     let large = "x".repeat(1 << 20);
     for (verb, left) in [("append", "VALUE k 0 1\r\n1\r\nEND\r\n"), ("set", "END\r\n")] {
@@ -43,7 +43,7 @@ fn only_sets_drop_what_they_cannot_replace() {
 }
 
 #[test]
-fn too_large_binary_values_take_the_old_one_with_them() {
+fn an_oversized_binary_set_deletes_the_old_value() {
     let mut client = Client::new();
     let set = |value: &[u8]| request(0x01, &[0; 8], b"big", value);
     assert_eq!(status_of(&client.send(&set(b"1"))), 0);

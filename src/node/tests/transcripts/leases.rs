@@ -23,7 +23,7 @@ fn missing_items_have_one_winner() {
 
 /// As in memcached, a number that outgrows its length makes a new item.
 #[test]
-fn numbers_that_grow_are_fresh() {
+fn a_counter_that_gains_digits_is_no_longer_stale() {
     for grow in ["incr n 990", "ma n D990"] {
         let grown = if grow.starts_with('i') { "1001\r\n" } else { "HD\r\n" };
         transcript(

@@ -3,7 +3,7 @@
 use super::client::{Client, transcript};
 
 #[test]
-fn sets_have_terms() {
+fn ms_honours_modes_and_conditions() {
     let mut client = Client::new();
     client.begin_second();
     transcript(
@@ -26,7 +26,7 @@ fn sets_have_terms() {
 }
 
 #[test]
-fn values_may_be_dropped() {
+fn md_can_drop_the_value_and_keep_the_item() {
     transcript(
         &mut Client::new(),
         &[
@@ -38,7 +38,7 @@ fn values_may_be_dropped() {
 }
 
 #[test]
-fn what_gets_too_large_is_not_appended() {
+fn append_beyond_the_size_limit_is_not_stored() {
     let mut client = Client::new();
     let value = "v".repeat(600_000);
     let request = |head: &str| format!("{head} 600000\r\n{value}\r\n");
@@ -67,7 +67,7 @@ fn keys_may_be_base64() {
 }
 
 #[test]
-fn counts_have_flags() {
+fn ma_honours_its_flags() {
     let mut client = Client::new();
     client.begin_second();
     transcript(
@@ -88,7 +88,7 @@ fn counts_have_flags() {
 }
 
 #[test]
-fn reads_may_leave_no_trace() {
+fn mg_with_u_does_not_mark_the_item_as_fetched() {
     transcript(
         &mut Client::new(),
         &[
@@ -100,7 +100,7 @@ fn reads_may_leave_no_trace() {
 }
 
 #[test]
-fn deletes_have_flags() {
+fn md_honours_its_flags() {
     transcript(
         &mut Client::new(),
         &[
@@ -113,7 +113,7 @@ fn deletes_have_flags() {
 }
 
 #[test]
-fn expiries_go_by_the_order_of_flags() {
+fn ttl_flags_apply_in_request_order() {
     let mut client = Client::new();
     client.begin_second();
     client.ask("ms k 1 T100\r\n1\r\n");
@@ -134,7 +134,7 @@ fn expiries_go_by_the_order_of_flags() {
 }
 
 #[test]
-fn wrong_flags_are_named() {
+fn invalid_flags_get_specific_errors() {
     let mut client = Client::new();
     let many = " O1".repeat(21);
     transcript(

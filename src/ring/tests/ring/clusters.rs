@@ -5,7 +5,7 @@ use proptest::prelude::*;
 use ringcached_ring::{Bound, Layout, Node, NodeId, Ring, ZoneId};
 
 /// Nodes with these IDs, one zone and weight 1.
-pub(crate) fn plain(ids: std::ops::Range<u64>) -> Vec<Node> {
+pub(crate) fn uniform(ids: std::ops::Range<u64>) -> Vec<Node> {
     ids.map(|id| Node::new(NodeId(id))).collect()
 }
 
@@ -20,7 +20,7 @@ pub(crate) fn patterned(count: u64, zones: &[u64], weights: &[u32]) -> Vec<Node>
 }
 
 pub(crate) fn ring(layout: &Layout, nodes: &[Node]) -> Ring {
-    Ring::new(layout, nodes).expect("a cluster that can be")
+    Ring::new(layout, nodes).expect("a valid cluster")
 }
 
 /// The IDs of a slot's owners, primary first.
@@ -61,7 +61,7 @@ prop_compose! {
     ///
     /// If a node or a zone belongs to nearly every slot, the others have little room. Then a slot
     /// may find none of them free, and is given to the next node above its bound.
-    pub(crate) fn fleets()(
+    pub(crate) fn realistic_nodes()(
         ids in proptest::collection::btree_set(any::<u64>(), 12..60),
         zones in prop_oneof![Just(1_u64), 6_u64..=9],
         weights in proptest::collection::vec(1_u32..=4, 1..8),

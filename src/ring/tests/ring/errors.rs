@@ -1,54 +1,54 @@
 //! Invalid input gives an error that names the problem, and no ring.
 
-use crate::clusters::{plain, ring};
+use crate::clusters::{ring, uniform};
 use ringcached_ring::analysis::Movement;
 use ringcached_ring::{Bound, Diff, Layout, NODES_MAX, Node, NodeId, Ring, RingError, WEIGHT_MAX};
 
-fn refusal(layout: Layout, nodes: &[Node]) -> RingError {
-    Ring::new(&layout, nodes).expect_err("a cluster that cannot be")
+fn ring_error(layout: Layout, nodes: &[Node]) -> RingError {
+    Ring::new(&layout, nodes).expect_err("an invalid cluster")
 }
 
 #[test]
-fn no_nodes_make_no_ring() {
-    assert_eq!(refusal(Layout::default(), &[]), RingError::NoNodes);
+fn empty_node_list_is_rejected() {
+    assert_eq!(ring_error(Layout::default(), &[]), RingError::NoNodes);
 }
 
 #[test]
-fn twins_are_named() {
+fn duplicate_nodes_are_rejected() {
     let nodes = [5, 3, 5].map(|id| Node::new(NodeId(id)));
-    assert_eq!(refusal(Layout::default(), &nodes), RingError::DuplicateNode(NodeId(5)));
+    assert_eq!(ring_error(Layout::default(), &nodes), RingError::DuplicateNode(NodeId(5)));
 }
 
 #[test]
-fn absurd_weights_are_named() {
+fn out_of_range_weights_are_rejected() {
     for weight in [0, WEIGHT_MAX + 1, u32::MAX] {
-        let mut nodes = plain(0..3);
+        let mut nodes = uniform(0..3);
         nodes[1].weight = weight;
-        assert_eq!(refusal(Layout::default(), &nodes), RingError::Weight(NodeId(1), weight));
+        assert_eq!(ring_error(Layout::default(), &nodes), RingError::Weight(NodeId(1), weight));
     }
 }
 
 #[test]
-fn too_many_nodes_are_counted() {
-    let nodes = plain(0..NODES_MAX as u64 + 1);
-    let refused = refusal(Layout { vnodes: 1, ..Layout::default() }, &nodes);
+fn too_many_nodes_are_rejected() {
+    let nodes = uniform(0..NODES_MAX as u64 + 1);
+    let refused = ring_error(Layout { vnodes: 1, ..Layout::default() }, &nodes);
     assert_eq!(refused, RingError::TooManyNodes(NODES_MAX + 1));
 }
 
 #[test]
-fn too_many_points_are_counted() {
-    let mut nodes = plain(0..80);
+fn too_many_points_are_rejected() {
+    let mut nodes = uniform(0..80);
     for node in &mut nodes {
         node.weight = WEIGHT_MAX;
     }
-    let refused = refusal(Layout::default(), &nodes);
+    let refused = ring_error(Layout::default(), &nodes);
     assert_eq!(refused, RingError::TooManyPoints(80 * 2048 * u64::from(WEIGHT_MAX)));
 }
 
 #[test]
-fn layouts_out_of_range_are_named() {
+fn out_of_range_layouts_are_rejected() {
     let layout = Layout::default();
-    let refused = |layout| refusal(layout, &plain(0..3));
+    let refused = |layout| ring_error(layout, &uniform(0..3));
     assert_eq!(refused(Layout { copies: 0, ..layout }), RingError::Copies(0));
     assert_eq!(refused(Layout { copies: 5, ..layout }), RingError::Copies(5));
     assert_eq!(refused(Layout { vnodes: 0, ..layout }), RingError::Vnodes(0));
@@ -60,23 +60,23 @@ fn layouts_out_of_range_are_named() {
 }
 
 #[test]
-fn strange_slots_are_not_compared() {
-    let one = ring(&Layout::default(), &plain(0..3));
+fn rings_with_different_slots_cannot_be_compared() {
+    let one = ring(&Layout::default(), &uniform(0..3));
     for other in
         [Layout { seed: 1, ..Layout::default() }, Layout { slot_bits: 8, ..Layout::default() }]
     {
-        let other = ring(&other, &plain(0..3));
+        let other = ring(&other, &uniform(0..3));
         assert_eq!(Diff::new(&one, &other).unwrap_err(), RingError::OtherSlots);
         assert_eq!(Movement::new(&one, &other).unwrap_err(), RingError::OtherSlots);
     }
 }
 
 #[test]
-fn lists_without_a_node_are_refused() {
-    let ring = ring(&Layout::default(), &plain(0..3));
+fn table_for_rejects_invalid_node_lists() {
+    let ring = ring(&Layout::default(), &uniform(0..3));
     let refused = |ids: &[u64]| {
         let ids: Vec<NodeId> = ids.iter().copied().map(NodeId).collect();
-        ring.table_for(&ids).expect_err("a list that cannot be")
+        ring.table_for(&ids).expect_err("an invalid node list")
     };
     assert_eq!(refused(&[0, 1]), RingError::MissingNode(NodeId(2)));
     assert_eq!(refused(&[0, 1, 1, 2]), RingError::DuplicateNode(NodeId(1)));
@@ -84,7 +84,7 @@ fn lists_without_a_node_are_refused() {
 }
 
 #[test]
-fn errors_read_as_sentences() {
+fn error_messages_are_readable() {
     assert_eq!(RingError::NoNodes.to_string(), "a ring needs at least one node");
     let weight = RingError::Weight(NodeId(0xab), 0).to_string();
     assert_eq!(weight, "node 00000000000000ab has weight 0: it must be 1 to 1000");

@@ -44,7 +44,7 @@ fn placement_never_changes() {
 }
 
 #[test]
-fn names_never_change_identity() {
+fn ids_derived_from_names_never_change() {
     assert_eq!(NodeId::from_name("cache-0"), NodeId(5_422_796_773_823_271_640));
     assert_eq!(ZoneId::from_name("eu-1a"), ZoneId(14_713_306_784_107_631_612));
 }

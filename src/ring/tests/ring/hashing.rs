@@ -1,13 +1,13 @@
 //! Keys spread evenly over the slots, however similar they are.
 
-use crate::clusters::{plain, ring};
+use crate::clusters::{ring, uniform};
 use ringcached_ring::{KeyHash, Layout};
 
 const KEYS: u64 = 2_000_000;
 
 /// How many standard deviations the slot counts differ from an even spread.
 fn deviations(key: impl Fn(u64) -> Vec<u8>) -> f64 {
-    let ring = ring(&Layout { slot_bits: 12, ..Layout::default() }, &plain(0..1));
+    let ring = ring(&Layout { slot_bits: 12, ..Layout::default() }, &uniform(0..1));
     let mut counts = vec![0_u32; 1 << 12];
     (0..KEYS).for_each(|n| counts[ring.slot(ring.hash(&key(n))) as usize] += 1);
     let expected = KEYS as f64 / counts.len() as f64;
@@ -17,7 +17,7 @@ fn deviations(key: impl Fn(u64) -> Vec<u8>) -> f64 {
 }
 
 #[test]
-fn sequential_keys_fall_evenly() {
+fn sequential_keys_spread_evenly() {
     let binary = deviations(|n| n.to_le_bytes().to_vec());
     let decimal = deviations(|n| format!("user:{n}").into_bytes());
     let hexadecimal = deviations(|n| format!("session:{n:016x}").into_bytes());
@@ -35,10 +35,10 @@ fn hash_is_xxh3() {
 }
 
 #[test]
-fn seeds_give_other_rings() {
-    let of = |seed| ring(&Layout { seed, ..Layout::default() }, &plain(0..5));
-    let one = of(1);
-    let other = of(2);
+fn different_seeds_give_different_rings() {
+    let with_seed = |seed| ring(&Layout { seed, ..Layout::default() }, &uniform(0..5));
+    let one = with_seed(1);
+    let other = with_seed(2);
     let same = (0..1000_u32).filter(|n| {
         let key = n.to_le_bytes();
         one.slot(one.hash(&key)) == other.slot(other.hash(&key))

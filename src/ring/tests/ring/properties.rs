@@ -1,6 +1,6 @@
 //! Properties of every ring.
 
-use crate::clusters::{fleets, layouts, nodes, owner_ids, ring};
+use crate::clusters::{layouts, nodes, owner_ids, realistic_nodes, ring};
 use proptest::prelude::*;
 use ringcached_ring::analysis::Movement;
 use ringcached_ring::{Bound, Diff, KeyHash, Layout, Node, NodeId, Ring, ZoneId};
@@ -14,7 +14,7 @@ fn zones(ring: &Ring) -> BTreeMap<ZoneId, usize> {
 
 /// The most slots that a node may hold: its bound, or one slot above its fair share if the bound is
 /// less than a slot wide.
-fn most(bound: Bound, fair: f64) -> f64 {
+fn slots_max(bound: Bound, fair: f64) -> f64 {
     // The fair share is a sum of fixed-point parts; a thousandth of a slot covers their rounding.
     const ROUNDING: f64 = 1e-3;
     match bound {
@@ -27,7 +27,7 @@ fn most(bound: Bound, fair: f64) -> f64 {
 }
 
 /// The owners of every slot in the old ring after all moves of the diff.
-fn carried_out(old: &Ring, diff: &Diff) -> Vec<BTreeSet<NodeId>> {
+fn owners_after_moves(old: &Ring, diff: &Diff) -> Vec<BTreeSet<NodeId>> {
     let slots = old.layout().slots();
     let mut held: Vec<BTreeSet<NodeId>> =
         (0..slots).map(|slot| owner_ids(old, slot).into_iter().collect()).collect();
@@ -54,29 +54,29 @@ fn points(layout: &Layout, ring: &Ring) -> Vec<(u64, u16)> {
 }
 
 /// Each node at its first point clockwise from the slot, and the distance to that point.
-fn first_meetings(points: &[(u64, u16)], ring: &Ring, slot: u32) -> Vec<(u64, u16)> {
+fn first_points(points: &[(u64, u16)], ring: &Ring, slot: u32) -> Vec<(u64, u16)> {
     let position = u64::from(slot) << (48 - u32::from(ring.layout().slot_bits));
     let start = points.partition_point(|point| point.0 < position);
-    let mut met: Vec<(u64, u16)> = Vec::new();
+    let mut visited: Vec<(u64, u16)> = Vec::new();
     for &(point, node) in points[start..].iter().chain(&points[..start]) {
-        if met.iter().all(|meeting| meeting.1 != node) {
-            met.push((point.wrapping_sub(position) & ((1 << 48) - 1), node));
+        if visited.iter().all(|hit| hit.1 != node) {
+            visited.push((point.wrapping_sub(position) & ((1 << 48) - 1), node));
         }
     }
-    met
+    visited
 }
 
 /// The owners by definition: the next node clockwise. A node is skipped while its zone holds more
 /// copies than another zone with a free node.
-fn plain_walk(ring: &Ring, points: &[(u64, u16)], slot: u32) -> Vec<NodeId> {
+fn reference_owners(ring: &Ring, points: &[(u64, u16)], slot: u32) -> Vec<NodeId> {
     let sizes = zones(ring);
-    let meetings = first_meetings(points, ring, slot);
+    let nearest = first_points(points, ring, slot);
     let mut owners: Vec<Node> = Vec::new();
     while owners.len() < ring.copies() as usize {
         let held = |zone| owners.iter().filter(|owner| owner.zone == zone).count();
         let spare = sizes.iter().filter(|&(&zone, &size)| held(zone) < size);
         let least = spare.map(|(&zone, _)| held(zone)).min().unwrap();
-        let mut nodes = meetings.iter().map(|meeting| *ring.node(meeting.1));
+        let mut nodes = nearest.iter().map(|hit| *ring.node(hit.1));
         let next = nodes.find(|node| held(node.zone) == least && !owners.contains(node));
         owners.extend(next);
     }
@@ -87,7 +87,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 160, ..ProptestConfig::default() })]
 
     #[test]
-    fn order_of_nodes_is_nothing(
+    fn node_order_does_not_matter(
         layout in layouts(),
         (nodes, shuffled) in nodes().prop_flat_map(|nodes| {
             (Just(nodes.clone()), Just(nodes).prop_shuffle())
@@ -113,7 +113,7 @@ proptest! {
     }
 
     #[test]
-    fn copies_go_round_the_zones(layout in layouts(), nodes in nodes()) {
+    fn replicas_are_spread_across_zones(layout in layouts(), nodes in nodes()) {
         let ring = ring(&layout, &nodes);
         let sizes = zones(&ring);
         for slot in 0..layout.slots() {
@@ -122,15 +122,15 @@ proptest! {
                 *held.get_mut(&ring.node(owner).zone).unwrap() += 1;
             }
             // No zone holds two copies more than a zone with a free node.
-            let poorest = held.iter().filter(|&(zone, &held)| held < sizes[zone]).map(|(_, &n)| n);
-            if let Some(poorest) = poorest.min() {
-                prop_assert!(held.values().all(|&held| held <= poorest + 1), "{held:?}");
+            let fewest = held.iter().filter(|&(zone, &held)| held < sizes[zone]).map(|(_, &n)| n);
+            if let Some(fewest) = fewest.min() {
+                prop_assert!(held.values().all(|&held| held <= fewest + 1), "{held:?}");
             }
         }
     }
 
     #[test]
-    fn bound_is_never_passed(layout in layouts(), nodes in fleets()) {
+    fn load_bound_is_never_exceeded(layout in layouts(), nodes in realistic_nodes()) {
         // With fewer slots, a tighter bound or a fourth copy, the last slot of about one ring in
         // ten thousand exceeds the bound.
         let bound = match layout.bound {
@@ -143,9 +143,9 @@ proptest! {
         for (load, node) in loads.iter().zip(&nodes) {
             let primaries = f64::from(load.primaries);
             let copies = f64::from(load.copies);
-            prop_assert!(primaries <= most(layout.bound, load.primaries_fair), "{node:?} {load:?}");
-            let most = most(layout.bound, load.copies_fair);
-            prop_assert!(copies <= most, "{node:?} {load:?}");
+            prop_assert!(primaries <= slots_max(layout.bound, load.primaries_fair), "{node:?} {load:?}");
+            let slots_max = slots_max(layout.bound, load.copies_fair);
+            prop_assert!(copies <= slots_max, "{node:?} {load:?}");
         }
     }
 
@@ -185,15 +185,15 @@ proptest! {
         let old = ring(&layout, &before);
         let new = ring(&layout, &after);
         let diff = Diff::new(&old, &new).unwrap();
-        for (slot, held) in (0..).zip(carried_out(&old, &diff)) {
+        for (slot, held) in (0..).zip(owners_after_moves(&old, &diff)) {
             let wanted = owner_ids(&new, slot);
             prop_assert!(wanted.iter().all(|id| held.contains(id)), "slot {}", slot);
         }
         let changed: BTreeMap<u32, &[NodeId]> = diff.changes.iter()
             .flat_map(|change| change.slots.clone().map(|slot| (slot, &*change.new))).collect();
         for slot in 0..layout.slots() {
-            let told = changed.get(&slot).map_or_else(|| owner_ids(&old, slot), |new| new.to_vec());
-            prop_assert_eq!(told, owner_ids(&new, slot), "slot {}", slot);
+            let reported = changed.get(&slot).map_or_else(|| owner_ids(&old, slot), |new| new.to_vec());
+            prop_assert_eq!(reported, owner_ids(&new, slot), "slot {}", slot);
         }
         let movement = Movement::new(&old, &new).unwrap();
         prop_assert_eq!(u64::from(diff.copies()), movement.copies.moved);
@@ -201,7 +201,7 @@ proptest! {
     }
 
     #[test]
-    fn sources_stay_where_they_can(layout in layouts(), nodes in nodes()) {
+    fn moves_prefer_sources_that_are_not_leaving(layout in layouts(), nodes in nodes()) {
         prop_assume!(nodes.len() > 1);
         let old = ring(&layout, &nodes);
         let new = ring(&layout, &nodes[1..]);
@@ -213,7 +213,7 @@ proptest! {
     }
 
     #[test]
-    fn longer_lists_keep_placement(layout in layouts(), nodes in nodes(), more in nodes()) {
+    fn table_for_a_longer_node_list_keeps_placement(layout in layouts(), nodes in nodes(), more in nodes()) {
         let own = ring(&layout, &nodes);
         let list: BTreeSet<NodeId> = nodes.iter().chain(&more).map(|node| node.id).collect();
         let list: Vec<NodeId> = list.into_iter().collect();
@@ -230,24 +230,24 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 24, ..ProptestConfig::default() })]
 
     #[test]
-    fn unbounded_walk_is_the_plain_one(layout in layouts(), nodes in nodes()) {
+    fn unbounded_ring_matches_the_reference_walk(layout in layouts(), nodes in nodes()) {
         let layout = Layout { bound: Bound::Unlimited, ..layout };
         let ring = ring(&layout, &nodes);
         let points = points(&layout, &ring);
         for slot in 0..layout.slots() {
-            prop_assert_eq!(owner_ids(&ring, slot), plain_walk(&ring, &points, slot), "{}", slot);
+            prop_assert_eq!(owner_ids(&ring, slot), reference_owners(&ring, &points, slot), "{}", slot);
         }
     }
 
     #[test]
-    fn runs_are_as_long_as_can_be(layout in layouts(), nodes in nodes()) {
+    fn diff_merges_adjacent_slot_ranges(layout in layouts(), nodes in nodes()) {
         prop_assume!(nodes.len() > 1);
         let old = ring(&layout, &nodes);
         let new = ring(&layout, &nodes[1..]);
         let diff = Diff::new(&old, &new).unwrap();
         for pair in diff.changes.windows(2) {
-            let alike = (&pair[0].old, &pair[0].new) == (&pair[1].old, &pair[1].new);
-            prop_assert!(pair[0].slots.end < pair[1].slots.start || !alike, "{pair:?}");
+            let same_owners = (&pair[0].old, &pair[0].new) == (&pair[1].old, &pair[1].new);
+            prop_assert!(pair[0].slots.end < pair[1].slots.start || !same_owners, "{pair:?}");
         }
         let mut ends = BTreeMap::new();
         for one in &diff.moves {
@@ -263,16 +263,16 @@ proptest! {
         let loads = ring.loads();
         // For each node, the distance from its farthest primary slot to its point.
         let mut farthest = vec![0; nodes.len()];
-        let mut met: Vec<Vec<(u64, u16)>> = Vec::new();
+        let mut visited: Vec<Vec<(u64, u16)>> = Vec::new();
         for slot in 0..layout.slots() {
             let primary = ring.slot_owners(slot).primary();
-            let walk = first_meetings(&points, &ring, slot);
-            let distance = walk.iter().find(|meeting| meeting.1 == primary).unwrap().0;
+            let walk = first_points(&points, &ring, slot);
+            let distance = walk.iter().find(|hit| hit.1 == primary).unwrap().0;
             farthest[primary as usize] = distance.max(farthest[primary as usize]);
-            met.push(walk.into_iter().take_while(|meeting| meeting.1 != primary).collect());
+            visited.push(walk.into_iter().take_while(|hit| hit.1 != primary).collect());
         }
         // A node that a slot skipped is full of slots that are no farther away.
-        for (distance, node) in met.into_iter().flatten() {
+        for (distance, node) in visited.into_iter().flatten() {
             let held = &loads[node as usize];
             prop_assert!(farthest[node as usize] >> 7 <= distance >> 7, "{node} {distance}");
             prop_assert!(f64::from(held.primaries) >= held.primaries_fair.floor(), "{held:?}");
@@ -283,7 +283,7 @@ proptest! {
 /// Checks the documented figures with sizes and seeds that suit a test; `docs/benchmarks.md` has
 /// all of them.
 #[test]
-fn joins_move_the_least() {
+fn joins_move_close_to_the_minimum() {
     const SEEDS: u64 = 8;
     let mut primaries = 0.0;
     let mut copies = 0.0;

@@ -1,6 +1,6 @@
 //! Small and large clusters.
 
-use crate::clusters::{patterned, plain, ring};
+use crate::clusters::{patterned, ring, uniform};
 use ringcached_ring::analysis::{Balance, Load};
 use ringcached_ring::{Layout, Node};
 
@@ -12,22 +12,22 @@ fn peaks(layout: &Layout, nodes: &[Node]) -> (f64, f64) {
 
 #[test]
 fn one_node_owns_everything() {
-    let ring = ring(&Layout { copies: 3, ..Layout::default() }, &plain(7..8));
+    let ring = ring(&Layout { copies: 3, ..Layout::default() }, &uniform(7..8));
     assert_eq!(ring.copies(), 1);
     assert!(ring.slots().all(|owners| owners.iter().eq([0])));
 }
 
 #[test]
-fn few_nodes_hold_every_copy() {
-    let ring = ring(&Layout { copies: 4, ..Layout::default() }, &plain(0..3));
+fn with_fewer_nodes_than_copies_each_node_owns_every_slot() {
+    let ring = ring(&Layout { copies: 4, ..Layout::default() }, &uniform(0..3));
     assert!(ring.slots().all(|owners| (0..3).all(|node| owners.contains(node))));
     assert!(ring.slots().all(|owners| !owners.contains(u16::MAX)));
 }
 
 #[test]
-fn ten_thousand_nodes_make_a_ring() {
+fn ring_supports_ten_thousand_nodes() {
     let layout = Layout { slot_bits: 20, vnodes: 128, copies: 3, ..Layout::default() };
-    let ring = ring(&layout, &plain(0..10_000));
+    let ring = ring(&layout, &uniform(0..10_000));
     assert_eq!(ring.nodes().len(), 10_000);
     let fullest = ring.loads().iter().map(|load| load.copies).max();
     // A fair share is 314.6 slots; five per cent more is 330.3.
@@ -38,7 +38,7 @@ fn ten_thousand_nodes_make_a_ring() {
 fn equal_nodes_stay_below_the_bound() {
     let layout = Layout { copies: 3, ..Layout::default() };
     for nodes in [3, 4, 5, 10, 30, 100] {
-        let (primaries, copies) = peaks(&layout, &plain(0..nodes));
+        let (primaries, copies) = peaks(&layout, &uniform(0..nodes));
         assert!(primaries <= 1.05, "{nodes} nodes: {primaries}");
         assert!(copies <= 1.05, "{nodes} nodes: {copies}");
     }
@@ -67,16 +67,16 @@ fn slots_grow_with_the_cluster() {
 }
 
 #[test]
-fn bytes_are_those_of_the_cells() {
+fn memory_use_is_dominated_by_the_slot_table() {
     let bytes = |slot_bits, copies| {
-        ring(&Layout { slot_bits, copies, ..Layout::default() }, &plain(0..10)).bytes()
+        ring(&Layout { slot_bits, copies, ..Layout::default() }, &uniform(0..10)).bytes()
     };
     assert!((4 << 16..(4 << 16) + 1000).contains(&bytes(16, 3)), "{}", bytes(16, 3));
     assert!((4 << 18..(4 << 18) + 1000).contains(&bytes(18, 2)), "{}", bytes(18, 2));
 }
 
 #[test]
-fn many_zones_build_soon() {
+fn ring_with_many_zones_builds_quickly() {
     let zones: Vec<u64> = (0..20_000).collect();
     let nodes = patterned(20_000, &zones, &[1]);
     let ring = ring(&Layout { slot_bits: 20, vnodes: 16, ..Layout::default() }, &nodes);

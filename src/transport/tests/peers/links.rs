@@ -25,27 +25,27 @@ fn two_nodes_link_and_talk_both_ways() {
 }
 
 #[test]
-fn many_frames_and_large_ones_arrive_in_their_order() {
+fn small_and_large_frames_arrive_in_order() {
     let (one, two) = pair();
     let link = one.link(&two);
     let mut sent = Vec::new();
     for number in 0..10_000_u32 {
         let size = if number % 2000 == 7 { 1 << 20 } else { number as usize % 200 };
-        let mut words = number.to_le_bytes().to_vec();
-        words.resize(4 + size, number as u8);
-        send(&link, &words);
-        sent.push(words);
+        let mut payload = number.to_le_bytes().to_vec();
+        payload.resize(4 + size, number as u8);
+        send(&link, &payload);
+        sent.push(payload);
     }
-    two.ear.until("not all came", |told| told.frames.len() >= sent.len());
-    let told = two.ear.told();
-    assert!(told.frames.iter().map(|(_, words)| words).eq(&sent));
+    two.events.wait_until("frames are missing", |seen| seen.frames.len() >= sent.len());
+    let seen = two.events.seen();
+    assert!(seen.frames.iter().map(|(_, payload)| payload).eq(&sent));
     // Many frames arrive at once, followed by one idle call.
-    assert!((1..5000).contains(&told.idles), "{} pauses", told.idles);
+    assert!((1..5000).contains(&seen.idle_calls), "{} idle calls", seen.idle_calls);
 }
 
 /// Whichever side begins, only one link remains.
 #[test]
-fn nodes_that_start_together_have_one_link() {
+fn simultaneous_dials_leave_one_link() {
     for round in 0..10 {
         let one = NodeSpec::of(1).start();
         let two = NodeSpec::of(2).start();
@@ -66,28 +66,28 @@ fn nodes_that_start_together_have_one_link() {
 }
 
 /// Kills and restarts one node, and measures how long the two take to link again.
-fn relinked(stays: &Node, dies: Node, is_told: bool) -> (Node, Duration) {
-    let mut birth = dies.kill();
-    birth.generation += 1;
-    let back = birth.start();
+fn restart_and_reconnect(survivor: &Node, victim: Node, notify_survivor: bool) -> (Node, Duration) {
+    let mut spec = victim.kill();
+    spec.generation += 1;
+    let restarted = spec.start();
     let began = Instant::now();
-    back.meet(stays);
-    if is_told {
-        stays.meet(&back);
+    restarted.meet(survivor);
+    if notify_survivor {
+        survivor.meet(&restarted);
     }
-    stays.link(&back);
-    back.link(stays);
-    (back, began.elapsed())
+    survivor.link(&restarted);
+    restarted.link(survivor);
+    (restarted, began.elapsed())
 }
 
 #[test]
-fn a_restarted_node_is_linked_again_at_once() {
+fn a_restarted_node_reconnects_immediately() {
     let (one, two) = pair();
     one.talk_to(&two, b"a");
-    let (two, took) = relinked(&one, two, true);
-    assert!(took < Duration::from_secs(1), "the one who dials stayed: {took:?}");
-    let (one, took) = relinked(&two, one, true);
-    assert!(took < Duration::from_secs(1), "the one who waits stayed: {took:?}");
+    let (two, took) = restart_and_reconnect(&one, two, true);
+    assert!(took < Duration::from_secs(1), "the listening node restarted: {took:?}");
+    let (one, took) = restart_and_reconnect(&two, one, true);
+    assert!(took < Duration::from_secs(1), "the dialling node restarted: {took:?}");
     one.talk_to(&two, b"a");
     two.talk_to(&one, b"b");
     assert_eq!(two.log(), ["linked 1.1", "unlinked 1.1", "linked 1.2"]);
@@ -97,48 +97,49 @@ fn a_restarted_node_is_linked_again_at_once() {
 /// connection, long before the idle timeout.
 #[test]
 fn a_restart_is_noticed_without_gossip() {
-    let patient = |id| NodeSpec { idle_timeout: Duration::from_secs(60), ..NodeSpec::of(id) };
-    let one = patient(1).start();
-    let two = patient(2).start();
+    let long_timeout = |id| NodeSpec { idle_timeout: Duration::from_secs(60), ..NodeSpec::of(id) };
+    let one = long_timeout(1).start();
+    let two = long_timeout(2).start();
     one.meet(&two);
     one.talk_to(&two, b"a");
-    let (two, took) = relinked(&one, two, false);
+    let (two, took) = restart_and_reconnect(&one, two, false);
     assert!(took < DEADLINE / 2, "{took:?}");
     one.talk_to(&two, b"b");
 }
 
 #[test]
-fn an_older_life_is_refused() {
+fn an_outdated_generation_is_refused() {
     let old = NodeSpec::of(1).start();
     let two = NodeSpec::of(2).start();
     two.peers.add_peer(NodeId(1), 0, "127.0.0.1:9".parse().unwrap(), 5);
     old.meet(&two);
-    two.ear.until("not refused", |told| {
-        told.refused.iter().any(|why| why.contains("outdated generation 1"))
+    two.events.wait_until("not refused", |seen| {
+        seen.refused.iter().any(|why| why.contains("outdated generation 1"))
     });
-    old.ear.until("not told", |told| {
-        told.refused.iter().any(|why| why.contains("refused by the peer: outdated generation 1"))
-            || told.log.len() == 2
+    old.events.wait_until("refusal not reported", |seen| {
+        seen.refused.iter().any(|why| why.contains("refused by the peer: outdated generation 1"))
+            || seen.log.len() == 2
     });
     assert!(two.log().is_empty(), "{:?}", two.log());
 }
 
 /// A node that was wrongly considered down continues with a greater generation.
 #[test]
-fn a_node_may_live_on_with_another_generation() {
+fn a_running_node_reconnects_with_a_new_generation() {
     let (one, two) = pair();
     one.talk_to(&two, b"a");
     two.peers.set_generation(2);
     one.peers.add_peer(NodeId(2), 0, two.addr, 2);
-    one.ear.until("no new link", |told| told.links.iter().any(|link| link.generation() == 2));
+    one.events
+        .wait_until("no new link", |seen| seen.links.iter().any(|link| link.generation() == 2));
     assert_eq!(one.log(), ["linked 2.1", "unlinked 2.1", "linked 2.2"]);
 }
 
 #[test]
-fn an_idle_link_stays() {
-    let brief = |id| NodeSpec { idle_timeout: Duration::from_secs(2), ..NodeSpec::of(id) };
-    let one = brief(1).start();
-    let two = brief(2).start();
+fn an_idle_link_stays_open() {
+    let short_timeout = |id| NodeSpec { idle_timeout: Duration::from_secs(2), ..NodeSpec::of(id) };
+    let one = short_timeout(1).start();
+    let two = short_timeout(2).start();
     one.meet(&two);
     one.talk_to(&two, b"a");
     // The silence is the test: it lasts two idle timeouts.
@@ -152,8 +153,8 @@ fn a_forgotten_node_is_not_dialled() {
     let (one, two) = pair();
     one.talk_to(&two, b"a");
     one.peers.forget(NodeId(2));
-    two.ear.until("the link stays", |told| told.links.is_empty());
-    one.ear.until("the link stays", |told| told.links.is_empty());
+    two.events.wait_until("still linked", |seen| seen.links.is_empty());
+    one.events.wait_until("still linked", |seen| seen.links.is_empty());
     // When the node is met again, it is linked once more, and only one side dials.
     one.meet(&two);
     one.talk_to(&two, b"b");
@@ -161,27 +162,27 @@ fn a_forgotten_node_is_not_dialled() {
 }
 
 #[test]
-fn a_node_that_stops_says_so() {
+fn a_stopping_node_notifies_its_peers() {
     let (one, two) = pair();
     one.talk_to(&two, b"a");
     let link = one.link(&two);
     two.stop();
-    one.ear.until("the link stays", |told| told.links.is_empty());
+    one.events.wait_until("still linked", |seen| seen.links.is_empty());
     let why = link.why_ended().unwrap().to_owned();
     assert!(why.contains("this node ends"), "{why}");
 }
 
 #[test]
 fn a_full_outbox_refuses_and_does_not_grow() {
-    const MOST: usize = 1 << 20;
-    let small = |id| NodeSpec { outbox_bytes_max: MOST, ..NodeSpec::of(id) };
+    const OUTBOX_BYTES_MAX: usize = 1 << 20;
+    let small = |id| NodeSpec { outbox_bytes_max: OUTBOX_BYTES_MAX, ..NodeSpec::of(id) };
     let one = small(1).start();
     let two = small(2).start();
     one.meet(&two);
     let link = one.link(&two);
-    two.ear.set_deaf(true);
-    let words = vec![7; 64 << 10];
-    let frame = |into: &mut Vec<u8>| append_frame(into, |into| into.extend_from_slice(&words));
+    two.events.set_paused(true);
+    let payload = vec![7; 64 << 10];
+    let frame = |into: &mut Vec<u8>| append_frame(into, |into| into.extend_from_slice(&payload));
     let mut sent = 0;
     let began = Instant::now();
     let mut last = Instant::now();
@@ -191,18 +192,18 @@ fn a_full_outbox_refuses_and_does_not_grow() {
             sent = sent + 1;
             last = Instant::now();
         }
-        assert!(link.bytes_waiting() <= MOST);
-        assert!(began.elapsed() < DEADLINE, "{sent} frames were taken");
+        assert!(link.bytes_waiting() <= OUTBOX_BYTES_MAX);
+        assert!(began.elapsed() < DEADLINE, "{sent} frames were accepted");
     }
     assert_eq!(link.send(frame), Err(SendRefused));
-    assert!(sent * words.len() < 16 << 20, "{sent} frames went somewhere");
-    two.ear.set_deaf(false);
-    two.ear.until("not all came", |told| told.frames.len() == sent);
+    assert!(sent * payload.len() < 16 << 20, "{sent} frames were buffered");
+    two.events.set_paused(false);
+    two.events.wait_until("frames are missing", |seen| seen.frames.len() == sent);
     one.talk_to(&two, b"and on");
 }
 
 #[test]
-fn ten_nodes_are_linked_each_with_each() {
+fn ten_nodes_form_a_full_mesh() {
     let nodes: Vec<Node> = (1..=10).map(|id| NodeSpec::of(id).start()).collect();
     for ours in &nodes {
         for theirs in &nodes {
@@ -210,16 +211,16 @@ fn ten_nodes_are_linked_each_with_each() {
         }
     }
     for ours in &nodes {
-        ours.ear.until("links are missing", |told| told.links.len() == 9);
+        ours.events.wait_until("links are missing", |seen| seen.links.len() == 9);
     }
     for ours in &nodes {
-        let links: Vec<_> = ours.ear.told().links.iter().map(Arc::clone).collect();
+        let links: Vec<_> = ours.events.seen().links.iter().map(Arc::clone).collect();
         for link in links {
             send(&link, b"all");
         }
     }
     for ours in &nodes {
-        ours.ear.until("frames are missing", |told| told.frames.len() == 9);
+        ours.events.wait_until("frames are missing", |seen| seen.frames.len() == 9);
         assert_eq!(ours.log().len(), 9);
     }
 }

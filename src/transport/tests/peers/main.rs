@@ -1,7 +1,7 @@
 //! Links between nodes, over real sockets.
 
-mod files;
+mod certificates;
+mod handshake;
 mod lanes;
 mod links;
 mod node;
-mod strangers;

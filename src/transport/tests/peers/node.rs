@@ -23,79 +23,79 @@ pub(crate) const DEADLINE: Duration = Duration::from_secs(20);
 pub(crate) struct Events {
     pub(crate) links: Vec<Arc<Link>>,
     pub(crate) frames: Vec<(NodeId, Vec<u8>)>,
-    pub(crate) idles: usize,
+    pub(crate) idle_calls: usize,
     /// Starts and ends of links in order; `linked 1.7` means generation 7 of node 1.
     pub(crate) log: Vec<String>,
     pub(crate) refused: Vec<String>,
-    pub(crate) is_deaf: bool,
+    pub(crate) is_paused: bool,
 }
 
 #[derive(Default)]
 pub(crate) struct EventLog {
-    told: Mutex<Events>,
+    seen: Mutex<Events>,
     changed: Condvar,
 }
 
 impl EventLog {
-    pub(crate) fn told(&self) -> MutexGuard<'_, Events> {
-        self.told.lock().unwrap()
+    pub(crate) fn seen(&self) -> MutexGuard<'_, Events> {
+        self.seen.lock().unwrap()
     }
 
-    fn tell(&self, change: impl FnOnce(&mut Events)) {
-        change(&mut self.told());
+    fn update(&self, change: impl FnOnce(&mut Events)) {
+        change(&mut self.seen());
         self.changed.notify_all();
     }
 
-    /// Waits until `holds` is true.
-    pub(crate) fn until(&self, what: &str, holds: impl Fn(&Events) -> bool) {
-        let told = self.told();
-        let wait = self.changed.wait_timeout_while(told, DEADLINE, |told| !holds(told));
-        let (told, ended) = wait.unwrap();
+    /// Waits until `condition` is true.
+    pub(crate) fn wait_until(&self, what: &str, condition: impl Fn(&Events) -> bool) {
+        let seen = self.seen();
+        let wait = self.changed.wait_timeout_while(seen, DEADLINE, |seen| !condition(seen));
+        let (seen, ended) = wait.unwrap();
         assert!(
             !ended.timed_out(),
             "{what}: log {:?}, refused {:?}, {} frames",
-            told.log,
-            told.refused,
-            told.frames.len()
+            seen.log,
+            seen.refused,
+            seen.frames.len()
         );
     }
 
     /// Pauses or resumes the reading of frames.
-    pub(crate) fn set_deaf(&self, is_deaf: bool) {
-        self.tell(|told| told.is_deaf = is_deaf);
+    pub(crate) fn set_paused(&self, is_paused: bool) {
+        self.update(|seen| seen.is_paused = is_paused);
     }
 }
 
 impl PeerHandler for EventLog {
     fn linked(&self, link: Arc<Link>) {
-        self.tell(|told| {
-            told.log.push(format!("linked {}.{}", link.node().0, link.generation()));
-            told.links.push(link);
+        self.update(|seen| {
+            seen.log.push(format!("linked {}.{}", link.node().0, link.generation()));
+            seen.links.push(link);
         });
     }
 
     fn frame(&self, link: &Arc<Link>, frame: &[u8]) {
-        let told = self.told();
-        let mut told = self.changed.wait_while(told, |told| told.is_deaf).unwrap();
-        told.frames.push((link.node(), frame.to_vec()));
-        drop(told);
+        let seen = self.seen();
+        let mut seen = self.changed.wait_while(seen, |seen| seen.is_paused).unwrap();
+        seen.frames.push((link.node(), frame.to_vec()));
+        drop(seen);
         self.changed.notify_all();
     }
 
     fn idle(&self, _: &Arc<Link>) {
-        self.tell(|told| told.idles += 1);
+        self.update(|seen| seen.idle_calls += 1);
     }
 
     fn unlinked(&self, link: &Arc<Link>) {
         assert!(link.is_ended());
-        self.tell(|told| {
-            told.links.retain(|other| !Arc::ptr_eq(other, link));
-            told.log.push(format!("unlinked {}.{}", link.node().0, link.generation()));
+        self.update(|seen| {
+            seen.links.retain(|other| !Arc::ptr_eq(other, link));
+            seen.log.push(format!("unlinked {}.{}", link.node().0, link.generation()));
         });
     }
 
     fn refused(&self, _: SocketAddr, why: &LinkRefusal) {
-        self.tell(|told| told.refused.push(why.to_string()));
+        self.update(|seen| seen.refused.push(why.to_string()));
     }
 
     fn cannot_connect(&self, _: NodeId, addr: SocketAddr, why: &LinkRefusal) -> bool {
@@ -155,11 +155,11 @@ impl NodeSpec {
     }
 
     fn config(&self) -> LaneConfig {
-        let minted = || {
+        let from_secret = || {
             let secret = Secret::new(self.secret).unwrap();
             NodeCertificate::from_secret(&secret, self.cluster, NodeId(self.id)).unwrap()
         };
-        let identity = self.identity.clone().unwrap_or_else(minted);
+        let identity = self.identity.clone().unwrap_or_else(from_secret);
         let mut config = LaneConfig::new(identity, self.hello(), self.listen);
         config.idle_timeout = self.idle_timeout;
         config.outbox_bytes_max = self.outbox_bytes_max;
@@ -168,11 +168,11 @@ impl NodeSpec {
     }
 
     pub(crate) fn start(&self) -> Node {
-        let ear = Arc::new(EventLog::default());
+        let events = Arc::new(EventLog::default());
         let (ready, started) = std::sync::mpsc::channel();
         let (end, ended) = oneshot::channel();
         let config = self.config();
-        let handler = Arc::clone(&ear);
+        let handler = Arc::clone(&events);
         let thread = std::thread::spawn(move || {
             let options = LocalOptions::default();
             let runtime = Builder::new_current_thread().enable_all().build_local(options).unwrap();
@@ -188,7 +188,7 @@ impl NodeSpec {
         });
         let peers = started.recv_timeout(DEADLINE).unwrap();
         let addr = peers.local_addr();
-        Node { birth: self.clone(), ear, addr, end, peers, thread }
+        Node { spec: self.clone(), events, addr, end, peers, thread }
     }
 }
 
@@ -211,8 +211,8 @@ enum End {
 }
 
 pub(crate) struct Node {
-    pub(crate) birth: NodeSpec,
-    pub(crate) ear: Arc<EventLog>,
+    pub(crate) spec: NodeSpec,
+    pub(crate) events: Arc<EventLog>,
     pub(crate) addr: SocketAddr,
     pub(crate) peers: Arc<LaneLinks>,
     end: oneshot::Sender<End>,
@@ -221,45 +221,45 @@ pub(crate) struct Node {
 
 impl Node {
     pub(crate) fn meet(&self, other: &Self) {
-        self.peers.add_peer(NodeId(other.birth.id), 0, other.addr, other.birth.generation);
+        self.peers.add_peer(NodeId(other.spec.id), 0, other.addr, other.spec.generation);
     }
 
     /// Waits for the link to another node.
     pub(crate) fn link(&self, other: &Self) -> Arc<Link> {
-        let node = NodeId(other.birth.id);
-        let generation = other.birth.generation;
-        let is_it = |link: &&Arc<Link>| link.node() == node && link.generation() == generation;
-        self.ear.until("no link", |told| told.links.iter().any(|link| is_it(&link)));
-        Arc::clone(self.ear.told().links.iter().find(is_it).unwrap())
+        let node = NodeId(other.spec.id);
+        let generation = other.spec.generation;
+        let is_wanted = |link: &&Arc<Link>| link.node() == node && link.generation() == generation;
+        self.events.wait_until("no link", |seen| seen.links.iter().any(|link| is_wanted(&link)));
+        Arc::clone(self.events.seen().links.iter().find(is_wanted).unwrap())
     }
 
     pub(crate) fn log(&self) -> Vec<String> {
-        self.ear.told().log.clone()
+        self.events.seen().log.clone()
     }
 
     /// Sends a frame to another node and waits until it has arrived.
-    pub(crate) fn talk_to(&self, other: &Self, words: &[u8]) {
-        send(&self.link(other), words);
-        let came = (NodeId(self.birth.id), words.to_vec());
-        other.ear.until("no frame", |told| told.frames.contains(&came));
+    pub(crate) fn talk_to(&self, other: &Self, payload: &[u8]) {
+        send(&self.link(other), payload);
+        let expected = (NodeId(self.spec.id), payload.to_vec());
+        other.events.wait_until("no frame", |seen| seen.frames.contains(&expected));
     }
 
     /// Ends the node like `kill -9`: its peers get no notice.
     pub(crate) fn kill(self) -> NodeSpec {
-        self.ended(End::Kill)
+        self.shut_down(End::Kill)
     }
 
     pub(crate) fn stop(self) -> NodeSpec {
-        self.ended(End::Stop)
+        self.shut_down(End::Stop)
     }
 
-    fn ended(self, end: End) -> NodeSpec {
-        self.ear.told().links.clear();
-        let birth = NodeSpec { listen: self.addr, ..self.birth };
+    fn shut_down(self, end: End) -> NodeSpec {
+        self.events.seen().links.clear();
+        let spec = NodeSpec { listen: self.addr, ..self.spec };
         drop(self.peers);
         assert!(self.end.send(end).is_ok());
         self.thread.join().unwrap();
-        birth
+        spec
     }
 }
 
@@ -272,6 +272,6 @@ pub(crate) fn pair() -> (Node, Node) {
     (one, two)
 }
 
-pub(crate) fn send(link: &Link, words: &[u8]) {
-    link.send(|into| append_frame(into, |into| into.extend_from_slice(words))).unwrap();
+pub(crate) fn send(link: &Link, payload: &[u8]) {
+    link.send(|into| append_frame(into, |into| into.extend_from_slice(payload))).unwrap();
 }

@@ -1,6 +1,6 @@
 //! Clients and nodes that do not belong to the cluster, or that break the protocol.
 
-use crate::files::Authority;
+use crate::certificates::Authority;
 use crate::node::{Node, NodeSpec, pair};
 use quinn::{ClientConfig, Connection, Endpoint, RecvStream, SendStream};
 use ringcached_ring::NodeId;
@@ -10,26 +10,26 @@ use std::time::Duration;
 use tokio::runtime::{Builder, Runtime};
 
 /// Checks that both nodes refuse the link, each with a reason that contains these words.
-fn both_refuse(one: &NodeSpec, two: &NodeSpec, by_one: &str, by_two: &str) {
+fn assert_both_refuse(one: &NodeSpec, two: &NodeSpec, by_one: &str, by_two: &str) {
     let one = one.start();
     let two = two.start();
     one.meet(&two);
-    for (node, words) in [(&one, by_one), (&two, by_two)] {
-        node.ear.until(words, |told| told.refused.iter().any(|why| why.contains(words)));
+    for (node, reason) in [(&one, by_one), (&two, by_two)] {
+        node.events.wait_until(reason, |seen| seen.refused.iter().any(|why| why.contains(reason)));
         assert!(node.log().is_empty(), "{:?}", node.log());
     }
 }
 
 #[test]
-fn another_secret_is_refused() {
+fn a_different_secret_is_refused() {
     let other = NodeSpec { secret: "battery staple", ..NodeSpec::of(2) };
-    both_refuse(&NodeSpec::of(1), &other, "the secret differs", "the secret differs");
+    assert_both_refuse(&NodeSpec::of(1), &other, "the secret differs", "the secret differs");
 }
 
 #[test]
-fn another_cluster_is_refused() {
+fn a_different_cluster_name_is_refused() {
     let other = NodeSpec { cluster: "shop-test", ..NodeSpec::of(2) };
-    both_refuse(
+    assert_both_refuse(
         &NodeSpec::of(1),
         &other,
         r#"the cluster name differs: "shop" on this node, "shop-test" on the other"#,
@@ -38,9 +38,9 @@ fn another_cluster_is_refused() {
 }
 
 #[test]
-fn another_protocol_version_is_refused() {
+fn an_incompatible_protocol_version_is_refused() {
     let newer = NodeSpec { versions: Versions { min: 70, max: 71 }, ..NodeSpec::of(2) };
-    both_refuse(
+    assert_both_refuse(
         &NodeSpec::of(1),
         &newer,
         r#"no common protocol version: this node speaks 4, and node "node-2" 70 to 71"#,
@@ -49,7 +49,7 @@ fn another_protocol_version_is_refused() {
 }
 
 #[test]
-fn the_next_protocol_version_is_spoken_with() {
+fn a_newer_node_negotiates_the_common_protocol_version() {
     let newer = NodeSpec {
         versions: Versions { min: PROTOCOL_VERSION, max: PROTOCOL_VERSION + 1 },
         ..NodeSpec::of(2)
@@ -64,26 +64,26 @@ fn the_next_protocol_version_is_spoken_with() {
 }
 
 #[test]
-fn another_node_than_the_dialled_one_is_refused() {
+fn an_unexpected_node_at_the_dialled_address_is_refused() {
     let one = NodeSpec::of(1).start();
     let two = NodeSpec::of(2).start();
     one.peers.add_peer(NodeId(3), 0, two.addr, 1);
-    one.ear.until("not refused", |told| {
-        told.refused.iter().any(|why| why == r#"another node answered: "node-2""#)
+    one.events.wait_until("not refused", |seen| {
+        seen.refused.iter().any(|why| why == r#"another node answered: "node-2""#)
     });
     assert!(one.log().is_empty());
 }
 
 #[test]
-fn a_node_with_another_authority_is_refused() {
+fn a_different_certificate_authority_is_refused() {
     let ours = Authority::new("ours");
     let theirs = Authority::new("theirs");
     let with = |id, authority: &Authority| NodeSpec {
         identity: Some(authority.identity()),
         ..NodeSpec::of(id)
     };
-    let words = "the certificate authority differs";
-    both_refuse(&with(1, &ours), &with(2, &theirs), words, words);
+    let reason = "the certificate authority differs";
+    assert_both_refuse(&with(1, &ours), &with(2, &theirs), reason, reason);
 }
 
 #[test]
@@ -93,12 +93,12 @@ fn an_expired_certificate_is_refused() {
     let one = NodeSpec { identity: expired, ..NodeSpec::of(1) };
     let two = NodeSpec::of(2);
     let two = NodeSpec { identity: Some(authority.identity()), ..two };
-    let words = "a certificate is out of date";
-    both_refuse(&one, &two, words, words);
+    let reason = "a certificate is out of date";
+    assert_both_refuse(&one, &two, reason, reason);
 }
 
 #[test]
-fn certificates_are_renewed_while_links_live() {
+fn certificate_renewal_keeps_links_open() {
     let old = Authority::new("old");
     let new = Authority::new("new");
     let with = |id, authority: &Authority| NodeSpec {
@@ -140,7 +140,7 @@ impl RawClient {
         self.runtime.block_on(connecting)
     }
 
-    fn say(&self, to: &Node, bytes: &[u8]) -> (Connection, (SendStream, RecvStream)) {
+    fn connect_and_send(&self, to: &Node, bytes: &[u8]) -> (Connection, (SendStream, RecvStream)) {
         let connection = self.connect(to);
         let streams = self.runtime.block_on(async {
             let (mut send, recv) = connection.open_bi().await.unwrap();
@@ -151,10 +151,10 @@ impl RawClient {
     }
 
     /// Waits until the other end closes the connection, and returns its reason.
-    fn end(&self, connection: &Connection) -> String {
+    fn close_reason(&self, connection: &Connection) -> String {
         let ended =
             async { tokio::time::timeout(crate::node::DEADLINE, connection.closed()).await };
-        self.runtime.block_on(ended).expect("the connection lives").to_string()
+        self.runtime.block_on(ended).expect("the connection is still open").to_string()
     }
 }
 
@@ -167,12 +167,12 @@ fn linked_pair_and_client(name: &str) -> (Authority, Node, Node, RawClient) {
     let two = with(2).start();
     one.meet(&two);
     one.talk_to(&two, b"before");
-    let rude = RawClient::new(authority.client());
-    (authority, one, two, rude)
+    let raw = RawClient::new(authority.client());
+    (authority, one, two, raw)
 }
 
 /// Checks that the original link still exists and works.
-fn is_untouched(one: &Node, two: &Node) {
+fn assert_link_intact(one: &Node, two: &Node) {
     one.talk_to(two, b"after");
     two.talk_to(one, b"after");
     assert_eq!(one.log(), ["linked 2.1"]);
@@ -187,88 +187,89 @@ fn framed(body: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn who_says_no_hello_is_cut() {
-    let (_authority, one, two, rude) = linked_pair_and_client("garbage");
+fn an_invalid_hello_closes_the_connection() {
+    let (_authority, one, two, raw) = linked_pair_and_client("garbage");
     let long = [&2000_u32.to_le_bytes()[..], &[0; 2000]].concat();
-    for words in [&b"GET / HTTP/1.1\r\n\r\n"[..], &framed(b"mn\r\n"), &framed(b""), &long] {
-        let (connection, _streams) = rude.say(&two, words);
-        let why = rude.end(&connection);
+    for payload in [&b"GET / HTTP/1.1\r\n\r\n"[..], &framed(b"mn\r\n"), &framed(b""), &long] {
+        let (connection, _streams) = raw.connect_and_send(&two, payload);
+        let why = raw.close_reason(&connection);
         assert!(why.contains("not a ringcached node"), "{why}");
     }
-    two.ear.until("not told", |told| told.refused.len() == 4);
-    is_untouched(&one, &two);
+    two.events.wait_until("refusal not reported", |seen| seen.refused.len() == 4);
+    assert_link_intact(&one, &two);
 }
 
 #[test]
 fn a_frame_that_is_too_long_ends_its_link() {
-    let (_authority, one, two, rude) = linked_pair_and_client("long");
-    let mut words = Vec::new();
-    append_frame(&mut words, |into| NodeSpec::of(0).hello().encode(into));
-    words.extend_from_slice(&framed(b"good"));
-    words.extend_from_slice(&u32::MAX.to_le_bytes());
-    let (connection, _streams) = rude.say(&two, &words);
-    let why = rude.end(&connection);
+    let (_authority, one, two, raw) = linked_pair_and_client("long");
+    let mut payload = Vec::new();
+    append_frame(&mut payload, |into| NodeSpec::of(0).hello().encode(into));
+    payload.extend_from_slice(&framed(b"good"));
+    payload.extend_from_slice(&u32::MAX.to_le_bytes());
+    let (connection, _streams) = raw.connect_and_send(&two, &payload);
+    let why = raw.close_reason(&connection);
     assert!(why.contains("a frame of 4294967295 bytes exceeds the limit of 8388608"), "{why}");
-    two.ear.until("no end", |told| told.log.contains(&"unlinked 0.1".to_owned()));
-    assert!(two.ear.told().frames.contains(&(NodeId(0), b"good".to_vec())));
-    is_untouched(&one, &two);
+    two.events.wait_until("still linked", |seen| seen.log.contains(&"unlinked 0.1".to_owned()));
+    assert!(two.events.seen().frames.contains(&(NodeId(0), b"good".to_vec())));
+    assert_link_intact(&one, &two);
 }
 
 #[test]
-fn who_says_nothing_is_cut() {
-    let (_authority, one, two, rude) = linked_pair_and_client("silent");
-    let connection = rude.connect(&two);
-    rude.end(&connection);
-    two.ear.until("not told", |told| told.refused == ["handshake timed out"]);
-    is_untouched(&one, &two);
+fn a_silent_client_hits_the_handshake_timeout() {
+    let (_authority, one, two, raw) = linked_pair_and_client("silent");
+    let connection = raw.connect(&two);
+    raw.close_reason(&connection);
+    two.events.wait_until("refusal not reported", |seen| seen.refused == ["handshake timed out"]);
+    assert_link_intact(&one, &two);
 }
 
 #[test]
-fn who_dials_out_of_turn_is_refused() {
-    let (_authority, one, two, rude) = linked_pair_and_client("turn");
-    let (connection, _streams) = rude.say(&two, &{
-        let mut words = Vec::new();
-        append_frame(&mut words, |into| NodeSpec::of(9).hello().encode(into));
-        words
+fn a_dial_from_the_larger_id_is_refused() {
+    let (_authority, one, two, raw) = linked_pair_and_client("turn");
+    let (connection, _streams) = raw.connect_and_send(&two, &{
+        let mut payload = Vec::new();
+        append_frame(&mut payload, |into| NodeSpec::of(9).hello().encode(into));
+        payload
     });
-    let why = rude.end(&connection);
+    let why = raw.close_reason(&connection);
     assert!(why.contains("this node has the smaller id"), "{why}");
-    is_untouched(&one, &two);
+    assert_link_intact(&one, &two);
 }
 
 #[test]
-fn who_shows_no_certificate_is_refused() {
+fn a_client_without_a_certificate_is_refused() {
     let (authority, one, two, _) = linked_pair_and_client("naked");
-    let naked = RawClient::new(authority.client_without_certificate());
-    let connection = naked.connect(&two);
-    naked.end(&connection);
-    two.ear.until("not told", |told| told.refused == ["the certificate authority differs"]);
-    is_untouched(&one, &two);
+    let anonymous = RawClient::new(authority.client_without_certificate());
+    let connection = anonymous.connect(&two);
+    anonymous.close_reason(&connection);
+    two.events.wait_until("refusal not reported", |seen| {
+        seen.refused == ["the certificate authority differs"]
+    });
+    assert_link_intact(&one, &two);
 }
 
 /// Even more silent clients than the limit allows at once do not block a node for long.
 #[test]
-fn silent_strangers_do_not_lock_the_door() {
-    let (authority, one, two, rude) = linked_pair_and_client("many");
-    let connect =
-        || rude.endpoint.connect_with(rude.client.clone(), two.addr, "node.test").unwrap();
-    let strangers = async {
-        let strangers: Vec<_> = (0..400).map(|_| connect()).collect();
-        let mut shaken = Vec::new();
-        for stranger in strangers {
-            shaken.extend(tokio::time::timeout(Duration::from_millis(20), stranger).await);
+fn silent_clients_do_not_lock_out_real_peers() {
+    let (authority, one, two, raw) = linked_pair_and_client("many");
+    let connect = || raw.endpoint.connect_with(raw.client.clone(), two.addr, "node.test").unwrap();
+    let attempts = async {
+        let attempts: Vec<_> = (0..400).map(|_| connect()).collect();
+        let mut connected = Vec::new();
+        for attempt in attempts {
+            connected.extend(tokio::time::timeout(Duration::from_millis(20), attempt).await);
         }
-        shaken
+        connected
     };
-    let _shaken = rude.runtime.block_on(strangers);
+    let _connected = raw.runtime.block_on(attempts);
     let zero = NodeSpec { identity: Some(authority.identity()), ..NodeSpec::of(0) }.start();
     zero.meet(&two);
     zero.talk_to(&two, b"hello");
-    is_untouched(&one, &two);
+    assert_link_intact(&one, &two);
 }
 
 #[test]
-fn packets_that_are_no_quic_are_ignored() {
+fn non_quic_packets_are_ignored() {
     let (one, two) = pair();
     one.talk_to(&two, b"before");
     let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
@@ -276,5 +277,5 @@ fn packets_that_are_no_quic_are_ignored() {
         let noise: Vec<u8> = (0..size).map(|at| (at * 31 + size * 7) as u8).collect();
         socket.send_to(&noise, two.addr).unwrap();
     }
-    is_untouched(&one, &two);
+    assert_link_intact(&one, &two);
 }

@@ -30,7 +30,7 @@ const LINES: [&str; 16] = [
     "incr n -1\r\n",
 ];
 
-fn keyed() -> impl Strategy<Value = Vec<u8>> {
+fn key_commands() -> impl Strategy<Value = Vec<u8>> {
     const WORDS: [&str; 10] =
         ["get", "gets", "gat 5", "delete", "incr", "mg", "md", "ma", "me", "touch"];
     (select(&WORDS[..]), vec(select(&KEYS[..]), 1..4), vec(select(&FLAGS[..]), 0..4)).prop_map(
@@ -45,7 +45,7 @@ fn keyed() -> impl Strategy<Value = Vec<u8>> {
     )
 }
 
-fn storing() -> impl Strategy<Value = Vec<u8>> {
+fn storage_commands() -> impl Strategy<Value = Vec<u8>> {
     const WORDS: [&str; 6] = ["set", "add", "replace", "append", "prepend", "ms"];
     let value = vec(select(&b"0123\r\n ax"[..]), 0..12);
     (select(&WORDS[..]), select(&KEYS[..]), value, vec(select(&FLAGS[..]), 0..3), 0..20_usize)
@@ -62,7 +62,7 @@ fn storing() -> impl Strategy<Value = Vec<u8>> {
 
 fn lines() -> impl Strategy<Value = Vec<u8>> {
     let other = select(&LINES[..]).prop_map(|line| line.as_bytes().to_vec());
-    let any = prop_oneof![3 => keyed(), 3 => storing(), 1 => other];
+    let any = prop_oneof![3 => key_commands(), 3 => storage_commands(), 1 => other];
     vec(any, 1..12).prop_map(|requests| requests.concat())
 }
 
@@ -109,7 +109,7 @@ fn client() -> Client {
     client.another()
 }
 
-fn is_same_however_split(bytes: &[u8], cuts: &[Index]) -> Result<(), TestCaseError> {
+fn check_splits(bytes: &[u8], cuts: &[Index]) -> Result<(), TestCaseError> {
     let mut whole = client();
     let answer = whole.send(bytes);
     let mut split = client();
@@ -136,22 +136,22 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 500, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn lines_do_not_mind_splits(bytes in lines(), cuts in vec(any::<Index>(), 0..4)) {
-        is_same_however_split(&bytes, &cuts)?;
+    fn splitting_text_requests_does_not_change_replies(bytes in lines(), cuts in vec(any::<Index>(), 0..4)) {
+        check_splits(&bytes, &cuts)?;
     }
 
     #[test]
-    fn broken_lines_do_not_mind_splits(bytes in mutated(lines()), cuts in vec(any::<Index>(), 0..4)) {
-        is_same_however_split(&bytes, &cuts)?;
+    fn splitting_malformed_text_does_not_change_replies(bytes in mutated(lines()), cuts in vec(any::<Index>(), 0..4)) {
+        check_splits(&bytes, &cuts)?;
     }
 
     #[test]
-    fn packets_do_not_mind_splits(bytes in mutated(packets()), cuts in vec(any::<Index>(), 0..4)) {
-        is_same_however_split(&bytes, &cuts)?;
+    fn splitting_binary_requests_does_not_change_replies(bytes in mutated(packets()), cuts in vec(any::<Index>(), 0..4)) {
+        check_splits(&bytes, &cuts)?;
     }
 
     #[test]
-    fn noise_does_not_mind_splits(bytes in vec(any::<u8>(), 0..300), cuts in vec(any::<Index>(), 0..4)) {
-        is_same_however_split(&bytes, &cuts)?;
+    fn splitting_random_bytes_does_not_change_replies(bytes in vec(any::<u8>(), 0..300), cuts in vec(any::<Index>(), 0..4)) {
+        check_splits(&bytes, &cuts)?;
     }
 }

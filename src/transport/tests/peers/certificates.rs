@@ -1,4 +1,4 @@
-//! Certificate files of an operator's own authority.
+//! Certificates signed by an operator's own certificate authority.
 
 use quinn::ClientConfig;
 use quinn::crypto::rustls::QuicClientConfig;
@@ -50,15 +50,15 @@ impl Authority {
 
     fn identity_until(&self, last_year: i32) -> NodeCertificate {
         let (_, leaf, key) = self.leaf(last_year);
-        let written = |name: &str, text: String| {
+        let write_file = |name: &str, text: String| {
             let path = self.folder.join(name);
             std::fs::write(&path, text).unwrap();
             path
         };
         let files = PeerFiles {
-            ca: written("ca.pem", self.issuer.pem()),
-            chain: written("chain.pem", leaf),
-            key: written("key.pem", key.serialize_pem()),
+            ca: write_file("ca.pem", self.issuer.pem()),
+            chain: write_file("chain.pem", leaf),
+            key: write_file("key.pem", key.serialize_pem()),
         };
         NodeCertificate::from_files(&files).unwrap()
     }
@@ -67,14 +67,14 @@ impl Authority {
     pub(crate) fn client(&self) -> ClientConfig {
         let (leaf, _, key) = self.leaf(4000);
         let key = PrivateKeyDer::from(PrivatePkcs8KeyDer::from(key.serialize_der()));
-        quic(self.trusting().with_client_auth_cert(vec![leaf], key).unwrap())
+        quic(self.builder_with_root().with_client_auth_cert(vec![leaf], key).unwrap())
     }
 
     pub(crate) fn client_without_certificate(&self) -> ClientConfig {
-        quic(self.trusting().with_no_client_auth())
+        quic(self.builder_with_root().with_no_client_auth())
     }
 
-    fn trusting(
+    fn builder_with_root(
         &self,
     ) -> rustls::ConfigBuilder<rustls::ClientConfig, rustls::client::WantsClientCert> {
         let mut roots = RootCertStore::empty();

@@ -13,13 +13,13 @@ const TOO_MANY: &str = "SERVER_ERROR too many requests a second\r\n";
 const BUSY: u16 = 0x85;
 
 /// A node with a rate limit, and its clock.
-struct Limited {
+struct LimitedNode {
     client: Client,
     clock_ms: Arc<AtomicU64>,
 }
 
-impl Limited {
-    fn to(requests: u32) -> Self {
+impl LimitedNode {
+    fn new(requests: u32) -> Self {
         Self::with(requests, |_| {})
     }
 
@@ -28,8 +28,8 @@ impl Limited {
         settings.rate_limits.node = NonZeroU32::new(requests);
         change(&mut settings);
         let clock_ms = Arc::new(AtomicU64::new(0));
-        let hand = Arc::clone(&clock_ms);
-        let elapsed = move || Duration::from_millis(hand.load(Ordering::Relaxed));
+        let clock = Arc::clone(&clock_ms);
+        let elapsed = move || Duration::from_millis(clock.load(Ordering::Relaxed));
         let client = Client::of(settings, |shared| shared.elapsed = Box::new(elapsed));
         Self { client, clock_ms }
     }
@@ -48,8 +48,8 @@ impl Limited {
 }
 
 #[test]
-fn each_key_is_one_and_refused_values_are_passed_over() {
-    let mut node = Limited::to(5);
+fn each_key_counts_once_and_refused_values_are_skipped() {
+    let mut node = LimitedNode::new(5);
     transcript(
         &mut node.client,
         &[
@@ -80,8 +80,8 @@ fn each_key_is_one_and_refused_values_are_passed_over() {
 }
 
 #[test]
-fn who_wants_no_answer_gets_none() {
-    let mut node = Limited::to(1);
+fn noreply_suppresses_rate_limit_errors() {
+    let mut node = LimitedNode::new(1);
     transcript(
         &mut node.client,
         &[
@@ -102,12 +102,12 @@ fn who_wants_no_answer_gets_none() {
 }
 
 #[test]
-fn binary_requests_are_refused_by_their_status() {
+fn limited_binary_requests_get_the_busy_status() {
     let get = 0x00;
     let set = 0x01;
     let quiet_get = 0x09;
     let quiet_set = 0x11;
-    let mut node = Limited::to(1);
+    let mut node = LimitedNode::new(1);
     let mut ask = |opcode, extras: &[u8], value: &[u8]| {
         let answer = node.client.send(&request(opcode, extras, b"k", value));
         (!answer.is_empty()).then(|| status_of(&answer))
@@ -125,8 +125,8 @@ fn binary_requests_are_refused_by_their_status() {
 }
 
 #[test]
-fn a_request_in_pieces_is_one() {
-    let mut node = Limited::to(2);
+fn a_split_request_counts_once() {
+    let mut node = LimitedNode::new(2);
     let set = b"set k 0 0 3\r\nabc\r\n";
     let stored = b"STORED\r\n";
     assert_eq!(node.client.send_split(set, 1), stored);
@@ -135,8 +135,8 @@ fn a_request_in_pieces_is_one() {
 }
 
 #[test]
-fn a_line_that_is_answered_in_turns_is_one() {
-    let mut node = Limited::to(9);
+fn a_multiget_answered_in_parts_counts_once() {
+    let mut node = LimitedNode::new(9);
     let value = "v".repeat(200_000);
     assert_eq!(node.client.ask(&format!("set k 0 0 200000\r\n{value}\r\n")), "STORED\r\n");
     let hit = format!("VALUE k 0 200000\r\n{value}\r\n");
@@ -146,8 +146,8 @@ fn a_line_that_is_answered_in_turns_is_one() {
 }
 
 #[test]
-fn large_values_that_are_refused_are_passed_over() {
-    let mut node = Limited::to(1);
+fn refused_large_values_are_skipped() {
+    let mut node = LimitedNode::new(1);
     assert_eq!(node.client.ask("get k\r\n"), "END\r\n");
     let set = format!("set k 0 0 200000\r\n{}\r\nmn\r\n", "v".repeat(200_000));
     let refused = format!("{TOO_MANY}MN\r\n");
@@ -156,9 +156,9 @@ fn large_values_that_are_refused_are_passed_over() {
 }
 
 #[test]
-fn introductions_count() {
+fn logins_count_against_the_limit() {
     let users = Users::new([user("ann", "secret")]);
-    let mut node = Limited::with(1, |settings| settings.users = Some(users));
+    let mut node = LimitedNode::with(1, |settings| settings.users = Some(users));
     let failed = "CLIENT_ERROR authentication failure\r\n";
     let wrong = "set a 0 0 7\r\nann one\r\n";
     let right = "set a 0 0 10\r\nann secret\r\n";
@@ -170,7 +170,7 @@ fn introductions_count() {
 #[test]
 fn connections_of_one_client_share_its_limit() {
     let limit = NonZeroU32::new(3);
-    let mut node = Limited::with(0, |settings| settings.rate_limits.client = limit);
+    let mut node = LimitedNode::with(0, |settings| settings.rate_limits.client = limit);
     let mut other = node.client.another();
     assert_eq!(node.client.ask("get a b\r\n"), "END\r\n");
     assert_eq!(other.ask("get a b\r\nget a\r\n"), format!("{TOO_MANY}END\r\n"));
@@ -179,8 +179,9 @@ fn connections_of_one_client_share_its_limit() {
 }
 
 #[test]
-fn limits_are_told() {
-    let mut node = Limited::with(7, |settings| settings.rate_limits.client = NonZeroU32::new(5));
+fn stats_settings_reports_the_limits() {
+    let mut node =
+        LimitedNode::with(7, |settings| settings.rate_limits.client = NonZeroU32::new(5));
     let settings = node.client.ask("stats settings\r\n");
     for line in ["STAT rate_limit 7\r\n", "STAT client_rate_limit 5\r\n"] {
         assert!(settings.contains(line), "{settings}");

@@ -23,7 +23,7 @@ fn items_expire() {
 }
 
 #[test]
-fn flags_are_told_in_the_order_asked() {
+fn meta_flags_are_returned_in_request_order() {
     let mut client = Client::new();
     client.ask("ms k 3 F7 T100 E9\r\nabc\r\n");
     client.wait_s(5);
@@ -41,7 +41,7 @@ fn flags_are_told_in_the_order_asked() {
 }
 
 #[test]
-fn items_near_their_end_have_one_winner() {
+fn early_recache_has_one_winner() {
     let mut client = Client::new();
     client.ask("ms k 1 T100\r\n1\r\nms forever 1\r\n1\r\n");
     transcript(&mut client, &[("mg k R30\r\n", "HD\r\n"), ("mg forever R30\r\n", "HD\r\n")]);

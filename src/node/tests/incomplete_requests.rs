@@ -1,9 +1,9 @@
-//! Requests without an end.
+//! Requests that are never completed.
 
 use crate::tests::client::Client;
 
 #[test]
-fn endless_lines_close() {
+fn overlong_lines_close_the_connection() {
     let mut client = Client::new();
     assert_eq!(client.send(&[b'x'; 2048]), b"");
     assert!(!client.closed);
@@ -16,7 +16,7 @@ fn endless_lines_close() {
 }
 
 #[test]
-fn claims_take_no_memory() {
+fn claimed_lengths_allocate_no_memory() {
     let mut client = Client::new();
     assert_eq!(
         client.ask("set k 0 0 2147483645\r\n"),

@@ -1,6 +1,6 @@
-//! A server for clients that speaks the protocol of `echo.rs`, and its clients.
+//! A test server that speaks the protocol of `echo.rs`, and its clients.
 
-use crate::PATIENCE;
+use crate::TIMEOUT;
 use crate::echo::{Echo, Gate, Value};
 use ringcached_net::{
     ClientTimeouts, Clients, ClientsConfig, ConnectionRecord, ConnectionStats, Listener, OverLimit,
@@ -15,7 +15,7 @@ use std::sync::Arc;
 #[derive(Debug)]
 pub(crate) struct TestServer {
     pub(crate) address: SocketAddr,
-    pub(crate) lobby: ServerHandle,
+    pub(crate) handle: ServerHandle,
     gate: Arc<Gate>,
     clients: Option<Clients>,
 }
@@ -27,7 +27,7 @@ pub(crate) fn config() -> ClientsConfig {
         over_limit: OverLimit::Refuse,
         buffers_bytes: 64 << 20,
         timeouts: ClientTimeouts::default(),
-        grace: PATIENCE,
+        grace: TIMEOUT,
     }
 }
 
@@ -49,29 +49,29 @@ impl TestServer {
         let listener = Listener::tcp(address, 128, tls).unwrap();
         let address = listener.address().unwrap();
         listeners.push(listener);
-        let lobby = ServerHandle::new(config);
+        let handle = ServerHandle::new(config);
         let value = Value::new();
         let gate = Arc::<Gate>::default();
-        let passed = Arc::clone(&gate);
-        let answerers = move |_| {
+        let shared_gate = Arc::clone(&gate);
+        let handlers = move |_| {
             let value = Arc::clone(&value);
-            let gate = Arc::clone(&passed);
+            let gate = Arc::clone(&shared_gate);
             move |_: &Arc<ConnectionRecord>| Echo::new(&value, &gate)
         };
-        let clients = Clients::start(config, &lobby, listeners, answerers).unwrap();
-        Self { address, lobby, gate, clients: Some(clients) }
+        let clients = Clients::start(config, &handle, listeners, handlers).unwrap();
+        Self { address, handle, gate, clients: Some(clients) }
     }
 
     pub(crate) fn connect(&self) -> Client<TcpStream> {
         let stream = TcpStream::connect(self.address).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
-        stream.set_write_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+        stream.set_write_timeout(Some(TIMEOUT)).unwrap();
         stream.set_nodelay(true).unwrap();
         Client::new(stream)
     }
 
-    pub(crate) fn figures(&self) -> ConnectionStats {
-        self.lobby.registry.stats()
+    pub(crate) fn stats(&self) -> ConnectionStats {
+        self.handle.registry.stats()
     }
 
     pub(crate) fn gate(&self) -> &Gate {
@@ -86,7 +86,7 @@ impl TestServer {
 
 impl Drop for TestServer {
     fn drop(&mut self) {
-        self.lobby.stopper.stop(Stop::Now);
+        self.handle.stopper.stop(Stop::Now);
         if let Some(clients) = self.clients.take() {
             clients.wait().unwrap();
         }
@@ -135,7 +135,7 @@ impl<S: Read + Write> Client<S> {
     #[track_caller]
     pub(crate) fn expect_end(&mut self) {
         let mut rest = Vec::new();
-        // A reset is an end too: the last bytes that were sent had no reader any more.
+        // A reset counts too: the server closed before it read the last bytes that were sent.
         if let Err(error) = self.0.read_to_end(&mut rest) {
             assert_eq!(error.kind(), std::io::ErrorKind::ConnectionReset);
         }

@@ -2,7 +2,7 @@
 //! turn, and what happens to input that arrives while a batch reads nothing.
 
 use crate::echo::Gate;
-use crate::house::{TestServer, config};
+use crate::server::{TestServer, config};
 use crate::wait_until;
 use ringcached_net::{ClientsConfig, INPUT_BYTES};
 use std::io::Write;
@@ -13,10 +13,10 @@ use std::thread;
 const TURNS_MAX: u64 = 4;
 
 #[test]
-fn busy_client_has_few_turns_before_its_neighbour() {
-    let house = TestServer::with(&ClientsConfig { workers: 1, ..config() });
-    let mut busy = house.connect();
-    let mut neighbour = house.connect();
+fn busy_client_yields_after_a_few_turns() {
+    let server = TestServer::with(&ClientsConfig { workers: 1, ..config() });
+    let mut busy = server.connect();
+    let mut neighbour = server.connect();
     neighbour.ask("echo here\n", "here\n");
     let turns = 64;
     let lines = turns as usize * INPUT_BYTES / "echo a\n".len();
@@ -30,19 +30,19 @@ fn busy_client_has_few_turns_before_its_neighbour() {
         });
         scope.spawn(|| busy.expect("a\n".repeat(2 * lines)));
         // The worker is held in the middle of the flood while the neighbour sends its request.
-        let gate: &Gate = house.gate();
-        wait_until("the worker stands", || gate.is_held());
+        let gate: &Gate = server.gate();
+        wait_until("the worker is held", || gate.is_held());
         let before = gate.turns();
         neighbour.send("turns\n");
         gate.open();
         let between = neighbour.number() - before;
         assert!(between <= TURNS_MAX, "{between} turns");
     });
-    assert!(house.gate().turns() >= 2 * turns, "it was busy before and after");
+    assert!(server.gate().turns() >= 2 * turns, "it was busy before and after");
 }
 
 #[test]
-fn values_one_after_another_are_not_one_turn() {
+fn stream_of_large_values_does_not_starve_others() {
     // The operating system decides how much of the flood is available at once, so the test runs
     // several times.
     for _ in 0..10 {
@@ -54,11 +54,11 @@ fn values_one_after_another_are_not_one_turn() {
 /// How many batches of a client with many large values are handled before its neighbour is. The
 /// head of each value counts as one.
 fn turns_before_a_neighbour() -> u64 {
-    let house = TestServer::with(&ClientsConfig { workers: 1, ..config() });
-    let mut busy = house.connect();
-    let mut neighbour = house.connect();
-    let mut holds = house.connect();
-    for client in [&mut busy, &mut neighbour, &mut holds] {
+    let server = TestServer::with(&ClientsConfig { workers: 1, ..config() });
+    let mut busy = server.connect();
+    let mut neighbour = server.connect();
+    let mut blocker = server.connect();
+    for client in [&mut busy, &mut neighbour, &mut blocker] {
         client.ask("echo here\n", "here\n");
     }
     let len = 100_000;
@@ -71,8 +71,8 @@ fn turns_before_a_neighbour() -> u64 {
         busy.send(&flood);
         busy.expect(&answers);
     }
-    holds.send("hold\n");
-    wait_until("the worker stands", || house.gate().is_held());
+    blocker.send("hold\n");
+    wait_until("the worker is held", || server.gate().is_held());
     // Fill the receive buffer before the worker looks at the first value.
     busy.0.get_ref().set_nonblocking(true).unwrap();
     let mut sent = 0;
@@ -83,10 +83,10 @@ fn turns_before_a_neighbour() -> u64 {
         }
     }
     busy.0.get_ref().set_nonblocking(false).unwrap();
-    let before = house.gate().turns();
+    let before = server.gate().turns();
     // The neighbour is handled after the busy client.
     neighbour.send("turns\n");
-    house.gate().open();
+    server.gate().open();
     let between = neighbour.number() - before;
     busy.send(&flood[sent..]);
     busy.expect(&answers);
@@ -94,21 +94,25 @@ fn turns_before_a_neighbour() -> u64 {
 }
 
 #[test]
-fn what_comes_while_a_client_waits_is_read_later() {
-    for ends in [false, true] {
-        let house = TestServer::with(&ClientsConfig { workers: 1, ..config() });
-        let mut waiting = house.connect();
-        let mut neighbour = house.connect();
+fn input_that_arrives_during_a_wait_is_read_afterwards() {
+    for half_closes in [false, true] {
+        let server = TestServer::with(&ClientsConfig { workers: 1, ..config() });
+        let mut waiting = server.connect();
+        let mut neighbour = server.connect();
         waiting.send("later\n");
-        wait_until("it waits", || house.gate().is_held());
+        wait_until("the client is waiting", || server.gate().is_held());
         waiting.send("echo and more\n");
-        if ends {
+        if half_closes {
             waiting.0.get_ref().shutdown(Shutdown::Write).unwrap();
         }
         // By now the worker has seen the event for this input, and gets no second one.
         neighbour.ask("echo here\n", "here\n");
-        house.gate().open();
+        server.gate().open();
         waiting.expect("later\nand more\n");
-        if ends { waiting.expect_end() } else { waiting.ask("echo still here\n", "still here\n") }
+        if half_closes {
+            waiting.expect_end()
+        } else {
+            waiting.ask("echo still here\n", "still here\n")
+        }
     }
 }
