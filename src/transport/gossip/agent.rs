@@ -5,8 +5,8 @@ use super::duplicate_id::IdInUse;
 use super::effects::{Effects, Task};
 use super::infos::packed;
 use super::ledger::{Codec, GossipLedger, NodeInfoHandler, bytes_of};
-use super::limits::{EVENTS_MAX, SEEDS_MAX};
 use super::reported::ReportedMembers;
+use super::seeds::SEEDS_MAX;
 use foca::{Foca, State, Timer};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
@@ -16,6 +16,10 @@ use ringcached_wire::gossip::{GOSSIP_BYTES_MAX, GossipMessage, Identity};
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 use std::time::Duration;
+
+/// Events that may wait for the caller. Beyond this limit packets are dropped until events are
+/// taken. A packet causes some tens of events.
+const EVENTS_MAX: usize = 4096;
 
 /// Bytes of a packet of the failure detector: a gossip message without its tag and length.
 const SWIM_BYTES_MAX: usize = GOSSIP_BYTES_MAX - 4;

@@ -3,7 +3,6 @@
 
 use super::config::GossipConfig;
 use super::health::LocalHealth;
-use super::limits::TRANSMITS_MAX;
 use super::timers::Timers;
 use foca::{Notification, Timer};
 use ringcached_ring::NodeId;
@@ -11,6 +10,10 @@ use ringcached_wire::gossip::{GossipMessage, Identity, encode_gossip};
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::time::Duration;
+
+/// Datagrams that may wait to be sent. More are dropped, as on the network. All information is sent
+/// repeatedly.
+pub(super) const TRANSMITS_MAX: usize = 8192;
 
 /// An action planned for a certain time.
 #[derive(Debug)]

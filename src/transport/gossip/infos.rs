@@ -1,12 +1,19 @@
 //! The node infos that a node knows, and their comparison with those of another node.
 
-use super::limits::{INFO_DATAGRAMS_MAX, VERSION_DATAGRAMS_MAX};
 use ringcached_cluster::NodeInfo;
 use ringcached_ring::{NODES_MAX, NodeId};
 use ringcached_wire::encode_info;
 use ringcached_wire::gossip::{GOSSIP_BYTES_MAX, NodeInfoVersion};
 use std::collections::BTreeMap;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+/// Datagrams of versions in one answer, at most. They cover about 1800 node infos. With more, each
+/// exchange compares another part.
+const VERSION_DATAGRAMS_MAX: usize = 32;
+
+/// Datagrams of node infos in one answer, at most. They hold about 130 node infos. The rest is sent
+/// in later exchanges.
+const INFO_DATAGRAMS_MAX: usize = 16;
 
 /// Bytes of a gossip message around its versions or node infos, at most.
 const OVERHEAD_BYTES: usize = 96;

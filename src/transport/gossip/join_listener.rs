@@ -1,8 +1,7 @@
 //! A node without a cluster that others can join. Until another node contacts it, it runs only a
 //! socket and a task that listens there.
 
-use super::limits::DATAGRAM_BYTES_MAX;
-use super::seal::{Seal, SealRefusal};
+use super::seal::{DATAGRAM_BYTES_MAX, Seal, SealRefusal};
 use super::socket::ClusterTime;
 use ringcached_wire::gossip::{GossipMessage, Identity, decode_gossip, encode_gossip};
 use std::io;

@@ -198,7 +198,7 @@ fn deaths(from: Identity, to: Identity, down: impl Iterator<Item = Identity>) ->
 #[cfg(test)]
 mod tests {
     use super::super::GossipConfig;
-    use super::super::limits::TRANSMITS_MAX;
+    use super::super::effects::TRANSMITS_MAX;
     use super::super::samples::{address, info};
     use super::*;
     use proptest::prelude::*;

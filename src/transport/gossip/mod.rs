@@ -13,7 +13,6 @@ mod health;
 mod infos;
 mod join_listener;
 mod ledger;
-mod limits;
 mod messages;
 mod missing_infos;
 mod reported;

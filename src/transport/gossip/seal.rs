@@ -22,7 +22,6 @@
 //! Nonces are random. Two of 2^40 datagrams share one with a probability of 2^-17; a thousand nodes
 //! take three years to send as many.
 
-use super::limits::{DATAGRAM_BYTES_MAX, REPLAYS_MAX};
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::error::Unspecified;
 use ring::rand::{SecureRandom, SystemRandom};
@@ -31,6 +30,14 @@ use ringcached_wire::gossip::GOSSIP_BYTES_MAX;
 use std::collections::HashSet;
 use std::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
+
+/// Bytes of an encrypted datagram, at most: less than the MTU of any network in use, including
+/// tunnels.
+pub(super) const DATAGRAM_BYTES_MAX: usize = 1400;
+
+/// Nonces remembered against replay, at most, in each of two sets. Even in a cluster of a thousand
+/// nodes, a node receives fewer in the time they are remembered.
+const REPLAYS_MAX: usize = 1 << 16;
 
 /// The format version, which is the first byte.
 const VERSION: u8 = 1;

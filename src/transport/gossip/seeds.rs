@@ -1,6 +1,5 @@
 //! Seeds: addresses where other nodes may be, and host names that are resolved repeatedly.
 
-use super::limits::SEEDS_MAX;
 use super::service::NameServers;
 use std::fmt;
 use std::net::SocketAddr;
@@ -8,6 +7,9 @@ use std::time::Duration;
 use tokio::net::lookup_host;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
+
+/// Seeds, at most. One that answers is enough.
+pub(super) const SEEDS_MAX: usize = 64;
 
 /// An optional prefix for the name of a service whose nodes change.
 const DNS: &str = "dns://";

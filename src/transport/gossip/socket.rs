@@ -3,8 +3,7 @@
 use super::agent::Agent;
 use super::config::GossipConfig;
 use super::duplicate_id::IdInUse;
-use super::limits::{COMMANDS_MAX, DATAGRAM_BYTES_MAX, RECEIVE_BATCH};
-use super::seal::{Rejection, Seal, SealRefusal};
+use super::seal::{DATAGRAM_BYTES_MAX, Rejection, Seal, SealRefusal};
 use super::seeds::{Seed, SeedsFound, look_up};
 use ringcached_cluster::{MemberEvent, NodeInfo, PartitionClaim};
 use ringcached_ring::NodeId;
@@ -17,6 +16,13 @@ use tokio::net::UdpSocket;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
+
+/// Commands of the node that may wait for the gossip task.
+const COMMANDS_MAX: usize = 64;
+
+/// Datagrams read from the socket before timers are checked: as many as the kernel's buffer may
+/// hold after a stall.
+const RECEIVE_BATCH: usize = 2048;
 
 /// The time limit for leaving the cluster.
 const LEAVE_MAX: Duration = Duration::from_secs(1);
