@@ -31,11 +31,11 @@ const VALUE: [u8; 100] = [b'v'; 100];
 const TASKS: usize = 64;
 const ROUNDS: usize = 5;
 const ROUND: Duration = Duration::from_millis(1500);
-const PATIENCE: Duration = Duration::from_secs(20);
+const START_TIMEOUT: Duration = Duration::from_secs(20);
 /// A reply with the value above: `VA 100`, the value and two line ends.
 const REPLY_BYTES: usize = 6 + 2 + VALUE.len() + 2;
 
-/// Three nodes, which end with this.
+/// Three nodes, which are killed on drop.
 struct Cluster {
     nodes: Vec<(Child, String)>,
 }
@@ -65,13 +65,13 @@ impl Cluster {
             cluster.nodes.push((child, String::new()));
             let began = Instant::now();
             while !ready.exists() {
-                if began.elapsed() > PATIENCE {
-                    return Err("a node does not start".into());
+                if began.elapsed() > START_TIMEOUT {
+                    return Err("a node did not start".into());
                 }
                 thread::sleep(Duration::from_millis(5));
             }
-            let said: serde_json::Value = serde_json::from_str(&fs::read_to_string(&ready)?)?;
-            let address = |name: &str| said[name].as_str().unwrap_or_default().to_owned();
+            let ready_info: serde_json::Value = serde_json::from_str(&fs::read_to_string(&ready)?)?;
+            let address = |name: &str| ready_info[name].as_str().unwrap_or_default().to_owned();
             cluster.nodes[number].1 = address("client");
             peer = address("peer");
         }
@@ -97,7 +97,7 @@ impl Cluster {
 
     /// The CPU time of all nodes and of this process.
     fn cpu(&self) -> Duration {
-        let of_node = |(child, _): &(Child, String)| {
+        let node_cpu = |(child, _): &(Child, String)| {
             let stat = fs::read_to_string(format!("/proc/{}/stat", child.id())).unwrap_or_default();
             let fields = stat.rsplit(") ").next().unwrap_or_default().split(' ');
             let ticks: u64 = fields.skip(11).take(2).filter_map(|it| it.parse::<u64>().ok()).sum();
@@ -105,7 +105,7 @@ impl Cluster {
         };
         let own = clock_gettime(ClockId::ProcessCPUTime);
         let own = Duration::new(own.tv_sec as u64, own.tv_nsec as u32);
-        self.nodes.iter().map(of_node).sum::<Duration>() + own
+        self.nodes.iter().map(node_cpu).sum::<Duration>() + own
     }
 }
 
@@ -123,7 +123,7 @@ fn key(random: &mut Random) -> String {
 }
 
 /// Reads `batch` keys at a time with the client.
-async fn read_by_ring(
+async fn read_ring_aware(
     cache: Client,
     batch: usize,
     seed: u64,
@@ -144,7 +144,7 @@ async fn read_by_ring(
     Ok(reads)
 }
 
-/// Reads `batch` keys at a time from one node, whoever owns them.
+/// Reads `batch` keys at a time from one node, whichever node owns them.
 async fn read_from_any(
     node: String,
     batch: usize,
@@ -174,7 +174,7 @@ async fn measure(cluster: &Cluster, cache: Option<&Client>, batch: usize) -> Res
     for task in 0..TASKS {
         let seed = task as u64;
         match cache {
-            Some(cache) => tasks.spawn(read_by_ring(cache.clone(), batch, seed, until)),
+            Some(cache) => tasks.spawn(read_ring_aware(cache.clone(), batch, seed, until)),
             None => {
                 let node = cluster.address(task).to_owned();
                 tasks.spawn(read_from_any(node, batch, seed, until))
@@ -232,7 +232,7 @@ async fn count_near_reads() -> Result<(), Failed> {
                 for _ in 0..READS / 2 / TASKS {
                     let at = random.below(1 << 52) as f64 / (1_u64 << 52) as f64 * sum;
                     let rank = shares.partition_point(|&share| share < at);
-                    // Neighbours in popularity are no neighbours in the key space.
+                    // Scatter the popular keys over the key space.
                     let number = rank * 7_919 % COUNT;
                     cache.get(format!("key-{number:08}")).await?.ok_or("a miss")?;
                 }
@@ -275,7 +275,7 @@ async fn compare() -> Result<(), Failed> {
     Ok(())
 }
 
-/// The nanoseconds of a read, if one follows the other.
+/// The mean time of sequential reads, in nanoseconds.
 async fn time_reads(cache: &Client, reads: u32) -> Result<f64, Failed> {
     let mut random = Random::new(1);
     let began = Instant::now();
@@ -291,13 +291,13 @@ async fn compare_local_node() -> Result<(), Failed> {
         node.set(format!("key-{number:08}"), VALUE, None).await?;
     }
     let client = Client::connect([node.address().to_string()]).await?;
-    let mut in_place = Vec::new();
-    let mut by_connection = Vec::new();
+    let mut in_process = Vec::new();
+    let mut over_tcp = Vec::new();
     for _ in 0..ROUNDS {
-        in_place.push(time_reads(&node, 1_000_000).await?);
-        by_connection.push(time_reads(&client, 20_000).await?);
+        in_process.push(time_reads(&node, 1_000_000).await?);
+        over_tcp.push(time_reads(&client, 20_000).await?);
     }
-    for (name, mut times) in [("its memory", in_place), ("a connection", by_connection)] {
+    for (name, mut times) in [("direct access", in_process), ("a connection", over_tcp)] {
         times.sort_by(f64::total_cmp);
         println!(
             "a node in this process, by {name}: {:.0} ns ({:.0} to {:.0}) for each read",

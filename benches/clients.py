@@ -1,8 +1,8 @@
-"""Clients of a cluster at an even, modest rate, in a process of their own so that
-nobody else's work is in their latencies. They know what each answer must be: what
-they ask for was stored before and is never deleted, so a miss is a fault, and each
-write of a key has a greater number than the one before it, so an answer with a
-lesser number than was acknowledged is a lost write."""
+"""Clients that load a cluster at a steady, modest rate. They run in a separate process, so that the driver's own
+work doesn't show up in their latencies.
+
+They check every reply. Keys are stored beforehand and never deleted, so a miss is a fault. Each write of a key has
+a higher version than the last, so reading a version below the acknowledged one means that a write was lost."""
 
 import asyncio
 import multiprocessing
@@ -13,13 +13,13 @@ from collections import Counter
 
 from measure import Failed
 
-# Longer than a node tries (5 s) before it says an error itself.
-PATIENCE_S, CONNECT_S, HOME_S = 8, 1, 0.5
-PIPELINED, KEYS_PER_READ, EXAMPLES = 200, 100, 5
+# The request timeout is longer than the 5 s after which a node returns an error itself.
+REQUEST_TIMEOUT_S, CONNECT_TIMEOUT_S, RETRY_HOME_S = 8, 1, 0.5
+PIPELINE_DEPTH, KEYS_PER_READ, EXAMPLES_MAX = 200, 100, 5
 VALUE_BYTES = 100
 CLIENTS = 10
-# Of the one that reads many keys at once, to meet what few reads would not: its reads are
-# not in the latencies.
+# The request rate of the sweeper, which uses multigets to catch faults that single reads would miss. Its
+# requests don't count towards the latencies.
 SWEEPS_PER_S = 100
 ERRORS = (b"SERVER_ERROR", b"CLIENT_ERROR", b"ERROR")
 
@@ -32,16 +32,16 @@ KEY_BYTES = len(key(0))
 
 
 def value(number, version):
-    """Says of itself what it is."""
+    """A value that contains its key's number and its version, so that a reader can check it."""
     return (b"%d %d " % (number, version)).ljust(VALUE_BYTES, b".")
 
 
-class Cut(Exception):
-    """The connection ended before the answer: nobody knows whether it was done."""
+class Disconnected(Exception):
+    """The connection closed before the reply, so the request may or may not have been executed."""
 
 
 class TimedOut(Exception):
-    """No answer in time: nobody knows whether it was done."""
+    """No reply arrived in time, so the request may or may not have been executed."""
 
 
 class Connection(asyncio.Protocol):
@@ -53,10 +53,10 @@ class Connection(asyncio.Protocol):
         self.done_at = 0.0
 
     @classmethod
-    async def to(cls, address):
+    async def connect(cls, address):
         host, port = address.rsplit(":", 1)
         connecting = asyncio.get_running_loop().create_connection(cls, host, int(port))
-        return (await asyncio.wait_for(connecting, CONNECT_S))[1]
+        return (await asyncio.wait_for(connecting, CONNECT_TIMEOUT_S))[1]
 
     def connection_made(self, transport):
         self.transport = transport
@@ -66,13 +66,13 @@ class Connection(asyncio.Protocol):
 
     def data_received(self, data):
         self.buffer += data
-        if self.waiting and self.is_whole():
-            # Taken here: when the one that waits is woken is this process's affair.
+        if self.waiting and self.is_complete():
+            # Take the time here, so that the latency excludes the delay until the waiting task wakes up.
             self.done_at = time.monotonic()
-            answer, self.buffer = bytes(self.buffer), bytearray()
-            self.end(lambda waiting: waiting.set_result(answer))
+            reply, self.buffer = bytes(self.buffer), bytearray()
+            self.complete(lambda waiting: waiting.set_result(reply))
 
-    def is_whole(self):
+    def is_complete(self):
         if not self.buffer.endswith(b"\r\n"):
             return False
         if self.lines:
@@ -81,23 +81,24 @@ class Connection(asyncio.Protocol):
         return last.startswith((b"END", *ERRORS))
 
     def connection_lost(self, _):
-        self.end(lambda waiting: waiting.set_exception(Cut()))
+        self.complete(lambda waiting: waiting.set_exception(Disconnected()))
 
-    def give_up(self):
-        self.end(lambda waiting: waiting.set_exception(TimedOut()))
-        # An answer that comes yet would be taken for the next one's.
+    def time_out(self):
+        self.complete(lambda waiting: waiting.set_exception(TimedOut()))
+        # A late reply would be mistaken for the reply to the next request.
         self.transport.abort()
 
-    def end(self, how):
+    def complete(self, resolve):
         waiting, self.waiting = self.waiting, None
         if waiting and not waiting.done():
-            how(waiting)
+            resolve(waiting)
 
     async def ask(self, request, lines=0):
-        """An answer of so many lines, or that of a read."""
+        """Sends a request and returns a reply of `lines` lines, or the complete reply to a get if `lines` is
+        0."""
         loop = asyncio.get_running_loop()
         self.lines, self.waiting = lines, loop.create_future()
-        timer = loop.call_later(PATIENCE_S, self.give_up)
+        timer = loop.call_later(REQUEST_TIMEOUT_S, self.time_out)
         try:
             self.transport.write(request)
             return await self.waiting
@@ -105,17 +106,18 @@ class Connection(asyncio.Protocol):
             timer.cancel()
 
 
-class Figures:
-    """What clients met since the last look. Each answer with the time it came at."""
+class Measurements:
+    """What the clients observed since the last collection, with the arrival time of each reply."""
 
     def __init__(self):
         self.began = time.monotonic()
         self.counts, self.errors, self.examples = Counter(), Counter(), []
-        # From sending; and from when it was due, with those that a slow answer held up.
+        # Latencies from the time of sending, and from the time a request was due. The latter include the
+        # requests that a slow reply held up, which corrects for coordinated omission.
         self.done_at, self.took = array("d"), array("d")
         self.due_done_at, self.due_took = array("d"), array("d")
 
-    def answered(self, sent_at, due, interval, done_at):
+    def record_latency(self, sent_at, due, interval, done_at):
         self.done_at.append(done_at)
         self.took.append(done_at - sent_at)
         self.due_done_at.append(done_at)
@@ -126,7 +128,7 @@ class Figures:
 
     def fault(self, what, example):
         self.counts[what] += 1
-        if len(self.examples) < EXAMPLES:
+        if len(self.examples) < EXAMPLES_MAX:
             self.examples.append(f"{what}: {example}")
 
 
@@ -135,120 +137,120 @@ class Items:
 
     def __init__(self, count, reads):
         self.count, self.reads = count, reads
-        self.said, self.kept = array("I", [1]) * count, array("I", [0]) * count
-        self.written = set()
+        self.attempted, self.acknowledged = array("I", [1]) * count, array("I", [0]) * count
+        self.being_written = set()
 
     async def fill(self, connections):
-        await shared_out(connections, range(0, self.count, PIPELINED), self.fill_some)
+        await distribute(connections, range(0, self.count, PIPELINE_DEPTH), self.fill_batch)
 
-    async def fill_some(self, connection, first):
-        numbers = range(first, min(first + PIPELINED, self.count))
+    async def fill_batch(self, connection, first):
+        numbers = range(first, min(first + PIPELINE_DEPTH, self.count))
         sets = (b"set %b 0 0 %d\r\n%b\r\n" % (key(n), VALUE_BYTES, value(n, 1)) for n in numbers)
-        answer = await connection.ask(b"".join(sets), len(numbers))
-        if answer.count(b"STORED\r\n") != len(numbers):
-            wrong = next(line for line in answer.split(b"\r\n") if line != b"STORED")
+        reply = await connection.ask(b"".join(sets), len(numbers))
+        if reply.count(b"STORED\r\n") != len(numbers):
+            wrong = next(line for line in reply.split(b"\r\n") if line != b"STORED")
             raise Failed(f"cannot fill the cluster: {wrong.decode()}")
         for number in numbers:
-            self.kept[number] = 1
+            self.acknowledged[number] = 1
 
-    async def one(self, ask, figures, where):
+    async def send_one(self, ask, measurements, node):
         number = random.randrange(self.count)
-        while number in self.written:
+        while number in self.being_written:
             number = random.randrange(self.count)
         if random.random() < self.reads:
-            await self.read(ask, figures, where, number)
+            await self.read(ask, measurements, node, number)
         else:
-            await self.write(ask, figures, number)
+            await self.write(ask, measurements, number)
 
-    async def write(self, ask, figures, number):
-        figures.counts["writes"] += 1
-        self.said[number] += 1
-        version = self.said[number]
-        self.written.add(number)
+    async def write(self, ask, measurements, number):
+        measurements.counts["writes"] += 1
+        self.attempted[number] += 1
+        version = self.attempted[number]
+        self.being_written.add(number)
         try:
             request = b"set %b 0 0 %d\r\n%b\r\n" % (key(number), VALUE_BYTES, value(number, version))
-            answer = await ask(request, 1)
+            reply = await ask(request, 1)
         finally:
-            self.written.discard(number)
-        if answer == b"STORED\r\n":
-            self.kept[number] = version
-        elif answer:
-            figures.errors[answer.strip().decode()] += 1
+            self.being_written.discard(number)
+        if reply == b"STORED\r\n":
+            self.acknowledged[number] = version
+        elif reply:
+            measurements.errors[reply.strip().decode()] += 1
 
-    async def read(self, ask, figures, where, number):
-        figures.counts["reads"] += 1
-        kept = self.kept[number]
-        answer = await ask(b"get %b\r\n" % key(number), 0)
-        if answer is None:
+    async def read(self, ask, measurements, node, number):
+        measurements.counts["reads"] += 1
+        acknowledged = self.acknowledged[number]
+        reply = await ask(b"get %b\r\n" % key(number), 0)
+        if reply is None:
             return
-        if answer.startswith(ERRORS):
-            figures.errors[answer.strip().decode()] += 1
-        elif answer == b"END\r\n":
-            figures.fault("misses", f"{key(number).decode()} at {where}")
-        elif not self.is_good(number, kept, answer.split(b"\r\n")[1]):
-            figures.fault("stale", f"{key(number).decode()} at {where}, acknowledged {kept}: {answer[:60]}")
+        if reply.startswith(ERRORS):
+            measurements.errors[reply.strip().decode()] += 1
+        elif reply == b"END\r\n":
+            measurements.fault("misses", f"{key(number).decode()} at {node}")
+        elif not self.is_valid(number, acknowledged, reply.split(b"\r\n")[1]):
+            measurements.fault("stale", f"{key(number).decode()} at {node}, acknowledged {acknowledged}: {reply[:60]}")
 
-    async def sweep(self, ask, figures, where, first):
-        """Many at once, from this one on; the one to go on from."""
+    async def sweep(self, ask, measurements, node, first):
+        """Reads a batch of keys starting at `first`, and returns where the next batch starts."""
         numbers = range(first, min(first + KEYS_PER_READ, self.count))
-        kept = self.kept[numbers.start:numbers.stop]
-        answer = await ask(b"get %b\r\n" % b" ".join(map(key, numbers)), 0)
-        if answer is not None and answer.startswith(ERRORS):
-            figures.errors[answer.strip().decode()] += 1
-        elif answer is not None:
-            figures.counts["reads"] += len(numbers)
-            found = said_of(answer)
-            for number, least in zip(numbers, kept):
-                said = found.get(key(number))
-                if said is None:
-                    figures.fault("misses", f"{key(number).decode()} at {where}, with others")
-                elif not self.is_good(number, least, said):
-                    figures.fault("stale", f"{key(number).decode()} at {where}, acknowledged {least}: {said[:40]}")
+        acknowledged = self.acknowledged[numbers.start:numbers.stop]
+        reply = await ask(b"get %b\r\n" % b" ".join(map(key, numbers)), 0)
+        if reply is not None and reply.startswith(ERRORS):
+            measurements.errors[reply.strip().decode()] += 1
+        elif reply is not None:
+            measurements.counts["reads"] += len(numbers)
+            found = parse_values(reply)
+            for number, minimum in zip(numbers, acknowledged):
+                stored = found.get(key(number))
+                if stored is None:
+                    measurements.fault("misses", f"{key(number).decode()} at {node}, in a multiget")
+                elif not self.is_valid(number, minimum, stored):
+                    measurements.fault("stale", f"{key(number).decode()} at {node}, acknowledged {minimum}: {stored[:40]}")
         return numbers.stop % self.count
 
-    def is_good(self, number, kept, said):
-        words = said.split(b" ", 2)
-        return len(said) == VALUE_BYTES and int(words[0]) == number and kept <= int(words[1]) <= self.said[number]
+    def is_valid(self, number, acknowledged, stored):
+        fields = stored.split(b" ", 2)
+        return len(stored) == VALUE_BYTES and int(fields[0]) == number and acknowledged <= int(fields[1]) <= self.attempted[number]
 
     async def verify(self, connections):
-        """Asks for every key; what nobody answers is asked for once more, alone."""
+        """Reads every key. Keys that a multiget misses are retried individually."""
         found = Counter(keys=self.count)
-        await shared_out(connections, range(0, self.count, KEYS_PER_READ), self.verify_some, found)
+        await distribute(connections, range(0, self.count, KEYS_PER_READ), self.verify_batch, found)
         return dict(found)
 
-    async def verify_some(self, connection, first, found):
+    async def verify_batch(self, connection, first, found):
         numbers = range(first, min(first + KEYS_PER_READ, self.count))
-        kept = self.kept[numbers.start:numbers.stop]
-        there = said_of(await connection.ask(b"get %b\r\n" % b" ".join(map(key, numbers))))
-        for number, least in zip(numbers, kept):
-            said = there.get(key(number))
-            if said is None:
-                said = await self.verify_alone(connection, number, found)
-            if said is not None and not self.is_good(number, least, said):
+        acknowledged = self.acknowledged[numbers.start:numbers.stop]
+        values = parse_values(await connection.ask(b"get %b\r\n" % b" ".join(map(key, numbers))))
+        for number, minimum in zip(numbers, acknowledged):
+            stored = values.get(key(number))
+            if stored is None:
+                stored = await self.verify_single(connection, number, found)
+            if stored is not None and not self.is_valid(number, minimum, stored):
                 found["stale"] += 1
 
-    async def verify_alone(self, connection, number, found):
-        """In a multiget a key that nobody answers for reads as a miss."""
-        answer = await connection.ask(b"get %b\r\n" % key(number))
-        if answer.startswith(b"VALUE "):
+    async def verify_single(self, connection, number, found):
+        """Tells a miss from an error, because a multiget reports an unreachable key as a miss."""
+        reply = await connection.ask(b"get %b\r\n" % key(number))
+        if reply.startswith(b"VALUE "):
             found["at_second_try"] += 1
-            return answer.split(b"\r\n")[1]
-        found["unanswered" if answer.startswith(ERRORS) else "missing"] += 1
+            return reply.split(b"\r\n")[1]
+        found["unanswered" if reply.startswith(ERRORS) else "missing"] += 1
         return None
 
 
-def said_of(answer):
-    """The value of each key in it."""
-    lines = answer.split(b"\r\n")
+def parse_values(reply):
+    """The values in the reply to a get, by key."""
+    lines = reply.split(b"\r\n")
     return dict(zip((line.split(b" ")[1] for line in lines[0:-2:2]), lines[1:-2:2]))
 
 
 class Counters:
-    """Increments by one of few keys, by several clients at a time."""
+    """Increments of a few counters, by several clients at a time."""
 
     def __init__(self, count):
         self.count = count
-        self.kept, self.unknown = [0] * count, [0] * count
+        self.acknowledged, self.unknown = [0] * count, [0] * count
         self.seen = [set() for _ in range(count)]
 
     async def fill(self, connections):
@@ -256,130 +258,130 @@ class Counters:
             if await connections[0].ask(b"set %b 0 0 1\r\n0\r\n" % key(number), 1) != b"STORED\r\n":
                 raise Failed("cannot store a counter")
 
-    async def one(self, ask, figures, where):
+    async def send_one(self, ask, measurements, node):
         number = random.randrange(self.count)
-        figures.counts["increments"] += 1
+        measurements.counts["increments"] += 1
         self.unknown[number] += 1
-        answer = await ask(b"incr %b 1\r\n" % key(number), 1)
-        if answer is None:
+        reply = await ask(b"incr %b 1\r\n" % key(number), 1)
+        if reply is None:
             return
-        if answer.startswith(ERRORS):
-            figures.errors[answer.strip().decode()] += 1
+        if reply.startswith(ERRORS):
+            measurements.errors[reply.strip().decode()] += 1
             return
         self.unknown[number] -= 1
-        if not answer.strip().isdigit():
-            figures.fault("misses", f"{key(number).decode()} at {where}: {answer.strip().decode()}")
+        if not reply.strip().isdigit():
+            measurements.fault("misses", f"{key(number).decode()} at {node}: {reply.strip().decode()}")
             return
-        self.kept[number] += 1
-        if int(answer) in self.seen[number]:
-            figures.fault("told_twice", f"{key(number).decode()} at {where}: {int(answer)}")
-        self.seen[number].add(int(answer))
+        self.acknowledged[number] += 1
+        if int(reply) in self.seen[number]:
+            measurements.fault("told_twice", f"{key(number).decode()} at {node}: {int(reply)}")
+        self.seen[number].add(int(reply))
 
     async def verify(self, connections):
-        """What each node says; the worst of it counts."""
-        kept, unknown = list(self.kept), list(self.unknown)
-        worst = Counter(acknowledged=sum(kept), unknown=sum(unknown), lost=0, too_many=0, missing=0)
+        """Reads every counter through every node, and returns the worst result."""
+        acknowledged, unknown = list(self.acknowledged), list(self.unknown)
+        worst = Counter(acknowledged=sum(acknowledged), unknown=sum(unknown), lost=0, too_many=0, missing=0)
         for connection in connections:
-            here = Counter()
+            totals = Counter()
             for number in range(self.count):
-                answer = await connection.ask(b"get %b\r\n" % key(number))
-                if not answer.startswith(b"VALUE "):
-                    here["missing"] += 1
-                    here["lost"] += kept[number]
+                reply = await connection.ask(b"get %b\r\n" % key(number))
+                if not reply.startswith(b"VALUE "):
+                    totals["missing"] += 1
+                    totals["lost"] += acknowledged[number]
                     continue
-                said = int(answer.split(b"\r\n")[1])
-                here["lost"] += max(0, kept[number] - said)
-                here["too_many"] += max(0, said - kept[number] - unknown[number])
-            worst |= here
+                actual = int(reply.split(b"\r\n")[1])
+                totals["lost"] += max(0, acknowledged[number] - actual)
+                totals["too_many"] += max(0, actual - acknowledged[number] - unknown[number])
+            worst |= totals
         return dict(worst)
 
 
-async def shared_out(connections, pieces, do, *more):
-    """Each piece by whichever connection is free."""
+async def distribute(connections, pieces, action, *args):
+    """Hands each piece of work to whichever connection is free."""
     pieces = iter(pieces)
 
     async def work(connection):
         for piece in pieces:
-            await do(connection, piece, *more)
+            await action(connection, piece, *args)
 
     await asyncio.gather(*(work(connection) for connection in connections))
 
 
 class Client:
-    """Asks its own node, and another one as long as that does not let it in."""
+    """Sends requests to its home node, and fails over to another while that one is unreachable."""
 
     def __init__(self, clients, index):
         self.clients, self.index = clients, index
-        self.connection, self.at, self.home_at = None, None, 0.0
+        self.connection, self.node, self.retry_home_at = None, None, 0.0
 
-    async def go_on(self):
+    async def run(self):
         await asyncio.sleep(random.random() * self.interval())
         due = time.monotonic()
         while True:
             due = max(due + self.interval(), time.monotonic())
             await asyncio.sleep(due - time.monotonic())
             await self.clients.running.wait()
-            await self.turn(time.monotonic())
+            await self.run_once(time.monotonic())
 
-    async def turn(self, due):
-        figures = self.clients.figures
-        if not await self.reach():
-            figures.errors["no node lets this client in"] += 1
+    async def run_once(self, due):
+        measurements = self.clients.measurements
+        if not await self.ensure_connected():
+            measurements.errors["cannot connect to any node"] += 1
             return
-        self.clients.under_way += 1
+        self.clients.in_flight += 1
         try:
-            await self.do(lambda request, lines: self.ask(request, lines, due), figures)
+            await self.send_next(lambda request, lines: self.ask(request, lines, due), measurements)
         finally:
-            self.clients.under_way -= 1
+            self.clients.in_flight -= 1
 
-    async def do(self, ask, figures):
-        await self.clients.work.one(ask, figures, self.at)
+    async def send_next(self, ask, measurements):
+        await self.clients.workload.send_one(ask, measurements, self.node)
 
     def interval(self):
         return self.clients.interval()
 
-    def answered(self, figures, sent_at, due, done_at):
-        figures.answered(sent_at, due, self.interval(), done_at)
+    def record_latency(self, measurements, sent_at, due, done_at):
+        measurements.record_latency(sent_at, due, self.interval(), done_at)
 
     async def ask(self, request, lines, due):
-        """The answer; nothing if none came, which is counted."""
-        figures, sent_at = self.clients.figures, time.monotonic()
+        """Returns the reply. If there is none, counts the failure and returns None."""
+        measurements, sent_at = self.clients.measurements, time.monotonic()
         try:
-            answer = await self.connection.ask(request, lines)
-        except Cut:
-            figures.counts["cut"] += 1
+            reply = await self.connection.ask(request, lines)
+        except Disconnected:
+            measurements.counts["cut"] += 1
             return None
         except TimedOut:
-            figures.errors["no answer in time"] += 1
-            self.answered(figures, sent_at, due, time.monotonic())
+            measurements.errors["timed out"] += 1
+            self.record_latency(measurements, sent_at, due, time.monotonic())
             return None
-        self.answered(figures, sent_at, due, self.connection.done_at)
-        return answer
+        self.record_latency(measurements, sent_at, due, self.connection.done_at)
+        return reply
 
-    async def reach(self):
+    async def ensure_connected(self):
         nodes = self.clients.nodes
         home = nodes[self.index % len(nodes)]
         is_open = self.connection is not None and self.connection.is_open()
-        if is_open and self.at in nodes and (self.at == home or time.monotonic() < self.home_at):
+        if is_open and self.node in nodes and (self.node == home or time.monotonic() < self.retry_home_at):
             return True
-        self.home_at = time.monotonic() + HOME_S
+        self.retry_home_at = time.monotonic() + RETRY_HOME_S
         for step in range(len(nodes)):
             node = nodes[(self.index + step) % len(nodes)]
-            if is_open and node == self.at:
+            if is_open and node == self.node:
                 return True
             try:
-                connection = await Connection.to(node)
+                connection = await Connection.connect(node)
             except (OSError, asyncio.TimeoutError):
                 continue
             if self.connection is not None:
                 self.connection.transport.close()
-            self.connection, self.at = connection, node
+            self.connection, self.node = connection, node
             return True
         return False
 
 
 class Sweeper(Client):
-    """Reads all keys, many at a time, again and again."""
+    """Reads all keys in batches, in an endless loop."""
 
     def __init__(self, clients):
         super().__init__(clients, 0)
@@ -388,57 +390,57 @@ class Sweeper(Client):
     def interval(self):
         return 1 / SWEEPS_PER_S
 
-    def answered(self, *_):
+    def record_latency(self, *_):
         pass
 
-    async def do(self, ask, figures):
-        self.first = await self.clients.work.sweep(ask, figures, self.at, self.first)
+    async def send_next(self, ask, measurements):
+        self.first = await self.clients.workload.sweep(ask, measurements, self.node, self.first)
 
 
 class Clients:
-    """All of them, and what they are told from outside."""
+    """All clients, and the commands that the driver can send them."""
 
-    def __init__(self, pipe, work, nodes, clients, rate):
-        self.pipe, self.work, self.nodes, self.rate = pipe, work, nodes, rate
-        self.figures, self.under_way = Figures(), 0
+    def __init__(self, pipe, workload, nodes, clients, rate):
+        self.pipe, self.workload, self.nodes, self.rate = pipe, workload, nodes, rate
+        self.measurements, self.in_flight = Measurements(), 0
         self.clients = [Client(self, index) for index in range(clients)]
-        self.sweepers = [Sweeper(self)] if hasattr(work, "sweep") else []
+        self.sweepers = [Sweeper(self)] if hasattr(workload, "sweep") else []
         self.running = asyncio.Event()
 
     def interval(self):
         return len(self.clients) / self.rate
 
-    async def obey(self):
-        loop, asked = asyncio.get_running_loop(), asyncio.Queue()
-        loop.add_reader(self.pipe.fileno(), self.hear, asked)
-        tasks = [asyncio.ensure_future(client.go_on()) for client in (*self.clients, *self.sweepers)]
-        while (question := await asked.get()) is not None:
+    async def handle_commands(self):
+        loop, commands = asyncio.get_running_loop(), asyncio.Queue()
+        loop.add_reader(self.pipe.fileno(), self.receive_command, commands)
+        tasks = [asyncio.ensure_future(client.run()) for client in (*self.clients, *self.sweepers)]
+        while (command := await commands.get()) is not None:
             for task in tasks:
                 if task.done():
                     task.result()
-            what, *more = question
+            name, *args = command
             try:
-                self.pipe.send(("ok", await getattr(self, what)(*more)))
-            except (Failed, Cut, TimedOut, OSError) as error:
-                self.pipe.send(("failed", f"{what}: {error!r}"))
+                self.pipe.send(("ok", await getattr(self, name)(*args)))
+            except (Failed, Disconnected, TimedOut, OSError) as error:
+                self.pipe.send(("failed", f"{name}: {error!r}"))
 
-    def hear(self, asked):
+    def receive_command(self, commands):
         try:
-            asked.put_nowait(self.pipe.recv())
+            commands.put_nowait(self.pipe.recv())
         except EOFError:
-            asked.put_nowait(None)
+            commands.put_nowait(None)
             asyncio.get_running_loop().remove_reader(self.pipe.fileno())
 
     async def fill(self):
-        return await self.with_connections(self.work.fill)
+        return await self.with_connections(self.workload.fill)
 
     async def verify(self):
-        return await self.with_connections(self.work.verify)
+        return await self.with_connections(self.workload.verify)
 
-    async def with_connections(self, do):
-        connections = [await Connection.to(node) for node in self.nodes]
+    async def with_connections(self, action):
+        connections = [await Connection.connect(node) for node in self.nodes]
         try:
-            return await do(connections)
+            return await action(connections)
         finally:
             for connection in connections:
                 connection.transport.close()
@@ -446,41 +448,41 @@ class Clients:
     async def run(self):
         self.running.set()
 
-    async def rest(self):
-        """Until nothing is under way."""
+    async def pause(self):
+        """Pauses the clients and waits for the requests in flight."""
         self.running.clear()
-        while self.under_way:
+        while self.in_flight:
             await asyncio.sleep(0.01)
 
-    async def turn_to(self, nodes):
+    async def set_nodes(self, nodes):
         self.nodes = nodes
 
-    async def look(self):
-        """What was met since the last look."""
-        figures, self.figures = self.figures, Figures()
-        return {"seconds": self.figures.began - figures.began, "cpu_s": time.process_time(), **vars(figures)}
+    async def collect(self):
+        """Returns the measurements since the last call, and starts new ones."""
+        measurements, self.measurements = self.measurements, Measurements()
+        return {"seconds": self.measurements.began - measurements.began, "cpu_s": time.process_time(), **vars(measurements)}
 
 
-def serve(pipe, kind, what, nodes, clients, rate):
-    """The life of the process."""
-    work = {"items": Items, "counters": Counters}[kind](*what)
+def serve(pipe, kind, arguments, nodes, clients, rate):
+    """The entry point of the client process."""
+    workload = {"items": Items, "counters": Counters}[kind](*arguments)
 
-    async def live():
-        await Clients(pipe, work, nodes, clients, rate).obey()
+    async def run():
+        await Clients(pipe, workload, nodes, clients, rate).handle_commands()
 
-    asyncio.run(live())
+    asyncio.run(run())
 
 
 class Load:
-    """The process, as seen by whoever has it ask."""
+    """The driver's handle to the client process."""
 
-    def __init__(self, kind, what, nodes, rate, clients=CLIENTS):
-        # Not forked: whoever asks has threads.
+    def __init__(self, kind, arguments, nodes, rate, clients=CLIENTS):
+        # Spawn instead of forking, because the driver has threads.
         spawn = multiprocessing.get_context("spawn")
-        self.pipe, theirs = spawn.Pipe()
-        self.process = spawn.Process(target=serve, args=(theirs, kind, what, nodes, clients, rate), daemon=True)
+        self.pipe, child_end = spawn.Pipe()
+        self.process = spawn.Process(target=serve, args=(child_end, kind, arguments, nodes, clients, rate), daemon=True)
         self.process.start()
-        theirs.close()
+        child_end.close()
 
     def __enter__(self):
         return self
@@ -491,21 +493,21 @@ class Load:
         self.process.kill()
         self.process.join()
 
-    def say(self, what, *more):
-        """Its answer is to be heard before anything else is said."""
-        self.pipe.send((what, *more))
+    def send(self, command, *args):
+        """Sends a command. Call `receive` before sending another one."""
+        self.pipe.send((command, *args))
 
-    def hear(self, patience=900):
+    def receive(self, timeout_s=900):
         try:
-            if not self.pipe.poll(patience):
-                raise Failed("the clients do not answer")
-            how, answer = self.pipe.recv()
+            if not self.pipe.poll(timeout_s):
+                raise Failed("the client process is not responding")
+            status, reply = self.pipe.recv()
         except (EOFError, ConnectionError) as error:
-            raise Failed("the clients ended") from error
-        if how == "failed":
-            raise Failed(f"clients: {answer}")
-        return answer
+            raise Failed("the client process exited") from error
+        if status == "failed":
+            raise Failed(f"clients: {reply}")
+        return reply
 
-    def ask(self, what, *more):
-        self.say(what, *more)
-        return self.hear()
+    def ask(self, command, *args):
+        self.send(command, *args)
+        return self.receive()

@@ -1,29 +1,29 @@
 #!/usr/bin/env python3
-"""Puts three ringcached nodes with two copies beside what else is made of many
-servers: a Redis Cluster of three primaries with a replica each, and Debian's
-nutcracker (twemproxy) before three memcacheds.
+"""Compares three ringcached nodes with two copies against other multi-server setups:
+a Redis Cluster of three primaries with one replica each, and Debian's nutcracker
+(twemproxy) in front of three memcached servers.
 
-    cargo build --release
+    cargo build --release --workspace
     benches/cluster.py                   # about ten minutes
-    benches/cluster.py --quick           # once and short; the figures mean little
+    benches/cluster.py --quick           # one short round; the numbers are not reliable
 
-Both sides of a row get the same load from `ringcached bench`, in turn, every
-other round in the opposite order; ratios are taken within a round, and their
-median, least and greatest told. Costs are those of all processes of a side
-together, gossip and replication among them, as the kernel's scheduler counts
-them; the load's own are not in them. Nothing is pinned, and each server has one
-thread for its clients. Markdown goes to stdout, each single run as a line of
-JSON to --out. Linux only; needs redis-server, redis-cli, memcached, nutcracker.
+Both sides of a row get the same load from `ringcached-bench load`, one after the
+other, and every other round reverses the order. Ratios are computed within a round
+and reported as median, minimum and maximum. CPU time is the total for all of a
+side's processes as counted by the kernel's scheduler, so it includes gossip and
+replication but not the load generator. Nothing is pinned, and each server has one
+worker thread. Markdown goes to stdout, and each run is appended to --out as a line
+of JSON. Linux only; needs redis-server, redis-cli, memcached and nutcracker.
 
-ring-aware   A connection asks one node and only for keys whose primary that is,
-             for Redis as for ringcached: as many keys in each batch on both sides.
-thin         Connections are spread over all nodes, and each asks for any key, so
-             that two of three are forwarded. nutcracker is the one address that
-             its clients know.
-WAIT each    `WAIT 1 0` after every set: each is acknowledged once a replica has
-             it, as with --write-ack quorum. A set's latency ends with its WAIT.
-WAIT batch   `WAIT 1 0` once, after all sets of a batch: what a client may do that
-             can wait. Told beside, without a goal.
+ring-aware   Each connection goes to one node and only requests keys for which that
+             node is the primary. Batches are the same size for Redis and ringcached.
+thin         Connections are spread over all nodes and request any key, so two out of
+             three requests are forwarded. nutcracker's clients only know the
+             proxy's address.
+WAIT each    `WAIT 1 0` after every set, so that each is acknowledged once a replica
+             has it, as with --write-ack quorum. A set's latency includes its WAIT.
+WAIT batch   One `WAIT 1 0` after all sets of a batch, for clients that can afford
+             to wait. Reported for reference, without a goal.
 """
 
 import argparse
@@ -31,7 +31,6 @@ import json
 import os
 import platform
 import shlex
-import shutil
 import statistics
 import subprocess
 import sys
@@ -40,13 +39,13 @@ import time
 from pathlib import Path
 
 import measure
-from measure import Failed, Node, Process, merged, note, spread, table
+from measure import Failed, Node, Process, merge_options, note, spread, table
 
 REDIS = "redis-server --bind 127.0.0.1 --cluster-enabled yes --save  --appendonly no"
 BATCH = "--pipeline 16"
 RING, THIN = "--ring=primary", "--ring=any"
 
-# Name, who and how, beside whom and how, most that the CPU ratio may be.
+# Name, our side and its load options, their side and its load options, and the highest acceptable CPU ratio.
 ROWS = [
     ("90/10 pipelined 16, one / asynchronous", "one", f"{RING} {BATCH}", "redis", f"{RING} {BATCH}", 0.6),
     ("90/10 pipelined 16, quorum / WAIT each", "quorum", f"{RING} {BATCH}", "redis", f"{RING} {BATCH} --wait each", 0.6),
@@ -64,7 +63,7 @@ ROWS = [
      "proxy", f"{BATCH} --reads 100% --multiget 100", 0.7),
 ]
 FORWARDED_US = 150
-TRIES = 3
+ATTEMPTS_MAX = 3
 
 
 class Side:
@@ -80,7 +79,7 @@ class Side:
             self.stop()
             raise
 
-    def started(self, process):
+    def track(self, process):
         self.processes.append(process)
         return process
 
@@ -91,29 +90,29 @@ class Side:
 
     def bench(self, line):
         pids = ",".join(str(process.pid) for process in self.processes)
-        line = merged(f"--connections 15 --threads 1 --key-prefix {self.name}:", self.extra, line)
+        line = merge_options(f"--connections 15 --threads 1 --key-prefix {self.name}:", self.extra, line)
         where = f"--server {self.address} --pid {pids}"
-        for _ in range(TRIES):
-            upsets = self.upsets()
-            figures, why = {}, ""
+        for _ in range(ATTEMPTS_MAX):
+            rejoins = self.rejoins()
+            results, failure = {}, ""
             try:
-                figures = measure.bench(self.options.load, self.name, f"{where} {line}")
+                results = measure.bench(self.options.load, self.name, f"{where} {line}")
             except Failed as error:
-                why = str(error)
-            upsets = self.upsets() - upsets
-            self.options.keep({"side": self.name, "line": line, "upsets": upsets, "failed": why, **figures})
-            if figures and not upsets:
-                return figures
-            note(f"{self.name}: nodes joined anew {upsets} times; {why or 'once more'}")
-            self.settle()
-        raise Failed(f"{self.name}: {why or 'nodes join anew again and again'}")
+                failure = str(error)
+            rejoins = self.rejoins() - rejoins
+            self.options.record({"side": self.name, "line": line, "upsets": rejoins, "failed": failure, **results})
+            if results and not rejoins:
+                return results
+            note(f"{self.name}: nodes rejoined {rejoins} times; {failure or 'retrying'}")
+            self.await_healthy()
+        raise Failed(f"{self.name}: {failure or 'nodes keep rejoining'}")
 
-    def upsets(self):
-        """How often one of its servers took itself for dead."""
+    def rejoins(self):
+        """How many times one of the servers lost contact with its cluster and rejoined."""
         return 0
 
-    def settle(self):
-        """Waits until it is in order again."""
+    def await_healthy(self):
+        """Waits until all servers are healthy."""
 
 
 class Ringcached(Side):
@@ -122,23 +121,23 @@ class Ringcached(Side):
         for number in range(3):
             cluster = f"--peer-listen 127.0.0.1:0 --cluster {self.name} --node-id node-{number} {join}"
             line = f"-p 0 -t 1 -m 1024 --copies 2 --write-ack {self.name} {cluster}"
-            node = self.started(Node(self.options.ringcached, line, Path(self.folder.name) / f"node-{number}"))
-            join = f"--join {node.says['peer']}"
-        self.settle()
-        return self.processes[0].says["client"]
+            node = self.track(Node(self.options.ringcached, line, Path(self.folder.name) / f"node-{number}"))
+            join = f"--join {node.ready_info['peer']}"
+        self.await_healthy()
+        return self.processes[0].ready_info["client"]
 
-    def upsets(self):
-        # A node whose clock did not tick for a second takes itself for dead.
-        return sum(node.has_said().count("this node was out of contact") for node in self.processes)
+    def rejoins(self):
+        # A node that stalls for a second assumes that it was declared down, and rejoins.
+        return sum(node.log().count("this node was out of contact") for node in self.processes)
 
-    def settle(self):
+    def await_healthy(self):
         for node in self.processes:
-            node.await_until(lambda: self.is_well(node), "is not well", 30)
+            node.await_until(lambda: self.is_healthy(node), "did not become healthy", 30)
 
-    def is_well(self, node):
-        asked = [*self.options.ringcached, "status", "--server", node.says["client"], "-o", "json"]
-        said = subprocess.run(asked, capture_output=True, text=True, check=False)
-        return said.returncode == 0 and len(json.loads(said.stdout)["members"]) == 3
+    def is_healthy(self, node):
+        command = [*self.options.ringcached, "status", "--server", node.ready_info["client"], "-o", "json"]
+        result = subprocess.run(command, capture_output=True, text=True, check=False)
+        return result.returncode == 0 and len(json.loads(result.stdout)["members"]) == 3
 
 
 class Redis(Side):
@@ -148,26 +147,26 @@ class Redis(Side):
             folder.mkdir()
             port = measure.free_port()
             ports = f"--port {port} --cluster-port {measure.free_port()} --repl-diskless-sync-delay 0"
-            # The empty word turns saving off.
-            self.started(Process([*REDIS.split(" "), *ports.split(), "--dir", str(folder)], port))
+            # The double space in REDIS passes an empty argument to --save, which disables snapshots.
+            self.track(Process([*REDIS.split(" "), *ports.split(), "--dir", str(folder)], port))
         servers = [f"127.0.0.1:{process.port}" for process in self.processes]
-        asked = ["redis-cli", "--cluster", "create", *servers, "--cluster-replicas", "1", "--cluster-yes"]
-        said = subprocess.run(asked, capture_output=True, text=True, check=False, timeout=60)
-        if said.returncode:
-            raise Failed(f"{shlex.join(asked)}: {said.stdout} {said.stderr}")
+        command = ["redis-cli", "--cluster", "create", *servers, "--cluster-replicas", "1", "--cluster-yes"]
+        result = subprocess.run(command, capture_output=True, text=True, check=False, timeout=60)
+        if result.returncode:
+            raise Failed(f"{shlex.join(command)}: {result.stdout} {result.stderr}")
         for process in self.processes:
-            process.await_until(lambda: self.is_well(process.port), "does not find the others", 30)
+            process.await_until(lambda: self.is_healthy(process.port), "did not join the cluster", 30)
         return servers[0]
 
-    def is_well(self, port):
-        state, role = asked_redis(port, "CLUSTER INFO"), asked_redis(port, "INFO replication")
+    def is_healthy(self, port):
+        state, role = redis_cli(port, "CLUSTER INFO"), redis_cli(port, "INFO replication")
         linked = "connected_slaves:1" if "role:master" in role else "master_link_status:up"
         return "cluster_state:ok" in state and linked in role
 
 
-def asked_redis(port, question):
-    said = subprocess.run(["redis-cli", "-p", str(port), *question.split()], capture_output=True, text=True, check=False)
-    return said.stdout
+def redis_cli(port, command):
+    result = subprocess.run(["redis-cli", "-p", str(port), *command.split()], capture_output=True, text=True, check=False)
+    return result.stdout
 
 
 class Proxy(Side):
@@ -175,37 +174,36 @@ class Proxy(Side):
         servers = []
         for number in range(3):
             port = measure.free_port()
-            command = ["memcached", *measure.not_as_root(), *f"-p {port} -l 127.0.0.1 -t 1 -m 1024".split()]
-            self.started(Process(command, port))
+            command = ["memcached", *measure.memcached_user_flags(), *f"-p {port} -l 127.0.0.1 -t 1 -m 1024".split()]
+            self.track(Process(command, port))
             servers.append(f"   - 127.0.0.1:{port}:1 m{number}")
         port, admin = measure.free_port(), measure.free_port()
         file = Path(self.folder.name) / "nutcracker.yml"
-        said = ["pool:", f"  listen: 127.0.0.1:{port}", "  hash: fnv1a_64", "  distribution: ketama",
+        config = ["pool:", f"  listen: 127.0.0.1:{port}", "  hash: fnv1a_64", "  distribution: ketama",
                 "  preconnect: true", "  timeout: 5000", "  servers:", *servers]
-        file.write_text("\n".join(said) + "\n")
-        self.started(Process(["nutcracker", "-c", str(file), "-s", str(admin), "-a", "127.0.0.1"], port))
+        file.write_text("\n".join(config) + "\n")
+        self.track(Process(["nutcracker", "-c", str(file), "-s", str(admin), "-a", "127.0.0.1"], port))
         return f"127.0.0.1:{port}"
 
 
 class Options:
-    """What was asked for on the command line, and what follows from it."""
+    """The command-line options, and the settings derived from them."""
 
     def __init__(self, args):
         self.quick, self.rounds, self.seconds = args.quick, args.rounds, args.seconds
-        self.load = args.load or measure.built()
-        self.ringcached = shlex.split(args.ringcached) if args.ringcached else [measure.built()]
+        self.ringcached = shlex.split(args.ringcached) if args.ringcached else [measure.release_binary()]
         self.only = args.only
-        for program in (self.load, self.ringcached[0], "memcached", "nutcracker", "redis-server", "redis-cli"):
-            if not shutil.which(program):
-                raise Failed(f"no `{program}`; build with `cargo build --release`, install the others")
+        measure.require_built(self.ringcached[0])
+        self.load = measure.load_generator(self.ringcached, args.load)
+        measure.require_installed("memcached", "nutcracker", "redis-server", "redis-cli")
         self.out = open(args.out, "a", encoding="utf-8")
 
-    def keep(self, record):
-        print(json.dumps(record), file=self.out, flush=True)
+    def record(self, entry):
+        print(json.dumps(entry), file=self.out, flush=True)
 
 
 class Sides(dict):
-    """All of them, up at once: those that are not asked sleep."""
+    """All sides, running at the same time. Each is idle until it is its turn."""
 
     def __init__(self, options):
         super().__init__()
@@ -229,7 +227,7 @@ class Sides(dict):
 
 def compare(options):
     keys = "10k" if options.quick else "100k"
-    extent = f"--keys {keys} --duration {options.seconds}s --warm-up {min(options.seconds / 4, 1)}s"
+    timing = f"--keys {keys} --duration {options.seconds}s --warm-up {min(options.seconds / 4, 1)}s"
     rows, words = [], [word for word in options.only.split(",") if word]
     with Sides(options) as sides:
         for name, side in sides.items():
@@ -239,71 +237,71 @@ def compare(options):
             if not words or any(word in row[0] for word in words):
                 note(row[0])
                 try:
-                    rows.append(one_row(options, sides, row, extent))
+                    rows.append(measure_row(options, sides, row, timing))
                 except Failed as error:
-                    # The others are worth knowing all the same.
+                    # Carry on, because the remaining rows are still useful.
                     note(str(error))
                     goal = f"{row[-1]:.2f}" if row[-1] else ""
                     rows.append([row[0], "gave up", "", "", goal, "", "", "", ""])
-        columns = ["load", "CPU us/op", "beside", "CPU ratio", "goal", "throughput ratio", "p50 us", "p99 us", "p99.9 us"]
+        columns = ["load", "CPU us/op", "baseline", "CPU ratio", "goal", "throughput ratio", "p50 us", "p99 us", "p99.9 us"]
         if rows:
-            table("CPU of the whole cluster, ringcached / beside", columns, rows)
+            table("CPU of the whole cluster, ringcached / baseline", columns, rows)
         if not words or "forwarded" in words:
             note("forwarded")
-            forwarded(options, sides["quorum"], extent)
+            measure_forwarding(options, sides["quorum"], timing)
 
 
-def one_row(options, sides, row, extent):
+def measure_row(options, sides, row, timing):
     name, our_side, our_line, their_side, their_line, goal = row
     rounds = []
     for number in range(options.rounds):
-        asked = [(our_side, our_line), (their_side, their_line)]
-        order = asked if number % 2 == 0 else asked[::-1]
-        run = {side: sides[side].bench(f"{extent} --seed {number} {line}") for side, line in order}
+        pair = [(our_side, our_line), (their_side, their_line)]
+        order = pair if number % 2 == 0 else pair[::-1]
+        run = {side: sides[side].bench(f"{timing} --seed {number} {line}") for side, line in order}
         rounds.append((run[our_side], run[their_side]))
 
     def ratio(field):
         return spread([ours[field] / theirs[field] for ours, theirs in rounds])
 
     def both(field, digits=0):
-        return " / ".join(f"{middle(runs, field):.{digits}f}" for runs in zip(*rounds))
+        return " / ".join(f"{median(runs, field):.{digits}f}" for runs in zip(*rounds))
 
     cost = "server_cpu_us_per_op"
-    ours, theirs = (f"{middle(runs, cost):.2f}" for runs in zip(*rounds))
+    ours, theirs = (f"{median(runs, cost):.2f}" for runs in zip(*rounds))
     latencies = [both(field) for field in ("p50_us", "p99_us", "p999_us")]
     return [name, ours, theirs, ratio(cost), f"{goal:.2f}" if goal else "", ratio("ops_per_s"), *latencies]
 
 
-def middle(runs, field):
+def median(runs, field):
     return statistics.median(run[field] for run in runs)
 
 
-def forwarded(options, side, extent):
-    """One connection, one request at a time, for keys of the node that is asked
-    and for keys of others. Few enough requests for an idle machine."""
-    line = f"{extent} --connections 1 --reads 100%"
+def measure_forwarding(options, side, timing):
+    """Compares the latency of local and forwarded gets. One connection sends one request at a time, so the
+    machine is otherwise idle."""
+    line = f"{timing} --connections 1 --reads 100%"
     rounds = []
     for number in range(options.rounds):
         places = ["primary", "other"] if number % 2 == 0 else ["other", "primary"]
         run = {place: side.bench(f"{line} --seed {number} --ring={place}") for place in places}
         rounds.append((run["primary"], run["other"]))
     fields = ["p50_us", "p99_us", "p999_us"]
-    rows = [[name, *(f"{middle(runs, field):.0f}" for field in fields)]
+    rows = [[name, *(f"{median(runs, field):.0f}" for field in fields)]
             for name, runs in zip(["local", "forwarded"], zip(*rounds))]
-    more = [spread([other[field] - own[field] for own, other in rounds], 0) for field in fields]
-    table(f"A get of one connection, local and forwarded, in microseconds (goal: at most {FORWARDED_US} more at p50)",
-          ["key", "p50", "p99", "p99.9"], [*rows, ["forwarded over local", *more]])
+    extra_us = [spread([other[field] - local[field] for local, other in rounds], 0) for field in fields]
+    table(f"Get latency on one connection, local and forwarded, in microseconds (goal: at most {FORWARDED_US} more at p50)",
+          ["key", "p50", "p99", "p99.9"], [*rows, ["forwarded minus local", *extra_us]])
 
 
 def arguments():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--ringcached", metavar="CMD", help="command that starts ringcached (default: release build)")
-    parser.add_argument("--load", metavar="PATH", help="ringcached whose `bench` asks (default: release build)")
-    parser.add_argument("--only", metavar="WORD,...", default="", help="rows with one of these in their names; `forwarded`")
+    parser.add_argument("--load", metavar="PATH", help="path of ringcached-bench (default: next to the server)")
+    parser.add_argument("--only", metavar="WORD,...", default="", help="rows whose name contains one of these, or `forwarded`")
     parser.add_argument("--rounds", metavar="N", type=int, help="rounds (default: 5)")
-    parser.add_argument("--seconds", metavar="N", type=float, help="length of a run (default: 4)")
-    parser.add_argument("--quick", action="store_true", help="once and short; the figures mean little")
-    parser.add_argument("--out", metavar="FILE", default="cluster.jsonl", help="where each run is kept")
+    parser.add_argument("--seconds", metavar="N", type=float, help="duration of each run (default: 4)")
+    parser.add_argument("--quick", action="store_true", help="one short round; the numbers are not reliable")
+    parser.add_argument("--out", metavar="FILE", default="cluster.jsonl", help="file to append each run to")
     args = parser.parse_args()
     args.rounds = args.rounds or (1 if args.quick else 5)
     args.seconds = args.seconds or (0.2 if args.quick else 4.0)

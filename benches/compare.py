@@ -1,32 +1,32 @@
 #!/usr/bin/env python3
-"""Puts ringcached beside Debian's memcached and redis-server, on this machine.
+"""Compares ringcached with Debian's memcached and redis-server on this machine.
 
-    cargo build --release
+    cargo build --release --workspace
     benches/compare.py                   # everything, about half an hour
-    benches/compare.py --quick           # once and short, under a minute, for CI
-    benches/compare.py --only cpu,idle   # some of it
+    benches/compare.py --quick           # one short round, under a minute, for CI
+    benches/compare.py --only cpu,idle   # selected parts
 
-Every server gets the same load, in turn and interleaved, from `ringcached
-bench`. Markdown goes to stdout, each single run as a line of JSON to --out.
-Needs memcached; redis-server is left out where it is not installed. Linux only:
-costs are read from /proc.
+Every server gets the same load from `ringcached-bench load`, in interleaved runs.
+Markdown goes to stdout, and each run is appended to --out as a line of JSON.
+Needs memcached; redis-server is included if it is installed. Linux only, because
+CPU time and memory are read from /proc.
 
-What is compared, and how:
+The parts:
 
 cpu     Throughput, latency and the server's CPU time per operation. Once with
         the server on one core and the load on another (16 connections), once
-        with two server threads and nothing pinned (64 connections). The servers
-        are all up, the ones that are not asked sleep; a round asks each of them
-        once, every other round in the opposite order. Ratios are taken within a
-        round, and their least, median and greatest told.
+        with two server threads and nothing pinned (64 connections). All servers
+        stay up, idle until it is their turn. A round runs each of them once, and
+        every other round reverses the order. Ratios are computed within a round
+        and reported as median, minimum and maximum.
 memory  A fresh server is filled with items that all fit. Overhead per item is
-        (RSS - RSS of the empty server) / items - bytes of key - bytes of value.
-hits    Cache-aside on 10 times more keys than fit. ringcached is given 64 MB;
-        the limits of the others are then fitted until the same fill leads to the
-        same RSS within 2 %.
-fill    The share of -m that values of one size take when the first item is evicted.
-churn   Value sizes change under a fixed -m; RSS over -m after each phase.
-idle    10,000 idle connections: RSS, and p99 of 16 active ones beside them.
+        (RSS - RSS of the empty server) / items - key size - value size.
+hits    Cache-aside on 10 times more keys than fit. ringcached gets 64 MB, and
+        the limits of the others are adjusted until the same fill gives the same
+        RSS, within 2 %.
+fill    The share of -m that values of one size occupy at the first eviction.
+churn   Value sizes change under a fixed -m; reports RSS / -m after each phase.
+idle    RSS with 10,000 idle connections, and the p99 of 16 active ones.
 """
 
 import argparse
@@ -43,11 +43,11 @@ import time
 from pathlib import Path
 
 import measure
-from measure import Failed, merged, note, spread, table
+from measure import Failed, merge_options, note, spread, table
 
 MIB = 1 << 20
 
-# Name, options of the load, most that the CPU ratio may be.
+# Name, load generator options, and the goal: the highest acceptable CPU ratio.
 CPU_ROWS = [
     ("90/10, no pipeline", "--reads 90%", 1.0),
     ("get pipelined 16", "--reads 100% --pipeline 16", 0.55),
@@ -77,10 +77,10 @@ class Server(measure.Process):
         for line in Path(f"/proc/{self.pid}/status").read_text().splitlines():
             if line.startswith(field + ":"):
                 return int(line.split()[1]) * 1024
-        raise Failed(f"no {field} of process {self.pid}")
+        raise Failed(f"/proc/{self.pid}/status has no {field}")
 
     def settled_rss(self, options):
-        """RSS once it stays within 0.1 %: tables grow in the background."""
+        """The RSS once it is stable within 0.1 %. Hash tables keep growing in the background for a while."""
         deadline, last = time.monotonic() + 20, self.status("VmRSS")
         while time.monotonic() < deadline:
             time.sleep(0.1 if options.quick else 1)
@@ -91,62 +91,60 @@ class Server(measure.Process):
         return last
 
     def items(self):
-        """How many items it says that it holds."""
+        """The number of items that the server reports."""
         return int(self.ask(b"DBSIZE\r\n")[1:]) if self.kind == "redis" else self.statistic("curr_items")
 
     def statistic(self, name):
-        """A number of memcached's `stats`."""
+        """One counter from memcached's `stats`."""
         lines = self.ask(b"stats\r\n").decode().splitlines()
         return int(dict(line.split(" ", 2)[1:] for line in lines if line.startswith("STAT "))[name])
 
-    def ask(self, question):
+    def ask(self, request):
         with socket.create_connection(("127.0.0.1", self.port), 5) as client:
-            client.sendall(question)
-            answer = b""
-            while not (answer.endswith(b"END\r\n") or answer.startswith(b":") and answer.endswith(b"\r\n")):
+            client.sendall(request)
+            reply = b""
+            while not (reply.endswith(b"END\r\n") or reply.startswith(b":") and reply.endswith(b"\r\n")):
                 part = client.recv(65536)
                 if not part:
-                    raise Failed(f"{self.kind} does not answer {question}")
-                answer += part
-        return answer
+                    raise Failed(f"{self.kind} closed the connection without answering {request}")
+                reply += part
+        return reply
 
     def bench(self, options, line, cores=None):
-        """One run of the load. Its figures, also kept as JSON."""
-        line = merged(line, "--protocol redis" if self.kind == "redis" else "")
+        """Runs the load once, records the results as JSON and returns them."""
+        line = merge_options(line, "--protocol redis" if self.kind == "redis" else "")
         where = f"--server 127.0.0.1:{self.port} --pid {self.pid}"
-        figures = measure.bench(options.load, self.kind, f"{where} {line}", cores)
-        options.keep({"server": self.kind, "memory_mb": self.memory_mb, "line": line, **figures})
-        return figures
+        results = measure.bench(options.load, self.kind, f"{where} {line}", cores)
+        options.record({"server": self.kind, "memory_mb": self.memory_mb, "line": line, **results})
+        return results
 
 
 class Options:
-    """What was asked for on the command line, and what follows from it."""
+    """The command-line options, and the settings derived from them."""
 
     def __init__(self, args):
         self.quick, self.rounds, self.seconds = args.quick, args.rounds, args.seconds
-        built = measure.built()
-        self.load = args.load or built
-        self.ringcached = shlex.split(args.ringcached) if args.ringcached else [built]
-        for program in (self.load, self.ringcached[0], "memcached"):
-            if not shutil.which(program):
-                raise Failed(f"no `{program}`; build with `cargo build --release`, install memcached")
+        self.ringcached = shlex.split(args.ringcached) if args.ringcached else [measure.release_binary()]
+        measure.require_built(self.ringcached[0])
+        self.load = measure.load_generator(self.ringcached, args.load)
+        measure.require_installed("memcached")
         self.kinds = ["ringcached", "memcached"]
         if shutil.which("redis-server") and not args.no_redis:
             self.kinds.append("redis")
         self.out = open(args.out, "a", encoding="utf-8")
 
-    def keep(self, record):
-        print(json.dumps(record), file=self.out, flush=True)
+    def record(self, entry):
+        print(json.dumps(entry), file=self.out, flush=True)
 
     def command(self, kind, port, memory_mb, threads, connections):
-        """How a server is started."""
+        """The command line that starts a server."""
         if kind == "redis":
             limits = f"--maxmemory {int(memory_mb * MIB)} --maxmemory-policy allkeys-lfu"
-            keep_nothing = ["--save", "", "--appendonly", "no"]
+            no_persistence = ["--save", "", "--appendonly", "no"]
             line = f"redis-server --port {port} --bind 127.0.0.1 --maxclients {connections} {limits}"
-            return line.split() + keep_nothing
+            return line.split() + no_persistence
         program = self.ringcached if kind == "ringcached" else ["memcached"]
-        user = measure.not_as_root() if kind == "memcached" else []
+        user = measure.memcached_user_flags() if kind == "memcached" else []
         return program + user + f"-p {port} -l 127.0.0.1 -t {threads} -m {round(memory_mb)} -c {connections}".split()
 
     def versions(self):
@@ -158,13 +156,13 @@ class Options:
 
 
 class Servers:
-    """One server of each kind, all up at once."""
+    """One server of each kind, all running at the same time."""
 
-    def __init__(self, options, **how):
+    def __init__(self, options, **settings):
         self.all = {}
         try:
             for kind in options.kinds:
-                self.all[kind] = Server(options, kind, **how)
+                self.all[kind] = Server(options, kind, **settings)
         except BaseException:
             self.__exit__()
             raise
@@ -183,34 +181,34 @@ def compare_cpu(options):
         raise Failed("two cores are needed: one for the server, one for the load")
     pinned = {"threads": 1, "cores": {cores[0]}}
     cpu_rows(options, "One server core, 16 connections", pinned, "--connections 16 --threads 1", {cores[1]})
-    free = {"threads": 2, "cores": set(cores[:2])}
-    cpu_rows(options, "Two cores, unpinned, 64 connections", free, "--connections 64 --threads 2", set(cores[:2]))
+    unpinned = {"threads": 2, "cores": set(cores[:2])}
+    cpu_rows(options, "Two cores, unpinned, 64 connections", unpinned, "--connections 64 --threads 2", set(cores[:2]))
 
 
-def cpu_rows(options, title, how, line, load_cores):
+def cpu_rows(options, title, settings, line, load_cores):
     keys = "10k" if options.quick else "100k"
     rows = []
-    with Servers(options, memory_mb=1024, **how) as servers:
+    with Servers(options, memory_mb=1024, **settings) as servers:
         for name, extra, goal in CPU_ROWS:
             note(f"{title}: {name}")
-            words = f"--keys {keys} {line} {extra}"
+            load_options = f"--keys {keys} {line} {extra}"
             if not rows or "--key-prefix" in extra:
                 for server in servers.values():
-                    server.bench(options, f"{words} --preload --requests 64", load_cores)
-            rounds = cpu_rounds(options, servers, words, load_cores)
+                    server.bench(options, f"{load_options} --preload --requests 64", load_cores)
+            rounds = cpu_rounds(options, servers, load_options, load_cores)
             rows.append(cpu_row(name, goal, rounds))
     redis = ["redis CPU us/op"] if "redis" in options.kinds else []
     columns = ["load", "CPU us/op", "memcached", "CPU ratio", "goal", "throughput ratio", "p50 ratio", "p99 ratio"]
     table(title, columns + ["p99 us, ringcached / memcached"] + redis, rows)
 
 
-def cpu_rounds(options, servers, words, load_cores):
-    """The figures of each server, round by round."""
-    extent = f"--duration {options.seconds}s --warm-up {min(options.seconds / 4, 1)}s"
+def cpu_rounds(options, servers, load_options, load_cores):
+    """The results of each server, round by round."""
+    timing = f"--duration {options.seconds}s --warm-up {min(options.seconds / 4, 1)}s"
     rounds = []
     for number in range(options.rounds):
         order = list(servers) if number % 2 == 0 else list(reversed(servers))
-        line = f"{words} {extent} --seed {number}"
+        line = f"{load_options} {timing} --seed {number}"
         rounds.append({kind: servers[kind].bench(options, line, load_cores) for kind in order})
     return rounds
 
@@ -219,14 +217,14 @@ def cpu_row(name, goal, rounds):
     def ratio(field):
         return spread([run["ringcached"][field] / run["memcached"][field] for run in rounds])
 
-    def middle(kind, field, digits):
+    def median(kind, field, digits):
         return f"{statistics.median(run[kind][field] for run in rounds):.{digits}f}"
 
     cost = "server_cpu_us_per_op"
-    tails = f"{middle('ringcached', 'p99_us', 0)} / {middle('memcached', 'p99_us', 0)}"
-    row = [name, middle("ringcached", cost, 2), middle("memcached", cost, 2), ratio(cost), f"{goal:.2f}"]
+    tails = f"{median('ringcached', 'p99_us', 0)} / {median('memcached', 'p99_us', 0)}"
+    row = [name, median("ringcached", cost, 2), median("memcached", cost, 2), ratio(cost), f"{goal:.2f}"]
     row += [ratio("ops_per_s"), ratio("p50_us"), ratio("p99_us"), tails]
-    return row + ([middle("redis", cost, 2)] if "redis" in rounds[0] else [])
+    return row + ([median("redis", cost, 2)] if "redis" in rounds[0] else [])
 
 
 def compare_memory(options):
@@ -244,19 +242,19 @@ def compare_memory(options):
         rows.append(row)
     others = ["redis"] if "redis" in options.kinds else []
     columns = ["values", "ringcached", "memcached", "ratio (goal 0.60)"] + others
-    table(f"Bytes per item over key and value, {items:,} items with keys of {KEY_BYTES} bytes", columns, rows)
+    table(f"Overhead per item in bytes, {items:,} items with keys of {KEY_BYTES} bytes", columns, rows)
 
 
 def overhead(options, server, items, value_bytes):
     data = f"--keys {items} --key-bytes {KEY_BYTES} --value-bytes {value_bytes} --connections 4"
-    # The buffers of connections and threads are no cost of items.
+    # Allocate the connection and thread buffers first, so that they don't count as item overhead.
     server.bench(options, f"{data} --reads 100% --requests 1k")
     empty = server.settled_rss(options)
     server.bench(options, f"{data} --preload --reads 100% --requests 1k --verify")
     full, held = server.settled_rss(options), server.items()
     if held != items:
         raise Failed(f"{server.kind} holds {held} of {items} items")
-    options.keep({"server": server.kind, "items": items, "value_bytes": value_bytes, "rss_empty": empty, "rss": full})
+    options.record({"server": server.kind, "items": items, "value_bytes": value_bytes, "rss_empty": empty, "rss": full})
     return (full - empty) / items - KEY_BYTES - value_bytes
 
 
@@ -264,9 +262,9 @@ def compare_hits(options):
     keys, memory_mb, requests = (200_000, 8, "100k") if options.quick else (4_000_000, 64, "12M")
     data = f"--keys {keys} --value-bytes 100 --connections 16 --pipeline 16"
     limits = {"ringcached": memory_mb}
-    goal = filled_rss(options, "ringcached", memory_mb, data, keys)
+    target_rss = filled_rss(options, "ringcached", memory_mb, data, keys)
     for kind in options.kinds[1:]:
-        limits[kind] = fitted_limit(options, kind, memory_mb, data, keys, goal)
+        limits[kind] = limit_for_rss(options, kind, memory_mb, data, keys, target_rss)
     rows = []
     for name, distribution, scan in HIT_ROWS[3:] if options.quick else HIT_ROWS:
         row = [name]
@@ -290,16 +288,16 @@ def filled_rss(options, kind, memory_mb, data, keys):
         return server.settled_rss(options)
 
 
-def fitted_limit(options, kind, memory_mb, data, keys, goal):
-    """The limit at which a server takes as much memory as ringcached does."""
+def limit_for_rss(options, kind, memory_mb, data, keys, target_rss):
+    """The memory limit at which a server has the same RSS as ringcached."""
     limit = memory_mb
     for _ in range(6):
         rss = filled_rss(options, kind, limit, data, keys)
-        note(f"hits: {kind} with {limit:.1f} MB takes {rss / MIB:.1f} MiB, to be {goal / MIB:.1f}")
-        if abs(rss / goal - 1) <= 0.02:
+        note(f"hits: {kind} with {limit:.1f} MB takes {rss / MIB:.1f} MiB, target {target_rss / MIB:.1f}")
+        if abs(rss / target_rss - 1) <= 0.02:
             break
-        # What it takes beside its items does not grow with the limit.
-        limit = max(limit + (goal - rss) / MIB * 0.9, 2)
+        # The fixed overhead doesn't grow with the limit, so adjust by the difference, not the ratio.
+        limit = max(limit + (target_rss - rss) / MIB * 0.9, 2)
     return limit
 
 
@@ -315,34 +313,34 @@ def compare_fill(options):
                 with Server(options, kind, memory_mb, threads=4) as server:
                     share = filled_share(server, value_bytes)
                     rss = server.status("VmRSS") / (memory_mb * MIB)
-                figures = {"value_bytes": value_bytes, "share": share, "rss": rss}
-                options.keep({"server": kind, "memory_mb": memory_mb, **figures})
+                results = {"value_bytes": value_bytes, "share": share, "rss": rss}
+                options.record({"server": kind, "memory_mb": memory_mb, **results})
                 row.append(f"{share:.3f}, {rss:.2f}")
         rows.append(row)
     columns = [f"{kind} -m {memory_mb}" for memory_mb in limits for kind in kinds]
-    table("Share of -m that values take at the first eviction, and RSS over -m", ["bytes", *columns], rows)
+    table("Share of -m that values take at the first eviction, and RSS / -m", ["bytes", *columns], rows)
 
 
 def filled_share(server, value_bytes):
     """Writes values until one is evicted. Returns the share of -m that all of them would take."""
     memory = server.memory_mb * MIB
-    at_once = max(1, memory // value_bytes // 400)
+    batch_size = max(1, memory // value_bytes // 400)
     value, written = b"x" * value_bytes, 0
     with socket.create_connection(("127.0.0.1", server.port), 60) as client:
         while not server.statistic("evictions"):
             if written * value_bytes > 2 * memory:
-                raise Failed(f"{server.kind} evicts nothing")
-            keys = range(written, written + at_once)
+                raise Failed(f"{server.kind} evicted nothing after twice its memory limit was written")
+            keys = range(written, written + batch_size)
             sets = [b"set %d 0 0 %d noreply\r\n%s\r\n" % (key, value_bytes, value) for key in keys]
             client.sendall(b"".join(sets) + b"mn\r\n")
             if client.recv(4, socket.MSG_WAITALL) != b"MN\r\n":
                 raise Failed(f"{server.kind} refuses values of {value_bytes} bytes")
-            written += at_once
+            written += batch_size
     return written * value_bytes / memory
 
 
 def compare_churn(options):
-    memory_mb, turns = (32, 1) if options.quick else (400, 2)
+    memory_mb, turnovers = (32, 1) if options.quick else (400, 2)
     rows = []
     ratios = {kind: [] for kind in options.kinds}
     for kind in options.kinds:
@@ -350,23 +348,23 @@ def compare_churn(options):
             for number, sizes in enumerate(CHURN_PHASES):
                 note(f"churn: {kind}, {sizes} bytes")
                 low, high = map(int, sizes.split("-"))
-                requests = int(turns * memory_mb * MIB / ((low + high) / 2 + KEY_BYTES + 40))
+                requests = int(turnovers * memory_mb * MIB / ((low + high) / 2 + KEY_BYTES + 40))
                 line = f"--reads 0% --dist sequential --keys {requests} --requests {requests}"
                 server.bench(options, f"{line} --value-bytes {sizes} --key-prefix {number}: --pipeline 8")
                 ratios[kind].append(server.status("VmRSS") / (memory_mb * MIB))
             ratios[kind].append(server.status("VmHWM") / (memory_mb * MIB))
     for number, sizes in enumerate([*CHURN_PHASES, "peak of all"]):
         rows.append([sizes] + [f"{ratios[kind][number]:.3f}" for kind in options.kinds])
-    table(f"RSS over -m {memory_mb} after each phase of value sizes (goal 1.10)", ["bytes", *options.kinds], rows)
+    table(f"RSS / -m {memory_mb} after each phase of value sizes (goal 1.10)", ["bytes", *options.kinds], rows)
 
 
 def compare_idle(options):
     idle = 1000 if options.quick else 10_000
-    _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
-    if most != resource.RLIM_INFINITY and most < idle + 500:
-        note(f"idle: left out, at most {most} open files are allowed here")
+    _, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
+    if hard_limit != resource.RLIM_INFINITY and hard_limit < idle + 500:
+        note(f"idle: skipped, because the open file limit is only {hard_limit}")
         return
-    resource.setrlimit(resource.RLIMIT_NOFILE, (idle + 500, most))
+    resource.setrlimit(resource.RLIMIT_NOFILE, (idle + 500, hard_limit))
     cores = sorted(os.sched_getaffinity(0))
     line = f"--keys 10k --connections 16 --duration {options.seconds}s --warm-up 500ms"
     rows = []
@@ -376,14 +374,14 @@ def compare_idle(options):
             server.bench(options, "--keys 10k --preload --requests 64")
             runs = []
             for _ in range(options.rounds):
-                alone = server.bench(options, line, {cores[-1]})
-                runs.append((alone, server.bench(options, f"{line} --idle {idle}", {cores[-1]})))
-        first_alone, first_beside = runs[0]
-        each = (first_beside["server_rss_bytes"] - first_alone["server_rss_bytes"]) / idle
-        held = max(beside["server_rss_bytes"] for _, beside in runs)
-        p99 = spread([beside["p99_us"] / alone["p99_us"] for alone, beside in runs])
-        rows.append([kind, f"{held / MIB:.1f} MiB", f"{each:.0f}", p99])
-    table(f"{idle:,} idle connections", ["server", "RSS", "bytes each", "p99 of 16 active, with over without"], rows)
+                baseline = server.bench(options, line, {cores[-1]})
+                runs.append((baseline, server.bench(options, f"{line} --idle {idle}", {cores[-1]})))
+        first_baseline, first_with_idle = runs[0]
+        bytes_each = (first_with_idle["server_rss_bytes"] - first_baseline["server_rss_bytes"]) / idle
+        rss_max = max(with_idle["server_rss_bytes"] for _, with_idle in runs)
+        p99 = spread([with_idle["p99_us"] / baseline["p99_us"] for baseline, with_idle in runs])
+        rows.append([kind, f"{rss_max / MIB:.1f} MiB", f"{bytes_each:.0f}", p99])
+    table(f"{idle:,} idle connections", ["server", "RSS", "bytes each", "p99 of 16 active, with / without idle"], rows)
 
 
 PARTS = {
@@ -400,20 +398,20 @@ def parts(text):
     names = text.split(",")
     unknown = [name for name in names if name not in PARTS]
     if unknown:
-        raise argparse.ArgumentTypeError(f"no part `{unknown[0]}`; there are: {', '.join(PARTS)}")
+        raise argparse.ArgumentTypeError(f"unknown part `{unknown[0]}`; choose from: {', '.join(PARTS)}")
     return names
 
 
 def arguments():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--ringcached", metavar="CMD", help="command that starts ringcached (default: release build)")
-    parser.add_argument("--load", metavar="PATH", help="ringcached whose `bench` asks (default: release build)")
+    parser.add_argument("--load", metavar="PATH", help="path of ringcached-bench (default: next to the server)")
     parser.add_argument("--only", metavar="PART,...", type=parts, default=list(PARTS), help=", ".join(PARTS))
     parser.add_argument("--rounds", metavar="N", type=int, help="rounds of cpu and idle (default: 5)")
-    parser.add_argument("--seconds", metavar="N", type=float, help="length of a run of those (default: 4)")
-    parser.add_argument("--quick", action="store_true", help="once and short; the figures mean little")
-    parser.add_argument("--no-redis", action="store_true", help="leave redis-server out")
-    parser.add_argument("--out", metavar="FILE", default="compare.jsonl", help="where each run is kept")
+    parser.add_argument("--seconds", metavar="N", type=float, help="duration of each cpu and idle run (default: 4)")
+    parser.add_argument("--quick", action="store_true", help="one short round; the numbers are not reliable")
+    parser.add_argument("--no-redis", action="store_true", help="skip redis-server")
+    parser.add_argument("--out", metavar="FILE", default="compare.jsonl", help="file to append each run to")
     args = parser.parse_args()
     args.rounds = args.rounds or (1 if args.quick else 5)
     args.seconds = args.seconds or (0.2 if args.quick else 4.0)

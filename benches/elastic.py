@@ -1,43 +1,45 @@
 #!/usr/bin/env python3
-"""What clients meet while a cluster of real ringcached processes grows, shrinks and
-loses nodes.
+"""Measures what clients see while a cluster of real ringcached processes grows, shrinks
+and loses nodes.
 
-    cargo build --release
+    cargo build --release --workspace
     benches/elastic.py                   # about ten minutes
-    benches/elastic.py --quick           # few items, for CI; times mean little
-    benches/elastic.py --only join,drain # some of it
+    benches/elastic.py --quick           # few items, for CI; timings are not reliable
+    benches/elastic.py --only join,drain # selected cases
 
-Each case has a cluster of its own on this machine. Clients ask all nodes at a
-modest, even rate, each for its next key when the last one is answered, 90 % reads,
-for keys that were stored before and are never deleted: a miss is a fault. Each
-write of a key has a number, and an answer older than what was acknowledged is a
-lost write. Latencies are from sending; beside them those from when a request was
-due, in which all count that a slow answer held up. The quiet ones are of the same
-clients just before. One more client reads 100 keys at a time, again and again, to
-meet what few reads would not; it is not in the latencies. Markdown goes to stdout,
-each step as a line of JSON to --out. What could not be measured is named. Linux
-only: memory is read from /proc.
+Each case starts its own cluster on this machine. Clients send requests to all nodes
+at a steady, modest rate, one at a time and 90 % reads. The keys are stored beforehand
+and never deleted, so a miss is a fault. Each write of a key has a version, and a read
+that returns less than the acknowledged version is a lost write.
+
+Latency is measured both from when a request was sent and from when it was due, which
+includes the requests that a slow reply held up. The "quiet" baseline comes from the
+same clients just before the change. One more client keeps reading 100 keys at a time
+to catch faults that single reads would miss; it doesn't count towards the latencies.
+
+Markdown goes to stdout, and each step is appended to --out as a line of JSON. The
+report lists anything that could not be measured. Linux only, because memory is read
+from /proc.
 
 join      3 nodes become 4, then 5.
 drain     5 nodes become 4, then 3, by SIGTERM with --on-sigterm drain.
-restart   Each node in turn is stopped at once and started again with the same
-          arguments, before it has lost its slots: killed; and told to stop by
-          SIGINT, with a warm file.
-kill      One of 5 is killed and loses its slots; when all copies are there again,
-          another. Every key is read after each.
-counters  8 clients count while nodes join, drain and restart.
-deletes   Keys are deleted, then all are flushed, while a node stands still: for
-          less than --grace, and for longer. Then each node is asked for them.
-bulk      A node full of 1 KiB items is joined by a second one, with nothing to hold back
-          what is moved and no clients: how fast that goes, from a tenth to nine
-          tenths of it, beside a bare QUIC stream between two processes
-          (benches/stream.rs) just before and just after.
+restart   A rolling restart in which each node is back before it loses its slots:
+          once with SIGKILL, and once with SIGINT and a warm file.
+kill      One of 5 nodes is killed and loses its slots. Once all copies are restored,
+          another is killed. Every key is read after each kill.
+counters  8 clients increment counters while nodes join, drain and restart.
+deletes   Keys are deleted, then all are flushed, while a node is paused: once for
+          less than --grace, and once for longer. Then they are read from each node.
+bulk      A second node joins one that is full of 1 KiB items, with no transfer limit
+          and no clients. The throughput between 10 % and 90 % of the transfer is
+          compared with a bare QUIC stream between two processes (benches/stream.rs),
+          measured just before and just after.
 
-moved     What nodes brought to others, by their own count, over the least that the
-          change needs: the fair share of the node that comes or goes. For bytes,
-          those of keys and values.
-memory    The most a node had during a change over what it had just before; for the
-          node that comes, over what it has once it is settled.
+moved     What the nodes report having transferred, divided by the minimum for the
+          change: the fair share of the node that joins or leaves. The minimum in
+          bytes counts keys and values.
+memory    A node's peak during a change, compared with just before it. A joining node
+          is compared with its usage once the cluster has settled.
 """
 
 import argparse
@@ -45,7 +47,6 @@ import json
 import os
 import platform
 import shlex
-import shutil
 import signal
 import statistics
 import subprocess
@@ -63,89 +64,89 @@ from measure import Failed, note, table
 from nodes import Cluster
 
 MIB = 1 << 20
-COUNTERS, COUNTING, COUNTING_RATE = 100, 8, 400
-# Longer than a death goes unnoticed with any profile but wan.
-STANDS_S, KILL_GRACE_S = 4, 5
-LONG_S = 10
-# What is moved in bulk; how often it is looked at; and how far behind others a node has it stand.
-BULK_BYTES, BULK_LOOK_S, BULK_NICE = 1024, 0.02, 10
+COUNTERS, COUNTER_CLIENTS, COUNTER_RATE = 100, 8, 400
+# The pause is longer than failure detection takes with any profile except wan.
+PAUSE_S, KILL_GRACE_S = 4, 5
+SLOW_SETTLE_S = 10
+# The value size of the bulk case, its polling interval, and the nice level at which a node runs transfers.
+BULK_BYTES, BULK_POLL_INTERVAL_S, BULK_NICE = 1024, 0.02, 10
 
-# Of each case, what is to be reached: at most.
-MISSES, OLDER, ERRORS = "reads that miss", "answers older than acknowledged", "errors"
-LATENCY, ITEMS, BYTES = "p99 from due over quiet", "items moved over the least", "bytes moved over the least"
-MEMORY, EXIT = "MiB more memory in a node", "exit code"
+# The goals of each case, all of them upper bounds.
+MISSES, STALE, ERRORS = "reads that miss", "stale reads", "errors"
+LATENCY, ITEMS, BYTES = "p99 from due / quiet", "items moved / minimum", "bytes moved / minimum"
+MEMORY, EXIT = "extra memory per node, MiB", "exit code"
 SLOTS, LOST = "slots that changed owner", "acknowledged writes lost"
-CHANGE = {MISSES: 0, OLDER: 0, ERRORS: 0, LATENCY: 2, ITEMS: 1.1, BYTES: 1.1, MEMORY: 64}
-COUNTS_LOST, COUNTS_MORE = "acknowledged increments lost", "increments that nobody asked for"
-BACK, GONE = "deleted or flushed items that came back", "other items that are gone"
-BULK = "speed of a bare QUIC stream over it, median"
+CHANGE = {MISSES: 0, STALE: 0, ERRORS: 0, LATENCY: 2, ITEMS: 1.1, BYTES: 1.1, MEMORY: 64}
+COUNTS_LOST, COUNTS_EXTRA = "acknowledged increments lost", "increments applied but never requested"
+RESURRECTED, OTHERS_LOST = "deleted or flushed items that came back", "other items lost"
+BULK = "bare QUIC throughput / transfer throughput, median"
 GOALS = {
     "join": CHANGE,
     "drain": {**CHANGE, EXIT: 0},
-    "restart": {MISSES: 0, OLDER: 0, SLOTS: 0},
-    "kill": {LOST: 0, OLDER: 0},
-    "counters": {COUNTS_LOST: 0, COUNTS_MORE: 0, MISSES: 0},
-    "deletes": {BACK: 0, GONE: 0},
-    # 0.7 of that speed.
+    "restart": {MISSES: 0, STALE: 0, SLOTS: 0},
+    "kill": {LOST: 0, STALE: 0},
+    "counters": {COUNTS_LOST: 0, COUNTS_EXTRA: 0, MISSES: 0},
+    "deletes": {RESURRECTED: 0, OTHERS_LOST: 0},
+    # Transfers should reach 70 % of the bare stream's throughput.
     "bulk": {BULK: 1 / 0.7, MEMORY: 64},
 }
-# Those that few items and a short look say nothing of.
-SLOW = (LATENCY, MEMORY, ITEMS, BYTES, BULK)
+# Goals that a --quick run is too small and too short to judge.
+NEEDS_FULL_RUN = (LATENCY, MEMORY, ITEMS, BYTES, BULK)
 
 
 class Report:
-    """What came of it, and beside what was to be reached."""
+    """The results, compared with the goals."""
 
     def __init__(self, options):
-        self.options, self.reached, self.why, self.gave_up = options, {}, {}, False
+        self.options, self.worst, self.unmeasured, self.gave_up = options, {}, {}, False
         self.out = open(options.out, "a", encoding="utf-8")
 
-    def keep(self, case, step, record):
+    def write(self, case, step, record):
         print(json.dumps({"case": case, "step": step, **record}), file=self.out, flush=True)
 
-    def reach(self, case, goal, value, why=""):
-        """The worst of all steps counts; nothing is worse than any."""
+    def observe(self, case, goal, value, why=""):
+        """Records a value for a goal; the worst of all steps counts. None means that it wasn't measured."""
         if value is None:
-            self.why[case, goal] = why
-        elif value > self.reached.get((case, goal), -1):
-            self.reached[case, goal] = value
+            self.unmeasured[case, goal] = why
+        elif value > self.worst.get((case, goal), -1):
+            self.worst[case, goal] = value
 
     def give_up(self, case, error):
         self.gave_up = True
-        # What a server said may be long.
+        # Only the first line, because the error may include a server's log.
         why = f"gave up: {(str(error) or repr(error)).splitlines()[0].replace('|', '/')}"
-        self.keep(case, "gave up", {"why": str(error)})
+        self.write(case, "gave up", {"why": str(error)})
         for goal in GOALS[case]:
-            self.why.setdefault((case, goal), why)
+            self.unmeasured.setdefault((case, goal), why)
 
     def rows(self, cases):
         for case in cases:
-            for goal, most in GOALS[case].items():
-                value, why = self.reached.get((case, goal)), self.why.get((case, goal))
-                yield [case, goal, short(most), short(value) or "not measured", self.verdict(goal, most, value, why)]
+            for goal, limit in GOALS[case].items():
+                value, why = self.worst.get((case, goal)), self.unmeasured.get((case, goal))
+                yield [case, goal, format_value(limit), format_value(value) or "not measured", self.verdict(goal, limit, value, why)]
 
-    def verdict(self, goal, most, value, why):
-        if value is not None and most is not None and value > most and not self.is_moot(goal):
-            return f"missed; in part not measured: {why}" if why else "missed"
+    def verdict(self, goal, limit, value, why):
+        if value is not None and limit is not None and value > limit and not self.is_unjudged(goal):
+            return f"missed; partly not measured: {why}" if why else "missed"
         if why or value is None:
             return f"not measured: {why}"
-        if self.is_moot(goal):
+        if self.is_unjudged(goal):
             return "not judged: --quick"
         return "met"
 
-    def is_moot(self, goal):
-        return self.options.quick and goal in SLOW
+    def is_unjudged(self, goal):
+        return self.options.quick and goal in NEEDS_FULL_RUN
 
-    def goals(self, cases):
+    def print_goals(self, cases):
         rows = list(self.rows(cases))
-        table("What was to be reached", ["case", "figure", "at most", "worst", ""], rows)
-        self.keep("goals", "all", {"goals": [dict(zip(["case", "figure", "most", "worst", "verdict"], row)) for row in rows]})
+        table("Goals", ["case", "figure", "at most", "worst", ""], rows)
+        self.write("goals", "all", {"goals": [dict(zip(["case", "figure", "most", "worst", "verdict"], row)) for row in rows]})
         return not self.gave_up and not any(row[-1].startswith("missed") for row in rows)
 
 
 @contextmanager
-def tabled(title, columns):
-    """What there is of it is told, whatever happens."""
+def table_rows(title, columns):
+    """Collects rows and prints them as a table, even if the case fails partway."""
     rows = []
     try:
         yield rows
@@ -154,7 +155,7 @@ def tabled(title, columns):
             table(title, columns, rows)
 
 
-def short(value):
+def format_value(value):
     if isinstance(value, float):
         return f"{value:.2f}"
     return "" if value is None else str(value)
@@ -165,28 +166,27 @@ def ms(seconds):
 
 
 def percentile(values, share):
-    """Nothing of nothing."""
+    """Returns None if there are no values."""
     values = sorted(values)
     return values[min(len(values) - 1, int(len(values) * share))] if values else None
 
 
-def met(figures, until=None):
-    """The figures of some time, in which what was answered after `until` is not in
-    the latencies."""
+def summarize(results, until=None):
+    """Summarizes the measurements of a period. Replies after `until` don't count towards the latencies."""
 
     def upto(done_at, took):
         return [seconds for at, seconds in zip(done_at, took) if until is None or at <= until]
 
-    took, due = upto(figures["done_at"], figures["took"]), upto(figures["due_done_at"], figures["due_took"])
-    counts, errors = figures["counts"], figures["errors"]
+    took, due = upto(results["done_at"], results["took"]), upto(results["due_done_at"], results["due_took"])
+    counts, errors = results["counts"], results["errors"]
     return {
-        "seconds": figures["seconds"], "answers": len(took), "client_cpu_s": figures["cpu_s"],
+        "seconds": results["seconds"], "answers": len(took), "client_cpu_s": results["cpu_s"],
         "p50_s": percentile(took, 0.5), "p99_s": percentile(took, 0.99), "max_s": max(took, default=None),
         "due_p99_s": percentile(due, 0.99),
         "reads": counts["reads"], "writes": counts["writes"], "increments": counts["increments"],
         "misses": counts["misses"], "stale": counts["stale"], "told_twice": counts["told_twice"],
         "cut": counts["cut"], "errors": sum(errors.values()) + counts["cut"],
-        "errors_said": dict(errors.most_common(10)), "examples": figures["examples"],
+        "errors_said": dict(errors.most_common(10)), "examples": results["examples"],
     }
 
 
@@ -195,493 +195,493 @@ def grace(seconds):
 
 
 @contextmanager
-def loaded(options, report, case, count, grace_s=None, warm=False):
-    """A cluster with all items in it, and clients that ask it."""
+def loaded_cluster(options, report, case, count, grace_s=None, warm=False):
+    """A filled cluster with clients running against it."""
     note(f"{case}: {count} nodes, {options.items} items")
     with Cluster(options, count, grace(grace_s or options.grace_s), warm) as cluster:
         with Load("items", (options.items, 0.9), cluster.clients(), options.rate) as load:
             load.ask("fill")
-            if cluster.await_settled(options.settles_s) is None:
-                raise Failed(f"the filled cluster does not settle: {cluster.unrest()}")
+            if cluster.await_settled(options.settle_timeout_s) is None:
+                raise Failed(f"the filled cluster did not settle: {cluster.unsettled_reason()}")
             note(f"{case}: filled, {cluster.items()} copies")
             load.ask("run")
-            time.sleep(options.warm_s)
+            time.sleep(options.warm_up_s)
             yield cluster, load
             if cluster.evictions():
-                note(f"{case}: {cluster.evictions()} items were evicted: a miss may be one of them")
-                report.keep(case, "evictions", {"evictions": cluster.evictions()})
+                note(f"{case}: {cluster.evictions()} items were evicted, which may explain misses")
+                report.write(case, "evictions", {"evictions": cluster.evictions()})
 
 
-def step(options, report, case, name, cluster, load, act):
-    """Looks while it is quiet, acts, and looks until all is settled."""
+def step(options, report, case, name, cluster, load, action):
+    """Measures a quiet baseline, runs the action, and measures until the cluster has settled."""
     note(f"{case}: {name}")
     quiet_at = time.monotonic()
-    load.ask("look")
+    load.ask("collect")
     time.sleep(options.quiet_s)
-    quiet = met(load.ask("look"))
-    there, steady = cluster.nodes(), {}
-    for node in there:
+    quiet = summarize(load.ask("collect"))
+    nodes_before, steady = cluster.nodes(), {}
+    for node in nodes_before:
         steady[node.name] = node.rss_max(quiet_at)
-        node.begin_peak()
-    moved, upsets = cluster.moved(), Counter(cluster.upsets())
-    load.ask("look")
-    began = time.monotonic()
-    record = act(cluster, load)
-    settled_at = cluster.await_settled(options.settles_s)
-    peaks = {node.name: node.peak(began) for node in [*there, *cluster.nodes()]}
-    during = met(load.ask("look"), settled_at)
+        node.reset_peak_rss()
+    moved, rejoins = cluster.moved(), Counter(cluster.rejoins())
+    load.ask("collect")
+    started_at = time.monotonic()
+    record = action(cluster, load)
+    settled_at = cluster.await_settled(options.settle_timeout_s)
+    peaks = {node.name: node.peak_rss(started_at) for node in [*nodes_before, *cluster.nodes()]}
+    during = summarize(load.ask("collect"), settled_at)
     for node in cluster.nodes():
-        # The memory of the one that came is held to what it keeps in the end.
-        steady.setdefault(node.name, node.rss_max(time.monotonic() - nodes.CALM_S))
+        # A node that just joined has no baseline, so use its final memory usage.
+        steady.setdefault(node.name, node.rss_max(time.monotonic() - nodes.SETTLED_AFTER_S))
     record = {
-        "quiet": quiet, "during": during, **record, "settled_s": settled_at and settled_at - began,
-        "last_unrest": cluster.last_unrest, "upsets": list((Counter(cluster.upsets()) - upsets).elements()),
+        "quiet": quiet, "during": during, **record, "settled_s": settled_at and settled_at - started_at,
+        "last_unrest": cluster.last_unsettled_reason, "upsets": list((Counter(cluster.rejoins()) - rejoins).elements()),
         "moved_items": cluster.moved()[0] - moved[0], "moved_bytes": cluster.moved()[1] - moved[1],
         "copies": cluster.items(), "memory": {name: [steady[name], peaks[name]] for name in peaks},
     }
-    report.keep(case, name, record)
+    report.write(case, name, record)
     for example in during["examples"]:
         note(f"{case}: {example}")
     if record["upsets"]:
-        note(f"{case}: joined once more by themselves: {', '.join(record['upsets'])}")
+        note(f"{case}: lost contact and rejoined: {', '.join(record['upsets'])}")
     return record
 
 
 def join(options, report):
-    def act(cluster, load):
+    def action(cluster, load):
         node = cluster.start(len(cluster.live))
         ready_s = node.await_serving()
-        load.ask("turn_to", cluster.clients())
+        load.ask("set_nodes", cluster.clients())
         return {"ready_s": ready_s}
 
-    with changes(options, report, "join") as steps, loaded(options, report, "join", 3) as (cluster, load):
+    with reported_steps(options, report, "join") as steps, loaded_cluster(options, report, "join", 3) as (cluster, load):
         for count in (4, 5):
-            record = step(options, report, "join", f"{count - 1} to {count}", cluster, load, act)
+            record = step(options, report, "join", f"{count - 1} to {count}", cluster, load, action)
             steps.append((f"{count - 1} to {count}", record, count))
 
 
 def drain(options, report):
-    def act(cluster, load):
+    def action(cluster, load):
         seconds, code, age = cluster.drain(cluster.nodes()[-1])
-        load.ask("turn_to", cluster.clients())
+        load.ask("set_nodes", cluster.clients())
         return {"ready_s": seconds, "exit": code, "last_said_s": age}
 
-    with changes(options, report, "drain") as steps, loaded(options, report, "drain", 5) as (cluster, load):
+    with reported_steps(options, report, "drain") as steps, loaded_cluster(options, report, "drain", 5) as (cluster, load):
         for count in (5, 4):
-            record = step(options, report, "drain", f"{count} to {count - 1}", cluster, load, act)
-            why = f"it had to be killed after {options.ends_s} s"
-            report.reach("drain", EXIT, None if record["exit"] is None else abs(record["exit"]), why)
+            record = step(options, report, "drain", f"{count} to {count - 1}", cluster, load, action)
+            why = f"it had to be killed after {options.exit_timeout_s} s"
+            report.observe("drain", EXIT, None if record["exit"] is None else abs(record["exit"]), why)
             steps.append((f"{count} to {count - 1}", record, count))
 
 
 @contextmanager
-def changes(options, report, case):
-    """What there is of them is told, whatever happens."""
+def reported_steps(options, report, case):
+    """Collects steps and reports them, even if the case fails partway."""
     steps = []
     try:
         yield steps
     finally:
         if steps:
-            changed(options, report, case, steps)
+            report_steps(options, report, case, steps)
 
 
-def changed(options, report, case, steps):
-    """The table and the goals of nodes that come or go."""
+def report_steps(options, report, case, steps):
+    """Prints the tables and records the goals for joins or drains."""
     rows, memory = [], []
-    for name, record, sharers in steps:
+    for name, record, node_count in steps:
         quiet, during = record["quiet"], record["during"]
-        least = options.items * options.copies / sharers
-        items, sent = record["moved_items"] / least, record["moved_bytes"] / (least * (clients.KEY_BYTES + clients.VALUE_BYTES))
-        ratio, due = over(during["p99_s"], quiet["p99_s"]), over(during["due_p99_s"], quiet["due_p99_s"])
-        told = f"{record['ready_s']:.1f}" + (f" (exit {record['exit']})" if "exit" in record else "")
+        minimum = options.items * options.copies / node_count
+        items, sent = record["moved_items"] / minimum, record["moved_bytes"] / (minimum * (clients.KEY_BYTES + clients.VALUE_BYTES))
+        ratio, due = divide(during["p99_s"], quiet["p99_s"]), divide(during["due_p99_s"], quiet["due_p99_s"])
+        ready = f"{record['ready_s']:.1f}" + (f" (exit {record['exit']})" if "exit" in record else "")
         rows.append([
             name, during["reads"], during["misses"], during["stale"], f"{during['errors']} ({during['cut']})",
-            f"{ms(quiet['p99_s'])} / {ms(during['p99_s'])}", short(ratio),
-            f"{ms(quiet['due_p99_s'])} / {ms(during['due_p99_s'])}", short(due), ms(during["max_s"]),
+            f"{ms(quiet['p99_s'])} / {ms(during['p99_s'])}", format_value(ratio),
+            f"{ms(quiet['due_p99_s'])} / {ms(during['due_p99_s'])}", format_value(due), ms(during["max_s"]),
             f"{record['moved_items']} ({items:.2f})", f"{record['moved_bytes'] / MIB:.1f} ({sent:.2f})",
-            told, settled_after(record),
+            ready, settled_after(record),
         ])
-        reach_faults(report, case, during)
-        # The stricter one: a request that nobody could send is late too.
-        report.reach(case, LATENCY, due, "no answers came")
-        reach_moved(report, case, record, items, sent)
-        for node, (steady, most) in sorted(record["memory"].items()):
-            more = None if steady is None or most is None else (most - steady) / MIB
-            seen = (f"{value / MIB:.1f}" if value else "not measured" for value in (steady, most))
-            memory.append([name, node, *seen, short(more)])
-            report.reach(case, MEMORY, more, f"{node} was not seen")
-    columns = ["nodes", "reads", "misses", "older", "errors (cut)", "p99 ms quiet / during", "ratio",
-               "p99 from due", "ratio", "slowest ms", "items moved (over least)", "MiB moved (over least)",
-               "serves after s" if case == "join" else "ended after s", "settled after s"]
+        observe_faults(report, case, during)
+        # Use the stricter latency, because a request that could not be sent on time is late too.
+        report.observe(case, LATENCY, due, "no replies arrived")
+        observe_transfers(report, case, record, items, sent)
+        for node, (steady, peak) in sorted(record["memory"].items()):
+            extra = None if steady is None or peak is None else (peak - steady) / MIB
+            cells = (f"{value / MIB:.1f}" if value else "not measured" for value in (steady, peak))
+            memory.append([name, node, *cells, format_value(extra)])
+            report.observe(case, MEMORY, extra, f"{node} was not sampled")
+    columns = ["nodes", "reads", "misses", "stale", "errors (disconnects)", "p99 ms quiet / during", "ratio",
+               "p99 from due", "ratio", "slowest ms", "items moved (/ minimum)", "MiB moved (/ minimum)",
+               "serves after s" if case == "join" else "exited after s", "settled after s"]
     items = f"{options.items} items of {clients.VALUE_BYTES} bytes, {options.copies} copies"
     table(f"Clients during a {case}, {items}", columns, rows)
     if case == "drain":
         ages = ", ".join(f"{record['last_said_s']:.2f}" for _, record, _ in steps)
-        print(f"\nWhat the node that leaves has moved is as it last said, {ages} s before its end.")
-    table(f"Memory during a {case}, MiB", ["nodes", "node", "steady", "most", "more"], memory)
+        print(f"\nThe leaving node's transfer counts are from its last stats, {ages} s before it exited.")
+    table(f"Memory during a {case}, MiB", ["nodes", "node", "steady", "peak", "extra"], memory)
 
 
-def reach_moved(report, case, record, items, sent):
-    """What it brought to others after it was last asked is not in its count."""
-    report.reach(case, ITEMS, items)
-    report.reach(case, BYTES, sent)
-    if (age_s := record.get("last_said_s", 0)) > nodes.LOOK_S:
+def observe_transfers(report, case, record, items, sent):
+    """Records the transfer goals. Whatever a leaving node sent after its last poll is not counted."""
+    report.observe(case, ITEMS, items)
+    report.observe(case, BYTES, sent)
+    if (age_s := record.get("last_said_s", 0)) > nodes.POLL_INTERVAL_S:
         for goal in (ITEMS, BYTES):
-            report.reach(case, goal, None, f"what it brought in its last {age_s:.1f} s")
+            report.observe(case, goal, None, f"transfers in the node's last {age_s:.1f} s")
 
 
-def over(value, base):
+def divide(value, base):
     return None if value is None or not base else value / base
 
 
-def reach_faults(report, case, during):
-    for goal, figure in ((MISSES, "misses"), (OLDER, "stale"), (ERRORS, "errors")):
+def observe_faults(report, case, during):
+    for goal, figure in ((MISSES, "misses"), (STALE, "stale"), (ERRORS, "errors")):
         if goal in GOALS[case]:
-            report.reach(case, goal, during[figure])
+            report.observe(case, goal, during[figure])
 
 
 def restart(options, report):
-    columns = ["node", "reads", "misses", "older", "errors (cut)", "slowest ms", "slots that changed owner",
-               "same view in the end", "serves after s", "settled after s", "items brought"]
+    columns = ["node", "reads", "misses", "stale", "errors (disconnects)", "slowest ms", "slots that changed owner",
+               "same view in the end", "serves after s", "settled after s", "items moved"]
     for how in ("killed", "stopped, warm file"):
         title = f"Clients during a rolling restart of 3 nodes, {how}, {options.items} items"
         warm = how != "killed"
-        with tabled(title, columns) as rows, loaded(options, report, "restart", 3, warm=warm) as (cluster, load):
-            owned, view = dict(cluster.nodes()[0].watch.owned[-1][2]), cluster.views()
+        with table_rows(title, columns) as rows, loaded_cluster(options, report, "restart", 3, warm=warm) as (cluster, load):
+            owned, view = dict(cluster.nodes()[0].monitor.owned[-1][2]), cluster.views()
             for number in range(3):
-                def act(cluster, load):
-                    stop_at_once(options, cluster, cluster.live[f"node-{number}"], warm)
+                def action(cluster, load):
+                    stop_without_draining(options, cluster, cluster.live[f"node-{number}"], warm)
                     return {"ready_s": cluster.start(number).await_serving()}
 
-                began = time.monotonic()
+                started_at = time.monotonic()
                 name = f"node-{number}"
-                record = step(options, report, "restart", f"{name}, {how}", cluster, load, act)
-                slots = cluster.slots_given(owned, began)
-                reach_faults(report, "restart", record["during"])
-                report.reach("restart", SLOTS, slots)
-                rows.append([name, *faults(record["during"]), slots, "yes" if cluster.views() == view else "no",
+                record = step(options, report, "restart", f"{name}, {how}", cluster, load, action)
+                slots = cluster.slots_reassigned(owned, started_at)
+                observe_faults(report, "restart", record["during"])
+                report.observe("restart", SLOTS, slots)
+                rows.append([name, *fault_cells(record["during"]), slots, "yes" if cluster.views() == view else "no",
                              f"{record['ready_s']:.1f}", settled_after(record), record["moved_items"]])
 
 
-def stop_at_once(options, cluster, node, warm=False):
-    """Without leaving: nobody is given its slots."""
+def stop_without_draining(options, cluster, node, warm=False):
+    """Stops a node without draining it, so that it keeps its slots."""
     if warm:
         node.process.send_signal(signal.SIGINT)
-        if node.process.wait(options.ends_s):
-            raise Failed(f"{node.name} ended with {node.process.returncode}: {node.has_said()[-500:]}")
+        if node.process.wait(options.exit_timeout_s):
+            raise Failed(f"{node.name} exited with code {node.process.returncode}: {node.log()[-500:]}")
     cluster.kill(node)
 
 
-def faults(during):
+def fault_cells(during):
     return [during["reads"], during["misses"], during["stale"], f"{during['errors']} ({during['cut']})", ms(during["max_s"])]
 
 
 def settled_after(record):
-    """With what was waited for last, where that took long."""
+    """Formats the time to settle. If it was long, adds the last thing that the cluster waited for."""
     seconds, last = record["settled_s"], record["last_unrest"]
     if seconds is None:
         return f"never: {last}"
-    return f"{seconds:.1f} ({last})" if last and seconds > LONG_S else f"{seconds:.1f}"
+    return f"{seconds:.1f} ({last})" if last and seconds > SLOW_SETTLE_S else f"{seconds:.1f}"
 
 
 def kill(options, report):
     copies = options.items * options.copies
-    columns = ["nodes", "reads", "misses", "older", "errors (cut)", "slowest ms", "copies there again after s",
-               "settled after s", "all keys read at once", "all keys read in the end", "lost"]
+    columns = ["nodes", "reads", "misses", "stale", "errors (disconnects)", "slowest ms", "copies restored after s",
+               "settled after s", "all keys, right after", "all keys, once settled", "lost"]
     title = f"One node killed, then another, grace {KILL_GRACE_S} s, {options.items} items"
-    with tabled(title, columns) as rows, loaded(options, report, "kill", 5, KILL_GRACE_S) as (cluster, load):
+    with table_rows(title, columns) as rows, loaded_cluster(options, report, "kill", 5, KILL_GRACE_S) as (cluster, load):
         if cluster.items() != copies:
-            raise Failed(f"{cluster.items()} copies are there before anything happens, and {copies} should be")
+            raise Failed(f"expected {copies} copies before the first kill, but found {cluster.items()}")
 
         for count in (5, 4):
-            def act(cluster, load):
-                began = time.monotonic()
+            def action(cluster, load):
+                started_at = time.monotonic()
                 cluster.kill(cluster.nodes()[-1])
-                load.ask("turn_to", cluster.clients())
-                # While the copy that is left of many keys is the only one.
-                load.say("verify")
-                restored_at = cluster.await_until(lambda: cluster.items() >= copies, options.settles_s)
-                return {"read_at_once": load.hear(), "restored_s": restored_at and restored_at - began}
+                load.ask("set_nodes", cluster.clients())
+                # Verify now, while many keys have only one copy left.
+                load.send("verify")
+                restored_at = cluster.await_until(lambda: cluster.items() >= copies, options.settle_timeout_s)
+                return {"read_at_once": load.receive(), "restored_s": restored_at and restored_at - started_at}
 
             name = f"{count} to {count - 1}"
-            record = step(options, report, "kill", name, cluster, load, act)
+            record = step(options, report, "kill", name, cluster, load, action)
             read = load.ask("verify")
-            report.keep("kill", f"{name}, read", read)
-            lost = sum(read.get(how, 0) for how in ("missing", "stale", "unanswered"))
-            report.reach("kill", LOST, lost)
-            reach_faults(report, "kill", record["during"])
+            report.write("kill", f"{name}, read", read)
+            lost = sum(read.get(outcome, 0) for outcome in ("missing", "stale", "unanswered"))
+            report.observe("kill", LOST, lost)
+            observe_faults(report, "kill", record["during"])
             restored = "never" if record["restored_s"] is None else f"{record['restored_s']:.1f}"
-            at_once = record["read_at_once"]
-            rows.append([name, *faults(record["during"]), restored, settled_after(record), said_of(at_once), said_of(read), lost])
+            right_after = record["read_at_once"]
+            rows.append([name, *fault_cells(record["during"]), restored, settled_after(record), describe_reads(right_after), describe_reads(read), lost])
 
 
-def said_of(read):
-    words = [f"{read[how]} {how}" for how in ("missing", "stale", "unanswered") if read.get(how)]
-    return ", ".join(words) or "all there"
+def describe_reads(read):
+    words = [f"{read[outcome]} {outcome}" for outcome in ("missing", "stale", "unanswered") if read.get(outcome)]
+    return ", ".join(words) or "all present"
 
 
 def counters(options, report):
     def joins(cluster, load):
         ready_s = cluster.start(3).await_serving()
-        load.ask("turn_to", cluster.clients())
+        load.ask("set_nodes", cluster.clients())
         return {"ready_s": ready_s}
 
     def drains(cluster, load):
         seconds, code, _ = cluster.drain(cluster.live["node-3"])
-        load.ask("turn_to", cluster.clients())
+        load.ask("set_nodes", cluster.clients())
         return {"ready_s": seconds, "exit": code}
 
     def restarts(cluster, load):
-        stop_at_once(options, cluster, cluster.live["node-1"])
+        stop_without_draining(options, cluster, cluster.live["node-1"])
         return {"ready_s": cluster.start(1).await_serving()}
 
     note(f"counters: 3 nodes, {COUNTERS} counters")
-    columns = ["during", "increments", "not found", "told twice", "errors (cut)", "acknowledged so far",
+    columns = ["during", "increments", "not found", "duplicate results", "errors (disconnects)", "acknowledged so far",
                "unknown so far", "lost so far", "too many so far"]
-    title = f"{COUNTING} clients increment {COUNTERS} counters"
-    with tabled(title, columns) as rows, Cluster(options, 3, grace(options.grace_s)) as cluster:
-        with Load("counters", (COUNTERS,), cluster.clients(), COUNTING_RATE, COUNTING) as load:
+    title = f"{COUNTER_CLIENTS} clients increment {COUNTERS} counters"
+    with table_rows(title, columns) as rows, Cluster(options, 3, grace(options.grace_s)) as cluster:
+        with Load("counters", (COUNTERS,), cluster.clients(), COUNTER_RATE, COUNTER_CLIENTS) as load:
             load.ask("fill")
             load.ask("run")
-            acts = {"nothing happens": lambda *_: {}, "a node joins": joins, "it drains": drains, "another restarts": restarts}
-            for name, act in acts.items():
-                record = step(options, report, "counters", name, cluster, load, act)
-                load.ask("rest")
+            actions = {"nothing happens": lambda *_: {}, "a node joins": joins, "it drains": drains, "another restarts": restarts}
+            for name, action in actions.items():
+                record = step(options, report, "counters", name, cluster, load, action)
+                load.ask("pause")
                 read = load.ask("verify")
                 load.ask("run")
-                report.keep("counters", f"{name}, read", read)
-                during, lost, more = record["during"], read.get("lost", 0), read.get("too_many", 0)
-                report.reach("counters", COUNTS_LOST, lost)
-                report.reach("counters", COUNTS_MORE, more)
-                report.reach("counters", MISSES, during["misses"] + read.get("missing", 0))
+                report.write("counters", f"{name}, read", read)
+                during, lost, too_many = record["during"], read.get("lost", 0), read.get("too_many", 0)
+                report.observe("counters", COUNTS_LOST, lost)
+                report.observe("counters", COUNTS_EXTRA, too_many)
+                report.observe("counters", MISSES, during["misses"] + read.get("missing", 0))
                 rows.append([name, during["increments"], during["misses"], during["told_twice"],
-                             f"{during['errors']} ({during['cut']})", read["acknowledged"], read.get("unknown", 0), lost, more])
-    print("\nA counter that was unknown to be incremented may have been: it counts as neither lost nor too many.")
+                             f"{during['errors']} ({during['cut']})", read["acknowledged"], read.get("unknown", 0), lost, too_many])
+    print("\nAn increment with an unknown outcome may have been applied, so it counts as neither lost nor too many.")
 
 
 def deletes(options, report):
     variants = {"shorter than its grace": (60, False), "longer than its grace": (1, True)}
-    columns = ["", "a node stands still for", "deleted or flushed", "errors, asked again", "looks at each node",
-               "came back", "at", "others that are gone", "settled after s"]
-    with tabled("Nothing comes back", columns) as rows:
-        for name, (grace_s, is_given_up) in variants.items():
-            note(f"deletes: a node stands still for {name}")
+    columns = ["", "a node is paused for", "deleted or flushed", "retries", "checks per node",
+               "came back", "at", "other items lost", "settled after s"]
+    with table_rows("Deleted items stay deleted", columns) as rows:
+        for name, (grace_s, exceeds_grace) in variants.items():
+            note(f"deletes: a node is paused for {name}")
             with Cluster(options, 3, grace(grace_s)) as cluster:
-                for what, undo in (("delete", delete_half), ("flush_all", flush)):
-                    record = stood_still(options, cluster, undo, is_given_up)
-                    report.keep("deletes", f"{what}, {name}", record)
-                    report.reach("deletes", BACK, record["back"])
-                    report.reach("deletes", GONE, record["gone"])
+                for what, remove in (("delete", delete_half), ("flush_all", flush)):
+                    record = remove_while_paused(options, cluster, remove, exceeds_grace)
+                    report.write("deletes", f"{what}, {name}", record)
+                    report.observe("deletes", RESURRECTED, record["back"])
+                    report.observe("deletes", OTHERS_LOST, record["gone"])
                     rows.append([what, name, record["undone"], record["tries_again"], record["looks"], record["back"],
                                  ", ".join(record["back_at"]), record["gone"], f"{record['settled_s']:.1f}"])
 
 
-def stood_still(options, cluster, undo, is_given_up):
-    """One node stands still while `undo` is done, then goes on."""
+def remove_while_paused(options, cluster, remove, exceeds_grace):
+    """Pauses one node, runs `remove`, resumes the node, and checks that the removed keys stay gone."""
     keys = [clients.key(number) for number in range(options.deleted)]
-    asking = nodes.Asking(cluster.clients()[0])
+    connection = nodes.Connection(cluster.clients()[0])
     for number, key in enumerate(keys):
-        if asking.line(b"set %b 0 0 %d\r\n%b\r\n" % (key, clients.VALUE_BYTES, clients.value(number, 1))) != b"STORED":
+        if connection.line(b"set %b 0 0 %d\r\n%b\r\n" % (key, clients.VALUE_BYTES, clients.value(number, 1))) != b"STORED":
             raise Failed(f"cannot store {key}")
-    if cluster.await_settled(options.settles_s) is None:
-        raise Failed(f"not settled before a node stands still: {cluster.unrest()}")
-    still = cluster.nodes()[-1]
-    nodes.stand_still(still)
-    began = time.monotonic()
-    others = [node for node in cluster.nodes() if node is not still]
-    if is_given_up:
-        given_up = cluster.await_until(lambda: all(node.watch.said["members"] == "2" for node in others), 60)
-        if given_up is None:
-            raise Failed("a node that stands still is not given up")
-    gone, kept, again, answers = undo(cluster, keys)
-    time.sleep(max(0, began + STANDS_S - time.monotonic()))
-    nodes.go_on(still)
-    went_on = time.monotonic()
-    settling, back_at, looks, is_over = nodes.Settling(cluster), {}, 0, False
-    # From the first moment on, and once more when all is settled.
-    while not is_over:
-        is_over = settling.is_over()
-        if time.monotonic() > went_on + options.settles_s:
-            raise Failed(f"not settled after a node stood still: {cluster.unrest()}")
+    if cluster.await_settled(options.settle_timeout_s) is None:
+        raise Failed(f"the cluster did not settle before the pause: {cluster.unsettled_reason()}")
+    paused = cluster.nodes()[-1]
+    nodes.pause(paused)
+    started_at = time.monotonic()
+    others = [node for node in cluster.nodes() if node is not paused]
+    if exceeds_grace:
+        removed_at = cluster.await_until(lambda: all(node.monitor.stats["members"] == "2" for node in others), 60)
+        if removed_at is None:
+            raise Failed("the paused node was not removed from the cluster")
+    gone, kept, retries, replies = remove(cluster, keys)
+    time.sleep(max(0, started_at + PAUSE_S - time.monotonic()))
+    nodes.resume(paused)
+    resumed_at = time.monotonic()
+    detector, back_at, checks, is_settled = nodes.SettleDetector(cluster), {}, 0, False
+    # Check continuously from the moment the node resumes, and once more after the cluster has settled.
+    while not is_settled:
+        is_settled = detector.is_settled()
+        if time.monotonic() > resumed_at + options.settle_timeout_s:
+            raise Failed(f"the cluster did not settle after the pause: {cluster.unsettled_reason()}")
         for node in cluster.nodes():
-            for key in there(node, gone):
+            for key in keys_present(node, gone):
                 back_at.setdefault(key, node.name)
-        looks += 1
-        cluster.check_lives()
-    missing = sum(len(set(kept) - there(node, kept)) for node in cluster.nodes())
-    return {"undone": len(gone), "tries_again": again, "answers": answers, "looks": looks, "back": len(back_at),
+        checks += 1
+        cluster.check_running()
+    missing = sum(len(set(kept) - keys_present(node, kept)) for node in cluster.nodes())
+    return {"undone": len(gone), "tries_again": retries, "answers": replies, "looks": checks, "back": len(back_at),
             "back_at": sorted(set(back_at.values())), "examples": [key.decode() for key in list(back_at)[:5]],
-            "gone": missing, "stood_s": went_on - began, "settled_s": settling.changed_at - went_on}
+            "gone": missing, "stood_s": resumed_at - started_at, "settled_s": detector.changed_at - resumed_at}
 
 
-def there(node, keys):
-    """Which of them this node says are there. One that does not answer says nothing."""
+def keys_present(node, keys):
+    """The keys that this node returns. Empty if the node doesn't respond."""
     try:
-        asking = nodes.Asking(node.client)
+        connection = nodes.Connection(node.client)
         found = set()
         for first in range(0, len(keys), 100):
-            lines = asking.lines(b"get %b\r\n" % b" ".join(keys[first:first + 100]))
+            lines = connection.lines(b"get %b\r\n" % b" ".join(keys[first:first + 100]))
             found.update(line.split(b" ")[1] for line in lines[::2])
-        asking.close()
+        connection.close()
         return found
     except OSError as error:
-        note(f"{node.name} is asked in vain: {error}")
+        note(f"cannot read from {node.name}: {error}")
         return set()
 
 
 def delete_half(cluster, keys):
-    """Every other key, by both nodes that go on, until each is acknowledged."""
-    asking = [nodes.Asking(node.client, 20) for node in cluster.nodes()[:2]]
-    again, answers = 0, {}
+    """Deletes every other key through the two running nodes, retrying until each delete is acknowledged."""
+    connections = [nodes.Connection(node.client, 20) for node in cluster.nodes()[:2]]
+    retries, replies = 0, {}
     for number, key in enumerate(keys[::2]):
-        for tried in range(100):
-            said = asking[(number + tried) % 2].line(b"delete %b\r\n" % key).decode()
-            answers[said] = answers.get(said, 0) + 1
-            # Of one that was not acknowledged it is not known whether it was done.
-            if said == "DELETED" or tried and said == "NOT_FOUND":
+        for attempt in range(100):
+            reply = connections[(number + attempt) % 2].line(b"delete %b\r\n" % key).decode()
+            replies[reply] = replies.get(reply, 0) + 1
+            # An earlier attempt may have been executed even though it wasn't acknowledged.
+            if reply == "DELETED" or attempt and reply == "NOT_FOUND":
                 break
-            again += 1
+            retries += 1
         else:
-            raise Failed(f"cannot delete {key}: {said}")
-    return keys[::2], keys[1::2], again, answers
+            raise Failed(f"cannot delete {key}: {reply}")
+    return keys[::2], keys[1::2], retries, replies
 
 
 def flush(cluster, keys):
-    asking = nodes.Asking(cluster.clients()[0], 20)
-    again, answers = -1, {}
-    while "OK" not in answers and again < 20:
-        said = asking.line(b"flush_all\r\n").decode()
-        answers[said] = answers.get(said, 0) + 1
-        again += 1
-    if "OK" not in answers:
-        raise Failed(f"cannot flush: {answers}")
+    connection = nodes.Connection(cluster.clients()[0], 20)
+    retries, replies = -1, {}
+    while "OK" not in replies and retries < 20:
+        reply = connection.line(b"flush_all\r\n").decode()
+        replies[reply] = replies.get(reply, 0) + 1
+        retries += 1
+    if "OK" not in replies:
+        raise Failed(f"cannot flush: {replies}")
     kept = [b"after-%d" % number for number in range(100)]
     for key in kept:
         for _ in range(100):
-            said = asking.line(b"set %b 0 0 1\r\nx\r\n" % key)
-            if said == b"STORED":
+            reply = connection.line(b"set %b 0 0 1\r\nx\r\n" % key)
+            if reply == b"STORED":
                 break
-            again += 1
+            retries += 1
         else:
-            raise Failed(f"cannot store after the flush: {said.decode()}")
-    return keys, kept, again, answers
+            raise Failed(f"cannot store after the flush: {reply.decode()}")
+    return keys, kept, retries, replies
 
 
 def bulk(options, report):
-    """A join is held against the mean of the streams before and after it."""
-    columns = ["join", "MB/s", "bare QUIC MB/s", "ratio", "TLS over TCP MB/s", "TCP MB/s", "CPU s a GiB: source",
-               "target", "bare QUIC sender", "receiver", "MiB more memory: source", "target"]
-    title = f"A second node joins one with {options.bulk_items} items of {BULK_BYTES} bytes, nothing held back"
+    """Compares each join with the mean of the bare streams measured before and after it."""
+    columns = ["join", "MB/s", "bare QUIC MB/s", "ratio", "TLS over TCP MB/s", "TCP MB/s", "CPU s per GiB: source",
+               "target", "bare QUIC sender", "receiver", "extra MiB: source", "target"]
+    title = f"A second node joins one with {options.bulk_items} items of {BULK_BYTES} bytes, no transfer limit"
     ratios = []
-    with tabled(title, columns) as rows:
+    with table_rows(title, columns) as rows:
         before = bare_streams(options)
         for number in range(options.joins):
             note(f"bulk: join {number + 1} of {options.joins}")
             record = bulk_join(options)
             after = bare_streams(options)
             record["streams"] = {
-                name: {figure: (before[name][figure] + value) / 2 for figure, value in figures.items()}
-                for name, figures in after.items()
+                name: {figure: (before[name][figure] + value) / 2 for figure, value in results.items()}
+                for name, results in after.items()
             }
             before = after
-            report.keep("bulk", f"join {number + 1}", record)
+            report.write("bulk", f"join {number + 1}", record)
             rows.append(bulk_row(number, record))
             ratios.append(record["bytes_per_s"] / record["streams"]["quic"]["bytes_per_s"])
-            for node, more in record["memory_more"].items():
-                report.reach("bulk", MEMORY, more, f"the {node} was not seen")
-        report.reach("bulk", BULK, 1 / statistics.median(ratios))
-    print(f"\nRatio {min(ratios):.2f}, {statistics.median(ratios):.2f}, {max(ratios):.2f} (least, median, most).")
+            for node, extra in record["memory_more"].items():
+                report.observe("bulk", MEMORY, extra, f"the {node} was not sampled")
+        report.observe("bulk", BULK, 1 / statistics.median(ratios))
+    print(f"\nRatio {min(ratios):.2f}, {statistics.median(ratios):.2f}, {max(ratios):.2f} (minimum, median, maximum).")
 
 
 def bulk_row(number, record):
-    streams, cpu, more = record["streams"], record["cpu_s_per_gib"], record["memory_more"]
-    speeds = {name: figures["bytes_per_s"] for name, figures in streams.items()}
+    streams, cpu, extra = record["streams"], record["cpu_s_per_gib"], record["memory_more"]
+    speeds = {name: results["bytes_per_s"] for name, results in streams.items()}
     bare = (streams["quic"][f"{end}_cpu_us_per_gib"] / 1e6 for end in ("sender", "receiver"))
     return [number + 1, f"{record['bytes_per_s'] / 1e6:.0f}", f"{speeds['quic'] / 1e6:.0f}",
-            short(record["bytes_per_s"] / speeds["quic"]), f"{speeds['tls'] / 1e6:.0f}", f"{speeds['tcp'] / 1e6:.0f}",
-            short(cpu["source"]), short(cpu["target"]), *map(short, bare), short(more["source"]), short(more["target"])]
+            format_value(record["bytes_per_s"] / speeds["quic"]), f"{speeds['tls'] / 1e6:.0f}", f"{speeds['tcp'] / 1e6:.0f}",
+            format_value(cpu["source"]), format_value(cpu["target"]), *map(format_value, bare), format_value(extra["source"]), format_value(extra["target"])]
 
 
 def bare_streams(options):
-    """What benches/stream.rs says. It stands as far behind others as what nodes move."""
+    """Runs benches/stream.rs, at the same nice level as a node's transfers, and returns its results."""
     command = ["nice", "-n", str(BULK_NICE), *options.stream]
-    done = subprocess.run(command, cwd=measure.ROOT, capture_output=True, text=True, timeout=measure.RUN_S, check=False)
+    done = subprocess.run(command, cwd=measure.ROOT, capture_output=True, text=True, timeout=measure.RUN_TIMEOUT_S, check=False)
     if done.returncode:
         raise Failed(f"{shlex.join(command)}: {done.stderr.strip()[-300:]}")
     return json.loads(done.stdout.splitlines()[-1])
 
 
 def bulk_join(options):
-    """Of the time from a tenth to nine tenths of what is moved."""
+    """Measures one join, between 10 % and 90 % of the bytes transferred."""
     with Cluster(options, 1, f"{grace(options.grace_s)} --move-limit none") as cluster:
         source = cluster.nodes()[0]
         fill_bulk(options, source)
-        if cluster.await_settled(options.settles_s) is None:
-            raise Failed(f"the filled node does not settle: {cluster.unrest()}")
-        steady = source.rss_max(time.monotonic() - nodes.CALM_S)
-        asking, looks = nodes.Asking(source.client), []
-        source.begin_peak()
-        # Asked here alone.
-        source.watch.look_s = options.settles_s
+        if cluster.await_settled(options.settle_timeout_s) is None:
+            raise Failed(f"the filled node did not settle: {cluster.unsettled_reason()}")
+        steady = source.rss_max(time.monotonic() - nodes.SETTLED_AFTER_S)
+        connection, samples = nodes.Connection(source.client), []
+        source.reset_peak_rss()
+        # Suspend background polling, because the loop below polls the source itself.
+        source.monitor.poll_interval_s = options.settle_timeout_s
         target = cluster.start(1)
-        deadline = time.monotonic() + options.settles_s
-        while not is_brought(options, looks, target):
-            said = asking.stats("cluster")
-            looks.append((time.monotonic(), int(said["moved_bytes"]), cpu_s(source.pid), cpu_s(target.pid)))
+        deadline = time.monotonic() + options.settle_timeout_s
+        while not is_transfer_done(options, samples, target):
+            stats = connection.stats("cluster")
+            samples.append((time.monotonic(), int(stats["moved_bytes"]), cpu_s(source.pid), cpu_s(target.pid)))
             if time.monotonic() > deadline:
-                raise Failed("the node that joins is not brought what it lacks")
-            cluster.check_lives()
-            time.sleep(BULK_LOOK_S)
-        peaks = {"source": source.peak(0), "target": target.peak(target.began)}
-        # What it keeps in the end is no cost of the move.
-        kept = {"source": steady, "target": target.rss_max(time.monotonic() - nodes.CALM_S)}
-        brought = looks[-1][1]
-    (began, ended) = (at_bytes(looks, brought * share) for share in (0.1, 0.9))
-    seconds, source_s, target_s = (then - before for before, then in zip(began, ended))
-    gib = brought * 0.8 / (1 << 30)
+                raise Failed("the transfer to the joining node did not finish")
+            cluster.check_running()
+            time.sleep(BULK_POLL_INTERVAL_S)
+        peaks = {"source": source.peak_rss(0), "target": target.peak_rss(target.started_at)}
+        # The items that the target ends up storing are not transfer overhead.
+        baseline = {"source": steady, "target": target.rss_max(time.monotonic() - nodes.SETTLED_AFTER_S)}
+        transferred = samples[-1][1]
+    (started_at, ended) = (sample_at_bytes(samples, transferred * share) for share in (0.1, 0.9))
+    seconds, source_s, target_s = (then - before for before, then in zip(started_at, ended))
+    gib = transferred * 0.8 / (1 << 30)
     return {
-        "moved_bytes": brought, "seconds": seconds, "bytes_per_s": brought * 0.8 / seconds,
+        "moved_bytes": transferred, "seconds": seconds, "bytes_per_s": transferred * 0.8 / seconds,
         "cpu_s_per_gib": {"source": source_s / gib, "target": target_s / gib},
-        "memory_more": {end: peaks[end] and kept[end] and (peaks[end] - kept[end]) / MIB for end in peaks},
+        "memory_more": {end: peaks[end] and baseline[end] and (peaks[end] - baseline[end]) / MIB for end in peaks},
     }
 
 
 def fill_bulk(options, source):
-    """Many at a time; what comes last tells that all are stored."""
-    asking, value = nodes.Asking(source.client, 60), b"." * BULK_BYTES
+    """Stores the items in `noreply` batches. The reply to `version` confirms that a batch is done."""
+    connection, value = nodes.Connection(source.client, 60), b"." * BULK_BYTES
     for first in range(0, options.bulk_items, 1000):
         keys = (clients.key(number) for number in range(first, min(first + 1000, options.bulk_items)))
-        asking.socket.sendall(b"".join(b"set %b 0 0 %d noreply\r\n%b\r\n" % (key, BULK_BYTES, value) for key in keys))
-        asking.line(b"version\r\n")
-    stored = int(asking.stats()["curr_items"])
-    asking.close()
+        connection.socket.sendall(b"".join(b"set %b 0 0 %d noreply\r\n%b\r\n" % (key, BULK_BYTES, value) for key in keys))
+        connection.line(b"version\r\n")
+    stored = int(connection.stats()["curr_items"])
+    connection.close()
     if stored != options.bulk_items:
         raise Failed(f"{stored} of {options.bulk_items} items are stored")
 
 
-def is_brought(options, looks, target):
-    """All is, and it is some time since."""
-    least = options.bulk_items * (clients.KEY_BYTES + BULK_BYTES)
-    if not looks or looks[-1][1] < least or not target.file.exists():
+def is_transfer_done(options, samples, target):
+    """Whether everything has been transferred, and nothing more for a while."""
+    minimum = options.bulk_items * (clients.KEY_BYTES + BULK_BYTES)
+    if not samples or samples[-1][1] < minimum or not target.file.exists():
         return False
-    return looks[-1][0] - next(at for at, brought, *_ in looks if brought == looks[-1][1]) >= nodes.CALM_S
+    return samples[-1][0] - next(at for at, transferred, *_ in samples if transferred == samples[-1][1]) >= nodes.SETTLED_AFTER_S
 
 
-def at_bytes(looks, sent):
-    """The time when so much was sent, and what both had had of the processor by then."""
-    for before, after in zip(looks, looks[1:]):
+def sample_at_bytes(samples, sent):
+    """Interpolates the time at which `sent` bytes had been sent, and both nodes' CPU time at that point."""
+    for before, after in zip(samples, samples[1:]):
         if after[1] >= sent:
             share = (sent - before[1]) / (after[1] - before[1])
             return [before[column] + share * (after[column] - before[column]) for column in (0, 2, 3)]
-    raise Failed("too little was seen of what was moved")
+    raise Failed("too few samples of the transfer")
 
 
 def cpu_s(pid):
-    """Seconds that a process has had of the processors so far."""
+    """The CPU time of a process so far, in seconds."""
     try:
         fields = Path(f"/proc/{pid}/stat").read_text().rsplit(") ", 1)[1].split()
     except OSError as error:
-        raise Failed(f"a node is gone: {error}") from error
+        raise Failed(f"a node has exited: {error}") from error
     return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
 
 
@@ -694,10 +694,10 @@ def compare(options):
         try:
             CASES[case](options, report)
         except (Failed, OSError) as error:
-            # The others are worth knowing all the same.
+            # Carry on, because the remaining cases are still useful.
             note(f"{case} gave up: {error}")
             report.give_up(case, error)
-    return report.goals(options.only)
+    return report.print_goals(options.only)
 
 
 def arguments():
@@ -706,40 +706,39 @@ def arguments():
     parser.add_argument("--only", metavar="CASE,...", default=",".join(CASES), help=f"some of {', '.join(CASES)}")
     parser.add_argument("--items", metavar="N", type=int, help="items in the cluster (default: 1000000)")
     parser.add_argument("--copies", metavar="N", type=int, default=2, help="owners of each key (default: 2)")
-    parser.add_argument("--profile", metavar="NAME", default="lan", help="of the nodes (default: lan)")
-    parser.add_argument("--rate", metavar="N", type=int, default=1000, help="requests a second of all clients (default: 1000)")
+    parser.add_argument("--profile", metavar="NAME", default="lan", help="the nodes' --profile (default: lan)")
+    parser.add_argument("--rate", metavar="N", type=int, default=1000, help="total requests per second (default: 1000)")
     parser.add_argument("--stream", metavar="CMD", default="cargo bench --quiet --bench stream -- --json",
                         help="command that measures the bare streams (default: %(default)s)")
-    parser.add_argument("--joins", metavar="N", type=int, help="joins of the case bulk (default: 5)")
-    parser.add_argument("--quick", action="store_true", help="few items and short; times mean little")
-    parser.add_argument("--check", action="store_true", help="exit code 1 where a goal is missed or a case gave up")
-    parser.add_argument("--out", metavar="FILE", default="elastic.jsonl", help="where each step is kept")
+    parser.add_argument("--joins", metavar="N", type=int, help="joins in the bulk case (default: 5)")
+    parser.add_argument("--quick", action="store_true", help="a short run with few items; timings are not reliable")
+    parser.add_argument("--check", action="store_true", help="exit with 1 if a goal is missed or a case fails")
+    parser.add_argument("--out", metavar="FILE", default="elastic.jsonl", help="file to append each step to")
     options = parser.parse_args()
-    options.ringcached = shlex.split(options.ringcached) if options.ringcached else [measure.built()]
+    options.ringcached = shlex.split(options.ringcached) if options.ringcached else [measure.release_binary()]
     options.stream = shlex.split(options.stream)
     options.joins = options.joins or (2 if options.quick else 5)
     options.only = [case for case in options.only.split(",") if case]
     # As many as a node with `-m 1024` has room for.
     options.bulk_items = min(options.items or (20_000 if options.quick else 500_000), 600_000)
     options.items = options.items or (20_000 if options.quick else 1_000_000)
-    options.quiet_s, options.warm_s = (2, 0.5) if options.quick else (10, 3)
-    options.settles_s, options.ends_s = (60, 60) if options.quick else (300, 300)
-    # Longer than a node takes to be started again.
+    options.quiet_s, options.warm_up_s = (2, 0.5) if options.quick else (10, 3)
+    options.settle_timeout_s, options.exit_timeout_s = (60, 60) if options.quick else (300, 300)
+    # The grace period is longer than a restart takes.
     options.grace_s, options.deleted = (10, 500) if options.quick else (30, 10_000)
     for case in options.only:
         if case not in CASES:
-            parser.error(f"--only: no case {case}; there are {', '.join(CASES)}")
+            parser.error(f"--only: unknown case {case}; choose from {', '.join(CASES)}")
     return options
 
 
 def main():
     options = arguments()
-    # So that what was started is stopped.
-    for how in (signal.SIGTERM, signal.SIGHUP):
-        signal.signal(how, lambda *_: sys.exit(1))
+    # Exit through SystemExit, so that the nodes are stopped.
+    for number in (signal.SIGTERM, signal.SIGHUP):
+        signal.signal(number, lambda *_: sys.exit(1))
     try:
-        if not shutil.which(options.ringcached[0]):
-            raise Failed(f"no `{options.ringcached[0]}`; build with `cargo build --release`")
+        measure.require_built(options.ringcached[0])
         print(f"`{shlex.join(['benches/elastic.py', *sys.argv[1:]])}`: {measure.version(options.ringcached + ['--version'])}.")
         print(f"{len(os.sched_getaffinity(0))} cores, Linux {platform.release()}, {time.strftime('%Y-%m-%d')}.")
         all_met = compare(options)

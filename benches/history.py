@@ -1,16 +1,16 @@
-"""Clients that remember what was acknowledged, and judge every answer by it.
+"""Clients that record what was acknowledged, and check every reply against that history.
 
 Each kind of key has one rule:
 
-register   One client writes it, with rising numbers; all clients read it through any node. A read that begins
+register   One client writes increasing numbers to it, and all clients read it through any node. A read that starts
            after a write was acknowledged, or after another read saw it, returns that write or a later one.
-counter    All clients increment it. No two increments return one number, and an increment that begins after N
-           were acknowledged returns more than N.
-swap       The same, by `gets` and `cas`: no two clients win one number.
-lock       All clients `add` it, and one wins.
+counter    All clients increment it. No two increments return the same number, and an increment that starts after
+           N were acknowledged returns more than N.
+swap       Like a counter, but with `gets` and `cas`: no two clients win the same number.
+lock       All clients `add` it, and only one wins.
 
-A request without an answer may have been executed, may still be, or never will be. A value that such a late write
-leaves behind is counted apart: nobody was promised anything about it.
+A request that got no reply may have been executed, may be executed later, or may never be. Stale reads caused by
+such a late write are counted separately, because they break no guarantee.
 """
 
 import random
@@ -19,13 +19,13 @@ import threading
 import time
 from collections import Counter
 
-# Longer than a node tries to answer before it says an error itself.
-PATIENCE_S = 6
+# Longer than the time after which a node returns an error itself.
+REQUEST_TIMEOUT_S = 6
 STALL_S = 0.1
-REST_S, RETRY_S = 0.002, 0.01
-REGISTERS_EACH, COUNTERS, LOCKS_PER_S = 50, 60, 4
+THINK_TIME_S, RETRY_S = 0.002, 0.01
+REGISTERS_PER_CLIENT, COUNTERS, LOCKS_PER_S = 50, 60, 4
 SIZES = (0, 50, 900, 9000)
-EXAMPLES = 5
+EXAMPLES_MAX = 5
 NOT_EXECUTED = (b"SERVER_ERROR not enough live nodes",)
 
 
@@ -33,26 +33,26 @@ class Refused(Exception):
     """The node says that it did not execute the request."""
 
 
-class Unknown(Exception):
-    """No answer that says whether the request was executed."""
+class OutcomeUnknown(Exception):
+    """The request may or may not have been executed."""
 
 
 class Connection:
     """One request at a time."""
 
     def __init__(self, address):
-        self.socket = socket.create_connection(address, timeout=PATIENCE_S)
+        self.socket = socket.create_connection(address, timeout=REQUEST_TIMEOUT_S)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        self.answers = self.socket.makefile("rb")
+        self.reader = self.socket.makefile("rb")
 
     def close(self):
-        self.answers.close()
+        self.reader.close()
         self.socket.close()
 
     def line(self):
-        line = self.answers.readline()
+        line = self.reader.readline()
         if not line.endswith(b"\n"):
-            raise ConnectionError("the connection ended")
+            raise ConnectionError("the node closed the connection")
         return line.rstrip()
 
     def ask(self, request):
@@ -63,14 +63,14 @@ class Connection:
         return self.ask(b"%b %b 0 0 %d%b\r\n%b\r\n" % (verb, key, len(value), token, value))
 
     def read(self, key):
-        """The value and its CAS token, both None for a miss; or the error line."""
+        """Returns the value and its CAS token (both None for a miss), or the error line."""
         line = self.ask(b"gets %b\r\n" % key)
         if not line.startswith(b"VALUE "):
             return (None, None) if line == b"END" else line
         _, _, _, size, token = line.split()
-        value = self.answers.read(int(size) + 2)[:-2]
+        value = self.reader.read(int(size) + 2)[:-2]
         if self.line() != b"END":
-            raise ConnectionError("the answer is broken")
+            raise ConnectionError("malformed reply")
         return value, token
 
 
@@ -79,56 +79,57 @@ class Register:
 
     def __init__(self, name):
         self.name = name
-        # The greatest number that was begun, acknowledged, and read.
-        self.begun = self.acknowledged = self.seen = 0
+        # The highest number that a write has attempted, that was acknowledged, and that was read.
+        self.attempted = self.acknowledged = self.seen = 0
         self.last_delete, self.unanswered, self.has_late_delete = 0, set(), False
 
-    def least(self):
+    def minimum(self):
         return max(self.acknowledged, self.seen)
 
-    def judge(self, number, least):
-        """What is wrong with a read of this number, or of a miss, if anything is."""
+    def check(self, number, minimum):
+        """Returns the violation that reading this number (None for a miss) amounts to, or None if it is
+        valid."""
         if number is None:
-            if self.last_delete >= least:
+            if self.last_delete >= minimum:
                 return None
             return "late" if self.has_late_delete else "lost"
-        if number > self.begun:
-            return "made up"
-        if number < least:
+        if number > self.attempted:
+            return "never written"
+        if number < minimum:
             return "late" if number in self.unanswered else "lost"
         self.seen = max(self.seen, number)
         return None
 
 
 class Tally:
-    """A counter, by `incr` or by `cas`."""
+    """A counter that is incremented with `incr` or with `cas`."""
 
     def __init__(self, name):
         self.name, self.round = name, 0
         self.lock = threading.Lock()
-        self.begin()
+        self.reset()
 
-    def begin(self):
-        """A fresh key: a fault is counted once, and not by every request that follows."""
+    def reset(self):
+        """Switches to a fresh key, so that a violation is counted once instead of by every later request."""
         self.round += 1
         self.key = b"%b-%d" % (self.name, self.round)
-        self.is_there, self.acknowledged, self.unanswered, self.won = False, 0, 0, set()
+        self.exists, self.acknowledged, self.unanswered, self.won = False, 0, 0, set()
 
-    def judge(self, number, least):
+    def check(self, number, minimum):
         if number in self.won:
             return "won twice"
         self.won.add(number)
         self.acknowledged += 1
-        return "count lost" if number <= least else None
+        return "count lost" if number <= minimum else None
 
 
 class History:
-    """What all clients know together."""
+    """The state that all clients share."""
 
     def __init__(self, seed, clients, nodes):
-        """`nodes` names those that clients may ask at the moment."""
-        self.nodes, self.over = nodes, threading.Event()
-        self.began = time.monotonic()
+        """`nodes` is a function that returns the nodes which clients may currently use."""
+        self.nodes, self.stopping = nodes, threading.Event()
+        self.started_at = time.monotonic()
         self.counts, self.faults, self.errors = Counter(), Counter(), Counter()
         self.examples, self.stalls = [], []
         self.counters = [Tally(b"counter-%d" % number) for number in range(COUNTERS)]
@@ -142,117 +143,119 @@ class History:
     def fault(self, what, example):
         with self.lock:
             self.faults[what] += 1
-            if len(self.examples) < EXAMPLES or what not in {said for _, said, _ in self.examples}:
-                self.examples.append((time.monotonic() - self.began, what, example))
+            if len(self.examples) < EXAMPLES_MAX or what not in {kind for _, kind, _ in self.examples}:
+                self.examples.append((time.monotonic() - self.started_at, what, example))
 
-    def stalled(self, seconds, what):
+    def record_stall(self, seconds, what):
         with self.lock:
-            self.stalls = sorted([*self.stalls, (seconds, time.monotonic() - self.began, what)], reverse=True)[:EXAMPLES]
+            self.stalls = sorted([*self.stalls, (seconds, time.monotonic() - self.started_at, what)], reverse=True)[:EXAMPLES_MAX]
 
-    def leave(self, nodes, patience=2 * PATIENCE_S):
-        """Waits until no client has a request at these nodes, which `nodes()` names no more."""
-        deadline = time.monotonic() + patience
-        while any(client.asks in nodes for client in self.clients) and time.monotonic() < deadline:
-            time.sleep(REST_S)
+    def await_idle(self, nodes, timeout_s=2 * REQUEST_TIMEOUT_S):
+        """Waits until no client has a request in flight to these nodes, which `self.nodes()` must already
+        exclude."""
+        deadline = time.monotonic() + timeout_s
+        while any(client.busy_node in nodes for client in self.clients) and time.monotonic() < deadline:
+            time.sleep(THINK_TIME_S)
 
-    def end(self):
+    def finish(self):
         """Stops the clients, and reads every key through every node."""
-        self.over.set()
+        self.stopping.set()
         for client in self.clients:
             client.join()
         for node in self.nodes():
             connection = Connection(node.client)
             for register in self.registers:
-                self.judge_read(register, connection.read(register.name), register.least(), node)
+                self.check_read(register, connection.read(register.name), register.minimum(), node)
             for tally in (*self.counters, *self.swaps):
-                self.judge_sum(tally, connection.read(tally.key), node)
+                self.check_total(tally, connection.read(tally.key), node)
             connection.close()
 
-    def judge_read(self, register, answer, least, node):
-        if isinstance(answer, bytes):
-            return self.fault("unreadable", f"{register.name.decode()} at {node.name}: {answer.decode()}")
-        value, _ = answer
+    def check_read(self, register, reply, minimum, node):
+        if isinstance(reply, bytes):
+            return self.fault("unreadable", f"{register.name.decode()} at {node.name}: {reply.decode()}")
+        value, _ = reply
         number = None if value is None else int(value.split(b" ")[0])
-        if wrong := register.judge(number, least):
-            self.fault(wrong, f"{register.name.decode()} at {node.name} is {number}, and {least} was acknowledged or read")
+        if violation := register.check(number, minimum):
+            self.fault(violation, f"{register.name.decode()} at {node.name} is {number}, but {minimum} was acknowledged or read")
 
-    def judge_sum(self, tally, answer, node):
-        if not tally.is_there:
+    def check_total(self, tally, reply, node):
+        if not tally.exists:
             return
-        count = int(answer[0]) if not isinstance(answer, bytes) and answer[0] is not None else -1
+        count = int(reply[0]) if not isinstance(reply, bytes) and reply[0] is not None else -1
         if not tally.acknowledged <= count <= tally.acknowledged + tally.unanswered:
             example = f"{tally.key.decode()} at {node.name} is {count}: {tally.acknowledged} acknowledged, {tally.unanswered} unanswered"
             self.fault("count wrong", example)
 
 
 class Client(threading.Thread):
-    """Asks one node until that fails, and then another one."""
+    """Uses one node until a request fails, and then picks another."""
 
     def __init__(self, history, seed, number):
         super().__init__(daemon=True)
         self.history, self.number, self.random = history, number, random.Random(f"{seed} {number}")
-        self.registers = [Register(b"register-%d-%d" % (number, key)) for key in range(REGISTERS_EACH)]
-        self.node = self.connection = self.asks = None
-        self.met_frozen_at = 0
+        self.registers = [Register(b"register-%d-%d" % (number, key)) for key in range(REGISTERS_PER_CLIENT)]
+        self.node = self.connection = self.busy_node = None
+        self.saw_frozen_at = 0
 
     def run(self):
         kinds = (self.write, self.read, self.count, self.swap, self.add)
-        while not self.history.over.is_set():
+        while not self.history.stopping.is_set():
             self.random.choices(kinds, (35, 45, 10, 6, 4))[0]()
-            time.sleep(REST_S)
-        self.leave()
+            time.sleep(THINK_TIME_S)
+        self.disconnect()
 
     def ask(self, what, request):
-        """The answer of `request`, which is given a connection."""
-        history, began = self.history, time.monotonic()
+        """Calls `request` with a connection and returns its reply."""
+        history, started_at = self.history, time.monotonic()
         history.counts[what] += 1
         try:
             self.connect()
-            answer = request(self.connection)
-        except (OSError, ValueError) as why:
-            history.errors[f"{what}: {type(why).__name__}"] += 1
-            self.leave()
-            raise Unknown from why
+            reply = request(self.connection)
+        except (OSError, ValueError) as error:
+            history.errors[f"{what}: {type(error).__name__}"] += 1
+            self.disconnect()
+            raise OutcomeUnknown from error
         finally:
-            if self.asks and self.asks.stood_still(began):
-                self.met_frozen_at = time.monotonic()
-            self.asks = None
-        self.stalled(began, what)
-        if isinstance(answer, bytes) and b"ERROR" in answer[:12]:
-            history.errors[f"{what}: {answer.decode()}"] += 1
-            raise Refused if answer.startswith(NOT_EXECUTED) else Unknown
-        return answer
+            if self.busy_node and self.busy_node.was_frozen_since(started_at):
+                self.saw_frozen_at = time.monotonic()
+            self.busy_node = None
+        self.record_stall(started_at, what)
+        if isinstance(reply, bytes) and b"ERROR" in reply[:12]:
+            history.errors[f"{what}: {reply.decode()}"] += 1
+            raise Refused if reply.startswith(NOT_EXECUTED) else OutcomeUnknown
+        return reply
 
     def connect(self):
         nodes = self.history.nodes()
         if self.node not in nodes:
-            self.leave()
+            self.disconnect()
             self.node = self.random.choice(nodes)
-        # Whoever cuts a node off looks at this after the node is named no more.
-        self.asks = self.node
+        # Publish the node before checking again: a partition first excludes the node, and then waits on this
+        # field.
+        self.busy_node = self.node
         if self.node not in self.history.nodes():
-            raise ConnectionError("the node is to be left")
+            raise ConnectionError("the node is about to be partitioned")
         if self.connection is None:
             self.connection = Connection(self.node.client)
 
-    def stalled(self, began, what):
-        """Notes a long wait, unless the node that was asked stood still itself."""
-        seconds = time.monotonic() - began
-        if seconds > STALL_S and self.met_frozen_at < began:
-            self.history.stalled(seconds, f"{what} at {self.node.name}")
+    def record_stall(self, started_at, what):
+        """Records a stall, unless the client's own node was frozen."""
+        seconds = time.monotonic() - started_at
+        if seconds > STALL_S and self.saw_frozen_at < started_at:
+            self.history.record_stall(seconds, f"{what} at {self.node.name}")
 
-    def leave(self):
+    def disconnect(self):
         if self.connection:
             self.connection.close()
         self.node = self.connection = None
 
     def write(self):
-        """Until it is acknowledged, as an application does whose users wait for it."""
-        register, began = self.random.choice(self.registers), time.monotonic()
+        """Retries a write until it is acknowledged, as an application would if a user were waiting for it."""
+        register, started_at = self.random.choice(self.registers), time.monotonic()
         deletes = self.random.random() < 0.1
-        while not self.history.over.is_set():
-            register.begun += 1
-            number = register.begun
+        while not self.history.stopping.is_set():
+            register.attempted += 1
+            number = register.attempted
             if deletes:
                 register.last_delete = number
                 request = lambda connection: connection.ask(b"delete %b\r\n" % register.name)
@@ -265,20 +268,20 @@ class Client(threading.Thread):
                     break
             except Refused:
                 pass
-            except Unknown:
+            except OutcomeUnknown:
                 register.unanswered.add(number)
                 register.has_late_delete |= deletes
             time.sleep(RETRY_S)
-        self.stalled(began, "a write until it was acknowledged")
+        self.record_stall(started_at, "a write including retries")
 
     def read(self):
         register = self.random.choice(self.history.registers)
-        least = register.least()
+        minimum = register.minimum()
         try:
-            answer = self.ask("get", lambda connection: connection.read(register.name))
-        except (Refused, Unknown):
+            reply = self.ask("get", lambda connection: connection.read(register.name))
+        except (Refused, OutcomeUnknown):
             return
-        self.history.judge_read(register, answer, least, self.node)
+        self.history.check_read(register, reply, minimum, self.node)
 
     def count(self):
         self.tally(self.random.choice(self.history.counters), "incr", self.increment)
@@ -292,8 +295,8 @@ class Client(threading.Thread):
     def compare_and_swap(self, tally):
         try:
             value, token = self.ask("gets", lambda connection: connection.read(tally.key))
-        except Unknown as why:
-            raise Refused from why
+        except OutcomeUnknown as error:
+            raise Refused from error
         if value is None:
             return b"NOT_FOUND"
         number = b"%d" % (int(value) + 1)
@@ -302,39 +305,39 @@ class Client(threading.Thread):
 
     def tally(self, tally, what, change):
         with tally.lock:
-            if not tally.is_there:
-                return self.found(tally)
-            key, least = tally.key, tally.acknowledged
+            if not tally.exists:
+                return self.create_counter(tally)
+            key, minimum = tally.key, tally.acknowledged
         try:
-            answer = change(tally)
+            reply = change(tally)
         except Refused:
             return
-        except Unknown:
+        except OutcomeUnknown:
             with tally.lock:
                 tally.unanswered += key == tally.key
             return
         with tally.lock:
-            if answer is None or key != tally.key:
+            if reply is None or key != tally.key:
                 return
-            wrong = tally.judge(int(answer), least) if answer.isdigit() else f"{what} missed"
-            if wrong:
-                self.history.fault(wrong, f"{key.decode()} at {self.node.name}: {answer.decode()} after {least} acknowledged")
-                tally.begin()
+            violation = tally.check(int(reply), minimum) if reply.isdigit() else f"{what} missed"
+            if violation:
+                self.history.fault(violation, f"{key.decode()} at {self.node.name}: {reply.decode()} after {minimum} acknowledged")
+                tally.reset()
 
-    def found(self, tally):
-        """A counter begins at zero; where nobody knows whether it does, another key is taken."""
+    def create_counter(self, tally):
+        """Creates a counter at zero. If the outcome is unknown, switches to a fresh key."""
         try:
-            tally.is_there = self.ask("set", lambda connection: connection.store(b"set", tally.key, b"0")) == b"STORED"
-        except (Refused, Unknown):
-            tally.begin()
+            tally.exists = self.ask("set", lambda connection: connection.store(b"set", tally.key, b"0")) == b"STORED"
+        except (Refused, OutcomeUnknown):
+            tally.reset()
 
     def add(self):
-        key = b"lock-%d" % int((time.monotonic() - self.history.began) * LOCKS_PER_S)
+        key = b"lock-%d" % int((time.monotonic() - self.history.started_at) * LOCKS_PER_S)
         try:
-            answer = self.ask("add", lambda connection: connection.store(b"add", key, b"%d" % self.number))
-        except (Refused, Unknown):
+            reply = self.ask("add", lambda connection: connection.store(b"add", key, b"%d" % self.number))
+        except (Refused, OutcomeUnknown):
             return
-        if answer == b"STORED":
+        if reply == b"STORED":
             with self.history.lock:
                 winner = self.history.locks.setdefault(key, self.number)
             if winner != self.number:

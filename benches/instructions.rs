@@ -24,16 +24,17 @@ const BATCH: usize = 100;
 
 fn main() {
     let (Ok(case), Ok(lookups)) = (env::var("CASE"), env::var("LOOKUPS")) else { return };
-    let lookups: usize = lookups.parse().unwrap_or_else(|_| refuse("not a number", &lookups));
+    let lookups: usize =
+        lookups.parse().unwrap_or_else(|_| exit_with_error("not a number", &lookups));
     if lookups > LOOKUPS_MAX {
-        refuse("too many lookups", &lookups.to_string());
+        exit_with_error("too many lookups", &lookups.to_string());
     }
     let drawn = Keys::draw(Distribution::Uniform, LOOKUPS_MAX, 1);
     let keys: Vec<&[u8]> = drawn.iter().collect();
     look_up(&case, &ring(), &keys[..lookups]);
 }
 
-fn refuse(why: &str, what: &str) -> ! {
+fn exit_with_error(why: &str, what: &str) -> ! {
     eprintln!("{why}: {what}");
     process::exit(2)
 }
@@ -57,12 +58,20 @@ fn look_up(case: &str, ring: &Ring, keys: &[&[u8]]) {
             });
         }
         "batch100" => batches(keys, ring),
-        "get1" => requests(keys, 1, |key, ask| ask.extend([b"get ", key, b"\r\n"].concat())),
-        "get16" => requests(keys, 16, |key, ask| ask.extend([b"get ", key, b"\r\n"].concat())),
-        "mg16" => requests(keys, 16, |key, ask| ask.extend([b"mg ", key, b" v\r\n"].concat())),
-        "set16" => requests(keys, 16, |key, ask| ask.extend(set(key))),
-        "get100" => requests(keys, BATCH, |keys, ask| ask.extend([b"get", keys, b"\r\n"].concat())),
-        _ => refuse("no such case", case),
+        "get1" => {
+            requests(keys, 1, |key, request| request.extend([b"get ", key, b"\r\n"].concat()))
+        }
+        "get16" => {
+            requests(keys, 16, |key, request| request.extend([b"get ", key, b"\r\n"].concat()))
+        }
+        "mg16" => {
+            requests(keys, 16, |key, request| request.extend([b"mg ", key, b" v\r\n"].concat()))
+        }
+        "set16" => requests(keys, 16, |key, request| request.extend(set(key))),
+        "get100" => {
+            requests(keys, BATCH, |keys, request| request.extend([b"get", keys, b"\r\n"].concat()))
+        }
+        _ => exit_with_error("no such case", case),
     }
 }
 
@@ -91,7 +100,7 @@ const ITEMS: usize = 1000;
 fn requests(keys: &[&[u8]], depth: usize, write: impl Fn(&[u8], &mut Vec<u8>)) {
     let names: Vec<Vec<u8>> =
         (0..ITEMS).map(|item| format!("key-{item:012}").into_bytes()).collect();
-    let mut session = Session::new(&Arc::new(alone()), 0);
+    let mut session = Session::new(&Arc::new(single_node()), 0);
     let mut out = Output::default();
     for name in &names {
         answer(&mut session, &set(name), &mut out);
@@ -122,7 +131,7 @@ fn answer(session: &mut Session, text: &[u8], out: &mut Output) {
 }
 
 /// A single node with a fixed clock.
-fn alone() -> Shared {
+fn single_node() -> Shared {
     const NOW: Timestamp = Timestamp::from_unix_ms(1_800_000_000_000);
     let layout = Layout::default();
     let ring = Ring::new(&layout, &[Node::new(NodeId(1))]).expect("within the limits");

@@ -1,10 +1,11 @@
-"""What the comparisons share: servers that are started and stopped, runs of
-`ringcached bench` against them, and tables of what came of it."""
+"""Code shared by the benchmark drivers: starting and stopping servers, running `ringcached-bench load` against
+them, and printing the results as tables."""
 
 import functools
 import json
 import os
 import shlex
+import shutil
 import socket
 import statistics
 import subprocess
@@ -14,26 +15,27 @@ import time
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
-READY_S, STOP_S, RUN_S = 10, 10, 900
+READY_TIMEOUT_S, STOP_TIMEOUT_S, RUN_TIMEOUT_S = 10, 10, 900
+LOAD_GENERATOR = "ringcached-bench"
 STARTED = time.monotonic()
 
 
 class Failed(Exception):
-    """The comparison cannot go on. Says why."""
+    """The benchmark cannot continue. The message says why."""
 
 
 class Process:
-    """A server of its own, stopped at the end of a `with`."""
+    """A server process, which is stopped at the end of a `with` block."""
 
     def __init__(self, command, port=None, cores=None):
         self.command, self.port = command, port
         pin = (lambda: os.sched_setaffinity(0, cores)) if cores else None
-        # A file, as a pipe that nobody reads would stop a server that says much.
-        self.said = tempfile.TemporaryFile()
-        self.process = subprocess.Popen(command, stdout=self.said, stderr=self.said, preexec_fn=pin)
+        # Log to a file, because a pipe that nobody reads would block the server once it is full.
+        self.log_file = tempfile.TemporaryFile()
+        self.process = subprocess.Popen(command, stdout=self.log_file, stderr=self.log_file, preexec_fn=pin)
         self.pid = self.process.pid
         try:
-            self.await_until(self.is_ready, "does not listen")
+            self.await_until(self.is_ready, "did not start listening")
         except BaseException:
             self.stop()
             raise
@@ -45,25 +47,25 @@ class Process:
         except OSError:
             return False
 
-    def await_until(self, holds, otherwise, patience=READY_S):
-        deadline = time.monotonic() + patience
-        while not holds():
+    def await_until(self, condition, timeout_message, timeout_s=READY_TIMEOUT_S):
+        deadline = time.monotonic() + timeout_s
+        while not condition():
             if self.process.poll() is not None:
-                self.said.seek(0)
-                said = self.said.read(2000).decode(errors="replace").strip()
-                raise Failed(f"{shlex.join(self.command)} ended: {said}")
+                self.log_file.seek(0)
+                output = self.log_file.read(2000).decode(errors="replace").strip()
+                raise Failed(f"{shlex.join(self.command)} exited: {output}")
             if time.monotonic() > deadline:
-                raise Failed(f"{shlex.join(self.command)} {otherwise}")
+                raise Failed(f"{shlex.join(self.command)} {timeout_message}")
             time.sleep(0.02)
 
-    def has_said(self):
-        """All so far. Read where it lies: the place to write on is shared."""
-        return os.pread(self.said.fileno(), 1 << 24, 0).decode(errors="replace")
+    def log(self):
+        """The output so far. Uses `pread` because the server shares the file offset."""
+        return os.pread(self.log_file.fileno(), 1 << 24, 0).decode(errors="replace")
 
     def stop(self):
         self.process.terminate()
         try:
-            self.process.wait(STOP_S)
+            self.process.wait(STOP_TIMEOUT_S)
         except subprocess.TimeoutExpired:
             self.process.kill()
             self.process.wait()
@@ -76,14 +78,14 @@ class Process:
 
 
 class Node(Process):
-    """A ringcached node, which says itself when it serves."""
+    """A ringcached node, which writes its ready file once it is serving."""
 
     def __init__(self, program, line, file):
         self.file = Path(file)
         super().__init__([*program, *line.split(), "--ready-file", str(file)])
 
     @functools.cached_property
-    def says(self):
+    def ready_info(self):
         return json.loads(self.file.read_text())
 
     def is_ready(self):
@@ -91,42 +93,66 @@ class Node(Process):
 
 
 def free_port():
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        return free.getsockname()[1]
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        return listener.getsockname()[1]
 
 
-def built():
-    """The release build of this tree."""
+def release_binary():
+    """The path of the server in this tree's release build."""
     return str(Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")) / "release" / "ringcached")
 
 
-def not_as_root():
-    """memcached and its proxy do not run as root unless told who to be instead."""
+def require_built(program):
+    """Fails with build instructions if this program of the workspace is missing."""
+    if not shutil.which(program):
+        raise Failed(f"cannot find `{program}`; build it with `cargo build --release --workspace`")
+
+
+def require_installed(*programs):
+    for program in programs:
+        if not shutil.which(program):
+            raise Failed(f"cannot find `{program}`; install it and make sure that it is on the PATH")
+
+
+def load_generator(server_command, path=None):
+    """The load generator to run: `path` if given, or else the one in the same directory as the server."""
+    if not path:
+        # The command may start with a wrapper, such as `taskset`.
+        programs = [found for found in map(shutil.which, server_command) if found]
+        servers = [program for program in programs if Path(program).name.startswith("ringcached")]
+        server = (servers or programs or server_command)[0]
+        path = str(Path(server).absolute().with_name(LOAD_GENERATOR))
+    require_built(path)
+    return path
+
+
+def memcached_user_flags():
+    """The flags that memcached needs when started as root: it insists on a user to switch to."""
     return ["-u", "nobody"] if os.geteuid() == 0 else []
 
 
-def bench(load, who, line, cores=None):
-    """One run of `ringcached bench` against somebody; its figures."""
-    command = [load, "bench", "-o", "json", *shlex.split(line)]
+def bench(load, target, line, cores=None):
+    """Runs `ringcached-bench load` once and returns its results. `target` names the server in messages."""
+    command = [load, "load", "-o", "json", *shlex.split(line)]
     pin = (lambda: os.sched_setaffinity(0, cores)) if cores else None
-    done = subprocess.run(command, capture_output=True, text=True, timeout=RUN_S, preexec_fn=pin, check=False)
-    figures = json.loads(done.stdout)["runs"][0] if done.stdout else None
-    # A full memcached now and then finds no room for a set and says so.
-    if figures is None or figures["errors"] > figures["operations"] / 100:
-        raise Failed(f"{shlex.join(command)} against {who}: {done.stderr.strip()}")
-    if figures["errors"]:
-        note(f"{who}: {figures['errors']} of {figures['operations']} requests failed")
-    return figures
+    result = subprocess.run(command, capture_output=True, text=True, timeout=RUN_TIMEOUT_S, preexec_fn=pin, check=False)
+    results = json.loads(result.stdout)["runs"][0] if result.stdout else None
+    # A full memcached occasionally rejects a set as out of memory, so allow 1 % of errors.
+    if results is None or results["errors"] > results["operations"] / 100:
+        raise Failed(f"{shlex.join(command)} against {target}: {result.stderr.strip()}")
+    if results["errors"]:
+        note(f"{target}: {results['errors']} of {results['operations']} requests failed")
+    return results
 
 
 def version(command):
-    said = subprocess.run(command, capture_output=True, text=True, check=False)
-    lines = (said.stdout + said.stderr).strip().splitlines()
+    result = subprocess.run(command, capture_output=True, text=True, check=False)
+    lines = (result.stdout + result.stderr).strip().splitlines()
     return lines[0] if lines else command[0]
 
 
-def merged(*lines):
-    """One command line of several, in which a later option replaces an earlier one."""
+def merge_options(*lines):
+    """Merges command lines. A later option overrides an earlier one."""
     options = {}
     for word in shlex.split(" ".join(lines)):
         if word.startswith("--"):
@@ -137,7 +163,7 @@ def merged(*lines):
 
 
 def spread(values, digits=2):
-    """Median, least and greatest."""
+    """Formats the values as "median (minimum to maximum)"."""
     low, middle, high = min(values), statistics.median(values), max(values)
     return f"{middle:.{digits}f} ({low:.{digits}f} to {high:.{digits}f})"
 

@@ -1,11 +1,12 @@
 #!/usr/bin/env python3
-"""What monitoring costs a cluster, and whether it finds the hot keys.
+"""Measures what monitoring costs a cluster, and whether it finds the hot keys.
 
+    cargo build --release --workspace
     benches/monitoring.py [--nodes 3,15,30] [--seconds 10]
 
-Three nodes serve a load in which few of a million keys get most requests (zipf 0.99). `ringcached hotkeys` is
-asked for the ten hottest, and held against the load's own order. Then more nodes join, and the first one is
-scraped as Prometheus would."""
+Three nodes serve a skewed load over a million keys (zipf 0.99). The top ten from `ringcached hotkeys` are compared
+with the keys that the load generator requests most. Then more nodes join, and the first node is scraped the way
+Prometheus would. The load generator, `ringcached-bench`, must be in the same directory as the server."""
 
 import argparse
 import http.client
@@ -19,28 +20,28 @@ from pathlib import Path
 import measure
 from measure import Failed, Node, note, table
 
-KEYS, DIGITS, HOTTEST, SCRAPES, CALM_S = 1_000_000, 6, 10, 200, 5
-# How `ringcached bench` numbers the keys of a million, the hottest first.
-ORDER = 618_033
+KEYS, DIGITS, HOTTEST, SCRAPES, IDLE_S = 1_000_000, 6, 10, 200, 5
+# With a million keys, `ringcached-bench load` gives the key of rank r the number r * KEY_STRIDE % KEYS.
+KEY_STRIDE = 618_033
 
 
 def start(program, folder, nodes):
     file = Path(folder) / f"node-{len(nodes)}"
-    join = f"--join {nodes[0].says['peer']}" if nodes else ""
+    join = f"--join {nodes[0].ready_info['peer']}" if nodes else ""
     line = f"-p 0 -t 1 -m 512 --peer-listen 127.0.0.1:0 --admin-listen 127.0.0.1:0 --cluster monitoring {join}"
     nodes.append(Node([program], line, file))
 
 
-def found(program, nodes, seconds):
-    """How many of the hottest keys are named."""
-    server = f"--server {nodes[0].says['client']} --ring=any --keys 1M --dist zipf:0.99 --connections 8 --pipeline 16"
-    measure.bench(program, "the cluster", f"{server} --preload --reads 90% --duration {seconds}s")
-    admin = nodes[0].says["admin"]
+def count_hot_keys_found(program, load, nodes, seconds):
+    """Runs the load and returns how many of the hottest keys `ringcached hotkeys` reports."""
+    server = f"--server {nodes[0].ready_info['client']} --ring=any --keys 1M --dist zipf:0.99 --connections 8 --pipeline 16"
+    measure.bench(load, "the cluster", f"{server} --preload --reads 90% --duration {seconds}s")
+    admin = nodes[0].ready_info["admin"]
     command = [program, "hotkeys", "-n", str(HOTTEST), "-o", "csv", "--admin", admin]
-    said = subprocess.run(command, capture_output=True, text=True, check=True).stdout
+    output = subprocess.run(command, capture_output=True, text=True, check=True).stdout
     # The last digits of a key are its number.
-    numbers = {int(line[-DIGITS:]) for line in said.splitlines()[1:]}
-    return len(numbers & {rank * ORDER % KEYS for rank in range(HOTTEST)})
+    numbers = {int(line[-DIGITS:]) for line in output.splitlines()[1:]}
+    return len(numbers & {rank * KEY_STRIDE % KEYS for rank in range(HOTTEST)})
 
 
 def cpu_s(pid):
@@ -48,9 +49,9 @@ def cpu_s(pid):
     return (int(times[11]) + int(times[12])) / os.sysconf("SC_CLK_TCK")
 
 
-def scraped(node):
-    """Processor time of a scrape beyond that of an idle node, and the bytes of its answer."""
-    address = node.says["admin"]
+def scrape_cost(node):
+    """The CPU time of a scrape, less that of an idle node, and the size of the response."""
+    address = node.ready_info["admin"]
     connection = http.client.HTTPConnection(address, timeout=10)
 
     def scrape():
@@ -59,7 +60,7 @@ def scraped(node):
 
     size = scrape()
     before, began = cpu_s(node.pid), time.monotonic()
-    time.sleep(CALM_S)
+    time.sleep(IDLE_S)
     idle = (cpu_s(node.pid) - before) / (time.monotonic() - began)
     before, began = cpu_s(node.pid), time.monotonic()
     for _ in range(SCRAPES):
@@ -70,23 +71,25 @@ def scraped(node):
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--ringcached", metavar="PATH", default=measure.built(), help="program (default: release build)")
-    parser.add_argument("--nodes", metavar="N,...", default="3,15,30", help="sizes of the cluster (default: 3,15,30)")
-    parser.add_argument("--seconds", metavar="N", type=float, default=10, help="length of the load (default: 10)")
+    parser.add_argument("--ringcached", metavar="PATH", default=measure.release_binary(), help="server binary (default: release build)")
+    parser.add_argument("--nodes", metavar="N,...", default="3,15,30", help="cluster sizes (default: 3,15,30)")
+    parser.add_argument("--seconds", metavar="N", type=float, default=10, help="duration of the load (default: 10)")
     args = parser.parse_args()
     nodes, rows = [], []
     with tempfile.TemporaryDirectory() as folder:
         try:
+            measure.require_built(args.ringcached)
+            load = measure.load_generator([args.ringcached])
             for count in map(int, args.nodes.split(",")):
                 while len(nodes) < count:
                     start(args.ringcached, folder, nodes)
                 if not rows:
-                    named = found(args.ringcached, nodes, args.seconds)
-                    table("Hot keys", ["nodes", "named of the hottest ten"], [[count, named]])
-                time.sleep(CALM_S)
-                rows.append([count, *scraped(nodes[0])])
+                    found = count_hot_keys_found(args.ringcached, load, nodes, args.seconds)
+                    table("Hot keys", ["nodes", "found of the top ten"], [[count, found]])
+                time.sleep(IDLE_S)
+                rows.append([count, *scrape_cost(nodes[0])])
                 note(f"{count} nodes")
-            table("A scrape", ["nodes", "processor time", "size"], rows)
+            table("A scrape", ["nodes", "CPU time", "size"], rows)
         except Failed as error:
             note(f"error: {error}")
             return 1

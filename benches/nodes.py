@@ -1,5 +1,5 @@
-"""A cluster of real nodes that are started, stopped, killed and watched one by one:
-by what they say of themselves and by what the system says of their memory."""
+"""A cluster of real nodes that can be started, stopped and killed individually. Each node is monitored through
+its `stats` and through its memory usage in /proc."""
 
 import random
 import signal
@@ -12,43 +12,43 @@ from pathlib import Path
 
 from measure import Failed, Node, note
 
-# How often a node's memory is looked at, and how often it is asked, which costs it
-# about as much as a thousand requests.
-RSS_S, LOOK_S = 0.05, 0.25
-# Nothing moves any more once nothing has for so long: longer than nodes rest
-# between two passes.
-CALM_S = 3
-SERVES_S, ENDS_S, ASKED_S = 300, 300, 10
-NODES_MAX, PORTS_EACH = 10, 10
+# How often to sample a node's RSS, and how often to poll its stats. A poll costs the node about as much as a
+# thousand requests.
+RSS_INTERVAL_S, POLL_INTERVAL_S = 0.05, 0.25
+# The cluster is settled after this long without a transfer. It is longer than the pause between two passes of a
+# node.
+SETTLED_AFTER_S = 3
+START_TIMEOUT_S, REQUEST_TIMEOUT_S = 300, 10
+NODES_MAX, PORTS_PER_NODE = 10, 10
 
 
-class Asking:
-    """A connection for questions, one at a time."""
+class Connection:
+    """A blocking text-protocol connection that sends one request at a time."""
 
-    def __init__(self, address, patience=ASKED_S):
+    def __init__(self, address, timeout_s=REQUEST_TIMEOUT_S):
         host, port = address.rsplit(":", 1)
-        self.socket = socket.create_connection((host, int(port)), patience)
-        self.answers = self.socket.makefile("rb")
+        self.socket = socket.create_connection((host, int(port)), timeout_s)
+        self.reader = self.socket.makefile("rb")
 
     def close(self):
-        self.answers.close()
+        self.reader.close()
         self.socket.close()
 
     def line(self, request):
         self.socket.sendall(request)
-        line = self.answers.readline()
+        line = self.reader.readline()
         if not line:
-            raise ConnectionError("it ended")
+            raise ConnectionError("the node closed the connection")
         return line.rstrip(b"\r\n")
 
     def lines(self, request):
-        """All up to END."""
+        """The lines of the reply, up to END."""
         line, lines = self.line(request), []
         while line and line != b"END":
             if b"ERROR" in line[:12]:
                 raise ConnectionError(line.decode())
             lines.append(line)
-            line = self.answers.readline().rstrip(b"\r\n")
+            line = self.reader.readline().rstrip(b"\r\n")
         return lines
 
     def stats(self, topic=""):
@@ -56,118 +56,118 @@ class Asking:
         return {name: value for _, name, value in words}
 
 
-class Watch(threading.Thread):
-    """What one life of a node said last, and how much memory it had when."""
+class Monitor(threading.Thread):
+    """Polls one node process for its latest stats, and records its memory usage over time."""
 
     def __init__(self, node):
         super().__init__(daemon=True)
-        self.node, self.over, self.asking = node, threading.Event(), None
-        self.said, self.said_at, self.items, self.evictions = {}, 0.0, 0, 0
-        self.moved, self.look_s = (0, 0), LOOK_S
-        # Times and bytes; times and how many slots it says that each node owns.
+        self.node, self.stopping, self.connection = node, threading.Event(), None
+        self.stats, self.stats_at, self.items, self.evictions = {}, 0.0, 0, 0
+        self.moved, self.poll_interval_s = (0, 0), POLL_INTERVAL_S
+        # Samples of (time, RSS in bytes), and of (time, phase, slot count by node).
         self.rss, self.owned = [], []
         self.start()
 
     def run(self):
-        look_at = 0.0
-        while not self.over.wait(RSS_S):
-            if (bytes_now := memory(self.node.pid, "VmRSS")) is not None:
-                self.rss.append((time.monotonic(), bytes_now))
-            if time.monotonic() >= look_at:
-                self.look()
-                look_at = time.monotonic() + self.look_s
-        self.forget()
+        poll_at = 0.0
+        while not self.stopping.wait(RSS_INTERVAL_S):
+            if (rss := memory_bytes(self.node.pid, "VmRSS")) is not None:
+                self.rss.append((time.monotonic(), rss))
+            if time.monotonic() >= poll_at:
+                self.poll()
+                poll_at = time.monotonic() + self.poll_interval_s
+        self.disconnect()
 
-    def look(self):
+    def poll(self):
         try:
-            self.asking = self.asking or Asking(self.node.client, 1)
-            said, general, now = self.asking.stats("cluster"), self.asking.stats(), time.monotonic()
+            self.connection = self.connection or Connection(self.node.client, 1)
+            stats, general, now = self.connection.stats("cluster"), self.connection.stats(), time.monotonic()
         except (OSError, ValueError):
-            self.forget()
+            self.disconnect()
             return
-        if "phase" not in said:
+        if "phase" not in stats:
             return
         self.items, self.evictions = int(general["curr_items"]), int(general["evictions"])
-        self.moved = (int(said["moved_items"]), int(said["moved_bytes"]))
-        owned = {name: int(slots) for name, slots in said.items() if name.endswith(":slots")}
-        self.owned.append((now, said["phase"], owned))
-        self.said, self.said_at = said, now
+        self.moved = (int(stats["moved_items"]), int(stats["moved_bytes"]))
+        owned = {name: int(slots) for name, slots in stats.items() if name.endswith(":slots")}
+        self.owned.append((now, stats["phase"], owned))
+        self.stats, self.stats_at = stats, now
 
-    def forget(self):
-        if self.asking:
-            self.asking.close()
-        self.asking = None
+    def disconnect(self):
+        if self.connection:
+            self.connection.close()
+        self.connection = None
 
-    def end(self):
-        self.over.set()
+    def stop(self):
+        self.stopping.set()
         self.join()
 
 
-def memory(pid, what):
-    """Bytes; nothing of a process that is gone."""
+def memory_bytes(pid, field):
+    """A field of /proc/PID/status in bytes, or None if the process has exited."""
     try:
         status = Path(f"/proc/{pid}/status").read_text()
     except OSError:
         return None
-    said = [line.split()[1] for line in status.splitlines() if line.startswith(f"{what}:")]
-    return int(said[0]) * 1024 if said else None
+    values = [line.split()[1] for line in status.splitlines() if line.startswith(f"{field}:")]
+    return int(values[0]) * 1024 if values else None
 
 
 class Member(Node):
-    """A node that is waited for by whoever wants it to serve: it is watched before."""
+    """A monitored node. The constructor doesn't wait for it to serve, so that its startup is monitored too."""
 
     def __init__(self, program, line, file, name, client):
-        self.name, self.client, self.began = name, client, time.monotonic()
+        self.name, self.client, self.started_at = name, client, time.monotonic()
         super().__init__(program, line, file)
-        self.watch = Watch(self)
+        self.monitor = Monitor(self)
 
     def is_ready(self):
         return True
 
     def await_serving(self):
-        """How long it took."""
-        self.await_until(self.file.exists, "does not serve", SERVES_S)
-        return time.monotonic() - self.began
+        """Waits until the node serves, and returns the seconds since it was started."""
+        self.await_until(self.file.exists, "did not start serving", START_TIMEOUT_S)
+        return time.monotonic() - self.started_at
 
     def rss_max(self, since):
-        """The most that it had since then."""
-        return max((rss for at, rss in self.watch.rss if at >= since), default=None)
+        """The highest RSS sampled since the given time."""
+        return max((rss for at, rss in self.monitor.rss if at >= since), default=None)
 
-    def begin_peak(self):
-        """Has the system note the most memory from now on."""
+    def reset_peak_rss(self):
+        """Resets the kernel's record of the peak RSS."""
         try:
             Path(f"/proc/{self.pid}/clear_refs").write_text("5")
-            self.notes_peak = True
+            self.has_kernel_peak = True
         except OSError:
-            self.notes_peak = False
+            self.has_kernel_peak = False
 
-    def peak(self, since):
-        """The most that it had since `begin_peak`, or since it was started."""
-        seen = self.rss_max(since)
-        noted = memory(self.pid, "VmHWM") if getattr(self, "notes_peak", self.began >= since) else None
-        return max((bytes_then for bytes_then in (seen, noted) if bytes_then), default=None)
+    def peak_rss(self, since):
+        """The peak RSS since `reset_peak_rss`, or since the node was started."""
+        sampled = self.rss_max(since)
+        kernel_peak = memory_bytes(self.pid, "VmHWM") if getattr(self, "has_kernel_peak", self.started_at >= since) else None
+        return max((rss for rss in (sampled, kernel_peak) if rss), default=None)
 
     def stop(self):
-        """At once: one that is told to leave would hand over first."""
-        if hasattr(self, "watch"):
-            self.watch.end()
+        """Kills the node, because a graceful shutdown would hand over its slots first."""
+        if hasattr(self, "monitor"):
+            self.monitor.stop()
         self.process.kill()
         self.process.wait()
 
 
 class Cluster:
-    """Nodes with ports of their own, so that each can be started again where it was."""
+    """Nodes on fixed ports, so that each can be restarted at the same address."""
 
-    def __init__(self, options, count, more="", warm=False):
-        self.options, self.more, self.warm = options, more, warm
+    def __init__(self, options, count, extra_flags="", warm=False):
+        self.options, self.extra_flags, self.warm = options, extra_flags, warm
         self.folder = tempfile.TemporaryDirectory(prefix="elastic-bench-")
-        self.first_port = free_ports(NODES_MAX * PORTS_EACH)
-        self.live, self.lives = {}, []
+        self.first_port = free_ports(NODES_MAX * PORTS_PER_NODE)
+        self.live, self.all_nodes = {}, []
         try:
             for number in range(count):
                 self.start(number).await_serving()
             if self.await_settled(60) is None:
-                raise Failed(f"{count} nodes do not find each other: {self.unrest()}")
+                raise Failed(f"{count} nodes did not form a cluster: {self.unsettled_reason()}")
         except BaseException:
             self.__exit__()
             raise
@@ -176,13 +176,13 @@ class Cluster:
         return self
 
     def __exit__(self, *_):
-        for node in self.lives:
+        for node in self.all_nodes:
             node.stop()
         self.folder.cleanup()
 
     def start(self, number):
-        client, peer = (f"127.0.0.1:{self.first_port + number * PORTS_EACH + step}" for step in range(2))
-        # Two, so that one is there to be joined.
+        client, peer = (f"127.0.0.1:{self.first_port + number * PORTS_PER_NODE + step}" for step in range(2))
+        # Two seeds, so that at least one of them is up.
         join = " ".join(f"--join {node.peer}" for node in list(self.live.values())[:2])
         options = self.options
         line = f"-p {client.rsplit(':', 1)[1]} -t 1 -m 1024 --copies {options.copies} --profile {options.profile}"
@@ -190,10 +190,10 @@ class Cluster:
         file = Path(self.folder.name) / f"node-{number}"
         warm = f"--warm-file {file}.warm" if self.warm else ""
         file.unlink(missing_ok=True)
-        node = Member(options.ringcached, f"{line} {cluster} {self.more} {warm} {join}", file, f"node-{number}", client)
+        node = Member(options.ringcached, f"{line} {cluster} {self.extra_flags} {warm} {join}", file, f"node-{number}", client)
         node.number, node.peer = number, peer
         self.live[node.name] = node
-        self.lives.append(node)
+        self.all_nodes.append(node)
         return node
 
     def nodes(self):
@@ -203,104 +203,103 @@ class Cluster:
         return [node.client for node in self.nodes()]
 
     def kill(self, node):
-        self.ended(node)
+        self.remove(node)
         node.stop()
 
     def drain(self, node):
-        """Tells it to leave: how long it took, its exit code, none if it had to be
-        killed, and how old what it said last was by then."""
-        began = time.monotonic()
-        # Soon it says no more.
-        node.watch.look_s = 0
+        """Drains a node with SIGTERM. Returns how long that took, the exit code (None if the node had to be
+        killed), and the age of its last stats when it exited."""
+        started_at = time.monotonic()
+        # Poll as often as possible, because the node is about to exit.
+        node.monitor.poll_interval_s = 0
         node.process.terminate()
         try:
-            code = node.process.wait(self.options.ends_s)
+            code = node.process.wait(self.options.exit_timeout_s)
         except subprocess.TimeoutExpired:
             code = None
         ended_at = time.monotonic()
-        self.ended(node)
+        self.remove(node)
         node.stop()
-        return ended_at - began, code, ended_at - node.watch.said_at
+        return ended_at - started_at, code, ended_at - node.monitor.stats_at
 
-    def ended(self, node):
+    def remove(self, node):
         del self.live[node.name]
 
     def moved(self):
-        """Items and bytes that all nodes that ever were have brought to others."""
-        moved = [node.watch.moved for node in self.lives]
+        """The items and bytes transferred by all nodes, including those that have exited."""
+        moved = [node.monitor.moved for node in self.all_nodes]
         return sum(items for items, _ in moved), sum(sent for _, sent in moved)
 
     def items(self):
-        """What live nodes keep, copies too."""
-        return sum(node.watch.items for node in self.nodes())
+        """The number of items on live nodes, counting every copy."""
+        return sum(node.monitor.items for node in self.nodes())
 
     def evictions(self):
-        return sum(node.watch.evictions for node in self.lives)
+        return sum(node.monitor.evictions for node in self.all_nodes)
 
-    def upsets(self):
-        """The names of those that served and then joined once more, as who takes itself
-        for dead does."""
-        return [node.name for node in self.lives for _ in range(node.has_said().count("this node was out of contact"))]
+    def rejoins(self):
+        """The name of a node for each time that it lost contact with the cluster and rejoined."""
+        return [node.name for node in self.all_nodes for _ in range(node.log().count("this node was out of contact"))]
 
     def views(self):
-        return {node.watch.said.get("view") for node in self.nodes()}
+        return {node.monitor.stats.get("view") for node in self.nodes()}
 
-    def slots_given(self, before, since):
-        """The most slots that had other owners than by `before`, by any node that
-        served since then."""
-        given = 0
-        for node in self.lives:
-            for at, phase, owned in node.watch.owned:
+    def slots_reassigned(self, before, since):
+        """The largest number of slots whose owner differed from `before`, as reported by any serving node since
+        the given time."""
+        changed = 0
+        for node in self.all_nodes:
+            for at, phase, owned in node.monitor.owned:
                 if at >= since and phase == "serving":
-                    more = sum(max(0, slots - before.get(name, 0)) for name, slots in owned.items())
-                    given = max(given, more, sum(before.values()) - sum(owned.values()))
-        return given
+                    gained = sum(max(0, slots - before.get(name, 0)) for name, slots in owned.items())
+                    changed = max(changed, gained, sum(before.values()) - sum(owned.values()))
+        return changed
 
-    def check_lives(self):
+    def check_running(self):
         for node in self.nodes():
             if node.process.poll() is not None:
-                note(f"{node.name} said:\n{node.has_said()[-2000:]}")
-                raise Failed(f"{node.name} ended by itself with {node.process.returncode}")
+                note(f"log of {node.name}:\n{node.log()[-2000:]}")
+                raise Failed(f"{node.name} exited unexpectedly with code {node.process.returncode}")
 
-    def await_until(self, holds, patience):
-        """When it came to hold; nothing if it did not."""
-        deadline = time.monotonic() + patience
-        while not holds():
-            self.check_lives()
+    def await_until(self, condition, timeout_s):
+        """Returns the time at which the condition became true, or None on timeout."""
+        deadline = time.monotonic() + timeout_s
+        while not condition():
+            self.check_running()
             if time.monotonic() > deadline:
                 return None
-            time.sleep(RSS_S)
+            time.sleep(RSS_INTERVAL_S)
         return time.monotonic()
 
-    def await_settled(self, patience):
-        """When the last change was after which all serve and nothing moves any more;
-        nothing if that does not come."""
-        settling = Settling(self)
-        settled = self.await_until(settling.is_over, patience)
-        self.last_unrest = settling.last_unrest
-        return settled and settling.changed_at
+    def await_settled(self, timeout_s):
+        """Waits until all nodes serve and no data is transferred. Returns the time of the last change, or None
+        on timeout."""
+        detector = SettleDetector(self)
+        settled = self.await_until(detector.is_settled, timeout_s)
+        self.last_unsettled_reason = detector.last_unsettled_reason
+        return settled and detector.changed_at
 
-    def unrest(self):
-        """Why it is not settled; nothing if all is well."""
+    def unsettled_reason(self):
+        """Why the cluster is not settled, or None if it is."""
         count, now = len(self.live), time.monotonic()
         for node in self.nodes():
-            said = node.watch.said
-            if now - node.watch.said_at > 2:
-                return f"{node.name} says nothing"
-            if int(said["members"]) != count:
-                return f"{node.name} knows {said['members']} nodes of {count}"
-            if said["waits_for"]:
-                return f"{node.name} waits for {said['waits_for']}"
-            for name, value in said.items():
-                what = name.rsplit(":", 1)[-1]
-                if UNSETTLED.get(what, lambda _: False)(value):
+            stats = node.monitor.stats
+            if now - node.monitor.stats_at > 2:
+                return f"{node.name} is not responding"
+            if int(stats["members"]) != count:
+                return f"{node.name} sees {stats['members']} of {count} nodes"
+            if stats["waits_for"]:
+                return f"{node.name} waits for {stats['waits_for']}"
+            for name, value in stats.items():
+                field = name.rsplit(":", 1)[-1]
+                if UNSETTLED.get(field, lambda _: False)(value):
                     return f"{node.name}: {name} is {value}"
         if len(self.views()) != 1:
-            return "nodes differ in their views"
+            return "the nodes have different views"
         return None
 
 
-# What a node says as long as something is to be done yet.
+# Values of `stats cluster` that mean a node still has work to do.
 UNSETTLED = {
     "phase": lambda phase: phase != "serving",
     "health": lambda health: health != "alive",
@@ -310,25 +309,25 @@ UNSETTLED = {
 }
 
 
-class Settling:
-    """Looks whether nothing moves any more."""
+class SettleDetector:
+    """Detects when the cluster is healthy and has transferred nothing for SETTLED_AFTER_S."""
 
     def __init__(self, cluster):
-        self.cluster, self.state, self.last_unrest = cluster, None, None
+        self.cluster, self.state, self.last_unsettled_reason = cluster, None, None
         self.changed_at = time.monotonic()
 
-    def is_over(self):
-        unrest = self.cluster.unrest()
-        self.last_unrest = unrest or self.last_unrest
-        state = (unrest, self.cluster.moved())
+    def is_settled(self):
+        reason = self.cluster.unsettled_reason()
+        self.last_unsettled_reason = reason or self.last_unsettled_reason
+        state = (reason, self.cluster.moved())
         if state != self.state:
             self.state, self.changed_at = state, time.monotonic()
-        return unrest is None and time.monotonic() - self.changed_at >= CALM_S
+        return reason is None and time.monotonic() - self.changed_at >= SETTLED_AFTER_S
 
 
 def free_ports(count):
-    """So many in a row, below those that the system gives away by itself: they are
-    still free when a node is started again."""
+    """The first of `count` consecutive free ports. They are below the ephemeral range, so they are still free
+    when a node restarts."""
     end = int(Path("/proc/sys/net/ipv4/ip_local_port_range").read_text().split()[0])
     if end < 10_000 + count:
         raise Failed("no ports are left below net.ipv4.ip_local_port_range")
@@ -336,22 +335,22 @@ def free_ports(count):
         first = random.randrange(10_000, end - count + 1)
         if all(is_free(port) for port in range(first, first + count)):
             return first
-    raise Failed(f"no {count} free ports in a row")
+    raise Failed(f"cannot find {count} consecutive free ports")
 
 
 def is_free(port):
     for kind in (socket.SOCK_STREAM, socket.SOCK_DGRAM):
-        with socket.socket(socket.AF_INET, kind) as tried:
+        with socket.socket(socket.AF_INET, kind) as probe:
             try:
-                tried.bind(("127.0.0.1", port))
+                probe.bind(("127.0.0.1", port))
             except OSError:
                 return False
     return True
 
 
-def stand_still(node):
+def pause(node):
     node.process.send_signal(signal.SIGSTOP)
 
 
-def go_on(node):
+def resume(node):
     node.process.send_signal(signal.SIGCONT)

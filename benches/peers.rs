@@ -23,7 +23,7 @@ const FRAME: [u8; 100] = [7; 100];
 
 /// Answers every received frame with another one, as soon as all received frames are read.
 struct Echo {
-    came: AtomicU64,
+    received: AtomicU64,
     answered: AtomicU64,
     links: Mutex<Sender<Arc<Link>>>,
 }
@@ -44,12 +44,12 @@ impl PeerHandler for Echo {
 
     fn frame(&self, _: &Arc<Link>, frame: &[u8]) {
         assert_eq!(frame.len(), FRAME.len());
-        self.came.fetch_add(1, Ordering::Relaxed);
+        self.received.fetch_add(1, Ordering::Relaxed);
     }
 
     fn idle(&self, link: &Arc<Link>) {
-        let came = self.came.load(Ordering::Relaxed);
-        send(link, came - self.answered.swap(came, Ordering::Relaxed));
+        let received = self.received.load(Ordering::Relaxed);
+        send(link, received - self.answered.swap(received, Ordering::Relaxed));
     }
 
     fn unlinked(&self, link: &Arc<Link>) {
@@ -91,9 +91,9 @@ fn node(id: u64, segmentation_offload: bool) -> Node {
     let mut config = LaneConfig::new(identity, hello, "127.0.0.1:0".parse().unwrap());
     config.segmentation_offload = segmentation_offload;
     let (linked, links) = channel();
-    let came = AtomicU64::new(0);
+    let received = AtomicU64::new(0);
     let answered = AtomicU64::new(0);
-    let echo = Arc::new(Echo { came, answered, links: Mutex::new(linked) });
+    let echo = Arc::new(Echo { received, answered, links: Mutex::new(linked) });
     let (ready, started) = channel();
     let (end, ended) = oneshot::channel::<()>();
     let handler = Arc::clone(&echo);
@@ -129,7 +129,7 @@ fn measure(in_flight: u64, segmentation_offload: bool, time: Duration) {
     let link = one.links.recv_timeout(Duration::from_secs(10)).unwrap();
     send(&link, in_flight);
     std::thread::sleep(time / 4);
-    let done = || one.echo.came.load(Ordering::Relaxed);
+    let done = || one.echo.received.load(Ordering::Relaxed);
     let before = done();
     let cpu = cpu_us();
     let began = Instant::now();
@@ -137,7 +137,7 @@ fn measure(in_flight: u64, segmentation_offload: bool, time: Duration) {
     let requests = done() - before;
     let cpu = cpu_us() - cpu;
     let took = began.elapsed();
-    assert!(requests > 0, "nothing came back");
+    assert!(requests > 0, "no replies arrived");
     let each = cpu as f64 / requests as f64;
     let rate = requests as f64 / took.as_secs_f64();
     let offload = if segmentation_offload { "with" } else { "without" };

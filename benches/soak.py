@@ -1,29 +1,29 @@
 #!/usr/bin/env python3
-"""Breaks a cluster of real ringcached processes at random, and judges what its clients see.
+"""Injects random faults into a cluster of real ringcached processes, and checks what its clients see.
 
-    cargo build --release
+    cargo build --release --workspace
     benches/soak.py                       # two minutes
     benches/soak.py --minutes 60 --seed 7
-    benches/soak.py --minutes 60 --locks 4   # programs that run under `ringcached lock`, too
+    benches/soak.py --minutes 60 --locks 4   # also run programs under `ringcached lock`
 
-One fault at a time: the next one comes when every key has all its copies again. So nothing that was acknowledged
-may be lost. The seed decides which fault comes, to which node and for how long. It is printed, and so is a line for
-each fault. Clients ask all nodes all the time; benches/history.py says what they check. Exit code 1 means that a
-promise was broken; then the logs of the nodes are kept.
+Faults come one at a time, each after all copies have been restored, so no acknowledged write may be lost. The seed
+determines each fault, its node and its duration. The script prints the seed and a line for each fault. Clients send
+requests to all nodes throughout; benches/history.py describes what they check. Exit code 1 means that a guarantee
+was violated, and in that case the nodes' logs are kept.
 
-kill        A process is killed, and started again: at once, or after its slots have new owners.
-freeze      A process stands still, for less or more time than the others take to notice.
-stop        A node is told to stop by SIGTERM, and started again.
+kill        A process is killed and restarted, either immediately or after its slots have new owners.
+freeze      A process is paused, for less or more time than failure detection takes.
+stop        A node is stopped with SIGTERM and restarted.
 replace     A node is drained, and a new one joins.
-partition   Fewer nodes than there are copies are cut off from the others, both ways or one way. Clients leave them
-            before that: what is written on both sides of a partition is another promise.
+partition   Fewer nodes than there are copies are cut off from the rest, in one or both directions. Clients move
+            off them first, because writes on both sides of a partition have different guarantees.
 clock       The wall clock of one node, or of all, is set forward or back by up to an hour.
 
-With --locks, writes need more than half of the nodes, and the programs ask any node, also one that is cut off. Each
-holder of the lock has to get a greater fencing token than all before it.
+With --locks, writes need a majority of the nodes, and the programs use any node, even one that is cut off. Each
+holder of the lock must get a higher fencing token than all earlier holders.
 
-Partitions take root, `unshare` and `iptables`; clock steps take libfaketime. What is missing is named and left out.
-Linux only.
+Partitions need root, `unshare` and `iptables`, and clock steps need libfaketime. If something is missing, the
+script says so and skips that fault. Linux only.
 """
 
 import argparse
@@ -48,17 +48,17 @@ from history import Connection, History
 from measure import Failed, note, table
 
 CLIENT_PORT, PEER_PORT, ADMIN_PORT = 11211, 7946, 12211
-SERVES_S, SETTLES_S, STOPS_S, LOOK_S = 60, 120, 90, 0.2
-# Shorter than what a node takes to notice, about as long, and longer than the grace time.
-AWAY_S = (0.1, 0.6, 2, 5, 12)
+START_TIMEOUT_S, SETTLE_TIMEOUT_S, STOP_TIMEOUT_S, POLL_INTERVAL_S = 60, 120, 90, 0.2
+# Outages range from shorter than failure detection to longer than the grace period.
+OUTAGES_S = (0.1, 0.6, 2, 5, 12)
 GRACE_S, QUIET_S = 10, 2
 CLOCK_STEPS_S = (1, 15, 70, 3600)
 MIB = 1 << 20
-IN_NETWORK = "SOAK_IN_NETWORK"
+IN_NAMESPACE = "SOAK_IN_NETWORK"
 
 
 class Member:
-    """One node: its addresses stay, its processes come and go."""
+    """One node, which keeps its addresses across restarts."""
 
     def __init__(self, soak, number):
         self.soak, self.number, self.name = soak, number, f"node-{number}"
@@ -79,33 +79,33 @@ class Member:
             "--ready-file", str(self.ready), *join, *self.soak.options.flags,
         ]
         with open(self.log, "ab") as log:
-            self.process = subprocess.Popen(command, stdout=log, stderr=log, env={**os.environ, **self.soak.clock_of(self)})
+            self.process = subprocess.Popen(command, stdout=log, stderr=log, env={**os.environ, **self.soak.clock_env(self)})
 
-    def serves(self):
+    def is_serving(self):
         if self.process.poll() is not None:
-            raise Failed(f"{self.name} ended by itself with {self.process.returncode}; see {self.log}")
+            raise Failed(f"{self.name} exited unexpectedly with code {self.process.returncode}; see {self.log}")
         return self.ready.exists()
 
     def await_serving(self):
-        deadline = time.monotonic() + SERVES_S
-        while not self.serves():
+        deadline = time.monotonic() + START_TIMEOUT_S
+        while not self.is_serving():
             if time.monotonic() > deadline:
-                raise Failed(f"{self.name} does not serve after {SERVES_S} s; see {self.log}")
-            time.sleep(LOOK_S / 10)
+                raise Failed(f"{self.name} is not serving after {START_TIMEOUT_S} s; see {self.log}")
+            time.sleep(POLL_INTERVAL_S / 10)
 
     def signal(self, number):
         self.process.send_signal(number)
 
-    def stood_still(self, since):
-        """Whether its process did at any time since then."""
+    def was_frozen_since(self, since):
+        """Whether the process was frozen at any time since then."""
         return self.frozen_until > since
 
     def kill(self):
         self.process.kill()
         self.process.wait()
 
-    def says(self):
-        """`stats cluster`."""
+    def cluster_stats(self):
+        """The node's `stats cluster`, as a dictionary."""
         connection = Connection(self.client)
         try:
             connection.socket.sendall(b"stats cluster\r\n")
@@ -114,43 +114,44 @@ class Member:
         finally:
             connection.close()
 
-    def look_at_memory(self):
+    def sample_rss(self):
         with contextlib.suppress(OSError):
             lines = Path(f"/proc/{self.process.pid}/status").read_text().splitlines()
             self.rss += [int(line.split()[1]) / 1024 for line in lines if line.startswith("VmRSS")]
 
 
-class Holder(threading.Thread):
-    """Runs a program under a lock, again and again. The program notes its fencing token in a file."""
+class LockHolder(threading.Thread):
+    """Repeatedly runs a program under a lock. The program appends its fencing token to a file."""
 
     JOB = 'echo "$RINGCACHED_LOCK_TOKEN" >> "$0"; sleep 0.0$(($$ % 10))'
 
     def __init__(self, soak, number):
         super().__init__(daemon=True)
         self.soak, self.random, self.tokens = soak, random.Random(f"{soak.options.seed} {number}"), soak.folder / "tokens"
-        self.over, self.failed = threading.Event(), Counter()
+        self.stopping, self.failed = threading.Event(), Counter()
         self.start()
 
     def run(self):
-        while not self.over.is_set():
+        while not self.stopping.is_set():
             host, port = self.random.choice(self.soak.members).client
             lock = [self.soak.options.ringcached, "lock", "soak", "--ttl", "3s", "--server", f"{host}:{port}"]
-            done = subprocess.run([*lock, "--", "sh", "-c", self.JOB, self.tokens], capture_output=True, text=True, check=False)
-            if done.returncode:
-                self.failed[done.stderr.strip().splitlines()[-1][:90] if done.stderr else done.returncode] += 1
-                self.over.wait(LOOK_S)
+            result = subprocess.run([*lock, "--", "sh", "-c", self.JOB, self.tokens], capture_output=True, text=True, check=False)
+            if result.returncode:
+                self.failed[result.stderr.strip().splitlines()[-1][:90] if result.stderr else result.returncode] += 1
+                self.stopping.wait(POLL_INTERVAL_S)
 
     @staticmethod
-    def end(holders):
-        """The number of holders, how many had no greater token than one before them, and why locks failed."""
+    def stop_all(holders):
+        """Stops the holders. Returns how often the lock was held, how often the fencing token failed to
+        increase, and the errors of failed attempts."""
         for holder in holders:
-            holder.over.set()
+            holder.stopping.set()
         for holder in holders:
             holder.join()
         tokens = [int(line) for line in holders[0].tokens.read_text().split()]
-        greatest = [0, *itertools.accumulate(tokens, max)]
-        falls = sum(token <= before for before, token in zip(greatest, tokens))
-        return len(tokens), falls, sum((holder.failed for holder in holders), Counter())
+        highest = [0, *itertools.accumulate(tokens, max)]
+        regressions = sum(token <= before for before, token in zip(highest, tokens))
+        return len(tokens), regressions, sum((holder.failed for holder in holders), Counter())
 
 
 class Soak:
@@ -159,7 +160,7 @@ class Soak:
     def __init__(self, options, folder):
         self.options, self.folder, self.random = options, folder, random.Random(options.seed)
         self.faketime = next(iter(glob.glob("/usr/lib/*/faketime/libfaketimeMT.so.1")), None)
-        self.members, self.closed, self.happened, self.made = [], set(), [], 0
+        self.members, self.isolated, self.injected, self.next_number = [], set(), [], 0
         for _ in range(options.nodes):
             self.add()
         for member in self.members:
@@ -167,13 +168,13 @@ class Soak:
         self.await_settled()
 
     def add(self):
-        member = Member(self, self.made)
-        self.made += 1
+        member = Member(self, self.next_number)
+        self.next_number += 1
         self.members.append(member)
         member.start(self.members)
         return member
 
-    def clock_of(self, member):
+    def clock_env(self, member):
         """The environment in which a process reads its wall clock from a file."""
         if not self.faketime:
             return {}
@@ -182,139 +183,139 @@ class Soak:
             "FAKETIME_DONT_FAKE_MONOTONIC": "1", "FAKETIME_DISABLE_SHM": "1",
         }
 
-    def open_nodes(self):
-        """Those that clients may ask."""
-        return [member for member in self.members if member not in self.closed]
+    def available_nodes(self):
+        """The nodes that clients may use."""
+        return [member for member in self.members if member not in self.isolated]
 
-    def unrest(self):
-        """Why not every key has all its copies; nothing if it has."""
+    def unsettled_reason(self):
+        """Why some keys may still lack copies, or None if the cluster has settled."""
         for member in self.members:
-            if not member.serves():
-                return f"{member.name} does not serve"
+            if not member.is_serving():
+                return f"{member.name} is not serving"
             try:
-                said = member.says()
-            except OSError as why:
-                return f"{member.name}: {why}"
+                stats = member.cluster_stats()
+            except OSError as reason:
+                return f"{member.name}: {reason}"
             # A node that left is listed for a while.
-            down = {name.split(":")[0] for name, value in said.items() if name.endswith(":health") and value == "down"}
-            gone = {node for node in down if said.get(f"{node}:slots", "0") == "0"}
-            if int(said["members"]) - len(gone) != len(self.members):
-                return f"{member.name} knows {said['members']} nodes of {len(self.members)}"
-            for name, value in said.items():
+            down = {name.split(":")[0] for name, value in stats.items() if name.endswith(":health") and value == "down"}
+            gone = {node for node in down if stats.get(f"{node}:slots", "0") == "0"}
+            if int(stats["members"]) - len(gone) != len(self.members):
+                return f"{member.name} sees {stats['members']} of {len(self.members)} nodes"
+            for name, value in stats.items():
                 node, what = name.rsplit(":", 1)[0], name.rsplit(":", 1)[-1]
-                if node not in gone and value != GOOD.get(what, value):
+                if node not in gone and value != SETTLED_STATS.get(what, value):
                     return f"{member.name}: {name} is {value}"
         return None
 
     def await_settled(self):
-        deadline = time.monotonic() + SETTLES_S
-        while why := self.unrest():
+        deadline = time.monotonic() + SETTLE_TIMEOUT_S
+        while reason := self.unsettled_reason():
             if time.monotonic() > deadline:
-                raise Failed(f"the cluster is not whole {SETTLES_S} s after the last fault: {why}")
+                raise Failed(f"the cluster has not recovered {SETTLE_TIMEOUT_S} s after the last fault: {reason}")
             for member in self.members:
-                member.look_at_memory()
-            time.sleep(LOOK_S)
+                member.sample_rss()
+            time.sleep(POLL_INTERVAL_S)
 
     def run(self):
-        history = History(self.options.seed, self.options.clients, self.open_nodes)
-        self.history, end = history, time.monotonic() + self.options.minutes * 60
-        holders = [Holder(self, number) for number in range(self.options.locks)]
+        history = History(self.options.seed, self.options.clients, self.available_nodes)
+        self.history, deadline = history, time.monotonic() + self.options.minutes * 60
+        holders = [LockHolder(self, number) for number in range(self.options.locks)]
         faults = self.possible_faults()
-        while time.monotonic() < end:
+        while time.monotonic() < deadline:
             time.sleep(self.random.uniform(0, QUIET_S))
             fault = self.random.choice(faults)
             name = fault.__name__
-            began, slowest = time.monotonic(), max((stall[0] for stall in history.stalls), default=0)
+            started_at, slowest = time.monotonic(), max((stall[0] for stall in history.stalls), default=0)
             what = fault()
             self.await_settled()
-            self.happened.append(name)
+            self.injected.append(name)
             broken = ", ".join(f"{count} {fault}" for fault, count in history.faults.items())
-            note(f"{name}: {what}; whole again after {time.monotonic() - began:.1f} s" + (f"; so far {broken}" if broken else ""))
+            note(f"{name}: {what}; recovered after {time.monotonic() - started_at:.1f} s" + (f"; so far {broken}" if broken else ""))
             if history.stalls and history.stalls[0][0] > slowest:
                 note(f"longest stall so far: {history.stalls[0][0]:.2f} s, {history.stalls[0][2]}")
         if holders:
-            held, fell, failed = Holder.end(holders)
-            note(f"locks: {held:,} holders, {fell} without a greater token than all before; {failed.total()} failed to get one")
+            held, regressions, failed = LockHolder.stop_all(holders)
+            note(f"locks: {held:,} holders, {regressions} with a token that did not increase; {failed.total()} attempts failed")
             for why, count in failed.most_common(5):
                 note(f"{count} of {why}")
-            history.faults.update({"token fell": fell} if fell else {})
-        history.end()
+            history.faults.update({"token did not increase": regressions} if regressions else {})
+        history.finish()
         return self.report(history)
 
     def possible_faults(self):
         faults = [self.kill, self.freeze, self.stop, self.replace]
-        if IN_NETWORK in os.environ:
+        if IN_NAMESPACE in os.environ:
             faults.append(self.partition)
         else:
-            note("no partitions: they take root, unshare and iptables")
+            note("skipping partitions: they need root, unshare and iptables")
         if self.faketime:
             faults.append(self.clock)
         else:
-            note("no clock steps: libfaketime is not installed")
+            note("skipping clock steps: libfaketime is not installed")
         return [fault for fault in faults if fault.__name__ in (self.options.only or fault.__name__)]
 
     def kill(self):
-        member, away_s = self.random.choice(self.members), self.random.choice(AWAY_S)
+        member, outage_s = self.random.choice(self.members), self.random.choice(OUTAGES_S)
         member.kill()
-        time.sleep(away_s)
+        time.sleep(outage_s)
         member.start(self.members)
         member.await_serving()
-        return f"{member.name} for {away_s} s"
+        return f"{member.name} for {outage_s} s"
 
     def freeze(self):
-        member, away_s = self.random.choice(self.members), self.random.choice(AWAY_S)
+        member, outage_s = self.random.choice(self.members), self.random.choice(OUTAGES_S)
         member.frozen_until = math.inf
         member.signal(signal.SIGSTOP)
-        time.sleep(away_s)
+        time.sleep(outage_s)
         member.signal(signal.SIGCONT)
         member.frozen_until = time.monotonic()
-        return f"{member.name} for {away_s} s"
+        return f"{member.name} for {outage_s} s"
 
     def stop(self):
         member = self.random.choice(self.members)
         member.signal(signal.SIGTERM)
-        self.await_end(member)
+        self.await_exit(member)
         member.start(self.members)
         member.await_serving()
         return member.name
 
     def replace(self, member=None):
         member = member or self.random.choice(self.members)
-        drain = [self.options.ringcached, "drain", "--admin", member.admin, "--wait", "--timeout", f"{STOPS_S}s"]
+        drain = [self.options.ringcached, "drain", "--admin", member.admin, "--wait", "--timeout", f"{STOP_TIMEOUT_S}s"]
         drain = subprocess.run(drain, capture_output=True, text=True, check=False)
         if drain.returncode:
-            raise Failed(f"{member.name} does not drain: {drain.stderr}")
-        self.await_end(member)
+            raise Failed(f"{member.name} failed to drain: {drain.stderr}")
+        self.await_exit(member)
         self.members.remove(member)
         new = self.add()
         new.await_serving()
         return f"{member.name} by {new.name}"
 
-    def await_end(self, member):
+    def await_exit(self, member):
         try:
-            code = member.process.wait(STOPS_S)
+            code = member.process.wait(STOP_TIMEOUT_S)
         except subprocess.TimeoutExpired:
-            raise Failed(f"{member.name} does not end within {STOPS_S} s") from None
+            raise Failed(f"{member.name} did not exit within {STOP_TIMEOUT_S} s") from None
         if code:
-            raise Failed(f"{member.name} ended with {code}; see {member.log}")
+            raise Failed(f"{member.name} exited with code {code}; see {member.log}")
 
     def partition(self):
         count = self.random.randint(1, max(1, min(self.options.copies - 1, (len(self.members) - 1) // 2)))
-        alone, away_s = self.random.sample(self.members, count), self.random.choice(AWAY_S)
-        ways = self.random.choice(("both ways", "as they speak", "as they hear"))
-        self.closed = set(alone)
-        self.history.leave(self.closed)
-        for one in alone:
-            for other in set(self.members) - self.closed:
-                if ways != "as they hear":
+        minority, outage_s = self.random.sample(self.members, count), self.random.choice(OUTAGES_S)
+        direction = self.random.choice(("both ways", "outbound only", "inbound only"))
+        self.isolated = set(minority)
+        self.history.await_idle(self.isolated)
+        for one in minority:
+            for other in set(self.members) - self.isolated:
+                if direction != "inbound only":
                     self.drop(one, other)
-                if ways != "as they speak":
+                if direction != "outbound only":
                     self.drop(other, one)
-        time.sleep(away_s)
+        time.sleep(outage_s)
         iptables("-F", "INPUT")
         self.await_settled()
-        self.closed = set()
-        return f"{', '.join(member.name for member in alone)} for {away_s} s, {ways}"
+        self.isolated = set()
+        return f"{', '.join(member.name for member in minority)} for {outage_s} s, {direction}"
 
     def drop(self, source, target):
         iptables("-A", "INPUT", "-s", source.host, "-d", target.host, "-j", "DROP")
@@ -323,7 +324,7 @@ class Soak:
         members = self.random.choice((self.members, [self.random.choice(self.members)]))
         step_s = self.random.choice(CLOCK_STEPS_S) * self.random.choice((-1, 1))
         self.set_clocks(members, step_s)
-        time.sleep(self.random.choice(AWAY_S))
+        time.sleep(self.random.choice(OUTAGES_S))
         return f"{', '.join(member.name for member in members)} by {step_s:+} s"
 
     @staticmethod
@@ -334,16 +335,16 @@ class Soak:
             new.rename(member.clock)
 
     def report(self, history):
-        """Prints what was seen; whether every promise was kept."""
+        """Prints the results, and returns whether all guarantees held."""
         rows = [["requests", f"{history.counts.total():,}"], ["faults", ", ".join(
-            f"{self.happened.count(name)} {name}" for name in sorted(set(self.happened)))]]
-        rows += [[f"BROKEN: {what}" if what != "late" else "writes without an answer that were executed late", count]
+            f"{self.injected.count(name)} {name}" for name in sorted(set(self.injected)))]]
+        rows += [[f"BROKEN: {what}" if what != "late" else "stale reads after an unanswered write was applied late", count]
                  for what, count in sorted(history.faults.items())]
         rows += [["requests that failed", f"{history.errors.total():,}"]]
         rows += [[f"longest wait at {at:.0f} s: {what}", f"{seconds:.2f} s"] for seconds, at, what in history.stalls[:3]]
         grown = [(max(member.rss[-20:]), max(member.rss[:20])) for member in self.members if len(member.rss) >= 40]
         if grown:
-            rows += [["most memory of a node, first and last looks", f"{max(first for _, first in grown):.0f} and {max(last for last, _ in grown):.0f} MiB"]]
+            rows += [["peak RSS of a node, first and last samples", f"{max(first for _, first in grown):.0f} and {max(last for last, _ in grown):.0f} MiB"]]
         table(f"{self.options.nodes} nodes, {self.options.copies} copies, {self.options.minutes:g} minutes, seed {self.options.seed}", ["what", "figure"], rows)
         for what, count in history.errors.most_common(12):
             note(f"{count} of {what}")
@@ -351,14 +352,14 @@ class Soak:
             note(f"{what} at {at:.1f} s: {example}")
         return not set(history.faults) - {"late"}
 
-    def end(self):
+    def shut_down(self):
         for member in self.members:
             if member.process and member.process.poll() is None:
                 member.kill()
 
 
-# What a node says when nothing is left to be done.
-GOOD = {
+# The values of `stats cluster` on a settled node.
+SETTLED_STATS = {
     "phase": "serving", "ring_phase": "settled", "health": "alive", "linked": "yes", "stale_slots": "0",
     "slots_with_too_few_copies": "0", "waits_for": "",
 }
@@ -368,29 +369,29 @@ def iptables(*words):
     subprocess.run(["iptables", "-w", *words], check=True, stdin=subprocess.DEVNULL)
 
 
-def enter_network():
-    """Runs this again in a network of its own, where cutting nodes off disturbs nobody else."""
-    if IN_NETWORK in os.environ:
+def enter_network_namespace():
+    """Re-executes this script in its own network namespace, so that partitions affect nothing else."""
+    if IN_NAMESPACE in os.environ:
         subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
         return
     if os.geteuid() or not all(map(shutil.which, ("unshare", "ip", "iptables"))):
         return
     probe = subprocess.run(["unshare", "--net", "iptables", "-w", "-L", "INPUT", "-n"], capture_output=True, check=False)
     if probe.returncode == 0:
-        os.environ[IN_NETWORK] = "1"
+        os.environ[IN_NAMESPACE] = "1"
         os.execvp("unshare", ["unshare", "--net", sys.executable, *sys.argv])
 
 
 def arguments():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--ringcached", default=measure.built(), help="the program (default: the release build)")
+    parser.add_argument("--ringcached", default=measure.release_binary(), help="server binary (default: the release build)")
     parser.add_argument("--minutes", type=float, default=2)
     parser.add_argument("--seed", type=int, default=random.randrange(1 << 32), help="repeats the faults of another run")
     parser.add_argument("--nodes", type=int, default=5)
     parser.add_argument("--copies", type=int, default=2)
     parser.add_argument("--clients", type=int, default=8)
     parser.add_argument("--profile", default="local")
-    parser.add_argument("--only", type=lambda names: names.split(","), help="these faults, by comma")
+    parser.add_argument("--only", type=lambda names: names.split(","), help="comma-separated faults to inject")
     parser.add_argument("--locks", type=int, default=0, help="programs that compete for a lock")
     options = parser.parse_args()
     options.flags = ["--min-nodes-for-writes", str(options.nodes // 2 + 1)] if options.locks else []
@@ -398,26 +399,30 @@ def arguments():
 
 
 def main():
-    enter_network()
+    enter_network_namespace()
     options = arguments()
+    try:
+        measure.require_built(options.ringcached)
+    except Failed as error:
+        sys.exit(f"error: {error}")
     note(f"seed {options.seed}")
-    # The nodes are ended whoever ends this.
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit("ended"))
+    # Exit through SystemExit, so that the nodes are stopped.
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit("terminated"))
     folder = Path(tempfile.mkdtemp(prefix="soak-"))
-    soak, is_kept = None, False
+    soak, passed = None, False
     try:
         soak = Soak(options, folder)
-        is_kept = soak.run()
-    except Failed as why:
-        note(f"FAILED: {why}")
+        passed = soak.run()
+    except Failed as error:
+        note(f"FAILED: {error}")
     finally:
         if soak:
-            soak.end()
-    if is_kept:
+            soak.shut_down()
+    if passed:
         shutil.rmtree(folder)
     else:
         note(f"the logs of the nodes are in {folder}")
-    return not is_kept
+    return not passed
 
 
 if __name__ == "__main__":

@@ -72,12 +72,12 @@ fn operations(c: &mut Criterion) {
     group.bench_function("get, hit", |b| {
         b.iter(|| assert!(get(&full, scattered(&mut at), &mut out)));
     });
-    for (foreseen, name) in [(false, "get 100"), (true, "get 100, foreseen")] {
+    for (prefetches, name) in [(false, "get 100"), (true, "get 100, foreseen")] {
         group.bench_function(name, |b| {
             b.iter(|| {
                 let keys: [[u8; 16]; 100] = std::array::from_fn(|_| key(scattered(&mut at)));
                 let hashes = keys.map(|key| KeyHash::new(1, &key));
-                if foreseen {
+                if prefetches {
                     full.prefetch(&hashes);
                 }
                 for (key, hash) in keys.iter().zip(hashes) {

@@ -35,13 +35,13 @@ const NAME: &str = "receiver";
 const RECEIVE: &str = "--receive";
 
 #[derive(Clone, Copy, PartialEq)]
-enum Way {
+enum Transport {
     Quic,
     Tls,
     Tcp,
 }
 
-impl Way {
+impl Transport {
     const ALL: [Self; 3] = [Self::Quic, Self::Tls, Self::Tcp];
 
     fn name(self) -> &'static str {
@@ -52,7 +52,7 @@ impl Way {
         }
     }
 
-    fn said(self) -> &'static str {
+    fn description(self) -> &'static str {
         match self {
             Self::Quic => "a bare QUIC stream",
             Self::Tls => "TLS over TCP",
@@ -61,13 +61,14 @@ impl Way {
     }
 
     fn named(name: &str) -> Result<Self, Failed> {
-        let way = Self::ALL.into_iter().find(|way| way.name() == name);
-        way.ok_or_else(|| format!("no way {name}; there are quic, tls, tcp").into())
+        let transport = Self::ALL.into_iter().find(|transport| transport.name() == name);
+        transport
+            .ok_or_else(|| format!("unknown transport {name}; choose from quic, tls, tcp").into())
     }
 }
 
 /// The cost of moving some bytes.
-struct Figures {
+struct Measurement {
     bytes: u64,
     took: Duration,
     /// CPU time of each of the two processes.
@@ -75,7 +76,7 @@ struct Figures {
     receiver: Duration,
 }
 
-impl Figures {
+impl Measurement {
     fn bytes_per_s(&self) -> f64 {
         self.bytes as f64 / self.took.as_secs_f64()
     }
@@ -96,7 +97,7 @@ impl Figures {
 }
 
 /// Number of bytes to measure. A tenth as many are sent before as a warm-up.
-fn all_bytes(args: &[String]) -> u64 {
+fn bytes_to_send(args: &[String]) -> u64 {
     // `cargo test --benches` passes no `--bench`, and `cargo bench -- --test` passes both flags.
     let is_bench =
         args.iter().any(|arg| arg == "--bench") && !args.iter().any(|arg| arg == "--test");
@@ -106,26 +107,26 @@ fn all_bytes(args: &[String]) -> u64 {
 fn main() -> Result<(), Failed> {
     let args: Vec<String> = std::env::args().skip(1).collect();
     let after = |name: &str| args.iter().skip_while(|arg| *arg != name).nth(1);
-    if let Some(way) = after(RECEIVE) {
-        return runtime()?.block_on(receive(Way::named(way)?));
+    if let Some(transport) = after(RECEIVE) {
+        return runtime()?.block_on(receive(Transport::named(transport)?));
     }
-    let ways = match after("--only") {
-        Some(names) => names.split(',').map(Way::named).collect::<Result<_, _>>()?,
-        None => Way::ALL.to_vec(),
+    let transports = match after("--only") {
+        Some(names) => names.split(',').map(Transport::named).collect::<Result<_, _>>()?,
+        None => Transport::ALL.to_vec(),
     };
     let mut all = serde_json::Map::new();
     let is_json = args.iter().any(|arg| arg == "--json");
-    for way in ways {
-        let figures = measure(way, all_bytes(&args))?;
-        all.insert(way.name().to_owned(), figures.json());
-        let rate = figures.bytes_per_s();
-        let sender = figures.cpu_us_per_gib(figures.sender);
-        let receiver = figures.cpu_us_per_gib(figures.receiver);
+    for transport in transports {
+        let measurement = measure(transport, bytes_to_send(&args))?;
+        all.insert(transport.name().to_owned(), measurement.json());
+        let rate = measurement.bytes_per_s();
+        let sender = measurement.cpu_us_per_gib(measurement.sender);
+        let receiver = measurement.cpu_us_per_gib(measurement.receiver);
         if !is_json {
             println!(
-                "{:18} {:8.0} MB/s; us of CPU a GiB: {:.0}, {sender:.0} of the sender and \
+                "{:18} {:8.0} MB/s; us of CPU per GiB: {:.0}, {sender:.0} of the sender and \
                  {receiver:.0} of the receiver",
-                way.said(),
+                transport.description(),
                 rate / 1e6,
                 sender + receiver,
             );
@@ -141,23 +142,23 @@ fn runtime() -> Result<tokio::runtime::Runtime, Failed> {
     Ok(tokio::runtime::Builder::new_current_thread().enable_all().build()?)
 }
 
-fn measure(way: Way, bytes: u64) -> Result<Figures, Failed> {
-    let receiver = Receiver::start(way)?;
+fn measure(transport: Transport, bytes: u64) -> Result<Measurement, Failed> {
+    let receiver = Receiver::start(transport)?;
     let trusted = CertificateDer::from(receiver.certificate.clone());
     runtime()?.block_on(async {
-        match way {
-            Way::Quic => {
+        match transport {
+            Transport::Quic => {
                 let endpoint = endpoint(None)?;
                 let connecting = endpoint.connect_with(quic_client(trusted)?, receiver.at, NAME)?;
                 let (send, recv) = connecting.await?.open_bi().await?;
                 send_all(tokio::io::join(recv, send), bytes).await
             }
-            Way::Tls => {
+            Transport::Tls => {
                 let connector = TlsConnector::from(Arc::new(client(trusted)?));
                 let stream = TcpStream::connect(receiver.at).await?;
                 send_all(connector.connect(ServerName::try_from(NAME)?, stream).await?, bytes).await
             }
-            Way::Tcp => send_all(TcpStream::connect(receiver.at).await?, bytes).await,
+            Transport::Tcp => send_all(TcpStream::connect(receiver.at).await?, bytes).await,
         }
     })
 }
@@ -173,10 +174,10 @@ fn cpu() -> Duration {
 async fn send_all(
     mut stream: impl AsyncRead + AsyncWrite + Unpin,
     bytes: u64,
-) -> Result<Figures, Failed> {
+) -> Result<Measurement, Failed> {
     let record: Vec<u8> = (0..RECORD_BYTES).map(|byte| byte as u8).collect();
     let chunk = record.repeat(WRITE_BYTES / RECORD_BYTES);
-    let mut figures = Err("nothing was sent".into());
+    let mut measurement = Err("nothing was sent".into());
     for part in [bytes / 10, bytes] {
         let mut left = part;
         let cpu_before = cpu();
@@ -193,14 +194,14 @@ async fn send_all(
         let took = began.elapsed();
         let sender = cpu().saturating_sub(cpu_before);
         let receiver = Duration::from_nanos(u64::from_le_bytes(receiver));
-        figures = Ok(Figures { bytes: part, took, sender, receiver });
+        measurement = Ok(Measurement { bytes: part, took, sender, receiver });
     }
-    figures
+    measurement
 }
 
 /// Receives and discards all parts, and reports the CPU time for each.
-async fn take_all(mut stream: impl AsyncRead + AsyncWrite + Unpin) -> Result<(), Failed> {
-    let mut room = vec![0; READ_BYTES];
+async fn receive_all(mut stream: impl AsyncRead + AsyncWrite + Unpin) -> Result<(), Failed> {
+    let mut buffer = vec![0; READ_BYTES];
     loop {
         let mut bytes = [0; 8];
         if stream.read_exact(&mut bytes).await.is_err() {
@@ -210,10 +211,10 @@ async fn take_all(mut stream: impl AsyncRead + AsyncWrite + Unpin) -> Result<(),
         let mut left = u64::from_le_bytes(bytes);
         let before = cpu();
         while left > 0 {
-            let most = left.min(READ_BYTES as u64) as usize;
-            match stream.read(&mut room[..most]).await? {
+            let limit = left.min(READ_BYTES as u64) as usize;
+            match stream.read(&mut buffer[..limit]).await? {
                 0 => return Err("the sender is gone".into()),
-                came => left -= came as u64,
+                received => left -= received as u64,
             }
         }
         let took_ns = cpu().saturating_sub(before).as_nanos() as u64;
@@ -228,23 +229,23 @@ struct Receiver {
     process: Child,
     at: SocketAddr,
     certificate: Vec<u8>,
-    _lives: Option<ChildStdin>,
+    _stdin: Option<ChildStdin>,
 }
 
 impl Receiver {
-    fn start(way: Way) -> Result<Self, Failed> {
+    fn start(transport: Transport) -> Result<Self, Failed> {
         let mut process = Command::new(std::env::current_exe()?)
-            .args([RECEIVE, way.name()])
+            .args([RECEIVE, transport.name()])
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()?;
-        let mut said = String::new();
-        let out = process.stdout.take().ok_or("it has no stdout")?;
-        BufReader::new(out).read_line(&mut said)?;
-        let (at, bytes) = said.trim().split_once(' ').ok_or("the receiver does not start")?;
+        let mut line = String::new();
+        let out = process.stdout.take().ok_or("the receiver has no stdout")?;
+        BufReader::new(out).read_line(&mut line)?;
+        let (at, bytes) = line.trim().split_once(' ').ok_or("the receiver did not start")?;
         let certificate: Vec<u8> = serde_json::from_str(bytes)?;
-        let lives = process.stdin.take();
-        Ok(Self { process, at: at.parse()?, certificate, _lives: lives })
+        let stdin = process.stdin.take();
+        Ok(Self { process, at: at.parse()?, certificate, _stdin: stdin })
     }
 }
 
@@ -255,7 +256,7 @@ impl Drop for Receiver {
     }
 }
 
-async fn receive(way: Way) -> Result<(), Failed> {
+async fn receive(transport: Transport) -> Result<(), Failed> {
     std::thread::spawn(|| {
         // Nothing is ever sent on stdin. It closes when the parent process ends.
         let _ = std::io::stdin().read_line(&mut String::new());
@@ -272,21 +273,23 @@ async fn receive(way: Way) -> Result<(), Failed> {
         let bytes = serde_json::to_string(certificate.as_ref())?;
         Ok(writeln!(std::io::stdout(), "{at} {bytes}")?)
     };
-    if way == Way::Quic {
+    if transport == Transport::Quic {
         let server = ServerConfig::with_crypto(Arc::new(QuicServerConfig::try_from(server)?));
         let endpoint = endpoint(Some(server))?;
         ready(endpoint.local_addr()?)?;
-        let connection = endpoint.accept().await.ok_or("nobody comes")?.await?;
+        let connection = endpoint.accept().await.ok_or("no connection arrived")?.await?;
         let (send, recv) = connection.accept_bi().await?;
-        return take_all(tokio::io::join(recv, send)).await;
+        return receive_all(tokio::io::join(recv, send)).await;
     }
     let listener = TcpListener::bind("127.0.0.1:0")?;
     listener.set_nonblocking(true)?;
     ready(listener.local_addr()?)?;
     let (stream, _) = tokio::net::TcpListener::from_std(listener)?.accept().await?;
-    match way {
-        Way::Tls => take_all(TlsAcceptor::from(Arc::new(server)).accept(stream).await?).await,
-        _ => take_all(stream).await,
+    match transport {
+        Transport::Tls => {
+            receive_all(TlsAcceptor::from(Arc::new(server)).accept(stream).await?).await
+        }
+        _ => receive_all(stream).await,
     }
 }
 

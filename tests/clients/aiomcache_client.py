@@ -1,4 +1,4 @@
-"""aiomcache: text, many at once."""
+"""aiomcache: text protocol, with concurrent requests."""
 
 import asyncio
 

@@ -1,4 +1,4 @@
-"""emcache: text, batched, with a name and password."""
+"""emcache: text, batched, with authentication."""
 
 import asyncio
 
@@ -22,7 +22,7 @@ async def run(client):
     same((await client.get(b"e1")).value, b"123", "append and prepend")
     try:
         await client.add(b"e1", b"x")
-        raise AssertionError("added what is there")
+        raise AssertionError("add succeeded on an existing key")
     except emcache.NotStoredStorageCommandError:
         pass
     await client.touch(b"e1", 100)

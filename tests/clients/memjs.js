@@ -15,12 +15,12 @@ const exercise = async (client) => {
     }
     same(await client.add('j1', 'x', {}), false, 'add');
     same(await client.replace('j1', '2', {}), true, 'replace');
-    same(await client.replace('none', '2', {}), false, 'replace of nothing');
+    same(await client.replace('none', '2', {}), false, 'replace of a missing key');
     // Its prepend sends the opcode of append.
     await client.append('j1', '3');
     same(await text(client, 'j1'), '23', 'append');
     await client.delete('j4');
-    same((await client.increment('j4', 5, { initial: 10 })).value, 10, 'a new count');
+    same((await client.increment('j4', 5, { initial: 10 })).value, 10, 'a new counter');
     same((await client.increment('j4', 5, { initial: 10 })).value, 15, 'increment');
     same((await client.decrement('j4', 7, { initial: 10 })).value, 8, 'decrement');
     same(await client.touch('j1', 100), true, 'touch');

@@ -1,4 +1,4 @@
-"""pylibmc, which is libmemcached: text and binary, pipelined, with SASL."""
+"""pylibmc, which wraps libmemcached: text and binary, pipelined, with SASL."""
 
 import pylibmc
 from values import BINARY, GUARDED_PORT, HOST, LARGE, PORT, UNICODE, same
@@ -18,21 +18,21 @@ def run(client, binary):
     same(client.get("l1"), "a texts", "append and prepend")
     assert not client.add("l1", "x"), "add"
     assert client.replace("l1", "y"), "replace"
-    # By text libmemcached 1.1 waits for more than TOUCHED, of memcached too.
+    # With the text protocol, libmemcached 1.1 hangs after TOUCHED, even against memcached.
     if binary:
         assert client.touch("l1", 100), "touch"
     assert client.delete("l1"), "delete"
     same(client.get("l1"), None, "after delete")
-    assert not client.delete("l1"), "delete of nothing"
+    assert not client.delete("l1"), "delete of a missing key"
     assert client.get_stats()[0][1], "stats"
 
 
-def compares(client):
+def check_cas(client):
     client.set("t", "1")
     value, token = client.gets("t")
     same(value, "1", "gets")
     assert client.cas("t", "2", token), "cas"
-    assert not client.cas("t", "3", token), "cas of another"
+    assert not client.cas("t", "3", token), "cas with a stale token"
 
 
 def main():
@@ -42,35 +42,34 @@ def main():
             behaviors = dict(behaviors, cas=True)
             client = pylibmc.Client([f"{HOST}:{PORT}"], binary=binary, behaviors=behaviors)
             run(client, binary)
-            compares(client)
+            check_cas(client)
         done.append("binary" if binary else "text")
-    done.append(signs_in())
+    done.append(check_sasl())
     print(", ".join(done))
 
 
-def guarded(password):
+def sasl_client(password):
     return pylibmc.Client(
         [f"{HOST}:{GUARDED_PORT}"], binary=True, username="user", password=password
     )
 
 
-def signs_in():
+def check_sasl():
     if not pylibmc.support_sasl:
         return "no SASL in this build"
     try:
-        guarded("secret").set("k", "1")
+        sasl_client("secret").set("k", "1")
     except pylibmc.Error as error:
-        # The packaged library finds no plugin for any mechanism, and gives up
-        # before it sends a name.
+        # The packaged library has no plugin for any SASL mechanism, and fails before it sends credentials.
         if "FAILED TO SEND AUTHENTICATION" not in str(error):
             raise
         return "no SASL plugin"
-    run(guarded("secret"), True)
+    run(sasl_client("secret"), True)
     try:
-        guarded("wrong").set("k", "1")
+        sasl_client("wrong").set("k", "1")
     except pylibmc.Error:
         return "SASL"
-    raise AssertionError("a wrong password is let in")
+    raise AssertionError("a wrong password was accepted")
 
 
 main()

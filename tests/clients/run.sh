@@ -1,26 +1,48 @@
 #!/usr/bin/env bash
-# Real clients against a started server: run.sh RINGCACHED
+# Tests real client libraries against the server: run.sh RINGCACHED
 #
-# Each program beside this file drives one client; those called shared.* have all of
-# them write and read the same keys through three nodes. Those in page/ run the code
-# of docs/clients.md while a node fails. What cannot be installed is
-# skipped with its reason; a client that fails makes this fail. Needs the package
-# registries; nothing is left behind.
+# Each program in this directory drives one client. shared.* makes all of them write and read the
+# same keys through three nodes, and page/ runs the code of docs/clients.md while a node fails.
+#
+# A missing tool or client is a failure. The Debian packages in PACKAGES must be installed; clients
+# from PyPI and npm are installed into a temporary directory, which is removed afterwards.
 set -uo pipefail
 
-# Whole, because the next line leaves the folder that it may be relative to.
+# Make the path absolute before changing directory.
 SERVER=$(realpath -e -- "$1") || exit
 readonly SERVER
 cd "$(dirname "$0")"
 
+readonly PACKAGES=(
+    memcached python3 python3-venv nodejs npm
+    # For building pylibmc, where PyPI has no wheel.
+    gcc python3-dev libmemcached-dev zlib1g-dev
+    ruby ruby-dalli ruby-activesupport
+    php-cli php-memcached php-illuminate-cache php-illuminate-config php-illuminate-container
+    default-jdk-headless libspymemcached-java libspring-context-java
+    golang-go golang-github-bradfitz-gomemcache-dev
+)
+
+# missing PROBLEM [LOG]: reports a tool or client that is not available, and exits.
+missing() {
+    printf 'FAILED: %s\n' "$1"
+    [[ -z ${2-} ]] || tail -n 20 "$2"
+    printf 'These tests need PyPI, npm and: apt-get install %s\n' "${PACKAGES[*]}"
+    exit 1
+} >&2
+
+for program in memcached python3 node npm ruby php javac java go dpkg-query; do
+    command -v "$program" >/dev/null || missing "$program is not installed"
+done
+
 work=$(mktemp -d)
 servers=()
-end() {
+clean_up() {
     kill "${servers[@]}" 2>/dev/null
     wait 2>/dev/null
     rm -rf "$work"
 }
-trap end EXIT
+trap clean_up EXIT
 
 # start NAME FLAGS...: starts a server; its port is in the file NAME.port.
 start() {
@@ -38,7 +60,7 @@ start() {
         cat "$work/$name.log"
         exit 1
     fi
-    # The only address of the file, after its last colon.
+    # Extract the port from the client address.
     sed -E 's/.*"client":"[^"]*:([0-9]+)".*/\1/' "$work/$name.json" >"$work/$name.port"
 }
 
@@ -58,92 +80,79 @@ row() {
     rows+=("$(printf '%-18s %-10s %s' "$1" "$2" "$3")")
 }
 
-# The programs of those that work, by their names.
-declare -A shares=()
+# The command that runs the shared-keys test, by client name.
+declare -A shared_commands=()
 clients=()
 
 # check CLIENT VERSION COMMAND...: runs one program.
 check() {
-    local name=$1 version=$2 said
+    local name=$1 version=$2 output
     shift 2
-    if said=$(timeout 60 "$@" 2>&1); then
-        row "$name" "$version" "passed: $said"
+    if output=$(timeout 60 "$@" 2>&1); then
+        row "$name" "$version" "passed: $output"
     else
         row "$name" "$version" "FAILED"
-        printf '%s\n%s\n' "$name:" "$said"
+        printf '%s\n%s\n' "$name:" "$output"
         failed=1
     fi
 }
 
-# last FILE: why something could not be installed.
-last() {
-    local said
-    said=$(grep -v '^$' "$1" | tail -1 | cut -c1-90)
-    printf '%s\n' "${said:-it took too long}"
+# pip_install PACKAGE
+pip_install() {
+    timeout 120 "$work/venv/bin/python" -m pip install -q --disable-pip-version-check "$1" \
+        >"$work/$1.log" 2>&1 || missing "pip could not install $1 within 120 s" "$work/$1.log"
 }
 
 python_clients() {
     local python=$work/venv/bin/python name version
-    if ! python3 -m venv "$work/venv" >"$work/venv.log" 2>&1; then
-        row "python" "-" "skipped: no venv, $(last "$work/venv.log")"
-        return
-    fi
+    python3 -m venv "$work/venv" >"$work/venv.log" 2>&1 ||
+        missing "python3 could not create a virtual environment" "$work/venv.log"
     for name in pymemcache python-memcached pylibmc aiomcache emcache; do
-        if ! timeout 120 "$python" -m pip install -q --disable-pip-version-check "$name" \
-            >"$work/$name.log" 2>&1; then
-            row "$name" "-" "skipped: $(last "$work/$name.log")"
-            continue
-        fi
+        pip_install "$name"
         version=$("$python" -c \
             'import importlib.metadata as m, sys; print(m.version(sys.argv[1]))' "$name")
         check "$name" "$version" "$python" "${name//-/_}_client.py"
         clients+=("$name")
-        shares[$name]="$python shared.py"
+        shared_commands[$name]="$python shared.py"
     done
 }
 
 node_clients() {
     local name version
-    if ! command -v npm >/dev/null; then
-        row "npm" "-" "skipped: npm is not installed"
-        return
-    fi
     mkdir -p "$work/npm"
     for name in memjs memcached memcache-plus; do
-        if ! timeout 120 npm install --prefix "$work/npm" --silent --no-audit --no-fund "$name" \
-            </dev/null >"$work/$name.log" 2>&1; then
-            row "$name" "-" "skipped: $(last "$work/$name.log")"
-            continue
-        fi
+        timeout 120 npm install --prefix "$work/npm" --loglevel error --no-audit --no-fund "$name" \
+            </dev/null >"$work/$name.log" 2>&1 ||
+            missing "npm could not install $name within 120 s" "$work/$name.log"
         version=$(node -p 'require(process.argv[1] + "/package.json").version' \
             "$work/npm/node_modules/$name")
         check "$name" "$version" node "$name.js"
         clients+=("$name")
-        shares[$name]="node shared.js"
+        shared_commands[$name]="node shared.js"
     done
 }
 
-# peer NAME: where other nodes reach this one.
+# peer NAME: prints the peer address of a node.
 peer() {
     sed -E 's/.*"peer":"([^"]*)".*/\1/' "$work/$1.json"
 }
 
-# share CLIENT write|read SERVERS [WRITER...]: what it finds is added to $work/shared.
-share() {
-    local name=$1 said
+# run_shared CLIENT write|read SERVERS [WRITER...]: appends the client's counts to $work/shared.
+run_shared() {
+    local name=$1 output
     shift
-    # Two words.
+    # The command has two words, so it must not be quoted.
     # shellcheck disable=SC2086
-    if ! said=$(timeout 60 ${shares[$name]} "$name" "$@" 2>&1 >>"$work/shared"); then
+    if ! output=$(timeout 60 ${shared_commands[$name]} "$name" "$@" 2>&1 >>"$work/shared"); then
         row "$name" "-" "FAILED: shared keys, $*"
-        printf '%s\n' "$said"
+        printf '%s\n' "$output"
         failed=1
     fi
 }
 
-# judge WHAT all|some: how many keys of others were found; all of them, or some as on
-# servers that know nothing of each other.
-judge() {
+# expect_found WHAT all|some: checks how many of the other clients' keys each client found. On
+# independent servers it is only some, because the clients hash keys differently.
+expect_found() {
     local found keys good
     read -r found keys < <(awk '$1 != $2 { f += $3; k += $4 } END { print f + 0, k + 0 }' "$work/shared")
     : >"$work/shared"
@@ -159,21 +168,17 @@ judge() {
     fi
 }
 
-# place WHAT all|some SERVERS: every client writes to all servers, by its own placement,
-# and every client reads by its own.
-place() {
+# write_and_read WHAT all|some SERVERS: every client writes and reads with the full server list,
+# using its own key distribution.
+write_and_read() {
     local name
-    for name in "${many[@]}"; do share "$name" write "$3"; done
-    for name in "${many[@]}"; do share "$name" read "$3" "${many[@]}"; done
-    judge "$1" "$2"
+    for name in "${multi_server[@]}"; do run_shared "$name" write "$3"; done
+    for name in "${multi_server[@]}"; do run_shared "$name" read "$3" "${multi_server[@]}"; done
+    expect_found "$1" "$2"
 }
 
 shared_keys() {
-    local name at=0 nodes=() list caches=() many=()
-    if ((${#clients[@]} < 2)); then
-        row "shared keys" "-" "skipped: too few clients are installed"
-        return
-    fi
+    local name at=0 nodes=() list caches=() multi_server=()
     start one --peer-listen 127.0.0.1:0
     start two --peer-listen 127.0.0.1:0 --join "$(peer one)"
     start three --peer-listen 127.0.0.1:0 --join "$(peer one)"
@@ -181,24 +186,20 @@ shared_keys() {
     list=$(IFS=,; printf '%s' "${nodes[*]}")
     : >"$work/shared"
 
-    for name in "${clients[@]}"; do share "$name" write "${nodes[at++ % 3]}"; done
-    for name in "${clients[@]}"; do share "$name" read "${nodes[at++ % 3]}" "${clients[@]}"; done
-    judge "each client at a node of its own" all
+    for name in "${clients[@]}"; do run_shared "$name" write "${nodes[at++ % 3]}"; done
+    for name in "${clients[@]}"; do run_shared "$name" read "${nodes[at++ % 3]}" "${clients[@]}"; done
+    expect_found "each client uses a single node" all
 
-    # This one takes a single server.
-    for name in "${clients[@]}"; do [[ $name == aiomcache ]] || many+=("$name"); done
-    for name in "${many[@]}"; do share "$name" read "$list" "${clients[@]}"; done
-    judge "written through one node, read by each client's placement" all
+    # aiomcache only supports a single server.
+    for name in "${clients[@]}"; do [[ $name == aiomcache ]] || multi_server+=("$name"); done
+    for name in "${multi_server[@]}"; do run_shared "$name" read "$list" "${clients[@]}"; done
+    expect_found "written through one node, read with each client's own hashing" all
     exec 3<>"/dev/tcp/${nodes[0]/://}"
     printf 'flush_all\r\nquit\r\n' >&3
     cat <&3 >/dev/null
     exec 3<&-
-    place "written and read by each client's placement" all "$list"
+    write_and_read "written and read with each client's own hashing" all "$list"
 
-    if ! command -v memcached >/dev/null; then
-        row "shared keys" "-" "skipped: on memcacheds, memcached is not installed"
-        return
-    fi
     for name in four five six; do
         MEMCACHED_PORT_FILENAME=$work/$name.ports \
             memcached -l 127.0.0.1 -U 0 -p -1 $( ((EUID == 0)) && printf -- '-u root') &
@@ -209,7 +210,7 @@ shared_keys() {
         done
         caches+=("127.0.0.1:$(sed -n 's/TCP INET: //p' "$work/$name.ports")")
     done
-    place "the same on three memcacheds" some "$(IFS=,; printf '%s' "${caches[*]}")"
+    write_and_read "the same on three memcached servers" some "$(IFS=,; printf '%s' "${caches[*]}")"
 }
 
 # page SIGNAL: runs the code of docs/clients.md while one of three nodes gets this signal.
@@ -219,7 +220,7 @@ page() {
     start "$1-two" --peer-listen 127.0.0.1:0 --join "$(peer "$1-one")"
     start "$1-three" --peer-listen 127.0.0.1:0 --join "$(peer "$1-one")"
     for name in one two three; do nodes+=("127.0.0.1:$(cat "$work/$1-$name.port")"); done
-    # Bash would report its death.
+    # Otherwise bash prints a message when the node is killed.
     disown "${servers[-1]}"
     PATH=$work/venv/bin:$PATH python3 page/run.py "$work/page-$1" "$1" "${servers[-1]}" \
         "$(IFS=,; printf '%s' "${nodes[*]}")" >"$work/page" || failed=1
@@ -231,7 +232,7 @@ page() {
 python_clients
 node_clients
 shared_keys
-timeout 120 "$work/venv/bin/python" -m pip install -q --disable-pip-version-check django >/dev/null 2>&1
+pip_install django
 page KILL
 page STOP
 

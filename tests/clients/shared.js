@@ -1,4 +1,4 @@
-// Keys that clients share: shared.js CLIENT write|read SERVERS [WRITER...], as shared.py.
+// The Node version of shared.py: shared.js CLIENT write|read SERVERS [WRITER...]
 'use strict';
 const assert = require('assert');
 const { call } = require('./values.js');
@@ -31,7 +31,7 @@ const clients = {
     },
 };
 
-const found = async (fetch, writer) => {
+const countFound = async (fetch, writer) => {
     let count = 0;
     for (let number = 0; number < KEYS; number++) {
         const value = await fetch(`shared-${writer}-${number}`);
@@ -44,15 +44,15 @@ const found = async (fetch, writer) => {
 };
 
 const main = async () => {
-    const [me, what, servers, ...writers] = process.argv.slice(2);
-    const { store, fetch } = clients[me](servers.split(','));
-    if (what === 'write') {
+    const [name, action, servers, ...writers] = process.argv.slice(2);
+    const { store, fetch } = clients[name](servers.split(','));
+    if (action === 'write') {
         for (let number = 0; number < KEYS; number++) {
-            assert.strictEqual(await store(`shared-${me}-${number}`, expected(me, number)), true);
+            assert.strictEqual(await store(`shared-${name}-${number}`, expected(name, number)), true);
         }
     }
     for (const writer of writers) {
-        console.log(me, writer, await found(fetch, writer), KEYS);
+        console.log(name, writer, await countFound(fetch, writer), KEYS);
     }
 };
 

@@ -1,9 +1,8 @@
-"""Keys that clients share: shared.py CLIENT write|read SERVERS [WRITER...]
+"""Tests that clients can read each other's keys: shared.py CLIENT write|read SERVERS [WRITER...]
 
-`write` stores the keys of this client, each client its own. `read` says of each writer
-how many of its keys are found, and fails where a value is another one. SERVERS are
-HOST:PORT, with commas between them; where there are several, the client places the
-keys as it does by itself.
+`write` stores this client's own keys. `read` prints how many of each writer's keys it
+finds, and fails on a wrong value. SERVERS is a comma-separated list of HOST:PORT. With
+several servers, the client distributes the keys with its default hashing.
 """
 
 import asyncio
@@ -17,8 +16,8 @@ def expected(writer, number):
     return f"{writer} wrote {number}".encode()
 
 
-def servers_of(text):
-    return [(host, int(port)) for host, port in (one.rsplit(":", 1) for one in text.split(","))]
+def parse_servers(text):
+    return [(host, int(port)) for host, port in (address.rsplit(":", 1) for address in text.split(","))]
 
 
 def pymemcache(servers):
@@ -42,7 +41,7 @@ def pylibmc(servers):
     return client.set, client.get
 
 
-def awaited(loop, function):
+def blocking(loop, function):
     return lambda *args: loop.run_until_complete(function(*args))
 
 
@@ -50,10 +49,10 @@ def aiomcache(servers):
     import aiomcache
 
     loop = asyncio.new_event_loop()
-    ((host, port),) = servers  # It knows one server and no more.
+    ((host, port),) = servers  # aiomcache only supports a single server.
     client = aiomcache.Client(host, port)
-    store = awaited(loop, client.set)
-    fetch = awaited(loop, client.get)
+    store = blocking(loop, client.set)
+    fetch = blocking(loop, client.get)
     return lambda key, value: store(key.encode(), value), lambda key: fetch(key.encode())
 
 
@@ -72,10 +71,10 @@ def emcache(servers):
         item = await client.get(key.encode())
         return item and item.value
 
-    return awaited(loop, store), awaited(loop, fetch)
+    return blocking(loop, store), blocking(loop, fetch)
 
 
-def found(fetch, writer):
+def count_found(fetch, writer):
     count = 0
     for number in range(KEYS):
         value = fetch(f"shared-{writer}-{number}")
@@ -87,16 +86,16 @@ def found(fetch, writer):
 
 
 def main():
-    me, what, servers, *writers = sys.argv[1:]
-    store, fetch = globals()[me.replace("-", "_")](servers_of(servers))
-    if what == "write":
+    name, action, servers, *writers = sys.argv[1:]
+    store, fetch = globals()[name.replace("-", "_")](parse_servers(servers))
+    if action == "write":
         for number in range(KEYS):
-            assert store(f"shared-{me}-{number}", expected(me, number)), f"set {number}"
+            assert store(f"shared-{name}-{number}", expected(name, number)), f"set {number}"
     for writer in writers:
-        print(me, writer, found(fetch, writer), KEYS)
+        print(name, writer, count_found(fetch, writer), KEYS)
 
 
 main()
-# At once: clients that are left with their loops complain of it.
+# Exit immediately, because the async clients print warnings when their event loops are torn down.
 sys.stdout.flush()
 os._exit(0)

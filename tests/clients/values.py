@@ -12,6 +12,6 @@ BINARY = bytes(range(256)) + b"\r\nEND\r\n"
 
 
 def same(found, expected, what):
-    """Fails with what was found instead."""
+    """Asserts equality, and truncates both values in the error message."""
     if found != expected:
         raise AssertionError(f"{what}: {str(found)[:200]!r}, not {str(expected)[:200]!r}")

@@ -1,9 +1,9 @@
 #!/usr/bin/env python3
-"""Runs the blocks of docs/clients.md while a node fails: run.py FOLDER SIGNAL PID NODE,NODE,NODE
+"""Runs the code blocks of docs/clients.md while a node fails: run.py FOLDER SIGNAL PID NODE,NODE,NODE
 
-Each program is a block of the page, with the addresses of these nodes, and a probe behind it. When all programs have
-stored their keys, the process PID gets the signal. Each line of the output is a client, its version and its result,
-with tabs between them. Fails if a client does.
+Each program consists of a code block, with the addresses of these nodes filled in, followed by a probe. Once all
+programs have stored their keys, the process PID gets the signal. Each output line has a client, its version and its
+result, separated by tabs. Exits with 1 if a client fails or is not installed.
 """
 
 import os
@@ -22,11 +22,12 @@ SPYMEMCACHED = "/usr/share/java/spymemcached.jar"
 SPRING = ":".join([SPYMEMCACHED, "/usr/share/java/commons-logging.jar",
                    *(f"/usr/share/java/spring3-{name}.jar" for name in ("aop", "beans", "context", "core", "expression"))])
 
-# Writes that the others forwarded to the node before they noticed; the page says that these fail with any client.
-UNDER_WAY = 3
-# As the page says of the slowest client, and the same for a busy machine.
+# Writes that were forwarded to the node before its failure was detected. As documented, these fail with any
+# client.
+IN_FLIGHT_MAX = 3
+# The documented delay of the slowest client, plus the same again for a busy machine.
 KILLED_MS_MAX = 2000 + 2000
-# The timeout of the page, after a write that waited until the others declared the node down.
+# The documented timeout, following a write that waited until the node was declared down.
 STALLED_MS_MAX = 6000 + 3400 + KILLED_MS_MAX
 PROGRAM_S_MAX = 90
 
@@ -34,22 +35,24 @@ PROGRAM_S_MAX = 90
 @dataclass
 class Client:
     heading: str
-    version: str  # A command that prints it, and fails where the client is not installed.
-    command: str  # Runs the program, whose path without its ending is {0}.
-    ending: str
-    after: str = ""  # Behind the block and the probe.
+    version: str  # A command that prints the version, and fails if the client is not installed.
+    command: str  # Runs the program, whose path without the extension is {0}.
+    extension: str
+    after: str = ""  # Code that follows the block and the probe.
     before: str = ""
     closing: str = ""  # Ends the expression that `before` opens around the block.
-    failed_max: int = 0  # As the page promises.
-    leaves_stalled: bool = True  # Whether it leaves a process whose machine still accepts connections.
+    failed_max: int = 0  # The documented number of failed requests.
+    fails_over_on_stall: bool = True  # Whether it fails over from a stalled node that still accepts connections.
 
 
 def python(name):
     return f"python3 -c 'import importlib.metadata as m; print(m.version(\"{name}\"))'"
 
 
-def debian(package, *needs):
-    return " && ".join([f"dpkg-query -W -f '${{Version}}\\n' {package}", *(f"command -v {name} >&2" for name in needs)])
+def debian(packages, *needs):
+    """A command that prints the versions of these packages, and says on stderr what is missing."""
+    programs = (f"{{ command -v {name} >/dev/null || ! echo '{name} is not on the PATH' >&2; }}" for name in needs)
+    return " && ".join([f"dpkg-query -W -f '${{Version}}\\n' {packages}", *programs])
 
 
 DJANGO = """
@@ -90,23 +93,23 @@ CLIENTS = [
     Client("pymemcache", python("pymemcache"), "python3 {0}.py", "py", "probe(client.get, client.set)"),
     Client("Django", python("django"), "python3 {0}.py", "py", DJANGO, failed_max=2),
     Client("pylibmc", python("pylibmc"), "python3 {0}.py", "py", "probe(client.get, client.set)", failed_max=3,
-           leaves_stalled=False),
+           fails_over_on_stall=False),
     Client("dalli", debian("ruby-dalli", "ruby"), "ruby {0}.rb", "rb",
            "probe(->(key) { client.get(key) }, ->(key, value) { !!client.set(key, value) })"),
     Client("Rails", debian("ruby-activesupport", "ruby"), "ruby {0}.rb", "rb", RAILS,
            before='require "ostruct"\nconfig = OpenStruct.new\n'),
     Client("PHP memcached", debian("php-memcached", "php"), "php {0}.php", "php",
-           "probe([$client, 'get'], [$client, 'set']);", failed_max=3, leaves_stalled=False),
+           "probe([$client, 'get'], [$client, 'set']);", failed_max=3, fails_over_on_stall=False),
     Client("PHP sessions", debian("php-memcached", "php"), "PHP_INI_SCAN_DIR=:$(dirname {0}) php {0}.php", "ini",
            SESSIONS),
     Client("Laravel", debian("php-illuminate-cache php-illuminate-config php-illuminate-container php-memcached", "php"),
-           "php {0}.php", "php", LARAVEL, before="$stores = [\n", closing="];\n", failed_max=4, leaves_stalled=False),
+           "php {0}.php", "php", LARAVEL, before="$stores = [\n", closing="];\n", failed_max=4, fails_over_on_stall=False),
     Client("spymemcached", debian("libspymemcached-java", "javac"),
            f"cd $(dirname {{0}}) && javac -cp {SPYMEMCACHED} *.java && java -cp .:{SPYMEMCACHED} Probe", "java",
-           failed_max=1, leaves_stalled=False),
+           failed_max=1, fails_over_on_stall=False),
     Client("Spring", debian("libspring-context-java libspymemcached-java", "javac"),
            f"cd $(dirname {{0}}) && javac -cp {SPRING} *.java && java -cp .:{SPRING} SpringProbe", "java",
-           failed_max=1, leaves_stalled=False),
+           failed_max=1, fails_over_on_stall=False),
     Client("gomemcache", debian("golang-github-bradfitz-gomemcache-dev", "go"),
            "GO111MODULE=off GOPATH=/usr/share/gocode GOCACHE=$(dirname {0})/cache go run $(dirname {0})/*.go", "go"),
     Client("memjs", "node -p 'require(\"memjs/package.json\").version'", "node {0}.js", "js",
@@ -115,7 +118,7 @@ CLIENTS = [
 
 
 def block(heading, nodes):
-    """The first code under a heading, with the addresses of these nodes."""
+    """The first code block under a heading, with the addresses of these nodes filled in."""
     text = re.search(rf"^##+ {heading}\n.*?^```\w+\n(.*?)^```$", PAGE.read_text(), re.M | re.S)[1]
 
     def address(found):
@@ -126,26 +129,26 @@ def block(heading, nodes):
 
 
 def write(client, folder, nodes):
-    """Writes the program of a client. Returns its path without the ending."""
+    """Writes the program of a client. Returns its path without the extension."""
     folder.mkdir(parents=True)
     code = client.before + block(client.heading, nodes) + client.closing
-    match client.ending:
+    match client.extension:
         case "java" if client.heading == "Spring":
             (folder / "Cache.java").write_text(block("spymemcached", nodes))
             (folder / "CachingConfig.java").write_text(code)
             for name in "Probe.java", "SpringProbe.java":
                 (folder / name).write_text((HERE / name).read_text())
         case "java" | "go":
-            (folder / f"Cache.{client.ending}").write_text(code)
-            name = {"java": "Probe.java", "go": "probe.go"}[client.ending]
+            (folder / f"Cache.{client.extension}").write_text(code)
+            name = {"java": "Probe.java", "go": "probe.go"}[client.extension]
             (folder / name).write_text((HERE / name).read_text())
         case "php":
             (folder / "program.php").write_text(f"<?php\n{code}?>{(HERE / 'probe.php').read_text()}{client.after}")
         case "ini":
             (folder / "page.ini").write_text(code)
             (folder / "program.php").write_text((HERE / "probe.php").read_text() + client.after)
-        case ending:
-            (folder / f"program.{ending}").write_text(f"{code}\n{(HERE / f'probe.{ending}').read_text()}\n{client.after}")
+        case extension:
+            (folder / f"program.{extension}").write_text(f"{code}\n{(HERE / f'probe.{extension}').read_text()}\n{client.after}")
     return folder / "program"
 
 
@@ -157,27 +160,28 @@ def start(client, folder, nodes):
 
 
 def wait_until_ready(program):
-    """Blocks may print something themselves."""
+    """Skips any output of the code block itself."""
     return any(line == "ready\n" for line in program.stdout)
 
 
 def wait_until_stopped(pid):
-    """Threads run on for a moment after the signal. A request that meets it may execute without a reply."""
+    """Threads keep running briefly after SIGSTOP, and a request that arrives then may execute without a
+    reply."""
     deadline = time.monotonic() + PROGRAM_S_MAX
     while any(stat.read_text().rsplit(") ", 1)[1][0] != "T" for stat in Path(f"/proc/{pid}/task").glob("*/stat")):
         if time.monotonic() > deadline:
-            sys.exit("the node does not stop")
+            sys.exit("the node did not stop")
         time.sleep(0.001)
 
 
 def result(client, program, slowest_ms_max):
-    """Whether it worked, and what to say about it."""
-    said = program.stdout.read().split()
-    if program.wait() != 0 or len(said) < 2:
-        return False, "ended early"
-    failed, slowest_ms = map(int, said[-2:])
-    good = failed <= client.failed_max + UNDER_WAY and slowest_ms <= slowest_ms_max
-    return good, f"{failed} requests failed, the slowest took {slowest_ms} ms"
+    """Returns whether the client passed, and a summary."""
+    output = program.stdout.read().split()
+    if program.wait() != 0 or len(output) < 2:
+        return False, "exited early"
+    failed, slowest_ms = map(int, output[-2:])
+    passed = failed <= client.failed_max + IN_FLIGHT_MAX and slowest_ms <= slowest_ms_max
+    return passed, f"{failed} requests failed, the slowest took {slowest_ms} ms"
 
 
 def main():
@@ -185,36 +189,38 @@ def main():
     stalls = name == "STOP"
     event, slowest_ms_max = ("stalled", STALLED_MS_MAX) if stalls else ("killed", KILLED_MS_MAX)
     programs = []
+    all_passed = True
     for client in CLIENTS:
-        if stalls and not client.leaves_stalled:
+        if stalls and not client.fails_over_on_stall:
             continue
         version = subprocess.run(["bash", "-c", client.version], capture_output=True, text=True)
-        if version.returncode != 0:
-            print(client.heading, "-", "skipped: it is not installed", sep="\t")
+        number = re.search(r"(\d+:)?([\d.]*\d)", version.stdout)
+        if version.returncode != 0 or not number:
+            print(client.heading, "-", "FAILED: not installed; tests/clients/run.sh lists the packages", sep="\t")
+            print(f"{client.heading} is not installed:\n{version.stderr[-2000:]}", file=sys.stderr)
+            all_passed = False
             continue
-        place = folder / client.heading.replace(" ", "-")
-        number = re.search(r"(\d+:)?([\d.]*\d)", version.stdout)[2]
-        programs.append((client, number, place, start(client, place, nodes)))
+        directory = folder / client.heading.replace(" ", "-")
+        programs.append((client, number[2], directory, start(client, directory, nodes)))
     ready = [wait_until_ready(program) for *_, program in programs]
     node = os.pidfd_open(pid)
     os.kill(pid, signal.Signals[f"SIG{name}"])
     if stalls:
         wait_until_stopped(pid)
-    # As the page says, memjs never ends a request that the node reads just before it dies.
+    # As documented, memjs never completes a request that the node reads just before it dies.
     elif not select.select([node], [], [], PROGRAM_S_MAX)[0]:
-        sys.exit("the node does not die")
+        sys.exit("the node did not exit")
     for (*_, program), is_ready in zip(programs, ready):
         if is_ready:
             program.stdin.write("\n")
             program.stdin.flush()
-    all_good = True
-    for client, version, place, program in programs:
-        good, said = result(client, program, slowest_ms_max)
-        print(client.heading, version, f"{'passed' if good else 'FAILED'}: node {event}, {said}", sep="\t")
-        if not good:
-            print((place / "stderr").read_text()[-2000:], file=sys.stderr)
-            all_good = False
-    sys.exit(not all_good)
+    for client, version, directory, program in programs:
+        passed, summary = result(client, program, slowest_ms_max)
+        print(client.heading, version, f"{'passed' if passed else 'FAILED'}: node {event}, {summary}", sep="\t")
+        if not passed:
+            print((directory / "stderr").read_text()[-2000:], file=sys.stderr)
+            all_passed = False
+    sys.exit(not all_passed)
 
 
 main()
