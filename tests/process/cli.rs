@@ -61,7 +61,7 @@ impl Run {
     }
 
     /// The error message of a run that printed nothing and exited with this code.
-    fn complaint(self, code: i32) -> String {
+    fn error_message(self, code: i32) -> String {
         assert_eq!((self.code, self.stdout.as_str()), (code, ""), "{self:?}");
         self.stderr
     }
@@ -110,7 +110,7 @@ fn file(name: &str, content: &str) -> String {
 }
 
 fn number(value: &Value) -> u64 {
-    value.as_u64().unwrap_or_else(|| panic!("{value} is no whole number"))
+    value.as_u64().unwrap_or_else(|| panic!("{value} is not an integer"))
 }
 
 fn words(value: &Value) -> &str {
@@ -128,14 +128,14 @@ mod program {
     }
 
     #[test]
-    fn help_is_an_answer() {
+    fn help_goes_to_stdout() {
         assert!(run("--help").answer().contains("Exit codes: 0 done"));
         assert!(run("ring plan --help").answer().contains("--to-copies"));
         assert!(run("--version").answer().starts_with("ringcached "));
     }
 
     #[test]
-    fn wrong_usage_is_two() {
+    fn wrong_usage_exits_with_2() {
         let lines = [
             "rong",
             "ring",
@@ -154,8 +154,11 @@ mod program {
             "ring plan --nodes 3 --add weight=1 --keys 1MB",
         ];
         for line in lines {
-            let complaint = run(line).complaint(2);
-            assert!(complaint.starts_with("error: ") || complaint.contains("Usage:"), "{line}");
+            let error_message = run(line).error_message(2);
+            assert!(
+                error_message.starts_with("error: ") || error_message.contains("Usage:"),
+                "{line}"
+            );
         }
     }
 
@@ -169,16 +172,16 @@ mod program {
             ("ring -o json scale", "scale"),
         ];
         for (line, now) in moved {
-            let complaint = run(line).complaint(2);
+            let error_message = run(line).error_message(2);
             assert!(
-                complaint.contains(&format!("is now `ringcached-bench {now}`")),
-                "{line}: {complaint}"
+                error_message.contains(&format!("is now `ringcached-bench {now}`")),
+                "{line}: {error_message}"
             );
         }
     }
 
     #[test]
-    fn what_is_no_admin_address_is_two() {
+    fn an_invalid_admin_address_exits_with_2() {
         for wrong in [
             "nonsense",
             "127.0.0.1",
@@ -190,23 +193,26 @@ mod program {
             "[::1]",
         ] {
             for command in ["drain", "rebalance status", "rebalance pause"] {
-                let said = run(&format!("{command} --admin {wrong}")).complaint(2);
-                assert!(said.contains("127.0.0.1:12211") && said.contains("[::1]:"), "{said}");
+                let stderr = run(&format!("{command} --admin {wrong}")).error_message(2);
+                assert!(
+                    stderr.contains("127.0.0.1:12211") && stderr.contains("[::1]:"),
+                    "{stderr}"
+                );
             }
             let mut asked = program();
             let asked = asked.args(["rebalance", "status"]).env("RINGCACHED_ADMIN", wrong);
-            let said = Run::from(asked.output().unwrap()).complaint(2);
-            assert!(said.contains("RINGCACHED_ADMIN"), "{said}");
+            let stderr = Run::from(asked.output().unwrap()).error_message(2);
+            assert!(stderr.contains("RINGCACHED_ADMIN"), "{stderr}");
         }
         for nobody in ["localhost:1", "[::1]:1", "127.0.0.1:1"] {
-            run(&format!("drain --admin {nobody}")).complaint(3);
+            run(&format!("drain --admin {nobody}")).error_message(3);
         }
     }
 
     #[test]
-    fn missing_cluster_names_both_ways() {
-        let complaint = run("ring show").complaint(2);
-        assert!(complaint.contains("--nodes") && complaint.contains("--cluster-file"));
+    fn a_missing_cluster_suggests_both_flags() {
+        let error_message = run("ring show").error_message(2);
+        assert!(error_message.contains("--nodes") && error_message.contains("--cluster-file"));
     }
 
     #[test]
@@ -214,7 +220,7 @@ mod program {
         for shell in ["bash", "zsh", "fish", "elvish", "powershell"] {
             assert!(run(&format!("completions {shell}")).answer().contains("cluster-file"));
         }
-        run("completions tcsh").complaint(2);
+        run("completions tcsh").error_message(2);
     }
 
     #[test]
@@ -223,8 +229,8 @@ mod program {
         let page = run("man ring plan").answer();
         assert!(page.contains(".TH ringcached-ring-plan 1"), "{page}");
         assert!(page.contains("\\-\\-to\\-copies"), "{page}");
-        assert!(run("man ring rong").complaint(2).contains("show, owner, plan, export"));
-        assert!(run("man completions bash").complaint(2).contains("no subcommands"));
+        assert!(run("man ring rong").error_message(2).contains("show, owner, plan, export"));
+        assert!(run("man completions bash").error_message(2).contains("no subcommands"));
     }
 }
 
@@ -248,7 +254,7 @@ mod streams {
     }
 
     #[test]
-    fn no_color_beats_force() {
+    fn no_color_overrides_clicolor_force() {
         let stderr = |no_color: &str| {
             let mut program = program();
             program.env("CLICOLOR_FORCE", "1").env("NO_COLOR", no_color).arg("rong");
@@ -259,7 +265,7 @@ mod streams {
     }
 
     #[test]
-    fn early_leaver_ends_it_quietly() {
+    fn a_closed_pipe_ends_the_program_quietly() {
         let mut child = program()
             .args("ring export --nodes 3".split(' '))
             .stdout(Stdio::piped())
@@ -275,7 +281,7 @@ mod streams {
     }
 
     #[test]
-    fn check_outlives_its_reader() {
+    fn a_check_keeps_its_exit_code_after_a_closed_pipe() {
         let mut child = program()
             .args("ring plan --nodes 3 --add weight=1 --check moved<=0.1 -o json".split(' '))
             .stdout(Stdio::piped())
@@ -293,8 +299,8 @@ mod streams {
     fn full_disk_is_a_failure() {
         let full = fs::File::options().write(true).open("/dev/full").unwrap();
         let output = program().args("ring show --nodes 3 -o json".split(' ')).stdout(full).output();
-        let complaint = Run::from(output.unwrap()).complaint(1);
-        assert!(complaint.starts_with("error: cannot write the output"), "{complaint}");
+        let error_message = Run::from(output.unwrap()).error_message(1);
+        assert!(error_message.starts_with("error: cannot write the output"), "{error_message}");
     }
 }
 
@@ -325,7 +331,7 @@ mod show {
     }
 
     #[test]
-    fn hints_are_for_people() {
+    fn hints_appear_only_in_human_output() {
         for (format, is_hinted) in
             [("table", true), ("wide", true), ("json", false), ("csv", false)]
         {
@@ -429,7 +435,7 @@ mod owner {
     }
 
     #[test]
-    fn table_has_a_line_each() {
+    fn table_has_a_line_per_key() {
         let answer = run("ring owner a b --nodes 3").answer();
         let lines: Vec<Vec<&str>> =
             answer.lines().map(|line| line.split_whitespace().collect()).collect();
@@ -439,7 +445,7 @@ mod owner {
     }
 
     #[test]
-    fn explanation_names_the_next() {
+    fn explanation_names_the_successor() {
         let options = "--nodes 5 --zones 2";
         let found = json(&format!("ring owner user:17 --explain -o json {options}"));
         let key = &found["keys"][0];
@@ -454,7 +460,7 @@ mod owner {
     }
 
     #[test]
-    fn heirs_are_the_planned_owners() {
+    fn successors_are_the_planned_owners() {
         let key = &json("ring owner k --explain -o json --nodes 5 --slots 256")["keys"][0];
         let primary = words(&key["owners"][0]["node"]);
         let names = (0..5).map(|number| format!("node-{number}")).filter(|name| name != primary);
@@ -465,7 +471,7 @@ mod owner {
     }
 
     #[test]
-    fn last_node_has_no_heir() {
+    fn last_node_has_no_successor() {
         let answer = run("ring owner k --explain --nodes 1").answer();
         assert!(answer.contains("the key is lost") && answer.contains("no node is left"));
     }
@@ -476,7 +482,7 @@ mod owner {
         let encoded = json("ring owner dXNlcjoxNw== --base64 --nodes 5 -o json");
         assert_eq!(plain, encoded);
         assert!(
-            run("ring owner a! --base64 --nodes 5").complaint(2).contains("`a!` is not base64")
+            run("ring owner a! --base64 --nodes 5").error_message(2).contains("`a!` is not base64")
         );
     }
 
@@ -485,9 +491,9 @@ mod owner {
         let key = "k".repeat(250);
         run_words(&["ring", "owner", &key, "--nodes", "3"]).answer();
         let long = format!("{key}k");
-        let complaint = run_words(&["ring", "owner", &long, "--nodes", "3"]).complaint(2);
-        assert_eq!(complaint, "error: a key of 251 bytes: memcached's have 1 to 250\n");
-        run_words(&["ring", "owner", "", "--nodes", "3"]).complaint(2);
+        let error_message = run_words(&["ring", "owner", &long, "--nodes", "3"]).error_message(2);
+        assert_eq!(error_message, "error: a key of 251 bytes: memcached's have 1 to 250\n");
+        run_words(&["ring", "owner", "", "--nodes", "3"]).error_message(2);
     }
 }
 
@@ -531,7 +537,7 @@ zone = "us"
     }
 
     #[test]
-    fn language_and_order_change_nothing() {
+    fn file_format_and_node_order_do_not_matter() {
         let toml = file("same.toml", TOML);
         let json = file("same.json", JSON);
         let toml = format!("--cluster-file {toml}");
@@ -541,7 +547,7 @@ zone = "us"
     }
 
     #[test]
-    fn stdin_is_a_file() {
+    fn the_cluster_file_can_come_from_stdin() {
         let expected = exported(&format!("--cluster-file {}", file("stdin.toml", TOML)));
         for text in [TOML, JSON] {
             let answer = run_with_stdin("ring export --cluster-file -", text).answer();
@@ -587,38 +593,41 @@ zone = "us"
     #[test]
     fn unknown_toml_key_is_shown() {
         let path = file("unknown.toml", "copies = 2\ncopys = 3\n");
-        let complaint = run(&format!("ring show --cluster-file {path}")).complaint(2);
+        let error_message = run(&format!("ring show --cluster-file {path}")).error_message(2);
         let shown = "at line 2, column 1\n  |\n2 | copys = 3\n  | ^^^^^\nunknown field `copys`";
-        assert!(complaint.starts_with("error: ") && complaint.contains(shown), "{complaint}");
-        assert!(complaint.contains("`copies`"), "{complaint}");
+        assert!(
+            error_message.starts_with("error: ") && error_message.contains(shown),
+            "{error_message}"
+        );
+        assert!(error_message.contains("`copies`"), "{error_message}");
     }
 
     #[test]
     fn unknown_node_key_is_shown() {
         let path = file("node.toml", "[[node]]\nname = \"a\"\ncolour = \"red\"\n");
-        let complaint = run(&format!("ring show --cluster-file {path}")).complaint(2);
-        assert!(complaint.contains("3 | colour = \"red\"\n  | ^^^^^^\n"), "{complaint}");
+        let error_message = run(&format!("ring show --cluster-file {path}")).error_message(2);
+        assert!(error_message.contains("3 | colour = \"red\"\n  | ^^^^^^\n"), "{error_message}");
     }
 
     #[test]
     fn bad_values_are_shown() {
         let path = file("values.toml", "bound = \"5\"\n");
-        let complaint = run(&format!("ring show --cluster-file {path}")).complaint(2);
-        assert!(complaint.contains("1 | bound = \"5\"\n  |         ^^^"), "{complaint}");
-        assert!(complaint.contains("a percentage such as 5%, or none"), "{complaint}");
+        let error_message = run(&format!("ring show --cluster-file {path}")).error_message(2);
+        assert!(error_message.contains("1 | bound = \"5\"\n  |         ^^^"), "{error_message}");
+        assert!(error_message.contains("a percentage such as 5%, or none"), "{error_message}");
     }
 
     #[test]
-    fn unknown_json_key_has_a_place() {
+    fn unknown_json_key_is_shown_with_its_position() {
         let path = file("unknown.json", "{\"copies\": 2,\n \"copys\": 3}");
-        let complaint = run(&format!("ring show --cluster-file {path}")).complaint(2);
-        assert!(complaint.contains("unknown field `copys`"), "{complaint}");
-        assert!(complaint.ends_with("at line 2 column 8\n"), "{complaint}");
+        let error_message = run(&format!("ring show --cluster-file {path}")).error_message(2);
+        assert!(error_message.contains("unknown field `copys`"), "{error_message}");
+        assert!(error_message.ends_with("at line 2 column 8\n"), "{error_message}");
     }
 
     /// The error message for a cluster file on stdin.
     fn refused(text: &str) -> String {
-        run_with_stdin("ring show --cluster-file -", text).complaint(2)
+        run_with_stdin("ring show --cluster-file -", text).error_message(2)
     }
 
     #[test]
@@ -660,7 +669,7 @@ zone = "us"
     }
 
     #[test]
-    fn names_are_told_apart_by_sight() {
+    fn names_must_be_visually_distinct() {
         for name in ["a\\u202eb", "a\\u200b", " ", " a", "a\\u00a0"] {
             let text = refused(&format!(r#"{{"node":[{{"name":"{name}"}}]}}"#));
             assert!(text.contains("no white space at its ends"), "{name}: {text}");
@@ -685,24 +694,26 @@ zone = "us"
 
     #[test]
     fn bad_options_are_explained() {
-        let complaint = |options: &str| run(&format!("ring show --nodes 2 {options}")).complaint(2);
-        assert_eq!(complaint("--copies 0"), "error: 0 copies: it must be 1 to 4\n");
-        assert!(complaint("--weights 1,0").contains("node `node-1` has weight 0"));
-        assert!(complaint("--zones a,").contains("1 to 255 bytes"));
-        assert!(complaint("--zones 0").contains("1 to 65535 zones"));
-        assert!(complaint("--vnodes 0").contains("0 virtual nodes"));
-        assert!(complaint("--bound 901%").contains("9010 thousandths"));
+        let error_message =
+            |options: &str| run(&format!("ring show --nodes 2 {options}")).error_message(2);
+        assert_eq!(error_message("--copies 0"), "error: 0 copies: it must be 1 to 4\n");
+        assert!(error_message("--weights 1,0").contains("node `node-1` has weight 0"));
+        assert!(error_message("--zones a,").contains("1 to 255 bytes"));
+        assert!(error_message("--zones 0").contains("1 to 65535 zones"));
+        assert!(error_message("--vnodes 0").contains("0 virtual nodes"));
+        assert!(error_message("--bound 901%").contains("9010 thousandths"));
     }
 
     #[test]
     fn unreadable_files_are_named() {
-        let complaint = |path: &str| run(&format!("ring show --cluster-file {path}")).complaint(2);
-        let absent = complaint("absent.toml");
+        let error_message =
+            |path: &str| run(&format!("ring show --cluster-file {path}")).error_message(2);
+        let absent = error_message("absent.toml");
         assert!(absent.starts_with("error: cannot read absent.toml: "), "{absent}");
-        assert!(complaint(&file("cluster.yaml", "")).contains("end in .toml or .json"));
+        assert!(error_message(&file("cluster.yaml", "")).contains("end in .toml or .json"));
         let path = format!("{}/latin.toml", env!("CARGO_TARGET_TMPDIR"));
         fs::write(&path, b"seed = 1 # \xe9\n").unwrap();
-        assert!(complaint(&path).contains("not UTF-8 from byte 11 on"));
+        assert!(error_message(&path).contains("not UTF-8 from byte 11 on"));
     }
 
     #[test]
@@ -716,8 +727,8 @@ zone = "us"
         let mut stdin = child.stdin.take().unwrap();
         // This ends when the program stops reading.
         while stdin.write_all(&[b'\n'; 4096]).is_ok() {}
-        let complaint = Run::from(child.wait_with_output().unwrap()).complaint(2);
-        assert_eq!(complaint, "error: stdin is longer than 16 MiB\n");
+        let error_message = Run::from(child.wait_with_output().unwrap()).error_message(2);
+        assert_eq!(error_message, "error: stdin is longer than 16 MiB\n");
     }
 }
 
@@ -831,7 +842,7 @@ mod plan {
     }
 
     #[test]
-    fn people_read_that_nothing_moves() {
+    fn an_empty_plan_says_that_nothing_moves() {
         let answer = run("ring plan --nodes 5 --add zone=b,name=new --zones 2").answer();
         let lines: Vec<&str> = answer.lines().collect();
         assert!(lines[0].contains("nodes 5 -> 6  copies 2 -> 2  slots 65,536  "), "{answer}");
@@ -886,7 +897,7 @@ mod plan {
     }
 
     #[test]
-    fn csv_has_a_line_each() {
+    fn csv_has_a_line_per_node() {
         let answer = run("ring plan --nodes 3 --remove node-1 -o csv").answer();
         let records = csv(&answer);
         assert_eq!(records[0][..3], ["node", "zone", "change"]);
@@ -895,15 +906,15 @@ mod plan {
     }
 
     #[test]
-    fn unknown_nodes_list_known() {
+    fn an_unknown_node_lists_the_known_ones() {
         let expected = "error: no node is called `bob`; there are: node-0, node-1, node-2\n";
-        assert_eq!(run("ring plan --nodes 3 --remove bob").complaint(2), expected);
-        assert_eq!(run("ring plan --nodes 3 --weight bob=2").complaint(2), expected);
+        assert_eq!(run("ring plan --nodes 3 --remove bob").error_message(2), expected);
+        assert_eq!(run("ring plan --nodes 3 --weight bob=2").error_message(2), expected);
     }
 
     #[test]
     fn impossible_plans_are_refused() {
-        let refused = |change: &str| run(&format!("ring plan --nodes 2 {change}")).complaint(2);
+        let refused = |change: &str| run(&format!("ring plan --nodes 2 {change}")).error_message(2);
         assert!(refused("--add name=node-1").contains("two nodes are called `node-1`"));
         assert!(refused("--remove node-0 --remove node-1").contains("at least one node"));
         assert!(refused("--to-copies 5").contains("5 copies"));
@@ -930,7 +941,7 @@ mod plan {
     #[test]
     fn checks_must_make_sense() {
         let refused = |check: &str| {
-            run(&format!("ring plan --nodes 2 --add weight=1 --check {check}")).complaint(2)
+            run(&format!("ring plan --nodes 2 --add weight=1 --check {check}")).error_message(2)
         };
         let known = "there are: moved, copies_moved, primaries_moved, misplaced, max_over_mean\n";
         assert_eq!(refused("mooved<=1"), format!("error: no figure `mooved` to check; {known}"));
@@ -987,7 +998,7 @@ mod export {
     }
 }
 
-/// A file for `--config` that is gone after the test.
+/// A temporary file for `--config`.
 fn options_file(name: &str, text: &str) -> std::path::PathBuf {
     let path = std::env::temp_dir().join(format!("ringcached-{name}-{}.toml", std::process::id()));
     fs::write(&path, text).unwrap();
@@ -995,7 +1006,7 @@ fn options_file(name: &str, text: &str) -> std::path::PathBuf {
 }
 
 #[test]
-fn flags_override_variables_and_those_the_file() {
+fn flags_override_variables_which_override_the_file() {
     let file = options_file("layers", "memory = \"1g\"\nthreads = 3\ncopies = 3\ntls = true\n");
     let mut command = program();
     command.args(["config", "show", "--copies", "1", "--config"]).arg(&file);
@@ -1013,7 +1024,7 @@ fn flags_override_variables_and_those_the_file() {
 }
 
 #[test]
-fn faults_in_a_file_with_options_are_shown() {
+fn config_file_errors_are_shown() {
     let cases = [
         (
             "port = 1\nmemroy = 5\n",
@@ -1078,7 +1089,7 @@ fn misspelt_variables_are_named() {
 
 /// The example lists all options. Their defaults are valid.
 #[test]
-fn the_example_of_a_file_with_options_is_up_to_date() {
+fn the_example_config_file_is_up_to_date() {
     let example = run("config example").answer();
     let documented = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/ringcached.toml");
     let advice = "run `ringcached config example > docs/ringcached.toml`";
@@ -1103,13 +1114,15 @@ fn passwords_are_hashed_from_stdin() {
     let other = hash("secret word");
     assert!(one.starts_with("$argon2id$v=19$") && one.lines().count() == 1, "{one}");
     assert_ne!(one, other, "each hash has its own salt");
-    assert!(run_with_stdin("hash-password", "\n").complaint(2).contains("empty"));
-    assert!(run_with_stdin("hash-password", &"x".repeat(3000)).complaint(2).contains("too long"));
+    assert!(run_with_stdin("hash-password", "\n").error_message(2).contains("empty"));
+    assert!(
+        run_with_stdin("hash-password", &"x".repeat(3000)).error_message(2).contains("too long")
+    );
     assert_eq!(run("hash-password secret").code, 2, "other users can read arguments");
 }
 
 #[test]
-fn the_documented_file_of_users_is_valid() {
+fn the_documented_auth_file_is_valid() {
     let page = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/memcached.md");
     let page = fs::read_to_string(page).unwrap();
     let example = page.split("```toml\n").nth(1).and_then(|rest| rest.split("```").next()).unwrap();

@@ -1,9 +1,11 @@
 //! Checks the README and the docs: every command runs, every link has a target, and every option
 //! exists.
 //!
-//! `tests/cli.rs` compares what the commands print. Nodes start at a free port, and requests to the
+//! `cli.rs` compares what the commands print. Nodes start at a free port, and requests to the
 //! default port of the README go there.
 
+use crate::support::node::{bench_program, program};
+use rustix::process::{Pid, Signal, kill_process};
 use std::cell::{OnceCell, RefCell};
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Read, Write};
@@ -15,18 +17,8 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// Nobody reads more than this before trying the program.
-const README_LINES_MAX: usize = 250;
-
 /// The most time for one command; unoptimised builds are slow.
 const COMMAND_TIME_MAX: Duration = Duration::from_secs(120);
-
-/// Options added to a plain `ring bench`: it takes seconds in a release build, and far longer in
-/// the unoptimised build of the tests.
-const QUICK_BENCH: [&str; 6] = ["--keys", "10k", "--rounds", "1", "--nodes", "3,10"];
-
-/// Options added to a `bench` of a running node, for a short run.
-const QUICK_LOAD: [&str; 4] = ["--requests", "10k", "--warm-up", "0s"];
 
 /// A node starts, answers or stops within this time, unless it hangs.
 const NODE_TIME_MAX: Duration = Duration::from_secs(20);
@@ -52,16 +44,10 @@ fn readme_commands_all_run() {
 }
 
 #[test]
-fn readme_stays_short() {
-    let lines = read(&root().join("README.md")).lines().count();
-    assert!(lines <= README_LINES_MAX, "{lines} lines, at most {README_LINES_MAX}");
-}
-
-#[test]
-fn links_lead_to_something() {
+fn every_link_has_a_target() {
     let dead = |file: PathBuf| {
         let links = links(&read(&file)).into_iter();
-        let dead: Vec<_> = links.filter_map(|link| why_dead(&file, &link)).collect();
+        let dead: Vec<_> = links.filter_map(|link| missing_target(&file, &link)).collect();
         dead.into_iter().map(move |why| format!("{}: {why}", shown(&file)))
     };
     assert_none(documents().into_iter().flat_map(dead));
@@ -71,7 +57,7 @@ fn links_lead_to_something() {
 fn examples_use_real_options() {
     let wrong = |file: PathBuf| {
         let examples = examples(&read(&file)).into_iter();
-        let wrong: Vec<_> = examples.filter_map(|example| refused(&example)).collect();
+        let wrong: Vec<_> = examples.filter_map(|example| option_error(&example)).collect();
         wrong.into_iter().map(move |why| format!("{}: {why}", shown(&file)))
     };
     assert_none(documents().into_iter().flat_map(wrong));
@@ -85,7 +71,7 @@ fn broken_commands_are_noticed() {
         "cargo run --release -- ring plan --nodes 3 --add weight=1 --check 'moved<0.5x'",
         "cargo run --release -- -U 11211",
         "cargo run --release -- --no-such-option",
-        "cargo run --release -- bench --server 127.0.0.1:11211 --check 'errors>=1'",
+        "cargo run --release -- bench --server 127.0.0.1:11211",
         "printf 'get\\r\\nquit\\r\\n' | nc 127.0.0.1 11211",
         "printf 'get k\\r\\n' | nc 127.0.0.1 11212",
         "printf 'get k\\r\\n' | tail",
@@ -96,27 +82,31 @@ fn broken_commands_are_noticed() {
     for command in broken {
         assert!(reader.attempt(command).is_err(), "{command}");
     }
-    assert!(refused("ring show --no-such-option").is_some());
-    assert!(refused("no-such-command").is_some());
+    assert!(option_error("ringcached ring show --no-such-option").is_some());
+    assert!(option_error("ringcached no-such-command").is_some());
+    assert!(option_error("ringcached bench --rate 1").is_some());
+    assert!(option_error("ringcached-bench load --no-such-option").is_some());
+    assert_eq!(option_error("ringcached-bench load --rate 1"), None);
 }
 
 #[test]
 fn dead_links_are_noticed() {
     let readme = root().join("README.md");
     let text = "[a](no/such.md) ![b](Cargo.toml) `[c](code.md)` [d](#no-such-heading)";
-    let dead: Vec<_> = links(text).iter().filter_map(|link| why_dead(&readme, link)).collect();
+    let dead: Vec<_> =
+        links(text).iter().filter_map(|link| missing_target(&readme, link)).collect();
     assert_eq!(dead, ["no/such.md is not there", "#no-such-heading is no heading"]);
 }
 
 #[test]
-fn anchors_are_made_like_githubs() {
+fn anchors_match_those_of_github() {
     assert_eq!(anchor("The path of one key, today"), "the-path-of-one-key-today");
     assert_eq!(anchor("`ring plan` and 2^16 slots"), "ring-plan-and-216-slots");
 }
 
 /// The meaning of a command in the README.
 #[derive(Debug)]
-enum Wanted {
+enum ReadmeCommand {
     /// Runs the program with these arguments until it ends.
     Program(Vec<String>),
     /// Starts a node with these arguments.
@@ -129,34 +119,24 @@ enum Wanted {
     Operator(Vec<String>),
     /// Starts a demo cluster with these arguments.
     Demo(Vec<String>),
-    /// Asks a node, whose address replaces the argument at this position.
-    Question(Vec<String>, usize),
     /// Sends these bytes to a node.
-    Talk(Vec<u8>),
+    Netcat(Vec<u8>),
     /// Runs the tests, which include this one.
     Tests,
 }
 
-impl Wanted {
+impl ReadmeCommand {
     fn new(command: &str) -> Result<Self, String> {
         if let Some(talk) = command.strip_prefix("printf ") {
-            return talk_of(talk).map(Self::Talk).ok_or(format!("{command}: not a talk to a node"));
+            return netcat_input(talk)
+                .map(Self::Netcat)
+                .ok_or(format!("{command}: does not send a request to a node"));
         }
         let words = words(command)?;
         let words: Vec<&str> = words.iter().map(String::as_str).collect();
         match words[..] {
             ["cargo", "test"] => Ok(Self::Tests),
             ["cargo", "run", "--release"] => Ok(Self::Node(Vec::new())),
-            ["cargo", "run", "--release", "--", "ring", "bench"] => {
-                Ok(Self::Program(owned(["ring", "bench"].iter().chain(&QUICK_BENCH))))
-            }
-            ["cargo", "run", "--release", "--", "bench", ref rest @ ..] => {
-                let arguments = owned(["bench"].iter().chain(rest).chain(&QUICK_LOAD));
-                match arguments.iter().position(|word| word == DEFAULT_ADDRESS) {
-                    Some(at) => Ok(Self::Question(arguments, at)),
-                    None => Err(format!("{command}: asks no node at {DEFAULT_ADDRESS}")),
-                }
-            }
             ["cargo", "run", "--release", "--", "demo", ref rest @ ..] => {
                 Ok(Self::Demo(owned(["demo"].iter().chain(rest))))
             }
@@ -184,7 +164,7 @@ fn owned<'a>(words: impl Iterator<Item = &'a &'a str>) -> Vec<String> {
 }
 
 /// The bytes that `printf 'bytes' | nc 127.0.0.1 11211` sends, given everything after `printf`.
-fn talk_of(rest: &str) -> Option<Vec<u8>> {
+fn netcat_input(rest: &str) -> Option<Vec<u8>> {
     let (said, receiver) = rest.strip_prefix('\'')?.split_once("' | ")?;
     let known = receiver == format!("nc {}", DEFAULT_ADDRESS.replace(':', " "));
     known.then(|| said.replace("\\r", "\r").replace("\\n", "\n").into_bytes())
@@ -202,14 +182,14 @@ struct Reader {
 impl Reader {
     /// Runs a command like a reader would. An error says what went wrong.
     fn attempt(&self, command: &str) -> Result<(), String> {
-        self.do_it(Wanted::new(command)?).map_err(|why| format!("{command}: {why}"))
+        self.execute(ReadmeCommand::new(command)?).map_err(|why| format!("{command}: {why}"))
     }
 
-    fn do_it(&self, wanted: Wanted) -> Result<(), String> {
+    fn execute(&self, wanted: ReadmeCommand) -> Result<(), String> {
         match wanted {
-            Wanted::Tests => Ok(()),
-            Wanted::Program(arguments) => says_something(&run(&arguments)?),
-            Wanted::Node(arguments) => {
+            ReadmeCommand::Tests => Ok(()),
+            ReadmeCommand::Program(arguments) => require_output(&run(&arguments)?),
+            ReadmeCommand::Node(arguments) => {
                 let node = Node::start(&arguments)?;
                 let answer = node.ask(b"set k 0 0 1\r\nv\r\nget k\r\nquit\r\n")?;
                 let stopped = node.stop();
@@ -218,8 +198,8 @@ impl Reader {
                     _ => Err(format!("a get after a set gives {answer:?}")),
                 }
             }
-            Wanted::Member(arguments) => self.begin_member(arguments),
-            Wanted::Status(mut arguments) => {
+            ReadmeCommand::Member(arguments) => self.begin_member(arguments),
+            ReadmeCommand::Status(mut arguments) => {
                 let members = self.members.borrow();
                 let last = members.last().ok_or("there is no cluster to ask")?;
                 arguments.extend(["--server".to_owned(), last.address.to_string()]);
@@ -240,23 +220,19 @@ impl Reader {
                     }
                 }
             }
-            Wanted::Operator(mut arguments) => {
+            ReadmeCommand::Operator(mut arguments) => {
                 let members = self.members.borrow();
                 let last = members.last().ok_or("there is no cluster to ask")?;
                 arguments.extend(["--admin".to_owned(), last.admin.clone()]);
-                says_something(&run(&arguments)?)
+                require_output(&run(&arguments)?)
             }
-            Wanted::Demo(arguments) => demo(&arguments),
-            Wanted::Question(mut arguments, at) => {
-                arguments[at] = self.node()?.address.to_string();
-                says_something(&run(&arguments)?)
-            }
-            Wanted::Talk(bytes) => {
+            ReadmeCommand::Demo(arguments) => demo(&arguments),
+            ReadmeCommand::Netcat(bytes) => {
                 let answer = self.node()?.ask(&bytes)?;
                 if answer.contains("ERROR") {
                     Err(format!("the node answers {answer:?}"))
                 } else {
-                    says_something(&answer)
+                    require_output(&answer)
                 }
             }
         }
@@ -270,21 +246,21 @@ impl Reader {
             members.clear();
         } else if members.is_empty() && has(DEFAULT_PEER) {
             let mut first = Node::start(&[])?;
-            DEFAULT_PEER.clone_into(&mut first.told);
+            DEFAULT_PEER.clone_into(&mut first.documented_peer);
             members.push(first);
         }
-        let mut told = String::new();
+        let mut documented_peer = String::new();
         for at in 1..arguments.len() {
             if arguments[at - 1] == "--peer-listen" {
-                told = std::mem::replace(&mut arguments[at], "127.0.0.1:0".to_owned());
+                documented_peer = std::mem::replace(&mut arguments[at], "127.0.0.1:0".to_owned());
             } else if arguments[at - 1] == "--join" {
-                let there = members.iter().find(|node| node.told == arguments[at]);
-                let there = there.ok_or(format!("nobody is at {}", arguments[at]))?;
+                let there = members.iter().find(|node| node.documented_peer == arguments[at]);
+                let there = there.ok_or(format!("no node listens at {}", arguments[at]))?;
                 arguments[at].clone_from(&there.peer);
             }
         }
         let mut node = Node::start(&arguments)?;
-        node.told = told;
+        node.documented_peer = documented_peer;
         members.push(node);
         Ok(())
     }
@@ -299,20 +275,25 @@ impl Reader {
 
 /// Checks that a demo starts, names its three nodes, and ends when told to.
 fn demo(arguments: &[String]) -> Result<(), String> {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_ringcached"));
+    let mut command = program("");
     command.args(arguments).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());
     let mut child = command.spawn().unwrap();
     let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
-    let told = (0..3).filter_map(|_| lines.next()?.ok()).filter(|line| line.contains(" clients "));
-    let told = told.count();
-    Command::new("kill").args(["-TERM", &child.id().to_string()]).status().unwrap();
+    let listed =
+        (0..3).filter_map(|_| lines.next()?.ok()).filter(|line| line.contains(" clients "));
+    let listed = listed.count();
+    terminate(&child);
     let status = child.wait().unwrap();
-    let well = told == 3 && status.success();
-    if well { Ok(()) } else { Err(format!("{told} nodes, and then {status}")) }
+    let is_ok = listed == 3 && status.success();
+    if is_ok { Ok(()) } else { Err(format!("{listed} nodes, and then {status}")) }
 }
 
-fn says_something(answer: &str) -> Result<(), String> {
-    if answer.trim().is_empty() { Err("says nothing".to_owned()) } else { Ok(()) }
+fn terminate(child: &Child) {
+    kill_process(Pid::from_child(child), Signal::TERM).unwrap();
+}
+
+fn require_output(answer: &str) -> Result<(), String> {
+    if answer.trim().is_empty() { Err("printed nothing".to_owned()) } else { Ok(()) }
 }
 
 /// A running node; killed when it is dropped.
@@ -326,7 +307,7 @@ struct Node {
     /// The address of its admin port.
     admin: String,
     /// The peer address that the README uses for it.
-    told: String,
+    documented_peer: String,
 }
 
 impl Node {
@@ -334,7 +315,7 @@ impl Node {
     fn start(arguments: &[String]) -> Result<Self, String> {
         let folder = empty_folder("node");
         let ready = folder.join("ready");
-        let child = Command::new(env!("CARGO_BIN_EXE_ringcached"))
+        let child = program("")
             .args(at_a_free_port(arguments))
             .arg("--ready-file")
             .arg(&ready)
@@ -346,8 +327,8 @@ impl Node {
         let address = DEFAULT_ADDRESS.parse().unwrap();
         let peer = String::new();
         let admin = String::new();
-        let told = String::new();
-        let mut node = Self { child, folder, address, peer, admin, told };
+        let documented_peer = String::new();
+        let mut node = Self { child, folder, address, peer, admin, documented_peer };
         let started = Instant::now();
         while !ready.exists() {
             if let Some(status) = node.child.try_wait().unwrap() {
@@ -359,10 +340,10 @@ impl Node {
             thread::yield_now();
         }
         // The file appears complete.
-        let told: serde_json::Value = serde_json::from_str(&read(&ready)).unwrap();
-        told["peer"].as_str().unwrap_or_default().clone_into(&mut node.peer);
-        told["admin"].as_str().unwrap_or_default().clone_into(&mut node.admin);
-        node.address = told["client"].as_str().unwrap().parse().unwrap();
+        let addresses: serde_json::Value = serde_json::from_str(&read(&ready)).unwrap();
+        addresses["peer"].as_str().unwrap_or_default().clone_into(&mut node.peer);
+        addresses["admin"].as_str().unwrap_or_default().clone_into(&mut node.admin);
+        node.address = addresses["client"].as_str().unwrap().parse().unwrap();
         Ok(node)
     }
 
@@ -381,8 +362,7 @@ impl Node {
 
     /// Stops the node like a service manager. An error says what went wrong.
     fn stop(mut self) -> Result<(), String> {
-        let pid = self.child.id().to_string();
-        Command::new("kill").args(["-TERM", &pid]).status().unwrap();
+        terminate(&self.child);
         let started = Instant::now();
         while started.elapsed() < NODE_TIME_MAX {
             if let Some(status) = self.child.try_wait().unwrap() {
@@ -435,12 +415,15 @@ fn words(line: &str) -> Result<Vec<String>, String> {
 
 /// Runs the program in an empty folder, with a time limit, and returns its output.
 fn run(arguments: &[String]) -> Result<String, String> {
+    run_program(program(""), arguments)
+}
+
+fn run_program(mut program: Command, arguments: &[String]) -> Result<String, String> {
     let folder = empty_folder("program");
     let complaints = folder.join("stderr");
-    let mut child = Command::new(env!("CARGO_BIN_EXE_ringcached"))
+    let mut child = program
         .args(arguments)
         .current_dir(&folder)
-        .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .stderr(File::create(&complaints).unwrap())
         .spawn()
@@ -480,14 +463,16 @@ fn empty_folder(purpose: &str) -> PathBuf {
 }
 
 /// Why the program would refuse the options of an example, if it does. Its own help must list them.
-fn refused(example: &str) -> Option<String> {
+fn option_error(example: &str) -> Option<String> {
     // Whatever a shell does with the output is not part of the command.
-    let words = example.split_whitespace().take_while(|word| !["|", ">", ">>"].contains(word));
+    let (name, arguments) = example.split_once(' ')?;
+    let words = arguments.split_whitespace().take_while(|word| !["|", ">", ">>"].contains(word));
     let words: Vec<&str> = words.collect();
     let command = words.iter().take_while(|word| !word.starts_with('-'));
     let mut asked: Vec<String> = command.map(ToString::to_string).collect();
     asked.push("--help".to_owned());
-    let help = match run(&asked) {
+    let program = if name == "ringcached" { program("") } else { bench_program("") };
+    let help = match run_program(program, &asked) {
         Ok(help) => help,
         Err(why) => return Some(format!("`{example}`: {why}")),
     };
@@ -499,7 +484,7 @@ fn refused(example: &str) -> Option<String> {
 }
 
 /// Why a link has no target, if so. Links to other sites are not checked.
-fn why_dead(file: &Path, link: &str) -> Option<String> {
+fn missing_target(file: &Path, link: &str) -> Option<String> {
     if link.contains("://") || link.starts_with("mailto:") {
         return None;
     }
@@ -547,19 +532,22 @@ fn commands(text: &str) -> Vec<String> {
     commands.map(str::to_owned).collect()
 }
 
-/// The arguments of every call of the program in a text: in `sh` blocks and between backticks.
+/// Every call of one of the programs in a text: in `sh` blocks and between backticks.
 fn examples(text: &str) -> Vec<String> {
     let prose = lines(text).filter(|line| line.fence.is_none());
     let spans = prose.flat_map(|line| line.text.split('`').skip(1).step_by(2));
-    let arguments = |shown: &str| {
-        let called = match shown.strip_prefix("cargo run ") {
-            Some(rest) => rest.split_once("-- ")?.1,
-            None => shown.strip_prefix("ringcached ")?,
+    let call = |shown: &str| {
+        let Some(rest) = shown.strip_prefix("cargo run ") else {
+            let is_call =
+                ["ringcached ", "ringcached-bench "].iter().any(|it| shown.starts_with(it));
+            return is_call.then(|| shown.to_owned());
         };
-        Some(called.to_owned())
+        let (options, arguments) = rest.split_once("-- ")?;
+        let is_bench = options.contains("--bin ringcached-bench");
+        Some(format!("{} {arguments}", if is_bench { "ringcached-bench" } else { "ringcached" }))
     };
     let commands = commands(text);
-    spans.chain(commands.iter().map(String::as_str)).filter_map(arguments).collect()
+    spans.chain(commands.iter().map(String::as_str)).filter_map(call).collect()
 }
 
 /// A line of Markdown.

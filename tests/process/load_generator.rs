@@ -24,10 +24,10 @@ fn cluster(name: &str, count: usize, flags: &str) -> Vec<Node> {
         nodes.push(Node::start(&name, &flags));
     }
     for node in &nodes {
-        wait_until("all serve", || {
-            let told = told(node);
-            let serves = |id: &u64| told.nodes[id]["phase"] == "serving";
-            told.nodes.len() == count && told.nodes.keys().all(serves)
+        wait_until("all nodes serve", || {
+            let ring_stats = ring_stats(node);
+            let serves = |id: &u64| ring_stats.nodes[id]["phase"] == "serving";
+            ring_stats.nodes.len() == count && ring_stats.nodes.keys().all(serves)
         });
     }
     nodes
@@ -35,28 +35,28 @@ fn cluster(name: &str, count: usize, flags: &str) -> Vec<Node> {
 
 /// The content of `stats ring`.
 #[derive(Debug)]
-struct Told {
+struct RingStats {
     whole: BTreeMap<String, String>,
     nodes: BTreeMap<u64, BTreeMap<String, String>>,
 }
 
-fn told(node: &Node) -> Told {
-    let mut told = Told { whole: BTreeMap::new(), nodes: BTreeMap::new() };
+fn ring_stats(node: &Node) -> RingStats {
+    let mut ring_stats = RingStats { whole: BTreeMap::new(), nodes: BTreeMap::new() };
     for line in node.connect().lines("stats ring\r\n") {
-        let said = line.strip_prefix("STAT ").unwrap_or_else(|| panic!("{line}"));
-        let (name, value) = said.split_once(' ').unwrap();
+        let stat = line.strip_prefix("STAT ").unwrap_or_else(|| panic!("{line}"));
+        let (name, value) = stat.split_once(' ').unwrap();
         let (words, name) = match name.split_once(':') {
-            None => (&mut told.whole, name),
+            None => (&mut ring_stats.whole, name),
             Some((id, name)) => {
-                (told.nodes.entry(u64::from_str_radix(id, 16).unwrap()).or_default(), name)
+                (ring_stats.nodes.entry(u64::from_str_radix(id, 16).unwrap()).or_default(), name)
             }
         };
         words.insert(name.to_owned(), value.to_owned());
     }
-    told
+    ring_stats
 }
 
-impl Told {
+impl RingStats {
     fn number<T: TryFrom<u64, Error: std::fmt::Debug>>(&self, name: &str) -> T {
         T::try_from(self.whole[name].parse::<u64>().unwrap()).unwrap()
     }
@@ -70,10 +70,10 @@ impl Told {
             bound: ringcached_ring::Bound::Permille(self.number("bound_permille")),
             copies: self.number("copies"),
         };
-        let nodes = self.nodes.iter().map(|(&id, said)| ringcached_ring::Node {
+        let nodes = self.nodes.iter().map(|(&id, fields)| ringcached_ring::Node {
             id: NodeId(id),
-            zone: ZoneId::from_name(&said["zone"]),
-            weight: said["weight"].parse().unwrap(),
+            zone: ZoneId::from_name(&fields["zone"]),
+            weight: fields["weight"].parse().unwrap(),
         });
         let ring = Ring::new(&layout, &nodes.collect::<Vec<_>>()).unwrap();
         ClusterView::settled(&ring).with_capabilities(|node| match &*self.nodes[&node.0]["able"] {
@@ -111,34 +111,38 @@ fn figures(node: &Node, options: &str) -> Value {
 }
 
 #[test]
-fn whoever_asks_can_build_the_ring() {
+fn stats_ring_is_enough_to_rebuild_the_ring() {
     let nodes = cluster("told", 3, "--zone east --copies 2");
-    let first = told(&nodes[0]);
+    let first = ring_stats(&nodes[0]);
     for node in &nodes {
-        wait_until("all know the same", || told(node).whole == first.whole);
-        let told = told(node);
-        assert_eq!((&*told.whole["cluster"], &*told.whole["nodes"]), ("yes", "3"));
-        assert_eq!(told.view().fingerprint(), told.number::<u64>("view"));
-        let said = told.nodes.values().find(|said| said["client"] == node.ready["client"]);
-        let said = said.unwrap_or_else(|| panic!("{told:?}"));
-        assert_eq!((&*said["zone"], &*said["weight"], &*said["able"]), ("east", "1", "executes"));
+        wait_until("all nodes report the same ring", || ring_stats(node).whole == first.whole);
+        let ring_stats = ring_stats(node);
+        assert_eq!((&*ring_stats.whole["cluster"], &*ring_stats.whole["nodes"]), ("yes", "3"));
+        assert_eq!(ring_stats.view().fingerprint(), ring_stats.number::<u64>("view"));
+        let fields =
+            ring_stats.nodes.values().find(|fields| fields["client"] == node.ready["client"]);
+        let fields = fields.unwrap_or_else(|| panic!("{ring_stats:?}"));
+        assert_eq!(
+            (&*fields["zone"], &*fields["weight"], &*fields["able"]),
+            ("east", "1", "executes")
+        );
     }
 }
 
 #[test]
-fn a_dead_node_is_on_the_ring_and_does_nothing() {
+fn a_dead_node_stays_on_the_ring_but_gets_no_requests() {
     let mut nodes = cluster("dead", 3, "--profile local");
     let dead = nodes.pop().unwrap().ready["client"].as_str().unwrap().to_owned();
-    let able = || told(&nodes[0]).nodes.into_values().find(|said| said["client"] == dead);
-    wait_until("it is held for dead", || able().unwrap()["able"] == "nothing");
-    let told = told(&nodes[0]);
-    assert_eq!(told.view().fingerprint(), told.number::<u64>("view"));
+    let able = || ring_stats(&nodes[0]).nodes.into_values().find(|fields| fields["client"] == dead);
+    wait_until("the node is marked down", || able().unwrap()["able"] == "nothing");
+    let ring_stats = ring_stats(&nodes[0]);
+    assert_eq!(ring_stats.view().fingerprint(), ring_stats.number::<u64>("view"));
     let line = "--ring --requests 300 --keys 1000 --preload --verify";
     assert_eq!(figures(&nodes[0], line)["servers"], 2);
 }
 
 #[test]
-fn the_seed_is_for_those_who_may_read() {
+fn stats_ring_needs_a_login_and_a_cluster() {
     let users = path("ring-users");
     fs::write(&users, "ann:one\n").unwrap();
     let secret = secret_file("ring");
@@ -156,7 +160,7 @@ fn the_seed_is_for_those_who_may_read() {
 }
 
 #[test]
-fn keys_go_to_their_primaries_or_past_them() {
+fn the_ring_mode_decides_which_node_gets_a_key() {
     let nodes = cluster("primary", 3, "--copies 2");
     let counts = || [0, 1, 2].map(|number| executed(&nodes[number]));
     for protocol in ["text", "meta"] {
@@ -184,7 +188,7 @@ fn keys_go_to_their_primaries_or_past_them() {
 }
 
 #[test]
-fn costs_are_those_of_all_nodes() {
+fn server_costs_cover_all_nodes() {
     let nodes = cluster("costs", 2, "");
     let line = "--ring --preload --keys 1000 --requests 2000 --reads 0%";
     let both = figures(&nodes[0], line);
@@ -217,12 +221,12 @@ fn a_node_that_dies_ends_the_run_and_is_named() {
         let mut bench = bench_program(&format!("load --server {} {line}", nodes[0].address()));
         let before = executed(&nodes[2]);
         let bench = bench.stderr(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
-        wait_until("it asks", || executed(&nodes[2]) > before);
+        wait_until("the load reaches the node", || executed(&nodes[2]) > before);
         nodes[2].signal(signal);
-        let (ended, said) = ended(bench);
-        assert_eq!(ended, code, "{said}");
+        let (ended, stderr) = ended(bench);
+        assert_eq!(ended, code, "{stderr}");
         let node = nodes[2].address();
-        assert!(said.contains(&format!("{node}: ")) && said.contains(why), "{said}");
+        assert!(stderr.contains(&format!("{node}: ")) && stderr.contains(why), "{stderr}");
     }
 }
 
@@ -258,7 +262,7 @@ fn server(answer: impl Fn(&str, usize) -> Vec<u8> + Send + Sync + 'static) -> st
 
 /// The `stats ring` of a node that is alone. If the two seeds differ, the reported view does not
 /// match its nodes.
-fn alone(seed: u64, seed_of_view: u64) -> String {
+fn single_node_ring(seed: u64, seed_of_view: u64) -> String {
     let layout = Layout { seed: seed_of_view, ..Layout::default() };
     let node = ringcached_ring::Node::new(NodeId(7));
     let view = ClusterView::settled(&Ring::new(&layout, &[node]).unwrap());
@@ -290,12 +294,12 @@ fn bench_at(address: std::net::SocketAddr, options: &str) -> (i32, String) {
 
 /// A server whose ring contains only itself. From the request with number `from` on, it reports
 /// another ring.
-fn changing(from: usize, other: fn() -> String) -> std::net::SocketAddr {
+fn changing_ring_server(from: usize, other: fn() -> String) -> std::net::SocketAddr {
     let own = Arc::new(Mutex::new(None));
     let its = Arc::clone(&own);
     let address = server(move |line, times| match line {
         "stats ring" => {
-            let ring = if times < from { alone(1, 1) } else { other() };
+            let ring = if times < from { single_node_ring(1, 1) } else { other() };
             let address = its.lock().unwrap().unwrap_or_else(|| panic!("it is not known yet"));
             ring.replace("HERE", &format!("{address}")).into_bytes()
         }
@@ -306,28 +310,28 @@ fn changing(from: usize, other: fn() -> String) -> std::net::SocketAddr {
 }
 
 #[test]
-fn a_ring_that_changes_meanwhile_is_told() {
+fn a_ring_change_during_the_run_is_reported() {
     let line = "--ring --requests 100 --reads 100% --keys 100";
     // The addresses and owners are unchanged, so the run succeeds.
-    let same = changing(1, || alone(1, 1));
+    let same = changing_ring_server(1, || single_node_ring(1, 1));
     assert_eq!(bench_at(same, line).0, 0);
-    let gone = changing(1, || "STAT cluster no\r\nEND\r\n".to_owned());
-    let (code, said) = bench_at(gone, line);
-    assert_eq!(code, 1, "{said}");
-    assert!(said.contains("reports no ring"), "{said}");
-    let moved = changing(1, || alone(1, 1).replace("HERE", "127.0.0.1:9"));
-    let (code, said) = bench_at(moved, line);
-    assert_eq!(code, 1, "{said}");
-    assert!(said.contains("the ring changed during the run"), "{said}");
+    let gone = changing_ring_server(1, || "STAT cluster no\r\nEND\r\n".to_owned());
+    let (code, stderr) = bench_at(gone, line);
+    assert_eq!(code, 1, "{stderr}");
+    assert!(stderr.contains("reports no ring"), "{stderr}");
+    let moved = changing_ring_server(1, || single_node_ring(1, 1).replace("HERE", "127.0.0.1:9"));
+    let (code, stderr) = bench_at(moved, line);
+    assert_eq!(code, 1, "{stderr}");
+    assert!(stderr.contains("the ring changed during the run"), "{stderr}");
     // Node infos may be older than the view; `load` then asks again.
-    let torn = changing(0, || alone(2, 1));
-    let (code, said) = bench_at(torn, &format!("{line} --timeout 300ms"));
-    assert_eq!(code, 1, "{said}");
-    assert!(said.contains("the ring keeps changing"), "{said}");
+    let torn = changing_ring_server(0, || single_node_ring(2, 1));
+    let (code, stderr) = bench_at(torn, &format!("{line} --timeout 300ms"));
+    assert_eq!(code, 1, "{stderr}");
+    assert!(stderr.contains("the ring keeps changing"), "{stderr}");
 }
 
 #[test]
-fn senseless_rings_are_refused() {
+fn invalid_ring_options_are_refused() {
     let node = cluster("senseless", 1, "").remove(0);
     let lines = [
         "--ring=nowhere",

@@ -5,6 +5,7 @@
 
 mod cli;
 mod cluster;
+mod conventions;
 mod docs;
 mod forwarding;
 mod load_generator;

@@ -6,7 +6,7 @@ use std::borrow::Borrow;
 /// Starts `count` nodes that have found each other. No two tests may use the same name.
 pub(crate) fn nodes(name: &str, count: usize, flags: &str) -> Vec<Node> {
     let nodes = nodes_at_once(name, count, flags);
-    all_serve(&nodes);
+    wait_until_all_serve(&nodes);
     nodes
 }
 
@@ -25,7 +25,7 @@ pub(crate) fn start_with_non_owner(name: &str, flags: &str) -> Vec<Node> {
     let flags = format!("--secret-file {} {flags}", secret_file(name).display());
     let mut nodes = nodes_at_once(name, 2, &format!("--weight 20 {flags}"));
     nodes.push(start_another(&nodes, name, 2, &format!("--weight 1 {flags}")));
-    all_serve(&nodes);
+    wait_until_all_serve(&nodes);
     nodes
 }
 
@@ -42,9 +42,9 @@ pub(crate) fn start_another(nodes: &[Node], name: &str, number: usize, flags: &s
     Node::start_as(&name, &flags)
 }
 
-pub(crate) fn all_serve(nodes: &[impl Borrow<Node>]) {
+pub(crate) fn wait_until_all_serve(nodes: &[impl Borrow<Node>]) {
     for node in nodes {
-        wait_until("all serve", || listed(node.borrow()) == nodes.len());
+        wait_until("all nodes serve", || listed(node.borrow()) == nodes.len());
     }
 }
 
@@ -54,7 +54,7 @@ pub(crate) fn on_ring(node: &Node) -> usize {
     lines.iter().filter(|line| line.contains(":slots_primary ")).count()
 }
 
-/// How many nodes a client is told of by this one.
+/// How many nodes this one lists for clients.
 pub(crate) fn listed(node: &Node) -> usize {
     let lines = node.connect().lines("config get cluster\r\n");
     lines.get(2).map_or(0, |line| line.split_whitespace().count())

@@ -1,6 +1,7 @@
 //! A client of the admin port that sends exactly the bytes it is given.
 
 use crate::support::node::{Node, PATIENCE};
+use ringcached_admin::Token;
 use serde_json::Value;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -60,8 +61,12 @@ pub(crate) fn get(node: &Node, path: &str) -> AdminReply {
 }
 
 /// The reasons in a reply.
-#[allow(dead_code, reason = "only where there are several nodes")]
-pub(crate) fn reasons(told: &AdminReply) -> Vec<&str> {
-    let reasons = told.body["reasons"].as_array().unwrap().iter();
+pub(crate) fn reasons(reply: &AdminReply) -> Vec<&str> {
+    let reasons = reply.body["reasons"].as_array().unwrap().iter();
     reasons.map(|reason| reason["reason"].as_str().or(reason.as_str()).unwrap()).collect()
+}
+
+/// The header that presents this token.
+pub(crate) fn bearer(token: &Token) -> String {
+    format!("Authorization: Bearer {}\r\n", token.text())
 }

@@ -1,7 +1,7 @@
 //! Clients that send requests while something happens to the nodes. Each client knows all nodes,
 //! and asks a second one if the first does not answer.
 
-use crate::support::node::Node;
+use crate::support::node::{Node, wait_until};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::io::{self, BufRead, BufReader, Read, Write};
@@ -17,12 +17,12 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 /// Clients per node.
 const CLIENTS_EACH: usize = 2;
 
-/// What the clients have experienced.
+/// The results of a load run.
 #[derive(Debug, Default)]
 pub(crate) struct LoadReport {
     pub(crate) clients: usize,
     /// Keys whose writes were acknowledged.
-    pub(crate) kept: Vec<String>,
+    pub(crate) acknowledged_keys: Vec<String>,
     pub(crate) reads: usize,
     /// Reads that found the acknowledged value.
     pub(crate) hits: usize,
@@ -44,19 +44,19 @@ pub(crate) struct Failed {
     pub(crate) request: String,
     pub(crate) asked: [SocketAddr; 2],
     took: Duration,
-    how: Vec<String>,
+    errors: Vec<String>,
 }
 
 impl fmt::Display for Failed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { request, asked, took, how } = self;
-        write!(f, "{request} at {asked:?} after {} ms: {how:?}", took.as_millis())
+        let Self { request, asked, took, errors } = self;
+        write!(f, "{request} at {asked:?} after {} ms: {errors:?}", took.as_millis())
     }
 }
 
 impl LoadReport {
     fn add(&mut self, other: Self) {
-        self.kept.extend(other.kept);
+        self.acknowledged_keys.extend(other.acknowledged_keys);
         self.reads += other.reads;
         self.hits += other.hits;
         self.missed.extend(other.missed);
@@ -69,8 +69,8 @@ impl LoadReport {
         }
     }
 
-    /// The failed requests without repetitions.
-    pub(crate) fn failed_once(&self) -> BTreeMap<&str, &Failed> {
+    /// The failed requests, without duplicates.
+    pub(crate) fn distinct_failures(&self) -> BTreeMap<&str, &Failed> {
         self.failed.iter().map(|failed| (&failed.request[..], failed)).collect()
     }
 
@@ -85,71 +85,69 @@ impl fmt::Display for LoadReport {
             f,
             "{} writes acknowledged, {} of {} reads hit ({:.3} %), {} asked a second node, {} \
              failed in all ({} different ones), slowest {} ms ({})",
-            self.kept.len(),
+            self.acknowledged_keys.len(),
             self.hits,
             self.reads,
             self.hit_percent(),
             self.retried,
             self.failed.len(),
-            self.failed_once().len(),
+            self.distinct_failures().len(),
             self.slowest.as_millis(),
             self.slowest_request
         )
     }
 }
 
-/// Lets clients write and read through all nodes while `done` runs, and returns what they
-/// experienced.
+/// Lets clients write and read through all nodes while `done` runs, and returns their results.
 pub(crate) fn run_under_load(
     nodes: &[SocketAddr],
-    done: impl FnOnce(&RunningLoad<'_>),
+    scenario: impl FnOnce(&RunningLoad<'_>),
 ) -> LoadReport {
     let is_over = AtomicBool::new(false);
-    let met = Mutex::new(LoadReport::default());
+    let report = Mutex::new(LoadReport::default());
     thread::scope(|scope| {
         let clients: Vec<ScopedJoinHandle<'_, ()>> = (0..nodes.len() * CLIENTS_EACH)
             .map(|number| {
                 let mut client = Client::new(number, nodes);
                 let is_over = &is_over;
-                let met = &met;
+                let report = &report;
                 scope.spawn(move || {
                     while !is_over.load(Ordering::Relaxed) {
                         client.write_and_read();
-                        let mut all = met.lock().unwrap_or_else(PoisonError::into_inner);
-                        all.add(std::mem::take(&mut client.met));
+                        let mut all = report.lock().unwrap_or_else(PoisonError::into_inner);
+                        all.add(std::mem::take(&mut client.report));
                     }
                 })
             })
             .collect();
-        let end = End(&is_over);
-        done(&RunningLoad { met: &met });
-        drop(end);
+        let stop = StopOnDrop(&is_over);
+        scenario(&RunningLoad { report: &report });
+        drop(stop);
         drop(clients);
     });
-    let met = met.into_inner().unwrap_or_else(PoisonError::into_inner);
-    LoadReport { clients: nodes.len() * CLIENTS_EACH, ..met }
+    let report = report.into_inner().unwrap_or_else(PoisonError::into_inner);
+    LoadReport { clients: nodes.len() * CLIENTS_EACH, ..report }
 }
 
 /// The running clients, as seen by the code that disturbs the nodes.
 pub(crate) struct RunningLoad<'a> {
-    met: &'a Mutex<LoadReport>,
+    report: &'a Mutex<LoadReport>,
 }
 
 impl RunningLoad<'_> {
     /// Waits until this many more writes are acknowledged.
     pub(crate) fn wait_for_writes(&self, writes: usize) {
-        let acknowledged = || self.met.lock().unwrap_or_else(PoisonError::into_inner).kept.len();
+        let acknowledged =
+            || self.report.lock().unwrap_or_else(PoisonError::into_inner).acknowledged_keys.len();
         let before = acknowledged();
-        crate::support::node::wait_until("writes are acknowledged", || {
-            acknowledged() >= before + writes
-        });
+        wait_until("writes are acknowledged", || acknowledged() >= before + writes);
     }
 }
 
 /// Stops the clients when it is dropped, even after a panic.
-struct End<'a>(&'a AtomicBool);
+struct StopOnDrop<'a>(&'a AtomicBool);
 
-impl Drop for End<'_> {
+impl Drop for StopOnDrop<'_> {
     fn drop(&mut self) {
         self.0.store(true, Ordering::Relaxed);
     }
@@ -162,7 +160,7 @@ struct Client {
     links: Vec<Option<BufReader<TcpStream>>>,
     /// The number of keys that it has written.
     written: usize,
-    met: LoadReport,
+    report: LoadReport,
 }
 
 impl Client {
@@ -172,7 +170,7 @@ impl Client {
         let count = nodes.len();
         nodes.rotate_left(number % count);
         let links = nodes.iter().map(|_| None).collect();
-        Self { number, nodes, links, written: 0, met: LoadReport::default() }
+        Self { number, nodes, links, written: 0, report: LoadReport::default() }
     }
 
     /// Writes a new key, and reads some of the keys written before: the newest and older ones.
@@ -181,7 +179,7 @@ impl Client {
         let set = format!("set {key} 0 0 {}\r\n{key}\r\n", key.len());
         if self.ask(&set, |reply| reply == "STORED\r\n").is_some() {
             self.written += 1;
-            self.met.kept.push(key);
+            self.report.acknowledged_keys.push(key);
         }
         for back in [1, 7, 77, 777] {
             if let Some(old) = self.written.checked_sub(back) {
@@ -194,12 +192,12 @@ impl Client {
         let key = format!("crowd-{}-{number}", self.number);
         let whole = |reply: &str| reply.ends_with("END\r\n");
         let Some(reply) = self.ask(&format!("get {key}\r\n"), whole) else { return };
-        self.met.reads += 1;
-        if reply == found(&key) {
-            self.met.hits += 1;
+        self.report.reads += 1;
+        if reply == value_reply(&key) {
+            self.report.hits += 1;
         } else {
             let from_newest = self.written - number;
-            self.met.missed.push(format!("{key} at {}, {from_newest} back", self.nodes[0]));
+            self.report.missed.push(format!("{key} at {}, {from_newest} back", self.nodes[0]));
         }
     }
 
@@ -210,12 +208,12 @@ impl Client {
         for at in 0..2 {
             match self.ask_node(at, request) {
                 Ok(reply) if is_good(&reply) => {
-                    self.timed(started, request);
+                    self.record_duration(started, request);
                     return Some(reply);
                 }
                 Ok(reply) => {
                     let reply = reply.trim_end().to_owned();
-                    self.met.errors.push(format!(
+                    self.report.errors.push(format!(
                         "{} at {}: {reply}",
                         first_line(request),
                         self.nodes[at]
@@ -226,22 +224,22 @@ impl Client {
             }
             // The second node may have ended the connection long ago.
             self.links.fill_with(|| None);
-            self.met.retried += usize::from(at == 0);
+            self.report.retried += usize::from(at == 0);
         }
-        self.timed(started, request);
-        self.met.failed.push(Failed {
+        self.record_duration(started, request);
+        self.report.failed.push(Failed {
             request: first_line(request).to_owned(),
             asked: [self.nodes[0], self.nodes[1]],
             took: started.elapsed(),
-            how: failures,
+            errors: failures,
         });
         None
     }
 
-    fn timed(&mut self, started: Instant, request: &str) {
-        if started.elapsed() > self.met.slowest {
-            self.met.slowest = started.elapsed();
-            first_line(request).clone_into(&mut self.met.slowest_request);
+    fn record_duration(&mut self, started: Instant, request: &str) {
+        if started.elapsed() > self.report.slowest {
+            self.report.slowest = started.elapsed();
+            first_line(request).clone_into(&mut self.report.slowest_request);
         }
     }
 
@@ -292,16 +290,30 @@ fn first_line(request: &str) -> &str {
     request.lines().next().unwrap_or_default()
 }
 
-fn found(key: &str) -> String {
+fn value_reply(key: &str) -> String {
     format!("VALUE {key} 0 {}\r\n{key}\r\nEND\r\n", key.len())
 }
 
 /// Checks that every acknowledged write can be read through this node.
-pub(crate) fn has_all(node: &Node, met: &LoadReport) {
+pub(crate) fn assert_has_all_writes(node: &Node, report: &LoadReport) {
     let mut client = node.connect();
-    for keys in met.kept.chunks(100) {
-        let values = keys.iter().map(|key| found(key).replace("END\r\n", ""));
+    for keys in report.acknowledged_keys.chunks(100) {
+        let values = keys.iter().map(|key| value_reply(key).replace("END\r\n", ""));
         let reply = values.collect::<String>() + "END\r\n";
         client.ask(&format!("get {}\r\n", keys.join(" ")), &reply);
+    }
+}
+
+/// Writes until `until` holds, and 200 times more. Every write must be acknowledged.
+pub(crate) fn assert_writes_succeed(node: &Node, mut until: impl FnMut() -> bool) {
+    let mut client = node.connect();
+    let mut left = 200;
+    for number in 0.. {
+        client.ask(&format!("set key-{} 0 0 1\r\nx\r\n", number % 100), "STORED\r\n");
+        left -= i32::from(until());
+        if left == 0 {
+            break;
+        }
+        assert!(number < 100_000, "the condition never held");
     }
 }

@@ -25,15 +25,15 @@ const PORTS_MIN: u64 = 10_000;
 
 /// Pause between two checks. Constant polling would take a core from the nodes, and a port for each
 /// connection.
-const LOOK_REST: Duration = Duration::from_millis(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Waits until something holds.
 #[track_caller]
 pub(crate) fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
     let started = Instant::now();
     while !holds() {
-        assert!(started.elapsed() < PATIENCE, "waited in vain: {what}");
-        thread::sleep(LOOK_REST);
+        assert!(started.elapsed() < PATIENCE, "timed out waiting until: {what}");
+        thread::sleep(POLL_INTERVAL);
     }
 }
 
@@ -51,6 +51,14 @@ pub(crate) fn bench_program(line: &str) -> Command {
     let mut program = Command::new(path);
     program.args(line.split_whitespace()).stdin(Stdio::null());
     program
+}
+
+/// Sends a signal, such as `TERM`, and returns whether the process got it. This uses the shell's
+/// builtin, because a minimal Linux has no `kill` program.
+pub(crate) fn send_signal(name: &str, pid: u32) -> bool {
+    let mut shell = Command::new("sh");
+    shell.arg("-c").arg(format!("kill -s {name} {pid}")).stderr(Stdio::null());
+    shell.status().is_ok_and(|status| status.success())
 }
 
 /// A running node; killed when it is dropped.
@@ -99,16 +107,20 @@ impl Node {
         let started = Instant::now();
         while self.ready.is_null() {
             if let Ok(text) = fs::read_to_string(&self.ready_file) {
-                self.ready = serde_json::from_str(&text).expect("whole as soon as it is there");
+                self.ready =
+                    serde_json::from_str(&text).expect("the ready file is written atomically");
             }
-            assert!(started.elapsed() < PATIENCE, "it does not serve: {}", self.stderr());
+            assert!(
+                started.elapsed() < PATIENCE,
+                "the node did not become ready: {}",
+                self.stderr()
+            );
             assert!(self.child.try_wait().unwrap().is_none(), "{}", self.stderr());
-            thread::sleep(LOOK_REST);
+            thread::sleep(POLL_INTERVAL);
         }
     }
 
     /// Starts a node without waiting: it may never serve.
-    #[allow(dead_code, reason = "only where there are several nodes")]
     pub(crate) fn begin_as(name: &str, flags: &str) -> Self {
         let stderr_file = path(&format!("{name}.stderr"));
         let mut command = program(flags);
@@ -117,7 +129,6 @@ impl Node {
     }
 
     /// Starts a node with a command that already has all its flags, including `--ready-file`.
-    #[allow(dead_code, reason = "only where there are several nodes")]
     pub(crate) fn begin_as_told(name: &str, mut command: Command) -> Self {
         let stderr_file = path(&format!("{name}.stderr"));
         let child = command.stderr(File::create(&stderr_file).unwrap()).spawn().unwrap();
@@ -158,12 +169,10 @@ impl Node {
     }
 
     pub(crate) fn signal(&self, name: &str) {
-        let pid = self.child.id().to_string();
-        assert!(Command::new("kill").args(["-s", name, &pid]).status().unwrap().success());
+        assert!(send_signal(name, self.child.id()), "cannot send SIG{name}");
     }
 
     /// Stalls the node until it gets `CONT`, and waits until all its threads have stopped.
-    #[allow(dead_code, reason = "only where a node stalls")]
     pub(crate) fn stall(&self) {
         self.signal("STOP");
         let threads = format!("/proc/{}/task", self.child.id());
@@ -181,8 +190,8 @@ impl Node {
             if let Some(status) = self.child.try_wait().unwrap() {
                 return (status, self.stderr());
             }
-            assert!(started.elapsed() < PATIENCE, "it does not end");
-            thread::sleep(LOOK_REST);
+            assert!(started.elapsed() < PATIENCE, "the node did not exit");
+            thread::sleep(POLL_INTERVAL);
         }
     }
 
@@ -205,9 +214,9 @@ impl Node {
     /// Stops the node with this signal and returns its log.
     pub(crate) fn stop_by(self, signal: &str) -> String {
         self.signal(signal);
-        let (status, said) = self.end();
-        assert_eq!(status.code(), Some(0), "{said}");
-        said
+        let (status, log) = self.end();
+        assert_eq!(status.code(), Some(0), "{log}");
+        log
     }
 }
 
@@ -248,13 +257,12 @@ impl Client {
 /// A free port outside the ephemeral range. An ephemeral port could be taken by an outgoing
 /// connection while the node is away, and a client that calls it there could even connect to
 /// itself.
-#[allow(dead_code, reason = "only where a node comes back")]
 pub(crate) fn stable_port() -> u16 {
     // Ports of one process differ, and each process starts at a random place.
     static FIRST: LazyLock<u64> = LazyLock::new(|| RandomState::new().build_hasher().finish());
     static TRIED: AtomicU64 = AtomicU64::new(0);
-    let own_ends = fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range").unwrap();
-    let end: u64 = own_ends.split_whitespace().next().unwrap().parse().unwrap();
+    let ephemeral_range = fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range").unwrap();
+    let end: u64 = ephemeral_range.split_whitespace().next().unwrap().parse().unwrap();
     let count = end.saturating_sub(PORTS_FROM).max(PORTS_MIN);
     let port = || FIRST.wrapping_add(TRIED.fetch_add(1, Ordering::Relaxed)) % count + PORTS_FROM;
     let mut ports = std::iter::repeat_with(|| port() as u16);

@@ -3,8 +3,26 @@
 //! All of them are `#[ignore]`d, and fail if something that they need is missing. `.ci/run` installs
 //! it and runs them with `cargo test --test system -- --ignored`.
 
+mod admin;
+mod browser;
+mod cargo;
+mod client;
+mod clocks;
+mod console;
 mod differential;
+mod helm;
+mod incidents;
+mod libraries;
+mod memcached;
 mod memccapable;
+mod network;
+mod package;
+mod partitions;
+mod privileges;
+mod prometheus;
+mod promtool;
 #[path = "../support/mod.rs"]
 mod support;
+mod tools;
+mod transfers;
 mod upgrade;

@@ -3,6 +3,8 @@
 //! It passes in full against memcached 1.6.18, but partly contradicts later versions. The tests
 //! that do are listed here with the reason. They must still fail, so that the list stays true.
 
+use crate::support::cluster::start_with_non_owner;
+use crate::tools::require;
 use ringcached_net::Stop;
 use ringcached_node::{Running, ServerConfig};
 use std::collections::BTreeSet;
@@ -11,8 +13,8 @@ use std::process::Command;
 
 /// Tests that also fail against memcached 1.6.45, and must fail here.
 const OUTDATED: [(&str, &str); 2] = [
-    ("ascii delete noreply", "words behind the key of a delete are passed over since"),
-    ("ascii delete", "words behind the key of a delete are passed over since"),
+    ("ascii delete noreply", "later versions ignore words after the key of a delete"),
+    ("ascii delete", "later versions ignore words after the key of a delete"),
 ];
 
 /// The width of the column with test names.
@@ -22,33 +24,36 @@ const NAME_COLUMN: usize = 40;
 const TESTS: usize = 54;
 
 #[test]
-fn libmemcacheds_own_test_passes() {
+#[ignore = "needs memccapable"]
+fn memccapable_passes() {
     let config = ServerConfig::default();
     let running = Running::start(config).unwrap();
     let address = running.addresses()[0];
-    passes("a node alone", address);
+    assert_passes("a node alone", address);
     running.stopper().stop(Stop::Now);
     running.wait().unwrap();
 }
 
 #[test]
-fn libmemcacheds_own_test_passes_through_another_node() {
-    let nodes = crate::support::cluster::start_with_non_owner("memccapable", "");
-    passes("a node whose keys are elsewhere", nodes[2].address());
+#[ignore = "needs memccapable"]
+fn memccapable_passes_through_another_node() {
+    let nodes = start_with_non_owner("memccapable", "");
+    assert_passes("a node whose keys are elsewhere", nodes[2].address());
 }
 
-fn passes(what: &str, server: SocketAddr) {
+fn assert_passes(what: &str, server: SocketAddr) {
+    require("memccapable");
     let port = server.port().to_string();
     let run =
         Command::new("memccapable").args(["-h", "127.0.0.1", "-p", &port, "-t", "20"]).output();
-    let Ok(run) = run else { return println!("skipped: memccapable is not installed") };
-    let said = String::from_utf8_lossy(&run.stdout);
-    let tests: Vec<(&str, bool)> = said.lines().flat_map(results).collect();
-    assert_eq!(tests.len(), TESTS, "{said}");
+    let run = run.unwrap();
+    let stdout = String::from_utf8_lossy(&run.stdout);
+    let tests: Vec<(&str, bool)> = stdout.lines().flat_map(results).collect();
+    assert_eq!(tests.len(), TESTS, "{stdout}");
     let failed: BTreeSet<&str> =
         tests.iter().filter(|(_, passed)| !passed).map(|(name, _)| *name).collect();
     let outdated: BTreeSet<&str> = OUTDATED.iter().map(|(name, _)| *name).collect();
-    assert_eq!(failed, outdated, "{said}");
+    assert_eq!(failed, outdated, "{stdout}");
     println!("{what}: {} of {TESTS} pass, {} are out of date", TESTS - failed.len(), failed.len());
 }
 

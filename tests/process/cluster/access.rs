@@ -37,12 +37,12 @@ fn ask(node: &Node, flags: &str, password: Option<&str>) -> (i32, String) {
 }
 
 #[track_caller]
-fn says(told: &(i32, String), code: i32, text: &str) {
-    assert!(told.0 == code && told.1.contains(text), "{told:?}");
+fn assert_output(result: &(i32, String), code: i32, text: &str) {
+    assert!(result.0 == code && result.1.contains(text), "{result:?}");
 }
 
 #[test]
-fn who_is_known_is_let_in() {
+fn the_cli_logs_in_over_tls() {
     let (cert, key) = certificate("node");
     let users = secret("users", "ann:secret word\n", 0o600);
     let shared = secret("cluster-1", "shared", 0o600);
@@ -51,10 +51,10 @@ fn who_is_known_is_let_in() {
     let tls = format!("--tls --ca {cert}");
     let ann = format!("{tls} --user ann");
 
-    says(&ask(&node, &ann, Some("secret word")), 1, "not found");
+    assert_output(&ask(&node, &ann, Some("secret word")), 1, "not found");
     let file = secret("password", "secret word\n", 0o600);
     let by_file = format!("{ann} --password-file {file}");
-    says(&ask(&node, &by_file, None), 1, "not found");
+    assert_output(&ask(&node, &by_file, None), 1, "not found");
     // The admin port leads to the client port, and needs none of this for itself.
     let admin = node.ready["admin"].as_str().unwrap();
     let set = program(&format!("set k v --admin {admin} {by_file}")).output().unwrap();
@@ -62,20 +62,20 @@ fn who_is_known_is_let_in() {
     let status = program(&format!("status --admin {admin}")).output().unwrap();
     assert!(status.status.success(), "{status:?}");
 
-    says(&ask(&node, &ann, Some("another word")), 1, "authentication failure");
-    says(&ask(&node, &tls, None), 1, "add --user");
-    says(&ask(&node, "--user ann", Some("secret word")), 1, "uses TLS: add --tls");
-    says(&ask(&node, &ann, None), 2, "set RINGCACHED_PASSWORD");
+    assert_output(&ask(&node, &ann, Some("another word")), 1, "authentication failure");
+    assert_output(&ask(&node, &tls, None), 1, "add --user");
+    assert_output(&ask(&node, "--user ann", Some("secret word")), 1, "uses TLS: add --tls");
+    assert_output(&ask(&node, &ann, None), 2, "set RINGCACHED_PASSWORD");
     let public = secret("public", "secret word\n", 0o644);
     let by_public = format!("{ann} --password-file {public}");
-    says(&ask(&node, &by_public, None), 2, "everyone on this machine can read it");
+    assert_output(&ask(&node, &by_public, None), 2, "everyone on this machine can read it");
     let (other, _) = certificate("other");
-    says(&ask(&node, &format!("--ca {other}"), None), 1, "certificate");
-    says(&ask(&node, "--ca /no/such/file", None), 2, "/no/such/file: ");
+    assert_output(&ask(&node, &format!("--ca {other}"), None), 1, "certificate");
+    assert_output(&ask(&node, "--ca /no/such/file", None), 2, "/no/such/file: ");
 }
 
 #[test]
-fn who_is_asked_for_a_certificate_shows_it() {
+fn the_cli_presents_a_client_certificate() {
     let (cert, key) = certificate("asks");
     let (mine, my_key) = certificate("shows");
     let shared = secret("cluster-2", "shared", 0o600);
@@ -83,7 +83,7 @@ fn who_is_asked_for_a_certificate_shows_it() {
         format!("-Z --tls-cert {cert} --tls-key {key} --tls-ca {mine} --secret-file {shared}");
     let node = start_another(&[], "shows", 0, &flags);
     let shown = format!("--ca {cert} --cert {mine} --key {my_key}");
-    says(&ask(&node, &shown, None), 1, "not found");
-    let (code, said) = ask(&node, &format!("--ca {cert}"), None);
-    assert!(code == 1 && said.starts_with("error: "), "{code} {said}");
+    assert_output(&ask(&node, &shown, None), 1, "not found");
+    let (code, stderr) = ask(&node, &format!("--ca {cert}"), None);
+    assert!(code == 1 && stderr.starts_with("error: "), "{code} {stderr}");
 }

@@ -2,7 +2,7 @@
 
 use crate::support::cluster::{listed, nodes, start_another};
 use crate::support::http::{address, ask, get, reasons};
-use crate::support::load::{has_all, run_under_load};
+use crate::support::load::{assert_has_all_writes, run_under_load};
 use crate::support::node::{Node, PATIENCE, program, wait_until};
 use ringcached_admin::Token;
 use serde_json::Value;
@@ -22,24 +22,24 @@ fn store_some(node: &Node) {
 
 /// The entry of one node in the member list of another.
 fn member(node: &Node, name: &str) -> Option<Value> {
-    let told = get(node, "/v1/cluster").body;
-    told["members"].as_array()?.iter().find(|member| member["name"] == name).cloned()
+    let reply = get(node, "/v1/cluster").body;
+    reply["members"].as_array()?.iter().find(|member| member["name"] == name).cloned()
 }
 
 #[test]
-fn members_are_told_with_all_addresses() {
+fn members_are_listed_with_all_addresses() {
     let nodes = nodes("admin-members", 3, "--zone east");
     for node in &nodes {
-        wait_until("owners do not change", || {
+        wait_until("the ring has settled", || {
             get(node, "/v1/cluster").body["ring"]["phase"] == "settled"
         });
-        let told = get(node, "/v1/cluster").body;
+        let reply = get(node, "/v1/cluster").body;
         assert_eq!(
-            (&told["cluster"], &told["node_id"]),
+            (&reply["cluster"], &reply["node_id"]),
             (&"ringcached".into(), &node.ready["node_id"])
         );
-        assert!(told["ring"]["epoch"].as_u64().unwrap() > 1, "{told}");
-        assert_eq!(told["members"].as_array().unwrap().len(), 3);
+        assert!(reply["ring"]["epoch"].as_u64().unwrap() > 1, "{reply}");
+        assert_eq!(reply["members"].as_array().unwrap().len(), 3);
         for (number, other) in nodes.iter().enumerate() {
             let seen = member(node, &format!("cluster-admin-members-{number}")).unwrap();
             for address in ["client", "peer", "admin"] {
@@ -63,17 +63,17 @@ fn a_node_that_joins_is_not_ready_yet() {
     let flags = format!("-p 0 -t 2 --peer-listen 127.0.0.1:0 --join {join} --node-id {name}");
     let mut third = Node::begin_as(name, &flags);
     let mut admin = None;
-    wait_until("others hear of it", || {
+    wait_until("the new node is listed", || {
         let member = member(&nodes[0], name);
         admin = member.and_then(|member| member["admin"].as_str()?.parse::<SocketAddr>().ok());
         admin.is_some()
     });
-    let told = ask(admin.unwrap(), "GET", "/readyz", "");
-    assert_eq!((told.status, reasons(&told)), (503, vec!["joining"]), "{told:?}");
-    assert!(told.body["reasons"][0]["waits_for"].is_array(), "{told:?}");
+    let reply = ask(admin.unwrap(), "GET", "/readyz", "");
+    assert_eq!((reply.status, reasons(&reply)), (503, vec!["joining"]), "{reply:?}");
+    assert!(reply.body["reasons"][0]["waits_for"].is_array(), "{reply:?}");
     assert_eq!(ask(admin.unwrap(), "GET", "/livez", "").status, 200);
-    let (code, said) = end(begin("ready", admin.unwrap()));
-    assert!(code == 1 && said.contains(" does not serve: joining"), "{code}: {said}");
+    let (code, stderr) = end(begin("ready", admin.unwrap()));
+    assert!(code == 1 && stderr.contains(" does not serve: joining"), "{code}: {stderr}");
     nodes[1].signal("CONT");
     third.become_ready();
     assert_eq!(get(&third, "/readyz").status, 200);
@@ -81,41 +81,43 @@ fn a_node_that_joins_is_not_ready_yet() {
 }
 
 #[test]
-fn a_node_that_leaves_is_ready_no_more() {
+fn a_leaving_node_is_no_longer_ready() {
     let mut nodes = nodes("admin-leaves", 2, "--on-sigterm drain");
     assert_eq!(get(&nodes[0], "/readyz").status, 200);
     // The stalled node acknowledges no phase of the ring change.
     nodes[1].signal("STOP");
     nodes[0].signal("TERM");
     nodes[0].wait_for_log("draining: handing over all keys");
-    let told = get(&nodes[0], "/readyz");
-    assert_eq!((told.status, reasons(&told)), (503, vec!["leaving"]), "{told:?}");
+    let reply = get(&nodes[0], "/readyz");
+    assert_eq!((reply.status, reasons(&reply)), (503, vec!["leaving"]), "{reply:?}");
     assert_eq!(get(&nodes[0], "/v1/drain").body["state"], "leaving");
     nodes[1].signal("CONT");
-    let (status, said) = nodes.remove(0).end();
-    assert_eq!(status.code(), Some(0), "{said}");
+    let (status, log) = nodes.remove(0).end();
+    assert_eq!(status.code(), Some(0), "{log}");
 }
 
 #[test]
-fn whoever_has_full_copies_beside_it_may_stop() {
+fn a_fully_replicated_node_is_safe_to_stop() {
     // A short grace period, so that dead nodes soon own nothing.
     let flags = "--profile local --copies 2 --grace 1s";
     let mut nodes = nodes("admin-safe", 2, flags);
     store_some(&nodes[0]);
     for node in &nodes {
-        wait_until("all have all", || get(node, "/safe-to-stop").status == 200);
+        wait_until("the node is safe to stop", || get(node, "/safe-to-stop").status == 200);
         assert_eq!(get(node, "/safe-to-stop").body["safe"], true);
     }
     drop(nodes.pop());
     // A node counts as missing as soon as it is suspect.
-    wait_until("it is missed", || get(&nodes[0], "/safe-to-stop").status == 503);
-    wait_until("it is held for dead", || listed(&nodes[0]) == 1);
-    let told = get(&nodes[0], "/safe-to-stop");
-    assert_eq!(told.status, 503, "{told:?}");
-    assert_eq!(told.body["slots_without_another_owner"], told.body["slots"]);
+    wait_until("the node is no longer safe to stop", || {
+        get(&nodes[0], "/safe-to-stop").status == 503
+    });
+    wait_until("the node is marked down", || listed(&nodes[0]) == 1);
+    let reply = get(&nodes[0], "/safe-to-stop");
+    assert_eq!(reply.status, 503, "{reply:?}");
+    assert_eq!(reply.body["slots_without_another_owner"], reply.body["slots"]);
     nodes.push(start_another(&nodes, "admin-safe", 2, flags));
     for node in &nodes {
-        wait_until("it has all", || get(node, "/safe-to-stop").status == 200);
+        wait_until("the node is safe to stop", || get(node, "/safe-to-stop").status == 200);
     }
 }
 
@@ -124,7 +126,7 @@ fn slots_with_one_copy_are_never_safe() {
     let nodes = nodes("admin-one", 2, "--copies 1");
     store_some(&nodes[0]);
     for node in &nodes {
-        wait_until("owners do not change", || {
+        wait_until("the ring has settled", || {
             reasons(&get(node, "/safe-to-stop")) == ["no_other_owner"]
         });
     }
@@ -139,13 +141,13 @@ fn a_node_leaves_when_it_is_asked_to() {
     let token = format!("Authorization: Bearer {}\r\n", token.text());
     assert_eq!(ask(admin, "POST", "/v1/drain", "").status, 401);
     assert_eq!(get(&nodes[0], "/v1/drain").body["state"], "stays");
-    let told = ask(admin, "POST", "/v1/drain", &token);
-    assert_eq!((told.status, &told.body["state"]), (202, &"leaving".into()));
+    let response = ask(admin, "POST", "/v1/drain", &token);
+    assert_eq!((response.status, &response.body["state"]), (202, &"leaving".into()));
     // The request returns when the hand-over is done, before the node ends.
     assert_eq!(ask(admin, "GET", "/v1/drain?wait_ms=5000", "").body["state"], "handed_over");
-    let (status, said) = nodes.remove(0).end();
-    assert_eq!(status.code(), Some(0), "{said}");
-    assert!(said.contains("drain complete: other nodes own the keys"), "{said}");
+    let (status, log) = nodes.remove(0).end();
+    assert_eq!(status.code(), Some(0), "{log}");
+    assert!(log.contains("drain complete: other nodes own the keys"), "{log}");
     let mut client = nodes[0].connect();
     for number in 0..100 {
         let reply = format!("VALUE key-{number} 0 3\r\nabc\r\nEND\r\n");
@@ -154,12 +156,12 @@ fn a_node_leaves_when_it_is_asked_to() {
 }
 
 #[test]
-fn a_node_that_hands_nothing_over_says_so() {
+fn a_drain_is_refused_if_draining_is_disabled() {
     let nodes = nodes("admin-no-drain", 1, "--drain-timeout 0");
     let token = Token::of_name("ringcached");
     let token = format!("Authorization: Bearer {}\r\n", token.text());
-    let told = ask(address(&nodes[0]), "POST", "/v1/drain", &token);
-    assert_eq!(told.status, 409, "{told:?}");
+    let reply = ask(address(&nodes[0]), "POST", "/v1/drain", &token);
+    assert_eq!(reply.status, 409, "{reply:?}");
 }
 
 /// The exit code, and the output on both streams.
@@ -181,32 +183,32 @@ fn end(command: Child) -> (i32, String) {
 }
 
 #[test]
-fn a_node_is_drained_under_load_and_nobody_notices() {
+fn a_drain_under_load_fails_no_request() {
     let mut nodes = nodes("admin-load", 4, "--profile local");
     let all: Vec<SocketAddr> = nodes[..3].iter().map(Node::address).collect();
-    let met = run_under_load(&all, |crowd| {
-        crowd.wait_for_writes(300);
-        let (code, _, said) = run("drain --wait", &nodes[3]);
-        assert_eq!(code, 0, "{said}");
-        assert!(said.contains("Drain complete"), "{said}");
-        let (status, said) = nodes.pop().unwrap().end();
-        assert_eq!(status.code(), Some(0), "{said}");
-        assert!(said.contains("drain complete: other nodes own the keys"), "{said}");
-        crowd.wait_for_writes(300);
+    let report = run_under_load(&all, |load| {
+        load.wait_for_writes(300);
+        let (code, _, stderr) = run("drain --wait", &nodes[3]);
+        assert_eq!(code, 0, "{stderr}");
+        assert!(stderr.contains("Drain complete"), "{stderr}");
+        let (status, stderr) = nodes.pop().unwrap().end();
+        assert_eq!(status.code(), Some(0), "{stderr}");
+        assert!(stderr.contains("drain complete: other nodes own the keys"), "{stderr}");
+        load.wait_for_writes(300);
     });
-    assert!(met.missed.is_empty() && met.failed.is_empty(), "{met}");
+    assert!(report.missed.is_empty() && report.failed.is_empty(), "{report}");
     for node in &nodes {
-        has_all(node, &met);
+        assert_has_all_writes(node, &report);
     }
 }
 
 #[test]
-fn whoever_waits_for_too_long_or_in_vain_is_told_by_the_exit_code() {
+fn drain_failures_have_distinct_exit_codes() {
     let mut nodes = nodes("admin-exits", 2, "");
     // The stalled node acknowledges no phase of the ring change.
     nodes[1].signal("STOP");
-    let (code, _, said) = run("drain --wait --timeout 300ms", &nodes[0]);
-    assert_eq!(code, 4, "{said}");
+    let (code, _, stderr) = run("drain --wait --timeout 300ms", &nodes[0]);
+    assert_eq!(code, 4, "{stderr}");
     nodes[1].signal("CONT");
     let left = nodes.remove(0);
     assert_eq!(left.end().0.code(), Some(0));
@@ -217,33 +219,33 @@ fn whoever_waits_for_too_long_or_in_vain_is_told_by_the_exit_code() {
     let output = program(&format!("drain --wait --admin {admin}")).output().unwrap();
     assert_eq!(output.status.code(), Some(3));
     let alone = Node::start("admin-drain-alone", "--peer-listen off");
-    let (code, _, said) = run("drain", &alone);
-    assert_eq!(code, 1, "{said}");
-    assert!(said.contains("it is not in a cluster"), "{said}");
+    let (code, _, stderr) = run("drain", &alone);
+    assert_eq!(code, 1, "{stderr}");
+    assert!(stderr.contains("it is not in a cluster"), "{stderr}");
     assert_eq!(run("rebalance status", &alone).0, 1);
     assert_eq!(run("drain --timeout", &alone).0, 2);
 }
 
-fn moves(node: &Node) -> Value {
-    let (_, text, said) = run("rebalance status -o json", node);
-    serde_json::from_str(&text).unwrap_or_else(|_| panic!("{said}"))
+fn rebalance_status(node: &Node) -> Value {
+    let (_, text, stderr) = run("rebalance status -o json", node);
+    serde_json::from_str(&text).unwrap_or_else(|_| panic!("{stderr}"))
 }
 
 #[test]
-fn moves_are_paused_shown_and_resumed() {
+fn transfers_are_paused_shown_and_resumed() {
     let nodes = nodes("admin-pause", 2, "");
     store_some(&nodes[0]);
-    let (code, text, said) = run("rebalance pause", &nodes[1]);
-    assert_eq!((code, text.lines().count()), (0, 3), "{said}");
+    let (code, text, stderr) = run("rebalance pause", &nodes[1]);
+    assert_eq!((code, text.lines().count()), (0, 3), "{stderr}");
     assert!(text.lines().skip(1).all(|line| line.ends_with("yes")), "{text}");
-    assert_eq!(moves(&nodes[0])["paused"].as_array().unwrap().len(), 2);
+    assert_eq!(rebalance_status(&nodes[0])["paused"].as_array().unwrap().len(), 2);
     let name = "cluster-admin-pause-2";
     let join = nodes[0].ready["peer"].as_str().unwrap();
     let flags = format!("-p 0 -t 2 --peer-listen 127.0.0.1:0 --join {join} --node-id {name}");
     let mut third = Node::begin_as(name, &flags);
     let mut rows = Vec::new();
-    wait_until("something is to be moved to it", || {
-        rows = moves(&nodes[0])["moves"].as_array().unwrap().clone();
+    wait_until("a transfer to the new node is pending", || {
+        rows = rebalance_status(&nodes[0])["moves"].as_array().unwrap().clone();
         rows.iter().any(|row| row["target"] == name)
     });
     let row = rows.iter().find(|row| row["target"] == name).unwrap();
@@ -252,17 +254,17 @@ fn moves_are_paused_shown_and_resumed() {
     assert!((0.0..=1.0).contains(&row["share_done"].as_f64().unwrap()), "{row}");
     let is_sender = |node| get(node, "/v1/rebalance").body["moves"][0]["to"] == name;
     assert!(nodes.iter().any(is_sender));
-    let told = member(&nodes[0], name).unwrap();
-    assert_eq!(told["phase"], "joining");
-    let (code, text, said) = run("rebalance resume -o json", &nodes[0]);
-    assert_eq!(code, 0, "{said}");
-    let told: Value = serde_json::from_str(&text).unwrap();
-    assert_eq!((&told["paused"], told["nodes"].as_array().unwrap().len()), (&false.into(), 3));
-    let (code, text, said) = run("rebalance status --watch", &nodes[1]);
-    assert_eq!((code, text.as_str()), (0, ""), "{said}");
-    assert!(said.contains("No rebalance in progress"), "{said}");
+    let reply = member(&nodes[0], name).unwrap();
+    assert_eq!(reply["phase"], "joining");
+    let (code, text, stderr) = run("rebalance resume -o json", &nodes[0]);
+    assert_eq!(code, 0, "{stderr}");
+    let reply: Value = serde_json::from_str(&text).unwrap();
+    assert_eq!((&reply["paused"], reply["nodes"].as_array().unwrap().len()), (&false.into(), 3));
+    let (code, text, stderr) = run("rebalance status --watch", &nodes[1]);
+    assert_eq!((code, text.as_str()), (0, ""), "{stderr}");
+    assert!(stderr.contains("No rebalance in progress"), "{stderr}");
     third.become_ready();
-    assert_eq!(moves(&third)["moves"].as_array().unwrap().len(), 0);
+    assert_eq!(rebalance_status(&third)["moves"].as_array().unwrap().len(), 0);
 }
 
 #[test]
@@ -273,61 +275,61 @@ fn a_pause_and_a_resume_are_logged() {
     }
     nodes[0].wait_for_log("slot transfers paused by an operator");
     assert_eq!(run("rebalance resume", &nodes[0]).0, 0);
-    let said = nodes[0].wait_for_log("slot transfers resumed by an operator");
-    assert_eq!(said.matches("by an operator").count(), 2, "what changes nothing is not told");
+    let log = nodes[0].wait_for_log("slot transfers resumed by an operator");
+    assert_eq!(log.matches("by an operator").count(), 2, "a repeated pause is not logged");
 }
 
 /// Two nodes without replicas, with transfers paused on both: neither can hand over its slots.
-fn paused(name: &str, flags: &str) -> Vec<Node> {
+fn paused_cluster(name: &str, flags: &str) -> Vec<Node> {
     let nodes = nodes(name, 2, &format!("--copies 1 {flags}"));
     store_some(&nodes[0]);
-    wait_until("owners do not change", || {
+    wait_until("the ring has settled", || {
         get(&nodes[0], "/v1/cluster").body["ring"]["phase"] == "settled"
     });
-    let (code, _, said) = run("rebalance pause", &nodes[0]);
-    assert_eq!(code, 0, "{said}");
+    let (code, _, stderr) = run("rebalance pause", &nodes[0]);
+    assert_eq!(code, 0, "{stderr}");
     nodes
 }
 
 #[test]
-fn a_drain_says_that_it_is_paused_and_gives_up_in_plain_seconds() {
-    let mut nodes = paused("admin-halted", "");
-    let (code, _, said) = run("drain --wait --timeout 3", &nodes[0]);
-    assert_eq!(code, 4, "{said}");
+fn a_paused_drain_says_so_and_times_out() {
+    let mut nodes = paused_cluster("admin-halted", "");
+    let (code, _, stderr) = run("drain --wait --timeout 3", &nodes[0]);
+    assert_eq!(code, 4, "{stderr}");
     let names = "cluster-admin-halted-0, cluster-admin-halted-1";
-    assert!(said.contains(&format!("Rebalancing is paused on {names}")), "{said}");
+    assert!(stderr.contains(&format!("Rebalancing is paused on {names}")), "{stderr}");
     assert_eq!(run("rebalance resume", &nodes[1]).0, 0);
-    let (status, said) = nodes.remove(0).end();
-    assert_eq!(status.code(), Some(0), "{said}");
-    assert!(said.contains("drain complete: other nodes own the keys"), "{said}");
+    let (status, stderr) = nodes.remove(0).end();
+    assert_eq!(status.code(), Some(0), "{stderr}");
+    assert!(stderr.contains("drain complete: other nodes own the keys"), "{stderr}");
 }
 
 #[test]
-fn a_drain_outlasts_the_node_that_gives_up() {
-    let mut nodes = paused("admin-gives-up", "--drain-timeout 1s");
-    let (code, _, said) = run("drain --wait", &nodes[0]);
-    assert_eq!(code, 1, "{said}");
-    assert!(said.contains("stopped before all keys were handed over"), "{said}");
+fn drain_reports_that_the_node_timed_out() {
+    let mut nodes = paused_cluster("admin-gives-up", "--drain-timeout 1s");
+    let (code, _, stderr) = run("drain --wait", &nodes[0]);
+    assert_eq!(code, 1, "{stderr}");
+    assert!(stderr.contains("stopped before all keys were handed over"), "{stderr}");
     assert!(nodes.remove(0).end().1.contains("not all data was handed over"));
     let help = String::from_utf8(program("drain --help").output().unwrap().stdout).unwrap();
     assert!(help.contains("[default: 90s]"), "longer than --drain-timeout: {help}");
 }
 
 #[test]
-fn a_node_that_dies_while_it_is_drained_is_told_of() {
-    let nodes = paused("admin-dies", "");
+fn drain_reports_that_the_node_died() {
+    let nodes = paused_cluster("admin-dies", "");
     let drain = begin("drain --wait", address(&nodes[0]));
     nodes[0].wait_for_log("draining: handing over all keys");
     nodes[0].signal("KILL");
-    let (code, said) = end(drain);
-    assert_eq!(code, 1, "{said}");
-    assert!(said.contains("stopped without reporting the result"), "{said}");
-    assert!(!said.contains("invalid answer"), "{said}");
+    let (code, stderr) = end(drain);
+    assert_eq!(code, 1, "{stderr}");
+    assert!(stderr.contains("stopped without reporting the result"), "{stderr}");
+    assert!(!stderr.contains("invalid answer"), "{stderr}");
 }
 
 /// Starts a proxy in front of the admin port of a node. It cuts off the first `answers` replies
 /// about the progress of a drain and reports each of them. It ends with the node.
-fn cutting(node: &Node, mut answers: usize) -> (SocketAddr, Receiver<()>) {
+fn truncating_proxy(node: &Node, mut answers: usize) -> (SocketAddr, Receiver<()>) {
     let (cut, cuts) = channel();
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let at = listener.local_addr().unwrap();
@@ -336,21 +338,21 @@ fn cutting(node: &Node, mut answers: usize) -> (SocketAddr, Receiver<()>) {
         loop {
             let (operator, _) = listener.accept().unwrap();
             let Ok(mut node) = TcpStream::connect(node) else { return };
-            let mut question = String::new();
+            let mut request = String::new();
             let mut lines = BufReader::new(&operator);
-            while lines.read_line(&mut question).is_ok_and(|bytes| bytes > 2) {}
-            if question.is_empty() {
+            while lines.read_line(&mut request).is_ok_and(|bytes| bytes > 2) {}
+            if request.is_empty() {
                 continue;
             }
             let mut answer = Vec::new();
             if node
-                .write_all(question.as_bytes())
+                .write_all(request.as_bytes())
                 .and_then(|()| node.read_to_end(&mut answer))
                 .is_err()
             {
                 continue;
             }
-            if answers > 0 && question.starts_with("GET /v1/drain") {
+            if answers > 0 && request.starts_with("GET /v1/drain") {
                 answers -= 1;
                 answer.truncate(answer.len() / 2);
                 cut.send(()).unwrap();
@@ -362,44 +364,46 @@ fn cutting(node: &Node, mut answers: usize) -> (SocketAddr, Receiver<()>) {
 }
 
 #[test]
-fn an_answer_that_is_cut_is_asked_for_again() {
+fn drain_retries_after_a_truncated_reply() {
     let cut = |node: &Node, answers| {
-        let (at, cuts) = cutting(node, answers);
+        let (at, cuts) = truncating_proxy(node, answers);
         let drain = begin("drain --wait", at);
         // The drain lasts as long as transfers are paused, so it asks again.
         (0..answers).for_each(|_| cuts.recv_timeout(PATIENCE).expect("it asks again"));
         drain
     };
-    let mut nodes = paused("admin-cut", "");
-    let (code, said) = end(cut(&nodes[0], 2));
-    assert_eq!(code, 1, "{said}");
-    assert!(said.contains("invalid answer") && said.contains("may not have been"), "{said}");
+    let mut nodes = paused_cluster("admin-cut", "");
+    let (code, stderr) = end(cut(&nodes[0], 2));
+    assert_eq!(code, 1, "{stderr}");
+    assert!(stderr.contains("invalid answer") && stderr.contains("may not have been"), "{stderr}");
     assert_eq!(run("rebalance resume", &nodes[1]).0, 0);
     nodes.remove(0).end();
-    let mut nodes = paused("admin-cut-once", "");
+    let mut nodes = paused_cluster("admin-cut-once", "");
     let drain = cut(&nodes[0], 1);
     assert_eq!(run("rebalance resume", &nodes[1]).0, 0);
-    let (code, said) = end(drain);
-    assert_eq!(code, 0, "{said}");
-    assert!(said.contains("Drain complete"), "{said}");
+    let (code, stderr) = end(drain);
+    assert_eq!(code, 0, "{stderr}");
+    assert!(stderr.contains("Drain complete"), "{stderr}");
     nodes.remove(0).end();
 }
 
 #[test]
-fn watching_says_a_plain_line_at_once() {
-    let nodes = paused("admin-watch", "");
+fn rebalance_watch_prints_progress_immediately() {
+    let nodes = paused_cluster("admin-watch", "");
     let join = nodes[0].ready["peer"].as_str().unwrap();
     let name = "cluster-admin-watch-2";
     let flags =
         format!("-p 0 -t 2 --copies 1 --peer-listen 127.0.0.1:0 --join {join} --node-id {name}");
     let mut third = Node::begin_as(name, &flags);
-    wait_until("something is to be moved to it", || {
-        moves(&nodes[0])["moves"].as_array().is_some_and(|moves| !moves.is_empty())
+    wait_until("a transfer to the new node is pending", || {
+        rebalance_status(&nodes[0])["moves"]
+            .as_array()
+            .is_some_and(|rebalance_status| !rebalance_status.is_empty())
     });
     let mut watch = begin("rebalance status --watch", address(&nodes[0]));
-    let mut said = BufReader::new(watch.stderr.take().unwrap());
+    let mut stderr = BufReader::new(watch.stderr.take().unwrap());
     let mut line = String::new();
-    said.read_line(&mut line).unwrap();
+    stderr.read_line(&mut line).unwrap();
     let (share, rest) = line.split_once("%  ").unwrap_or_else(|| panic!("{line}"));
     assert!(share.parse::<u8>().is_ok() && rest.contains(" sent, "), "{line}");
     assert!(line.contains(" paused") && !line.contains("percent"), "{line}");
@@ -407,23 +411,26 @@ fn watching_says_a_plain_line_at_once() {
     third.become_ready();
     assert_eq!(watch.wait().unwrap().code(), Some(0));
     let mut rest = String::new();
-    said.read_to_string(&mut rest).unwrap();
+    stderr.read_to_string(&mut rest).unwrap();
     assert!(rest.ends_with("No rebalance in progress\n"), "{rest}");
 }
 
 #[test]
-fn whoever_was_not_reached_is_named() {
+fn rebalance_names_unreachable_nodes() {
     let mut nodes = nodes("admin-unreached", 3, "--profile local");
     nodes.push(start_another(&nodes, "admin-unreached", 3, "--profile local --admin-listen off"));
     wait_until("all know each other", || nodes.iter().all(|node| listed(node) == 4));
     drop(nodes.remove(1));
-    wait_until("it is held for dead", || listed(&nodes[0]) == 3);
+    wait_until("the node is marked down", || listed(&nodes[0]) == 3);
     for command in ["rebalance pause", "rebalance status", "rebalance resume"] {
-        let (code, _, said) = run(command, &nodes[0]);
-        assert_eq!(code, 1, "{command}: {said}");
-        assert!(said.contains("cluster-admin-unreached-1: the node is down"), "{command}: {said}");
+        let (code, _, stderr) = run(command, &nodes[0]);
+        assert_eq!(code, 1, "{command}: {stderr}");
+        assert!(
+            stderr.contains("cluster-admin-unreached-1: the node is down"),
+            "{command}: {stderr}"
+        );
         // Other nodes tell its state, but cannot change it for an operator.
-        let is_named = said.contains("cluster-admin-unreached-3: no admin port");
-        assert_eq!(is_named, command != "rebalance status", "{command}: {said}");
+        let is_named = stderr.contains("cluster-admin-unreached-3: no admin port");
+        assert_eq!(is_named, command != "rebalance status", "{command}: {stderr}");
     }
 }

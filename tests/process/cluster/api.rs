@@ -1,4 +1,4 @@
-//! The description of the admin port, held against what the port answers.
+//! Checks the admin port's replies against its OpenAPI description.
 
 use crate::support::cluster::nodes;
 use crate::support::http::{address, get, raw};
@@ -58,7 +58,7 @@ fn check(api: &Value, schema: &Value, value: &Value, place: &str) {
 }
 
 #[test]
-fn the_description_holds_for_every_answer() {
+fn every_reply_matches_the_openapi_schema() {
     let nodes = nodes("api", 2, "--profile local --slow-request 1ms");
     let mut client = nodes[0].connect();
     client.ask("set user:7 0 0 5\r\nvalue\r\n", "STORED\r\n");

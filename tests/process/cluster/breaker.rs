@@ -10,14 +10,14 @@ fn stat(client: &mut Client, name: &str) -> String {
 }
 
 #[test]
-fn reads_go_past_a_node_that_stands_still() {
+fn reads_bypass_a_stalled_node() {
     let nodes = nodes("breaker", 3, "--profile wan");
     let mut client = nodes[0].connect();
     for key in 0..30 {
         client.ask(&format!("set key-{key} 0 0 1\r\nx\r\n"), "STORED\r\n");
     }
     nodes[2].signal("STOP");
-    wait_until("reads go past it", || {
+    wait_until("reads bypass the stalled node", || {
         for key in 0..30 {
             client.ask(
                 &format!("get key-{key}\r\n"),

@@ -1,8 +1,8 @@
 //! Nodes that authenticate each other with the operator's own certificate authority.
 
-use super::metrics::{scrape, value};
-use super::strange::all_is_written;
-use crate::support::cluster::{all_serve, listed, nodes, start_another};
+use crate::support::cluster::{listed, nodes, start_another, wait_until_all_serve};
+use crate::support::load::assert_writes_succeed;
+use crate::support::metrics::{scrape, value};
 use crate::support::node::{Node, path, wait_until};
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, ExtendedKeyUsagePurpose, IsCa, KeyPair,
@@ -91,7 +91,7 @@ fn nodes_of_one_authority_link_and_others_are_refused() {
         // The refused node does not disturb writes. With two refused nodes this is not checked:
         // each of them has a share of the ring for a while, and some keys have no other owner.
         if name == "another-authority" {
-            all_is_written(&nodes[0], || true);
+            assert_writes_succeed(&nodes[0], || true);
         }
         assert_eq!(listed(&nodes[0]), 2);
         drop(stranger);
@@ -99,7 +99,7 @@ fn nodes_of_one_authority_link_and_others_are_refused() {
 }
 
 #[test]
-fn certificates_of_links_are_read_again() {
+fn peer_certificates_are_reloaded() {
     let mut files = Files::new("renewed");
     let mut nodes = nodes("renewed", 2, &files.flags());
     files.renew();
@@ -108,7 +108,7 @@ fn certificates_of_links_are_read_again() {
     nodes[1].connect().ask("refresh_certs\r\n", "OK\r\n");
     let third = start_another(&nodes, "renewed", 2, &files.flags());
     nodes.push(third);
-    all_serve(&nodes);
+    wait_until_all_serve(&nodes);
     let linked = |node: &Node| {
         let lines = node.connect().lines("stats cluster\r\n");
         lines.iter().filter(|line| line.ends_with(":linked yes")).count()
@@ -119,7 +119,7 @@ fn certificates_of_links_are_read_again() {
 }
 
 #[test]
-fn certificates_of_links_that_are_no_good_are_refused() {
+fn invalid_peer_certificates_are_refused() {
     let files = Files::new("good");
     let others = Files::new("other");
     let mut nodes = nodes("bad-files", 1, &files.flags());
@@ -134,14 +134,14 @@ fn certificates_of_links_that_are_no_good_are_refused() {
     for (what, text, why) in wrongs {
         files.put(what, &text);
         node.signal("HUP");
-        let said = node.wait_for_log(why);
+        let log = node.wait_for_log(why);
         assert!(
-            said.contains("SIGHUP: nothing has changed: certificates for other nodes: "),
-            "{said}"
+            log.contains("SIGHUP: nothing has changed: certificates for other nodes: "),
+            "{log}"
         );
         node.connect().ask("refresh_certs\r\n", "Error loading the certificates");
-        let said = node.wait_for_log("refresh_certs: the old certificates stay: ");
-        assert!(!said.contains("new certificates"), "{said}");
+        let log = node.wait_for_log("refresh_certs: the old certificates stay: ");
+        assert!(!log.contains("new certificates"), "{log}");
         files.put("ca", &files.issuer.pem());
         files.put("cert", &cert);
         files.put("key", &key);
@@ -149,11 +149,11 @@ fn certificates_of_links_that_are_no_good_are_refused() {
     // The files in use stay in effect.
     let second = start_another(&nodes, "bad-files", 1, &files.flags());
     nodes.push(second);
-    all_serve(&nodes);
+    wait_until_all_serve(&nodes);
 }
 
 #[test]
-fn a_certificate_for_links_is_warned_of_before_it_expires() {
+fn an_expiring_peer_certificate_logs_a_warning() {
     let files = Files::new("expiring");
     let in_a_week = OffsetDateTime::now_utc() + Duration::from_secs(7 * 24 * 3600);
     files.write_valid_until(in_a_week);

@@ -1,8 +1,8 @@
-//! The client that knows the ring.
+//! The ring-aware client library.
 
-use crate::support::cluster::{all_serve, nodes, start_another};
+use crate::support::client::run;
+use crate::support::cluster::{nodes, start_another, wait_until_all_serve};
 use crate::support::node::{Node, PATIENCE, path, program, wait_until};
-use crate::support::servers::Memcached;
 use bytes::Bytes;
 use ringcached_client::{Client, ClientError};
 use std::collections::BTreeMap;
@@ -14,16 +14,11 @@ use std::time::{Duration, Instant};
 
 pub(crate) const FLAGS: &str = "--profile local -t 1";
 
-pub(crate) fn run(test: impl Future<Output = Result<(), ClientError>>) {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    runtime.block_on(async { tokio::time::timeout(4 * PATIENCE, test).await }).unwrap().unwrap();
-}
-
 /// The number that a node's statistics give.
-pub(crate) fn figure(node: &Node, name: &str) -> u64 {
+pub(crate) fn stat(node: &Node, name: &str) -> u64 {
     let lines = node.connect().lines("stats\r\n");
-    let figure = lines.iter().find_map(|line| line.strip_prefix(&format!("STAT {name} ")));
-    figure.unwrap().parse().unwrap()
+    let stat = lines.iter().find_map(|line| line.strip_prefix(&format!("STAT {name} ")));
+    stat.unwrap().parse().unwrap()
 }
 
 #[test]
@@ -84,12 +79,12 @@ fn keys_go_to_their_owners() {
         assert_eq!(forwarded(&nodes), 0);
         // The client learns of a new node.
         nodes.push(start_another(&nodes, "client-owners", 2, FLAGS));
-        all_serve(&nodes);
+        wait_until_all_serve(&nodes);
         let until = Instant::now() + PATIENCE;
         loop {
-            let before = (forwarded(&nodes), figure(&nodes[2], "cmd_set"));
+            let before = (forwarded(&nodes), stat(&nodes[2], "cmd_set"));
             use_all().await?;
-            if forwarded(&nodes) == before.0 && figure(&nodes[2], "cmd_set") > before.1 {
+            if forwarded(&nodes) == before.0 && stat(&nodes[2], "cmd_set") > before.1 {
                 return Ok(());
             }
             assert!(Instant::now() < until, "it still follows the old ring");
@@ -236,14 +231,14 @@ fn a_short_stall_delays_no_computation_for_long() {
         };
         let (fetched, resumed) = tokio::join!(all, resume);
         assert!(fetched.iter().all(Result::is_ok), "{fetched:?}");
-        // A client that does not know its own lease again waits until that ends.
+        // A client that failed to recognize its own lease would wait until it expires.
         assert!(resumed.elapsed() < Duration::from_secs(4), "{:?}", resumed.elapsed());
         Ok(())
     });
 }
 
 #[test]
-fn failed_computations_hold_nobody_up() {
+fn failed_computations_block_no_other_client() {
     const TASKS: u32 = 30;
     let node = Node::start("client-fetch-fails", "--admin-listen off");
     run(async {
@@ -288,10 +283,10 @@ fn single_nodes_share_the_keys() {
         for number in 0..200 {
             cache.set(format!("key-{number}"), "v", None).await?;
         }
-        let items = servers.each_ref().map(|server| figure(server, "curr_items"));
+        let items = servers.each_ref().map(|server| stat(server, "curr_items"));
         assert_eq!(items.iter().sum::<u64>(), 200);
         assert!(items.iter().all(|&items| items > 50), "{items:?}");
-        wait_until("all connections are shared", || figure(&servers[0], "curr_connections") < 5);
+        wait_until("all connections are shared", || stat(&servers[0], "curr_connections") < 5);
         // Single nodes announce changes too.
         let addresses = servers.each_ref().map(|server| server.address().to_string());
         Client::builder().nodes(addresses).near_cache(1 << 20).connect().await?;
@@ -300,27 +295,7 @@ fn single_nodes_share_the_keys() {
 }
 
 #[test]
-fn several_memcacheds_are_used_too() {
-    let (Some(one), Some(other)) = (Memcached::start(), Memcached::start()) else {
-        return println!("skipped: memcached is not installed");
-    };
-    run(async {
-        let cache = Client::connect([&one, &other].map(|it| it.address.to_string())).await?;
-        let keys: Vec<String> = (0..200).map(|number| format!("key-{number}")).collect();
-        for key in &keys {
-            let fetch = async || Ok::<_, ClientError>("1");
-            cache.get_or_fetch(key, Duration::from_secs(60), fetch).await?;
-            assert_eq!(cache.increment(key, 1).await?, 2);
-        }
-        assert_eq!(cache.get_many(&keys).await?.len(), 200);
-        let share = Client::connect([one.address.to_string()]).await?.get_many(&keys).await?.len();
-        assert!((50..150).contains(&share), "{share}");
-        Ok(())
-    });
-}
-
-#[test]
-fn a_lock_has_one_holder_and_rising_tokens() {
+fn a_lock_has_one_holder_and_increasing_tokens() {
     let nodes = nodes("client-lock", 3, FLAGS);
     run(async {
         let ttl = Duration::from_secs(2);
@@ -342,7 +317,7 @@ fn a_lock_has_one_holder_and_rising_tokens() {
         one.delete("job").await?;
         next.lost().await;
         assert!(!next.is_held());
-        // Whoever does not wait any more leaves no lock behind.
+        // A cancelled wait leaves no lock behind.
         let minute = Duration::from_secs(60);
         for pause in 0..20 {
             let locked = other.lock("dropped", minute);
@@ -389,7 +364,7 @@ fn a_semaphore_has_several_holders() {
         let token = second.token();
         let waiting = tokio::spawn(async move { one.acquire("jobs", 2, ttl).await });
         // The nodes tell the client when to look again. Otherwise it would ask some ten times.
-        let reads = || nodes.iter().map(|node| figure(node, "cmd_get")).sum::<u64>();
+        let reads = || nodes.iter().map(|node| stat(node, "cmd_get")).sum::<u64>();
         let until = Instant::now() + PATIENCE;
         loop {
             let before = reads();
@@ -461,18 +436,18 @@ fn commands_run_while_they_hold_a_lock() {
         file.display(),
         env!("CARGO_BIN_EXE_ringcached"),
     );
-    let (code, second, said) = run("lead", "--ttl 2s", &script);
-    assert_eq!(code, Some(0), "{said}");
-    assert!(said.contains("the lock `job` is lost"), "{said}");
+    let (code, second, stderr) = run("lead", "--ttl 2s", &script);
+    assert_eq!(code, Some(0), "{stderr}");
+    assert!(stderr.contains("the lock `job` is lost"), "{stderr}");
     let token = |text: String| text.trim().parse::<u64>().unwrap();
     assert!(token(second) > token(first));
     let held = "add job 0 0 1\r\nx\r\n";
     nodes[1].connect().ask(held, "STORED\r\n");
-    let (code, _, said) = run("lock", "--no-wait", "echo never");
-    assert_eq!((code, &*said), (Some(1), "error: another program has the lock `job`\n"));
+    let (code, _, stderr) = run("lock", "--no-wait", "echo never");
+    assert_eq!((code, &*stderr), (Some(1), "error: another program has the lock `job`\n"));
     let several = format!("--server 127.0.0.1:1,{} --no-wait --holders 2", nodes[0].address());
-    let (_, key, said) = run("lock", &several, "echo $RINGCACHED_LOCK_KEY");
-    assert_eq!((&*key, &*said), ("job/2\n", ""));
+    let (_, key, stderr) = run("lock", &several, "echo $RINGCACHED_LOCK_KEY");
+    assert_eq!((&*key, &*stderr), ("job/2\n", ""));
 }
 
 /// Nothing renews the lock then, so another machine may run the command soon.

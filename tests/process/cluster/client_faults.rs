@@ -1,6 +1,7 @@
 //! The client and `ringcached lock` among slow servers, refused writes and commands that linger.
 
-use crate::cluster::client::{FLAGS, run};
+use crate::cluster::client::FLAGS;
+use crate::support::client::run;
 use crate::support::cluster::{listed, nodes};
 use crate::support::node::{Node, PATIENCE, path, program, stable_port, wait_until};
 use ringcached::LocalNode;
@@ -62,7 +63,7 @@ fn slow_servers_get_the_whole_timeout() {
 }
 
 #[test]
-fn a_refusing_seed_is_passed_over() {
+fn the_client_tries_the_next_seed_after_a_refusal() {
     let nodes = nodes("client-seed", 1, FLAGS);
     run(async {
         let full = scripted_server(|_| "ERROR Too many open connections\r\n".into());
@@ -120,7 +121,7 @@ fn seed_of(owner: &str, script: impl Fn(&str) -> &'static str + Clone + Send + '
 }
 
 #[test]
-fn a_write_passes_two_silent_nodes() {
+fn a_write_fails_over_past_two_unresponsive_nodes() {
     let seeds = [seed_of(&plain_server(silence), silence), plain_server(|_| "HD\r\n")];
     run(async {
         let cache = Client::builder().nodes(seeds).timeout(PATIENCE / 2).connect().await?;
@@ -142,7 +143,7 @@ fn a_write_waits_for_the_last_node() {
 }
 
 #[test]
-fn a_write_returns_to_a_node_that_refused_it() {
+fn a_write_retries_a_node_that_refused_it() {
     static WRITES: AtomicUsize = AtomicUsize::new(0);
     let owner = plain_server(|line| {
         if line.starts_with("ms ") && WRITES.fetch_add(1, Ordering::Relaxed) == 0 {
@@ -211,7 +212,7 @@ fn a_query_goes_on_while_its_lease_is_extended() {
 }
 
 #[test]
-fn a_failed_read_loses_no_lock() {
+fn a_lock_survives_a_failed_read() {
     let server = plain_server(|line| match line {
         "mg job v" => "EN\r\n",
         _ if line.starts_with("mg") => "SERVER_ERROR out of memory\r\n",
@@ -253,7 +254,7 @@ fn a_local_node_needs_its_majority() {
 }
 
 #[test]
-fn a_stall_ends_no_wait_for_a_lock() {
+fn waiting_for_a_lock_survives_a_stall() {
     let node = Node::start("client-lock-stall", "--peer-listen off --admin-listen off");
     run(async {
         let cache = Client::connect([node.address().to_string()]).await?;

@@ -1,13 +1,13 @@
 //! Nodes that join others, fail to join, or were not told to.
 
-use crate::support::cluster::{all_serve, listed};
+use crate::support::cluster::{listed, wait_until_all_serve};
 use crate::support::node::{Node, program, wait_until};
 
 const KEYS: usize = 300;
 
 /// The node from the first command of the README gets a second node without a restart.
 #[test]
-fn a_node_alone_becomes_one_of_two_without_a_miss() {
+fn a_single_node_gains_a_second_without_a_miss() {
     let first = Node::start("joins-alone", "-t 2");
     let status = program(&format!("status --server {}", first.address())).output().unwrap();
     let text = String::from_utf8(status.stdout).unwrap();
@@ -20,8 +20,8 @@ fn a_node_alone_becomes_one_of_two_without_a_miss() {
     let reads_all = |node: &Node| {
         let mut client = node.connect();
         for key in 0..KEYS {
-            let there = format!("VALUE key-{key} 0 1\r\nv\r\nEND\r\n");
-            client.ask(&format!("get key-{key}\r\n"), &there);
+            let expected = format!("VALUE key-{key} 0 1\r\nv\r\nEND\r\n");
+            client.ask(&format!("get key-{key}\r\n"), &expected);
         }
     };
     let join = first.ready["peer"].as_str().unwrap();
@@ -32,38 +32,38 @@ fn a_node_alone_becomes_one_of_two_without_a_miss() {
     });
     second.become_ready();
     reads_all(&second);
-    all_serve(&[first, second]);
+    wait_until_all_serve(&[first, second]);
 }
 
 /// The likeliest mistake: port 11211 instead of 7946.
 #[test]
-fn a_client_port_is_no_seed_and_the_node_says_which_is() {
+fn joining_a_client_port_suggests_the_peer_port() {
     let first = Node::start("joins-told", "-t 1");
     let client = first.address();
     let peer = first.ready["peer"].as_str().unwrap();
     let flags = format!("-p 0 -t 1 --admin-listen 127.0.0.1:0 --join {client}");
     let lost = Node::begin_as("joins-client-port", &flags);
-    let said = lost.wait_for_log(&format!("join that node at {peer}"));
-    assert!(said.contains("not in a cluster yet") && !lost.ready_file.exists(), "{said}");
+    let log = lost.wait_for_log(&format!("join that node at {peer}"));
+    assert!(log.contains("not in a cluster yet") && !lost.ready_file.exists(), "{log}");
 }
 
 /// A copied unit file is enough to cause this.
 #[test]
-fn the_second_process_with_a_node_id_is_refused() {
+fn a_duplicate_node_id_is_refused() {
     let first = Node::start("joins-id-1", "-t 1 --node-id seed");
     let join = first.ready["peer"].as_str().unwrap().to_owned();
     let flags = format!("-t 1 --node-id twin --join {join}");
     let twin = Node::start("joins-id-2", &flags);
-    all_serve(&[&first, &twin]);
-    let (status, said) = Node::begin_as("joins-id-3", &format!("-p 0 {flags}")).end();
-    assert_eq!(status.code(), Some(1), "{said}");
+    wait_until_all_serve(&[&first, &twin]);
+    let (status, log) = Node::begin_as("joins-id-3", &format!("-p 0 {flags}")).end();
+    assert_eq!(status.code(), Some(1), "{log}");
     let by = twin.ready["peer"].as_str().unwrap();
     let expected = format!("node ID \"twin\" is already in use by {by}");
-    assert!(said.contains(&expected), "{said}");
+    assert!(log.contains(&expected), "{log}");
     // A node that was killed may return at another address.
     drop(twin);
     let back = Node::start("joins-id-4", &flags);
-    all_serve(&[&first, &back]);
+    wait_until_all_serve(&[&first, &back]);
     assert_eq!(listed(&first), 2);
 }
 
@@ -74,12 +74,12 @@ fn a_process_that_was_replaced_while_it_stalled_stops() {
     let join = first.ready["peer"].as_str().unwrap().to_owned();
     let flags = format!("-t 1 --profile local --node-id twin --join {join}");
     let stalled = Node::start("joins-stalled-2", &flags);
-    all_serve(&[&first, &stalled]);
+    wait_until_all_serve(&[&first, &stalled]);
     stalled.signal("STOP");
     let replacement = Node::start("joins-stalled-3", &flags);
     stalled.signal("CONT");
     let by = replacement.ready["peer"].as_str().unwrap();
     stalled.wait_for_log(&format!("the process at {by} has taken over this node's ID"));
     assert_eq!(stalled.end().0.code(), Some(0));
-    all_serve(&[&first, &replacement]);
+    wait_until_all_serve(&[&first, &replacement]);
 }

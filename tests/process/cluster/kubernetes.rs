@@ -1,9 +1,9 @@
-//! Plays Kubernetes: starts pods by the manifest of the documentation, probes them, and replaces and
+//! Emulates Kubernetes: starts pods from the manifest of the documentation, probes them, and replaces and
 //! removes them under load.
 
-use super::elastic::{SOME_WRITES, assert_no_failures};
+use super::scaling::{SOME_WRITES, assert_no_failures};
 use crate::support::http::raw;
-use crate::support::load::{has_all, run_under_load};
+use crate::support::load::{assert_has_all_writes, run_under_load};
 use crate::support::node::{Node, path, program, stable_port, wait_until};
 use serde_json::json;
 use std::io::{Read, Write};
@@ -23,9 +23,9 @@ const PORTS: [&str; 3] = ["11211", "7946", "12211"];
 /// The longest hand-over, if the manifest sets no `--drain-timeout`.
 const DRAIN_S: i64 = 60;
 
-/// The time that a request or a reply is on its way. Clients that wait leave the processors to the
+/// The one-way delay of a request or a reply. Clients that wait leave the processors to the
 /// pods.
-const DISTANCE: Duration = Duration::from_millis(1);
+const NETWORK_DELAY: Duration = Duration::from_millis(1);
 
 /// Client addresses of the pods that get new connections.
 type Endpoints = Arc<Mutex<Vec<SocketAddr>>>;
@@ -158,14 +158,14 @@ impl StatefulSet {
             self.container()["lifecycle"]["preStop"]["sleep"]["seconds"].as_i64().unwrap();
         let limit_s = self.spec["terminationGracePeriodSeconds"].as_i64().unwrap();
         assert!(pause_s + DRAIN_S < limit_s, "the node could be killed before it has ended");
-        // The pause is for machines that hear of this late. Here there are none.
+        // The pause lets endpoint changes propagate, which is immediate here.
         self.endpoints.lock().unwrap().retain(|at| pods.iter().all(|pod| pod.address() != *at));
         for pod in &pods {
             pod.signal("TERM");
         }
         for pod in pods {
-            let (status, said) = pod.end();
-            assert_eq!(status.code(), Some(0), "{said}");
+            let (status, log) = pod.end();
+            assert_eq!(status.code(), Some(0), "{log}");
         }
     }
 }
@@ -199,7 +199,7 @@ fn service(endpoints: Endpoints) -> SocketAddr {
         thread::spawn(move || {
             let mut bytes = [0; 4096];
             while let Ok(length @ 1..) = from.read(&mut bytes) {
-                thread::sleep(DISTANCE);
+                thread::sleep(NETWORK_DELAY);
                 if to.write_all(&bytes[..length]).is_err() {
                     break;
                 }
@@ -225,23 +225,23 @@ fn service(endpoints: Endpoints) -> SocketAddr {
 }
 
 #[test]
-fn pods_come_and_go_and_no_client_notices() {
+fn rolling_updates_and_scaling_fail_no_request() {
     let mut set = StatefulSet::start();
     let service = service(Arc::clone(&set.endpoints));
-    let met = run_under_load(&[service, service], |crowd| {
+    let report = run_under_load(&[service, service], |load| {
         // An update replaces all pods, beginning with the last one.
         for ordinal in (0..set.pods.len()).rev() {
-            crowd.wait_for_writes(SOME_WRITES);
+            load.wait_for_writes(SOME_WRITES);
             set.replace(ordinal);
         }
         for replicas in [4, 2] {
-            crowd.wait_for_writes(SOME_WRITES);
+            load.wait_for_writes(SOME_WRITES);
             set.scale(replicas);
         }
-        crowd.wait_for_writes(SOME_WRITES);
+        load.wait_for_writes(SOME_WRITES);
     });
-    assert_no_failures("pods are replaced, added and removed", &met);
+    assert_no_failures("pods are replaced, added and removed", &report);
     for pod in &set.pods {
-        has_all(pod, &met);
+        assert_has_all_writes(pod, &report);
     }
 }

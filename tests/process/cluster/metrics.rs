@@ -1,44 +1,14 @@
-//! `/metrics`, as Prometheus reads it.
+//! `/metrics`, as Prometheus reads it. `tests/system/promtool.rs` checks the format.
 
 use crate::support::cluster::{nodes, start_another};
-use crate::support::http::{address, raw};
-use crate::support::node::{Node, program, wait_until};
+use crate::support::http::address;
+use crate::support::metrics::{scrape, value};
+use crate::support::node::{program, wait_until};
 use std::io::Write;
-use std::process::{Command, Stdio};
 use std::thread;
 
-pub(crate) fn scrape(node: &Node) -> String {
-    let request = format!("GET /metrics HTTP/1.1\r\nHost: {}\r\n\r\n", address(node));
-    let reply = raw(address(node), request.as_bytes());
-    let (head, text) = reply.split_once("\r\n\r\n").unwrap();
-    assert!(head.to_lowercase().contains("content-type: text/plain; version=0.0.4"), "{head}");
-    text.to_owned()
-}
-
-/// The value of one series, named with its labels.
-pub(crate) fn value(text: &str, series: &str) -> Option<f64> {
-    let values = text.lines().filter_map(|line| line.strip_prefix(series)?.strip_prefix(' '));
-    let values: Vec<f64> = values.map(|value| value.parse().unwrap()).collect();
-    assert!(values.len() < 2, "{series} is there more than once");
-    values.first().copied()
-}
-
-/// Has Prometheus' own tool check names, units and descriptions.
-fn check(text: &str) {
-    let mut tool = Command::new("promtool");
-    tool.args(["check", "metrics"]).stdin(Stdio::piped());
-    tool.stdout(Stdio::piped()).stderr(Stdio::piped());
-    let Ok(mut tool) = tool.spawn() else {
-        return println!("skipped: promtool is not installed");
-    };
-    tool.stdin.take().unwrap().write_all(text.as_bytes()).unwrap();
-    let output = tool.wait_with_output().unwrap();
-    let found = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-    assert!(output.status.success() && found.is_empty(), "{found}\n{text}");
-}
-
 #[test]
-fn metrics_tell_how_requests_and_members_do() {
+fn metrics_cover_requests_and_members() {
     let mut nodes = nodes("metrics", 3, "--profile local");
     let mut client = nodes[0].connect();
     for key in 0..50 {
@@ -47,7 +17,6 @@ fn metrics_tell_how_requests_and_members_do() {
     }
     client.ask("get absent\r\n", "END\r\n");
     let text = scrape(&nodes[0]);
-    check(&text);
     let requests = |command, outcome| {
         format!(r#"ringcached_requests_total{{command="{command}",outcome="{outcome}"}}"#)
     };
@@ -85,7 +54,7 @@ fn metrics_tell_how_requests_and_members_do() {
         let joins = scope.spawn(|| start_another(&nodes, "metrics", 3, "--profile local"));
         while !joins.is_finished() {
             for node in &nodes {
-                check(&scrape(node));
+                scrape(node);
             }
         }
         joins.join().unwrap()
@@ -93,9 +62,9 @@ fn metrics_tell_how_requests_and_members_do() {
     nodes.push(joined);
     drop(nodes.remove(2));
     let up = r#"ringcached_member_up{member="cluster-metrics-2"}"#;
-    wait_until("its death is seen", || value(&scrape(&nodes[0]), up) == Some(0.0));
+    wait_until("the node is marked down", || value(&scrape(&nodes[0]), up) == Some(0.0));
     for node in &nodes {
-        check(&scrape(node));
+        scrape(node);
     }
     let text = scrape(&nodes[0]);
     assert!(value(&text, "ringcached_slots_with_too_few_copies").unwrap() > 0.0, "{text}");
@@ -108,7 +77,7 @@ fn metrics_tell_how_requests_and_members_do() {
 }
 
 #[test]
-fn flushes_count_only_if_they_are_carried_out() {
+fn only_successful_flushes_are_counted() {
     let node = start_another(&[], "flushes", 0, "");
     let mut client = node.connect();
     let flushes = || value(&scrape(&node), "ringcached_flushes_total");
@@ -160,12 +129,4 @@ fn the_hottest_keys_of_the_cluster_are_found_through_any_node() {
     let lists: Vec<String> =
         nodes.iter().flat_map(|it| it.connect().lines("stats hotkeys\r\n")).collect();
     assert!(lists.iter().any(|line| line.starts_with("STAT hot%3A1:requests_per_s ")), "{lists:?}");
-}
-
-#[test]
-fn alerts_fire_when_they_should() {
-    let tests = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/prometheus/alerts_test.yml");
-    let output = Command::new("promtool").args(["test", "rules", tests]).output();
-    let Ok(output) = output else { return println!("skipped: promtool is not installed") };
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
 }

@@ -13,11 +13,11 @@ fn stat(node: &Node, topic: &str, name: &str) -> String {
 
 /// With `--write-ack all`, every owner has all acknowledged writes.
 #[test]
-fn every_node_reads_from_whom_it_was_told() {
+fn every_node_follows_its_read_policy() {
     let counters = [("nearest", "reads_from_copies"), ("quorum", "reads_by_quorum")];
-    for (who, counter) in counters {
-        let flags = format!("--read-from {who} --write-ack all --zone east");
-        let nodes = nodes(&format!("read-{who}"), 3, &flags);
+    for (policy, counter) in counters {
+        let flags = format!("--read-from {policy} --write-ack all --zone east");
+        let nodes = nodes(&format!("read-{policy}"), 3, &flags);
         let mut writer = nodes[0].connect();
         let mut line = "get".to_owned();
         let mut values = String::new();
@@ -36,7 +36,7 @@ fn every_node_reads_from_whom_it_was_told() {
             }
             client.ask("delete key-7\r\nget key-7\r\n", "DELETED\r\nEND\r\n");
             client.ask("set key-7 0 0 1\r\nx\r\n", "STORED\r\n");
-            assert_eq!(stat(node, "settings", "read_from"), who);
+            assert_eq!(stat(node, "settings", "read_from"), policy);
             let counted: u64 = stat(node, "cluster", counter).parse().unwrap();
             // For a third of the keys this node is an owner, but not the primary.
             assert!(counted > 20, "{counted} {counter}");
@@ -62,7 +62,7 @@ fn items_that_are_read_survive_the_death_of_their_primary() {
     };
     let read_all = (0..hot).fold("get".to_owned(), |line, number| format!("{line} key-{number}"));
     let found = |node: &Node| node.connect().lines(&format!("{read_all}\r\n")).len() / 2;
-    // Once more than half of the memory is in use, each item's reads are told once a second.
+    // Once more than half of the memory is in use, each item's reads are reported once a second.
     write(0, 12 * hot);
     let since = Instant::now();
     while since.elapsed() < Duration::from_secs(2) {

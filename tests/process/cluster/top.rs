@@ -75,7 +75,7 @@ impl Terminal {
 }
 
 #[test]
-fn top_follows_its_terminal_and_leaves_it_as_it_was() {
+fn top_resizes_with_its_terminal_and_restores_it() {
     let nodes = nodes("top", 3, "--profile local");
     let mut terminal = Terminal::open();
     let before = terminal.state();

@@ -1,6 +1,6 @@
-//! Nodes that restart with the memory that they had.
+//! Warm restarts: nodes that come back with their items.
 
-use crate::support::cluster::{all_serve, nodes, on_ring, start_another};
+use crate::support::cluster::{nodes, on_ring, start_another, wait_until_all_serve};
 use crate::support::node::{Node, path, stable_port, wait_until};
 use socket2::{Domain, Socket, Type};
 use std::fs;
@@ -21,15 +21,15 @@ fn nodes_with_file(name: &str, count: usize, flags: &str) -> (Vec<Node>, String)
     let mut nodes = nodes(name, count - 1, &flags);
     let last = count - 1;
     let first = nodes[0].ready["peer"].as_str().unwrap();
-    let again = format!(
+    let restart_flags = format!(
         "-p {} -t 2 --peer-listen 127.0.0.1:0 --join {first} --node-id cluster-{name}-{last} \
          --warm-file {} {flags}",
         stable_port(),
         file.display()
     );
-    nodes.push(Node::start_as(&format!("cluster-{name}-{last}"), &again));
-    all_serve(&nodes);
-    (nodes, again)
+    nodes.push(Node::start_as(&format!("cluster-{name}-{last}"), &restart_flags));
+    wait_until_all_serve(&nodes);
+    (nodes, restart_flags)
 }
 
 fn fill(node: &Node) {
@@ -42,7 +42,7 @@ fn fill(node: &Node) {
 }
 
 #[test]
-fn what_was_deleted_meanwhile_is_not_back() {
+fn items_deleted_during_a_restart_stay_deleted() {
     change_while_away("warm-gone", "", |_| {});
 }
 
@@ -55,40 +55,40 @@ fn a_file_is_read_after_the_grace_period() {
 }
 
 /// Each node answers for what [`fill`] wrote.
-fn all_have_kept(nodes: &[Node]) {
+fn assert_items_kept(nodes: &[Node]) {
     for node in nodes {
         let mut client = node.connect();
         for number in 0..KEYS {
-            let there = format!("VALUE kept-{number} 0 3\r\nold\r\nEND\r\n");
-            client.ask(&format!("get kept-{number}\r\n"), &there);
+            let expected = format!("VALUE kept-{number} 0 3\r\nold\r\nEND\r\n");
+            client.ask(&format!("get kept-{number}\r\n"), &expected);
         }
     }
 }
 
 /// Deletes and writes made while a node was away are in effect on all nodes.
 fn change_while_away(name: &str, flags: &str, wait: impl FnOnce(&[Node])) {
-    let (mut nodes, again) = nodes_with_file(name, 3, &format!("--write-ack all {flags}"));
+    let (mut nodes, restart_flags) = nodes_with_file(name, 3, &format!("--write-ack all {flags}"));
     fill(&nodes[0]);
-    let said = nodes.pop().unwrap().stop_by("INT");
-    assert!(said.contains(" written: "), "{said}");
+    let log = nodes.pop().unwrap().stop_by("INT");
+    assert!(log.contains(" written: "), "{log}");
     wait(&nodes);
     let mut client = nodes[0].connect();
     for number in 0..KEYS {
         client.ask(&format!("delete gone-{number}\r\n"), "DELETED\r\n");
         client.ask(&format!("set new-{number} 0 0 3\r\nnew\r\n"), "STORED\r\n");
     }
-    let back = Node::start_as(&format!("cluster-{name}-again"), &again);
-    let said = back.wait_for_log(" read: ");
-    assert!(!said.contains(" read: 0 items"), "{said}");
+    let back = Node::start_as(&format!("cluster-{name}-again"), &restart_flags);
+    let log = back.wait_for_log(" read: ");
+    assert!(!log.contains(" read: 0 items"), "{log}");
     nodes.push(back);
-    all_serve(&nodes);
+    wait_until_all_serve(&nodes);
     for node in &nodes {
         let mut client = node.connect();
         for number in 0..KEYS {
             client.ask(&format!("get gone-{number}\r\n"), "END\r\n");
             for (key, value) in [("new", "new"), ("kept", "old")] {
-                let there = format!("VALUE {key}-{number} 0 3\r\n{value}\r\nEND\r\n");
-                client.ask(&format!("get {key}-{number}\r\n"), &there);
+                let expected = format!("VALUE {key}-{number} 0 3\r\n{value}\r\nEND\r\n");
+                client.ask(&format!("get {key}-{number}\r\n"), &expected);
             }
         }
     }
@@ -107,16 +107,16 @@ fn a_node_that_ran_alone_brings_its_items_into_a_cluster() {
     let first = Node::start_as("cluster-warm-alone-0", &format!("{flags} {cluster} --node-id a"));
     let joined = start_another(std::slice::from_ref(&first), "warm-alone", 1, "--profile local");
     let nodes = [first, joined];
-    all_serve(&nodes);
-    all_have_kept(&nodes);
+    wait_until_all_serve(&nodes);
+    assert_items_kept(&nodes);
 }
 
 const MANY: usize = 100_000;
 const CHANGED: usize = 100;
-const AT_ONCE: usize = 1000;
+const BATCH: usize = 1000;
 
 /// Items that a node has sent to others.
-fn moved(node: &Node) -> usize {
+fn transferred_items(node: &Node) -> usize {
     let lines = node.connect().lines("stats cluster\r\n");
     let count = lines.iter().find_map(|line| line.strip_prefix("STAT moved_items "));
     count.unwrap().parse().unwrap()
@@ -124,8 +124,8 @@ fn moved(node: &Node) -> usize {
 
 fn write(node: &Node, keys: std::ops::Range<usize>, value: &str) {
     let mut client = node.connect();
-    for from in keys.clone().step_by(AT_ONCE) {
-        let to = keys.end.min(from + AT_ONCE);
+    for from in keys.clone().step_by(BATCH) {
+        let to = keys.end.min(from + BATCH);
         let sets = (from..to).map(|key| format!("set key-{key} 0 0 3\r\n{value}\r\n"));
         client.ask(&sets.collect::<String>(), &"STORED\r\n".repeat(to - from));
     }
@@ -133,46 +133,49 @@ fn write(node: &Node, keys: std::ops::Range<usize>, value: &str) {
 
 /// Items that the node has kept are not sent again.
 #[test]
-fn a_node_with_a_warm_file_is_brought_what_changed() {
-    let (mut nodes, again) = nodes_with_file("warm-few", 3, "-m 128 --grace 120");
+fn a_warm_restart_transfers_only_what_changed() {
+    let (mut nodes, restart_flags) = nodes_with_file("warm-few", 3, "-m 128 --grace 120");
     write(&nodes[0], 0..MANY, "old");
-    let said = nodes.pop().unwrap().stop_by("INT");
-    assert!(said.contains(" written: "), "{said}");
-    let before: usize = nodes.iter().map(moved).sum();
+    let log = nodes.pop().unwrap().stop_by("INT");
+    assert!(log.contains(" written: "), "{log}");
+    let before: usize = nodes.iter().map(transferred_items).sum();
     write(&nodes[0], 0..CHANGED, "new");
-    let back = Node::start_as("cluster-warm-few-again", &again);
+    let back = Node::start_as("cluster-warm-few-again", &restart_flags);
     nodes.push(back);
-    all_serve(&nodes);
-    let brought = nodes[..2].iter().map(moved).sum::<usize>() - before;
+    wait_until_all_serve(&nodes);
+    let transferred = nodes[..2].iter().map(transferred_items).sum::<usize>() - before;
     // Each changed item may come with the rest of its slot.
-    assert!((1..10 * CHANGED).contains(&brought), "{brought} of {MANY} items, not {CHANGED}");
+    assert!(
+        (1..10 * CHANGED).contains(&transferred),
+        "{transferred} of {MANY} items, not {CHANGED}"
+    );
     for (key, value) in [(0, "new"), (CHANGED - 1, "new"), (CHANGED, "old"), (MANY - 1, "old")] {
-        let there = format!("VALUE key-{key} 0 3\r\n{value}\r\nEND\r\n");
-        nodes[2].connect().ask(&format!("get key-{key}\r\n"), &there);
+        let expected = format!("VALUE key-{key} 0 3\r\n{value}\r\nEND\r\n");
+        nodes[2].connect().ask(&format!("get key-{key}\r\n"), &expected);
     }
 }
 
 /// Meanwhile the other nodes answer: clients of this node would only wait.
 #[test]
-fn nobody_is_let_in_before_the_file_is_read() {
-    let (mut nodes, again) = nodes_with_file("warm-door", 2, "-m 128");
+fn no_client_is_accepted_before_the_file_is_read() {
+    let (mut nodes, restart_flags) = nodes_with_file("warm-door", 2, "-m 128");
     write(&nodes[0], 0..MANY, "old");
     let last = nodes.pop().unwrap();
     let file = warm_file("warm-door");
     let client = last.ready["client"].as_str().unwrap().to_owned();
-    let said = last.stop_by("INT");
-    assert!(said.contains(" written: "), "{said}");
-    let mut back = Node::begin_as("cluster-warm-door-again", &again);
+    let log = last.stop_by("INT");
+    assert!(log.contains(" written: "), "{log}");
+    let mut back = Node::begin_as("cluster-warm-door-again", &restart_flags);
     let bytes = fs::metadata(&file).unwrap().len();
-    wait_until("it lets somebody in", || TcpStream::connect(&client).is_ok());
-    assert!(read_by(&back) >= bytes, "it is still to be read");
+    wait_until("it accepts connections", || TcpStream::connect(&client).is_ok());
+    assert!(bytes_read(&back) >= bytes, "the file has not been read yet");
     back.become_ready();
     nodes.push(back);
-    all_serve(&nodes);
+    wait_until_all_serve(&nodes);
 }
 
 /// Bytes that a node has read from files and pipes so far.
-fn read_by(node: &Node) -> u64 {
+fn bytes_read(node: &Node) -> u64 {
     let counts = fs::read_to_string(format!("/proc/{}/io", node.child.id())).unwrap();
     let count = counts.lines().find_map(|line| line.strip_prefix("rchar: "));
     count.unwrap().parse().unwrap()
@@ -181,36 +184,36 @@ fn read_by(node: &Node) -> u64 {
 /// A port belongs to the first process that listens on it. Two nodes that still read their warm
 /// files may both have reserved it.
 #[test]
-fn a_port_that_is_taken_meanwhile_leaves_the_file() {
-    let (mut nodes, again) = nodes_with_file("warm-clash", 2, "-m 128");
+fn a_port_conflict_while_loading_keeps_the_file() {
+    let (mut nodes, restart_flags) = nodes_with_file("warm-clash", 2, "-m 128");
     write(&nodes[0], 0..MANY, "old");
     let last = nodes.pop().unwrap();
     let file = warm_file("warm-clash");
-    let mut stops = last;
-    let thief = loop {
-        let address = stops.address();
-        let said = stops.stop_by("INT");
-        assert!(said.contains(" written: "), "{said}");
-        stops = Node::begin_as("cluster-warm-clash-again", &again);
+    let mut node = last;
+    let rival = loop {
+        let address = node.address();
+        let log = node.stop_by("INT");
+        assert!(log.contains(" written: "), "{log}");
+        node = Node::begin_as("cluster-warm-clash-again", &restart_flags);
         wait_until("it has begun to read", || file.with_extension("warm.new").exists());
         // If the node already listens, it was faster than this test, which then tries again.
-        match listens(address) {
-            Ok(thief) => break thief,
-            Err(_) => stops.become_ready(),
+        match try_listen(address) {
+            Ok(rival) => break rival,
+            Err(_) => node.become_ready(),
         }
     };
-    let (status, said) = stops.end();
-    assert!(status.code() == Some(1) && said.contains("is taken"), "{said}");
-    assert!(file.exists(), "{said}");
-    drop(thief);
-    let back = Node::start_as("cluster-warm-clash-again", &again);
+    let (status, log) = node.end();
+    assert!(status.code() == Some(1) && log.contains("is taken"), "{log}");
+    assert!(file.exists(), "{log}");
+    drop(rival);
+    let back = Node::start_as("cluster-warm-clash-again", &restart_flags);
     back.wait_for_log(" read: ");
     nodes.push(back);
-    all_serve(&nodes);
+    wait_until_all_serve(&nodes);
 }
 
 /// Listens on an address that another process has reserved, but does not listen on yet.
-fn listens(address: SocketAddr) -> std::io::Result<Socket> {
+fn try_listen(address: SocketAddr) -> std::io::Result<Socket> {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
     socket.set_reuse_address(true)?;
     socket.bind(&address.into())?;
@@ -221,13 +224,13 @@ fn listens(address: SocketAddr) -> std::io::Result<Socket> {
 /// No other node has a copy.
 #[test]
 fn the_only_copy_outlives_a_restart() {
-    let (mut nodes, again) = nodes_with_file("warm-only", 2, "--copies 1");
+    let (mut nodes, restart_flags) = nodes_with_file("warm-only", 2, "--copies 1");
     fill(&nodes[0]);
     nodes.pop().unwrap().stop_by("INT");
-    let back = Node::start_as("cluster-warm-only-again", &again);
+    let back = Node::start_as("cluster-warm-only-again", &restart_flags);
     nodes.push(back);
-    all_serve(&nodes);
-    all_have_kept(&nodes);
+    wait_until_all_serve(&nodes);
+    assert_items_kept(&nodes);
 }
 
 /// Its file would look as recent as that of a node that has heard of all deletes.
@@ -246,7 +249,7 @@ fn a_node_that_is_stopped_while_it_joins_writes_no_file() {
     node.wait_for_log("no node answers");
     node.signal("TERM");
     wait_until("it has ended", || node.child.try_wait().unwrap().is_some());
-    let said = node.stderr();
-    assert!(said.contains("not written: the node was still joining"), "{said}");
+    let log = node.stderr();
+    assert!(log.contains("not written: the node was still joining"), "{log}");
     assert!(!file.exists());
 }

@@ -1,5 +1,6 @@
 //! What clients read when too few copies acknowledge a write.
 
+use crate::support::cluster::{start_another, wait_until_all_serve};
 use crate::support::node::Client;
 use std::io::{BufRead, Read, Write};
 
@@ -10,7 +11,7 @@ fn first_line(client: &mut Client, request: &str) -> String {
     line
 }
 
-/// A `set` of the binary protocol with a noop behind it. The opcode decides whether the `set` is
+/// A `set` of the binary protocol followed by a no-op. The opcode decides whether the `set` is
 /// quiet.
 fn packets(opcode: u8, key: &str, value: &str) -> Vec<u8> {
     let length = (8 + key.len() + value.len()) as u32;
@@ -24,11 +25,11 @@ fn packets(opcode: u8, key: &str, value: &str) -> Vec<u8> {
 }
 
 #[test]
-fn quiet_writes_that_are_not_acknowledged_say_so() {
+fn unacknowledged_quiet_writes_return_an_error() {
     // The other owner rejects values of this length.
-    let mut both = vec![crate::support::cluster::start_another(&[], "quiet", 0, "")];
-    both.push(crate::support::cluster::start_another(&both, "quiet", 1, "-I 2k"));
-    crate::support::cluster::all_serve(&both);
+    let mut both = vec![start_another(&[], "quiet", 0, "")];
+    both.push(start_another(&both, "quiet", 1, "-I 2k"));
+    wait_until_all_serve(&both);
     let mut client = both[0].connect();
     let value = "v".repeat(5000);
     let error = "SERVER_ERROR write not acknowledged\r\n";
@@ -42,8 +43,8 @@ fn quiet_writes_that_are_not_acknowledged_say_so() {
         seen += 1;
         let quiet = format!("ms {key} 5000 q\r\n{value}\r\nmn\r\n");
         client.ask(&quiet, &format!("{error}MN\r\n"));
-        let deaf = format!("set {key} 0 0 5000 noreply\r\n{value}\r\nmn\r\n");
-        client.ask(&deaf, "MN\r\n");
+        let noreply = format!("set {key} 0 0 5000 noreply\r\n{value}\r\nmn\r\n");
+        client.ask(&noreply, "MN\r\n");
         for opcode in [0x01, 0x11] {
             let mut binary = both[0].connect();
             binary.0.get_mut().write_all(&packets(opcode, &key, &value)).unwrap();

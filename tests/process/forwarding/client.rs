@@ -1,7 +1,8 @@
-//! A client with the interface of that in `tests/protocol`, but with a real connection to a node
+//! A client with the interface of the one in `src/node/tests`, but with a real connection to a node
 //! that owns almost nothing.
 
 use crate::support::cleanup::Cleanup;
+use crate::support::cluster::start_with_non_owner;
 use crate::support::node::{Node, PATIENCE, wait_until};
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -17,7 +18,7 @@ pub(crate) const DIFFERENCES: [(&str, &str); 1] = [
 
 /// Idle clusters. Each is empty after a flush.
 static FREE: Mutex<Vec<Vec<Node>>> = Mutex::new(Vec::new());
-static WILL: LazyLock<Cleanup> = LazyLock::new(Cleanup::new);
+static CLEANUP: LazyLock<Cleanup> = LazyLock::new(Cleanup::new);
 static STARTED: AtomicUsize = AtomicUsize::new(0);
 
 /// An exchange that begins this early in a second also ends in it, even on a busy machine.
@@ -95,7 +96,7 @@ impl Client {
         loop {
             match self.stream.read(&mut piece) {
                 Err(why) if why.kind() == std::io::ErrorKind::WouldBlock => {
-                    panic!("nothing more came behind {}", answers.escape_ascii())
+                    panic!("timed out after receiving {}", answers.escape_ascii())
                 }
                 Ok(0) | Err(_) => {
                     self.closed = true;
@@ -119,10 +120,10 @@ impl Drop for Client {
 
 fn start() -> Vec<Node> {
     let number = STARTED.fetch_add(1, Ordering::Relaxed);
-    let nodes = crate::support::cluster::start_with_non_owner(&format!("through-{number}"), "");
+    let nodes = start_with_non_owner(&format!("through-{number}"), "");
     for node in &nodes {
         // Statics are never dropped.
-        WILL.add(&format!("kill -9 {}", node.child.id()));
+        CLEANUP.add(&format!("kill -9 {}", node.child.id()));
     }
     nodes
 }

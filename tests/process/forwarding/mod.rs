@@ -5,16 +5,17 @@
 //! those that move the clock, and those with requests that never end.
 
 mod client;
-mod pieces;
+mod large_replies;
 #[path = "../../../src/node/tests/transcripts/mod.rs"]
 mod transcripts;
 
-use crate::support::node::{program, wait_until};
+use crate::support::cluster::start_with_non_owner;
+use crate::support::node::{Node, program, wait_until};
 use serde_json::Value;
 
 #[test]
-fn the_node_that_is_asked_owns_next_to_nothing() {
-    let nodes = crate::support::cluster::start_with_non_owner("thin", "");
+fn the_forwarding_node_owns_almost_nothing() {
+    let nodes = start_with_non_owner("thin", "");
     let thin = &nodes[2];
     let mut client = thin.connect();
     for number in 0..400 {
@@ -32,9 +33,9 @@ fn the_node_that_is_asked_owns_next_to_nothing() {
 }
 
 #[test]
-fn items_expire_for_all() {
-    let nodes = crate::support::cluster::start_with_non_owner("expiry", "");
-    let mut clients: Vec<_> = nodes.iter().map(crate::support::node::Node::connect).collect();
+fn items_expire_on_all_nodes() {
+    let nodes = start_with_non_owner("expiry", "");
+    let mut clients: Vec<_> = nodes.iter().map(Node::connect).collect();
     clients[2].ask("set short 0 1 1\r\nx\r\nset long 0 100 1\r\nx\r\n", "STORED\r\nSTORED\r\n");
     for client in &mut clients {
         wait_until("it expires", || client.lines("get short\r\n").is_empty());

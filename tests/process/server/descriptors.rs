@@ -14,7 +14,7 @@ fn count(client: &mut Client, name: &str) -> u64 {
 }
 
 #[test]
-fn lack_of_descriptors_passes() {
+fn a_node_recovers_from_running_out_of_descriptors() {
     let node = Node::start("descriptors", "-t 2");
     let mut served = node.connect();
     served.ask("set k 0 0 1\r\nv\r\n", "STORED\r\n");
@@ -27,20 +27,22 @@ fn lack_of_descriptors_passes() {
     // The wait grows from attempt to attempt; a busy loop would reach this count at once. If a
     // descriptor becomes free in between, one more client is accepted and the waits start again.
     loop {
-        let let_in = count(&mut served, "total_connections");
+        let accepted = count(&mut served, "total_connections");
         let started = Instant::now();
         let before = count(&mut served, "listen_disabled_num");
         let tries = before + 5;
-        wait_until("it has tried", || count(&mut served, "listen_disabled_num") >= tries);
+        wait_until("it has retried accepting", || {
+            count(&mut served, "listen_disabled_num") >= tries
+        });
         let elapsed = started.elapsed();
-        if count(&mut served, "total_connections") == let_in {
-            let rests = (0..4).map(|index| ACCEPT_PAUSE_MS.start() << index).sum();
-            assert!(elapsed >= Duration::from_millis(rests), "{elapsed:?}");
+        if count(&mut served, "total_connections") == accepted {
+            let pauses_ms = (0..4).map(|index| ACCEPT_PAUSE_MS.start() << index).sum();
+            assert!(elapsed >= Duration::from_millis(pauses_ms), "{elapsed:?}");
             break;
         }
     }
     served.ask("get k\r\n", "VALUE k 0 1\r\nv\r\nEND\r\n");
-    assert!(count(&mut served, "curr_connections") < 9, "some stand before the door");
+    assert!(count(&mut served, "curr_connections") < 9, "some clients are not accepted yet");
 
     // Each client that leaves makes room for the next.
     for mut client in clients.drain(..) {

@@ -13,13 +13,13 @@ fn a_taken_lock_has_an_exit_code_of_its_own() {
     for (flags, code) in [("", 1), ("-E 75", 75)] {
         let line = format!("lock job --no-wait {flags} --server {} -- false", node.address());
         let output = program(&line).output().unwrap();
-        let said = String::from_utf8(output.stderr).unwrap();
-        assert_eq!(said, "error: another program has the lock `job`\n");
+        let stderr = String::from_utf8(output.stderr).unwrap();
+        assert_eq!(stderr, "error: another program has the lock `job`\n");
         assert_eq!(output.status.code(), Some(code));
     }
 }
 
-/// Otherwise it would run beside that of the next machine.
+/// Otherwise it could overlap with the command of the next lock holder.
 #[test]
 fn a_command_does_not_outlive_its_lock() {
     let node = Node::start("lock-killed", "");
@@ -39,7 +39,7 @@ fn a_command_does_not_outlive_its_lock() {
 }
 
 #[test]
-fn an_unkillable_process_keeps_no_lock() {
+fn an_unkillable_process_does_not_keep_the_lock() {
     let node = Node::start("lock-unkillable", "");
     let mut lock = program(&format!("lock job --server {} -- sh -c", node.address()));
     lock.arg("echo $$; read line; exit 7").stdin(Stdio::piped());

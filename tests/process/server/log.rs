@@ -1,6 +1,6 @@
 //! What the program logs while it runs, and at which level.
 
-use crate::support::node::{Node, path, program, wait_until};
+use crate::support::node::{Node, path, program, secret_file, stable_port, wait_until};
 use std::fs::File;
 use std::io::{BufRead, Write};
 use std::os::unix::fs::MetadataExt;
@@ -8,7 +8,7 @@ use std::process::Command;
 use std::thread;
 
 #[test]
-fn kicks_are_said_at_v() {
+fn dropped_clients_are_logged_at_v() {
     let node = Node::start("kicks", "-v -c 2 --idle-timeout 1");
     let mut one = node.connect();
     one.ask("version\r\n", "VERSION ");
@@ -19,12 +19,12 @@ fn kicks_are_said_at_v() {
     let refused = three.0.get_ref().local_addr().unwrap();
     assert_eq!(three.rest(), "ERROR Too many open connections\r\n");
     node.wait_for_log(&format!("client tcp:{refused} refused: 2 connections are open"));
-    let said = node.wait_for_log(&format!("from tcp:{peer} closed: idle_timeout"));
-    assert!(!said.contains("connected from"), "{said}");
+    let log = node.wait_for_log(&format!("from tcp:{peer} closed: idle_timeout"));
+    assert!(!log.contains("connected from"), "{log}");
 }
 
 #[test]
-fn connections_are_said_at_vv() {
+fn connections_are_logged_at_vv() {
     let node = Node::start("comings", "-vv");
     let mut client = node.connect();
     let peer = client.0.get_ref().local_addr().unwrap();
@@ -39,9 +39,9 @@ fn connections_are_said_at_vv() {
     let last = wrong.0.get_ref().local_addr().unwrap();
     wrong.ask(&"x".repeat(3000), "");
     drop(wrong);
-    let said = node.wait_for_log(&format!("from tcp:{last} closed: refused"));
-    assert!(said.contains(&format!("connected from tcp:{peer}")), "{said}");
-    assert!(!said.contains(&format!("connected from tcp:{last}")), "{said}");
+    let log = node.wait_for_log(&format!("from tcp:{last} closed: refused"));
+    assert!(log.contains(&format!("connected from tcp:{peer}")), "{log}");
+    assert!(!log.contains(&format!("connected from tcp:{last}")), "{log}");
 }
 
 /// The current time, in the format of the log.
@@ -51,16 +51,16 @@ fn now() -> String {
 }
 
 #[test]
-fn lines_have_their_time_and_the_banner_has_none() {
+fn log_lines_have_timestamps_but_the_banner_does_not() {
     let before = now();
     let node = Node::start("times", "-vv");
     drop(node.connect());
     node.wait_for_log("closed: ");
-    let said = node.stop();
+    let log = node.stop();
     let after = now();
-    assert!(said.starts_with("ringcached ") && said.contains("\nclients  "), "{said}");
+    assert!(log.starts_with("ringcached ") && log.contains("\nclients  "), "{log}");
     for what in ["connected from tcp:", "shutting down: finishing open requests"] {
-        let line = said.lines().find(|line| line.contains(what)).unwrap();
+        let line = log.lines().find(|line| line.contains(what)).unwrap();
         let (time, rest) = line.split_once(' ').unwrap();
         assert!(rest.contains(what), "{line}");
         // Timestamps sort as text.
@@ -70,7 +70,7 @@ fn lines_have_their_time_and_the_banner_has_none() {
 }
 
 /// Runs a node with `JOURNAL_STREAM` set to what `journal` returns for its stderr. Returns its log.
-fn said_with_journal(name: &str, journal: impl Fn(&File) -> String) -> String {
+fn log_with_journal(name: &str, journal: impl Fn(&File) -> String) -> String {
     let stderr_file = path(&format!("{name}.stderr"));
     let stderr = File::create(&stderr_file).unwrap();
     let mut command = program("-p 0");
@@ -79,22 +79,22 @@ fn said_with_journal(name: &str, journal: impl Fn(&File) -> String) -> String {
 }
 
 #[test]
-fn the_journal_has_times_of_its_own() {
+fn timestamps_are_omitted_under_journald() {
     let here = |file: &File| {
         let file = file.metadata().unwrap();
         format!("{}:{}", file.dev(), file.ino())
     };
-    let said = said_with_journal("journal", here);
-    assert!(said.contains("\nINFO shutting down: "), "{said}");
+    let log = log_with_journal("journal", here);
+    assert!(log.contains("\nINFO shutting down: "), "{log}");
     // The variable was inherited from another service, whose log goes elsewhere.
-    let said = said_with_journal("no-journal", |file| format!("{}0", here(file)));
-    assert!(said.contains("Z INFO shutting down: "), "{said}");
+    let log = log_with_journal("no-journal", |file| format!("{}0", here(file)));
+    assert!(log.contains("Z INFO shutting down: "), "{log}");
 }
 
 #[test]
-fn each_line_is_an_object_with_json() {
-    let said = Node::start("json", "--log-format json").stop();
-    let line = said.lines().find(|line| line.contains("shutting down: ")).unwrap();
+fn json_log_lines_are_objects() {
+    let log = Node::start("json", "--log-format json").stop();
+    let line = log.lines().find(|line| line.contains("shutting down: ")).unwrap();
     let line: serde_json::Value = serde_json::from_str(line).unwrap();
     assert_eq!(line["level"], "INFO");
     assert!(line["timestamp"].as_str().unwrap().ends_with('Z'), "{line}");
@@ -108,8 +108,8 @@ fn rust_log_decides_what_is_logged() {
     command.env("RUST_LOG", "warn").stderr(File::create(&stderr_file).unwrap());
     let node = Node::spawn(command, path("rust-log.ready"), stderr_file);
     drop(node.connect());
-    let said = node.stop();
-    assert!(!said.contains("INFO") && !said.contains("TRACE"), "{said}");
+    let log = node.stop();
+    assert!(!log.contains("INFO") && !log.contains("TRACE"), "{log}");
 }
 
 #[test]
@@ -120,7 +120,7 @@ fn clients_that_change_a_node_are_named() {
     client.ask("flush_all\r\nflush_all\r\n", "OK\r\nOK\r\n");
     client.ask("cache_memlimit 64\r\nverbosity 0\r\n", "OK\r\nOK\r\n");
     client.ask("shutdown graceful\r\n", "");
-    let (_, said) = node.end();
+    let (_, log) = node.end();
     for line in [
         "WARN flush_all by ADDRESS: all items are gone",
         "INFO cache_memlimit by ADDRESS: items may use 64 MiB",
@@ -128,7 +128,7 @@ fn clients_that_change_a_node_are_named() {
         "INFO shutdown by ADDRESS: the node finishes open requests and stops",
     ] {
         let line = line.replace("ADDRESS", &address.to_string());
-        assert_eq!(said.matches(&line).count(), 1, "{line}: {said}");
+        assert_eq!(log.matches(&line).count(), 1, "{line}: {log}");
     }
     let node = Node::start("flushes-later", "");
     // `flush_all` of the binary protocol, with a delay of 60 seconds.
@@ -141,7 +141,7 @@ fn clients_that_change_a_node_are_named() {
 }
 
 #[test]
-fn eviction_is_said_once() {
+fn eviction_is_logged_once() {
     let node = Node::start("evicts", "-m 8");
     let mut client = node.connect();
     let value = "v".repeat(100_000);
@@ -149,8 +149,8 @@ fn eviction_is_said_once() {
         client.ask(&format!("set {number} 0 0 100000\r\n{value}\r\n"), "STORED\r\n");
     }
     node.wait_for_log("memory is full: from now on the least used items are evicted");
-    let said = node.stop();
-    assert_eq!(said.matches("memory is full").count(), 1, "{said}");
+    let log = node.stop();
+    assert_eq!(log.matches("memory is full").count(), 1, "{log}");
 }
 
 #[test]
@@ -176,7 +176,7 @@ fn watchers_see_how_long_evicted_items_had_left() {
 }
 
 #[test]
-fn watchers_see_who_comes_and_goes() {
+fn watchers_see_connections_open_and_close() {
     let node = Node::start("connevents", "-t 2");
     let mut watcher = node.connect();
     watcher.ask("watch connevents\r\n", "OK\r\n");
@@ -196,7 +196,7 @@ fn watchers_see_who_comes_and_goes() {
 }
 
 #[test]
-fn settings_tell_what_was_set() {
+fn stats_settings_reflects_the_flags() {
     let flags = "-o no_maxconns_fast,read_buf_mem_limit=9,ssl_chain_cert=unused.pem";
     let node = Node::start("told", flags);
     let settings = node.connect().lines("stats settings\r\n");
@@ -206,7 +206,7 @@ fn settings_tell_what_was_set() {
 }
 
 #[test]
-fn node_alone_is_a_cluster_of_one() {
+fn a_single_node_is_a_cluster_of_one() {
     let node = Node::start("cluster", "");
     let ip = node.address().ip();
     let port = node.address().port();
@@ -221,7 +221,7 @@ fn node_alone_is_a_cluster_of_one() {
 }
 
 #[test]
-fn nobody_who_reads_is_needed_to_stop() {
+fn a_blocked_stderr_does_not_prevent_shutdown() {
     let mut node = Node::start_unread("unread", "-p 0 -vv");
     // More lines than the pipe and the queue in front of it hold.
     for _ in 0..3000 {
@@ -238,16 +238,15 @@ fn nobody_who_reads_is_needed_to_stop() {
 /// There are no other nodes that could have the data, and there is no data.
 #[test]
 fn a_node_without_data_stops_without_a_warning() {
-    let secret = crate::support::node::secret_file("empty").display().to_string();
-    let join =
-        format!("--join 127.0.0.1:{} --secret-file {secret}", crate::support::node::stable_port());
+    let secret = secret_file("empty").display().to_string();
+    let join = format!("--join 127.0.0.1:{} --secret-file {secret}", stable_port());
     let alone =
         Node::start("empty-alone", &format!("--bootstrap --peer-listen 127.0.0.1:0 {join}"));
     let waiting =
         Node::begin_as("empty-waiting", &format!("-p 0 --peer-listen 127.0.0.1:0 {join}"));
     waiting.wait_for_log("no node answers");
     for node in [alone, waiting] {
-        let said = node.stop();
-        assert!(said.contains("INFO there is no data to hand over"), "{said}");
+        let log = node.stop();
+        assert!(log.contains("INFO there is no data to hand over"), "{log}");
     }
 }

@@ -33,7 +33,7 @@ fn large_values_of_changing_sizes_stay_within_the_limit() {
 }
 
 #[test]
-fn large_values_follow_each_other_in_the_same_memory() {
+fn large_values_reuse_memory() {
     const WRITES: usize = 400;
     let node = Node::start("large-values-again", &format!("-m {LIMIT_MB} -t 1"));
     let mut client = node.connect();

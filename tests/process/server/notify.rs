@@ -58,7 +58,7 @@ fn extension_s(message: &[String]) -> u64 {
 }
 
 #[test]
-fn systemd_hears_of_the_start_the_reload_and_the_stop() {
+fn systemd_is_notified_of_start_reload_and_stop() {
     let managers = [Manager::at_path("notify-path"), Manager::at_abstract_name("notify-name")];
     for (number, manager) in managers.iter().enumerate() {
         let node = manager.begin(&format!("notify-{number}"), "--drain-timeout 100");
@@ -79,7 +79,7 @@ fn systemd_hears_of_the_start_the_reload_and_the_stop() {
 
 /// The end of a reload must not look like the end of the start.
 #[test]
-fn a_node_that_joins_has_not_started() {
+fn a_joining_node_does_not_report_ready() {
     let manager = Manager::at_path("notify-joins");
     let node = manager.begin("notify-joins", "--peer-listen 127.0.0.1:0 --join 127.0.0.1:1");
     assert!(extension_s(&manager.next()) >= 60);
@@ -91,7 +91,7 @@ fn a_node_that_joins_has_not_started() {
 }
 
 #[test]
-fn systemd_hears_why_a_start_fails() {
+fn systemd_is_told_why_a_start_failed() {
     let manager = Manager::at_path("notify-fails");
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let node = manager.begin("notify-fails", &format!("-l {}", taken.local_addr().unwrap()));
@@ -126,7 +126,7 @@ fn a_node_needs_no_service_manager() {
 
 /// A large warm file may take longer than systemd waits by itself.
 #[test]
-fn a_warm_file_gets_its_time() {
+fn a_warm_file_extends_the_start_timeout() {
     let manager = Manager::at_path("notify-warm");
     let file = path("notify-warm.file");
     let node = manager.begin("notify-warm", &format!("-m 10g --warm-file {}", file.display()));

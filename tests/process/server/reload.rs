@@ -1,4 +1,4 @@
-//! Files with secrets, which are read again while the program runs.
+//! Reloading users, options and certificates while the node runs.
 
 use crate::support::node::{Client, Node, path, program};
 use std::fs::{self, Permissions};
@@ -20,7 +20,7 @@ fn users(name: &str, text: &str) -> PathBuf {
 }
 
 /// The reply to a new client that logs in with this name and password.
-fn introduction(node: &Node, pair: &str) -> String {
+fn login(node: &Node, pair: &str) -> String {
     let Client(mut stream) = node.connect();
     write!(stream.get_mut(), "set a 0 0 {}\r\n{pair}\r\n", pair.len()).unwrap();
     let mut line = String::new();
@@ -29,26 +29,26 @@ fn introduction(node: &Node, pair: &str) -> String {
 }
 
 #[test]
-fn users_are_read_again() {
+fn users_are_reloaded() {
     let users = users("renewed-users", "ann:one\n");
     let node = Node::start("renewed", &format!("-Y {}", users.display()));
-    assert_eq!(introduction(&node, "ann one"), "STORED\r\n");
+    assert_eq!(login(&node, "ann one"), "STORED\r\n");
     fs::write(&users, "bob:two\ncarol:three\n").unwrap();
     node.signal("HUP");
     node.wait_for_log("SIGHUP: 2 users");
-    assert_eq!(introduction(&node, "bob two"), "STORED\r\n");
-    assert_eq!(introduction(&node, "ann one"), "CLIENT_ERROR authentication failure\r\n");
+    assert_eq!(login(&node, "bob two"), "STORED\r\n");
+    assert_eq!(login(&node, "ann one"), "CLIENT_ERROR authentication failure\r\n");
     fs::write(&users, "dan:four\nno colon\n").unwrap();
     node.signal("HUP");
-    let said = node.wait_for_log("SIGHUP: nothing has changed");
-    assert!(said.contains("renewed-users:2: "), "{said}");
-    assert_eq!(introduction(&node, "bob two"), "STORED\r\n");
-    assert_eq!(introduction(&node, "dan four"), "CLIENT_ERROR authentication failure\r\n");
-    assert!(!said.contains("warning"), "{said}");
+    let log = node.wait_for_log("SIGHUP: nothing has changed");
+    assert!(log.contains("renewed-users:2: "), "{log}");
+    assert_eq!(login(&node, "bob two"), "STORED\r\n");
+    assert_eq!(login(&node, "dan four"), "CLIENT_ERROR authentication failure\r\n");
+    assert!(!log.contains("warning"), "{log}");
 }
 
 #[test]
-fn options_are_read_again_all_or_none() {
+fn options_are_reloaded_atomically() {
     let file = path("renewed.toml");
     fs::write(&file, "memory = 64\nslow-request = \"1h\"\n").unwrap();
     let node = Node::start("options", &format!("--config {}", file.display()));
@@ -66,13 +66,13 @@ fn options_are_read_again_all_or_none() {
         (output.status.code(), String::from_utf8(output.stderr).unwrap())
     };
     fs::write(&file, "memory = \"128m\"\nslow-request = \"1h\"\nthreads = 2\n").unwrap();
-    let (code, said) = reload();
-    assert!(said.ends_with(": memory = 128m; needs a restart: threads\n"), "{said}");
+    let (code, stderr) = reload();
+    assert!(stderr.ends_with(": memory = 128m; needs a restart: threads\n"), "{stderr}");
     assert_eq!((code, setting("maxbytes")), (Some(0), (128 << 20).to_string()));
 
     fs::write(&file, "memory = 256\nslow-request = \"soon\"\n").unwrap();
-    let (code, said) = reload();
-    assert!(said.contains("renewed.toml:2: "), "{said}");
+    let (code, stderr) = reload();
+    assert!(stderr.contains("renewed.toml:2: "), "{stderr}");
     assert_eq!((code, setting("maxbytes")), (Some(1), (128 << 20).to_string()));
     node.signal("HUP");
     // One line, without those that the error quotes.
@@ -117,7 +117,7 @@ fn rate_limits_change_for_connected_clients() {
 }
 
 #[test]
-fn more_memory_than_there_is_is_warned_of() {
+fn a_memory_limit_above_the_machines_logs_a_warning() {
     let machine = fs::read_to_string("/proc/meminfo").unwrap();
     let total_kb = machine.lines().next().unwrap().split_whitespace().nth(1).unwrap();
     let node =
@@ -126,11 +126,11 @@ fn more_memory_than_there_is_is_warned_of() {
 }
 
 #[test]
-fn passwords_that_all_may_read_are_warned_of() {
+fn a_world_readable_auth_file_logs_a_warning() {
     let users = users("public-users", "ann:one\n");
     fs::set_permissions(&users, Permissions::from_mode(0o644)).unwrap();
     let node = Node::start("public", &format!("-Y {}", users.display()));
-    assert_eq!(introduction(&node, "ann one"), "STORED\r\n");
+    assert_eq!(login(&node, "ann one"), "STORED\r\n");
     assert!(node.stop().contains("warning: -Y"));
 }
 
@@ -179,7 +179,7 @@ impl Certificate {
 }
 
 #[test]
-fn certificates_are_read_again() {
+fn certificates_are_reloaded() {
     let mut certificate = Certificate::new("renewed");
     let chain = certificate.chain.display();
     let key = certificate.key.display();
@@ -198,10 +198,10 @@ fn certificates_are_read_again() {
     node.wait_for_log("SIGHUP: new connections get the new certificates");
     assert_eq!(certificate.ask(&node, "mn").unwrap(), "MN\r\n");
 
-    let figures = certificate.ask(&node, "stats").unwrap();
+    let stats = certificate.ask(&node, "stats").unwrap();
     for name in ["ssl_handshake_errors 1", "ssl_proto_errors 0", "time_since_server_cert_refresh "]
     {
-        assert!(figures.contains(&format!("STAT {name}")), "{name}: {figures}");
+        assert!(stats.contains(&format!("STAT {name}")), "{name}: {stats}");
     }
 
     let old = Certificate { pem: certificate.pem.clone(), ..Certificate::new("renewed") };

@@ -26,7 +26,7 @@ fn hash(password: &str, kib: u32) -> String {
 const NO_KEY: &str = "CLIENT_ERROR permission denied: no right to this key\r\n";
 
 #[test]
-fn rights_are_read_again() {
+fn rights_are_reloaded() {
     let app = format!("[app]\npassword = \"{}\"\n", hash("secret", 64));
     let users = file("rights", &format!("{app}key-prefixes = [\"a:\"]\n"));
     let node = Node::start("rights", &format!("-Y {}", users.display()));
@@ -34,19 +34,27 @@ fn rights_are_read_again() {
     client.ask("get a:1\r\n", "CLIENT_ERROR unauthenticated\r\n");
     let failed = "CLIENT_ERROR authentication failure\r\n";
     client.ask("set auth 0 0 9\r\napp wrong\r\nset auth 0 0 5\r\nb\ta c\r\n", &failed.repeat(2));
-    let said = node.wait_for_log(" as user app failed: wrong name or password");
-    assert_eq!(said.matches("WARN login by 127.0.0.1:").count(), 1, "once in a while: {said}");
+    let log = node.wait_for_log(" as user app failed: wrong name or password");
+    assert_eq!(
+        log.matches("WARN login by 127.0.0.1:").count(),
+        1,
+        "the warning is rate-limited: {log}"
+    );
     client.ask("set auth 0 0 10\r\napp secret\r\nget a:1\r\n", "STORED\r\nEND\r\n");
     client.ask("get b:1\r\nget b:2\r\nmn\r\n", &format!("{NO_KEY}{NO_KEY}MN\r\n"));
-    let said = node.wait_for_log(" as user app was denied: no right to this key");
-    assert_eq!(said.matches("WARN get by 127.0.0.1:").count(), 1, "once in a while: {said}");
+    let log = node.wait_for_log(" as user app was denied: no right to this key");
+    assert_eq!(
+        log.matches("WARN get by 127.0.0.1:").count(),
+        1,
+        "the warning is rate-limited: {log}"
+    );
 
     fs::write(&users, format!("{app}key-prefix = [\"b:\"]\n")).unwrap();
     node.signal("HUP");
-    let said = node.wait_for_log("SIGHUP: nothing has changed: ");
+    let log = node.wait_for_log("SIGHUP: nothing has changed: ");
     assert!(
-        said.contains("rights:3: no setting `key-prefix`; did you mean `key-prefixes`?"),
-        "{said}"
+        log.contains("rights:3: no setting `key-prefix`; did you mean `key-prefixes`?"),
+        "{log}"
     );
     client.ask("get a:1\r\n", "END\r\n");
 

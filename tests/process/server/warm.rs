@@ -1,7 +1,9 @@
 //! Memory that a node keeps over a restart.
 
+use super::refusal;
 use crate::support::node::{Node, path, wait_until};
 use std::fs;
+use std::io::Write;
 use std::net::{TcpListener, UdpSocket};
 use std::path::PathBuf;
 
@@ -20,8 +22,8 @@ fn start(name: &str, flags: &str) -> Node {
 
 /// The number before `word` in the log line that contains `line`.
 #[track_caller]
-fn figure(said: &str, line: &str, word: &str) -> u64 {
-    let line = said.lines().find(|found| found.contains(line)).unwrap_or_else(|| panic!("{said}"));
+fn number_before(log: &str, line: &str, word: &str) -> u64 {
+    let line = log.lines().find(|found| found.contains(line)).unwrap_or_else(|| panic!("{log}"));
     let words: Vec<&str> = line.split([' ', ',']).filter(|word| !word.is_empty()).collect();
     let at = words.iter().position(|found| *found == word).unwrap_or_else(|| panic!("{line}"));
     words[at - 1].parse().unwrap()
@@ -39,13 +41,16 @@ fn items_outlive_a_restart() {
     let value = "v".repeat(900_000);
     client.ask(&format!("set large 0 0 900000\r\n{value}\r\n"), "STORED\r\n");
     let tokens = client.lines("gets plain mortal large\r\n");
-    let said = node.stop();
-    assert_eq!(figure(&said, "written", "items"), 4, "{said}");
-    assert_eq!(figure(&said, "written", "bytes"), fs::metadata(&file).unwrap().len());
+    let log = node.stop();
+    assert_eq!(number_before(&log, "written", "items"), 4, "{log}");
+    assert_eq!(number_before(&log, "written", "bytes"), fs::metadata(&file).unwrap().len());
     let node = start("kept", "");
     assert!(!file.exists(), "it is not read twice");
-    let said = node.wait_for_log("clients");
-    assert_eq!((figure(&said, "read", "items"), figure(&said, "read", "expired")), (4, 0));
+    let log = node.wait_for_log("clients");
+    assert_eq!(
+        (number_before(&log, "read", "items"), number_before(&log, "read", "expired")),
+        (4, 0)
+    );
     let mut client = node.connect();
     assert_eq!(client.lines("gets plain mortal large\r\n"), tokens, "flags, values and tokens");
     client.ask("get gone dead\r\n", "END\r\n");
@@ -64,7 +69,7 @@ fn items_outlive_a_restart() {
 }
 
 #[test]
-fn what_was_deleted_after_the_file_was_read_stays_gone() {
+fn items_deleted_after_loading_stay_deleted() {
     let file = warm_file("twice");
     let node = start("twice", "");
     node.connect().ask("set k 0 0 1\r\nv\r\n", "STORED\r\n");
@@ -91,8 +96,8 @@ fn a_damaged_file_is_refused_with_a_reason() {
     for (bytes, reason) in [(&changed[..], "it is damaged"), (&whole[..70], "it is truncated")] {
         fs::write(&file, bytes).unwrap();
         let node = start("damaged", "");
-        let said = node.wait_for_log(&format!("warm file {} refused: {reason}", file.display()));
-        assert!(said.contains("the node starts empty"), "{said}");
+        let log = node.wait_for_log(&format!("warm file {} refused: {reason}", file.display()));
+        assert!(log.contains("the node starts empty"), "{log}");
         node.connect().ask("get k\r\n", "END\r\n");
         assert!(!file.exists() && file.with_extension("warm.refused").exists());
         drop(node);
@@ -130,16 +135,19 @@ fn a_file_of_another_node_is_refused() {
 fn two_nodes_do_not_share_a_file() {
     let file = warm_file("shared");
     let _node = start("shared", "");
-    let (code, said) = super::refusal(&format!("-p 0 --warm-file {}", file.display()));
-    assert!(code == 1 && said.contains("another running node uses this file"), "{code}: {said}");
-    let (code, said) = super::refusal("-p 0 --warm-file /no/such/folder/file");
-    assert!(code == 1 && said.contains("cannot open /no/such/folder: "), "{code}: {said}");
+    let (code, stderr) = refusal(&format!("-p 0 --warm-file {}", file.display()));
+    assert!(
+        code == 1 && stderr.contains("another running node uses this file"),
+        "{code}: {stderr}"
+    );
+    let (code, stderr) = refusal("-p 0 --warm-file /no/such/folder/file");
+    assert!(code == 1 && stderr.contains("cannot open /no/such/folder: "), "{code}: {stderr}");
 }
 
 /// A port is still taken, as if the previous process had not ended yet. The node logs each
 /// conflict, and has its memory back once they are solved.
 #[test]
-fn a_start_that_is_refused_leaves_the_file() {
+fn a_failed_start_keeps_the_file() {
     let file = warm_file("no-start");
     let alone = format!("--node-id a --warm-file {}", file.display());
     let cluster = format!("{alone} --peer-listen 127.0.0.1:0");
@@ -163,8 +171,8 @@ fn a_start_that_is_refused_leaves_the_file() {
         node.stop_by("INT");
         let bytes = fs::read(&file).unwrap();
         for (flags, why) in refusals {
-            let (code, said) = super::refusal(&flags);
-            assert!(code == 1 && said.contains(why), "{flags}: {code}: {said}");
+            let (code, stderr) = refusal(&flags);
+            assert!(code == 1 && stderr.contains(why), "{flags}: {code}: {stderr}");
             assert_eq!(fs::read(&file).ok().as_ref(), Some(&bytes), "{flags}");
         }
         let node = Node::start("no-start", flags);
@@ -176,15 +184,15 @@ fn a_start_that_is_refused_leaves_the_file() {
 }
 
 #[test]
-fn who_stops_it_at_once_does_not_wait_for_the_file() {
+fn an_immediate_shutdown_writes_no_file() {
     let file = warm_file("at-once");
     let node = start("at-once", "-A");
     let mut client = node.connect();
     client.ask("set k 0 0 1\r\nv\r\n", "STORED\r\n");
-    std::io::Write::write_all(client.0.get_mut(), b"shutdown\r\n").unwrap();
-    let (status, said) = node.end();
+    client.0.get_mut().write_all(b"shutdown\r\n").unwrap();
+    let (status, log) = node.end();
     assert_eq!(status.code(), Some(0));
-    assert!(said.contains("not written: the node must stop at once"), "{said}");
+    assert!(log.contains("not written: the node must stop at once"), "{log}");
     wait_until("its draft is gone", || !file.with_extension("warm.new").exists());
     assert!(!file.exists());
 }

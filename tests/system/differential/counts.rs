@@ -1,8 +1,10 @@
 //! Compares how requests change the statistics of both servers.
 
-use crate::differential::link::{LONG_PATIENCE, Link};
+use crate::differential::connection::{LONG_PATIENCE, Link};
+use crate::differential::embedded::EmbeddedNode;
 use crate::differential::step::Protocol;
-use crate::support::servers::{Memcached, Node};
+use crate::memcached::Memcached;
+use crate::support::cluster::start_with_non_owner;
 use std::io::BufRead;
 use std::net::SocketAddr;
 
@@ -72,15 +74,17 @@ const COUNTS: [&str; 21] = [
 ];
 
 #[test]
+#[ignore = "needs memcached"]
 fn requests_count_as_in_memcached() {
-    let node = Node::start();
+    let node = EmbeddedNode::start();
     count_as_in_memcached(node.address(), |_| true, &COUNTS);
 }
 
 /// Statistics count at the node that is asked, even if other nodes own the keys.
 #[test]
+#[ignore = "needs memcached"]
 fn forwarded_requests_count_as_in_memcached() {
-    let nodes = crate::support::cluster::start_with_non_owner("counts", "");
+    let nodes = start_with_non_owner("counts", "");
     // Other nodes hold the items, so this node cannot count them, nor know whether a counter
     // created its item.
     let counts = &COUNTS[..COUNTS.len() - 1];
@@ -92,14 +96,14 @@ fn forwarded_requests_count_as_in_memcached() {
     watcher.ask("watch fetchers mutations deletions\r\n", "OK\r\n");
     client.ask("set w:a 0 0 3\r\nabc\r\nget w:a\r\n", "STORED\r\nVALUE w:a 0 3\r\nabc\r\nEND\r\n");
     client.ask("delete w:a\r\n", "DELETED\r\n");
-    for told in [
+    for expected in [
         "type=item_store key=w%3Aa status=stored cmd=set ttl=0",
         "type=item_get key=w%3Aa status=found",
         "type=deleted key=w%3Aa",
     ] {
         let mut line = String::new();
         watcher.0.read_line(&mut line).unwrap();
-        assert!(line.contains(told), "{line}");
+        assert!(line.contains(expected), "{line}");
     }
 }
 
@@ -108,9 +112,7 @@ fn count_as_in_memcached(
     is_compared: impl Fn(&str) -> bool,
     names: &[&'static str],
 ) {
-    let Some(memcached) = Memcached::start() else {
-        return println!("skipped: memcached is not installed");
-    };
+    let memcached = Memcached::start();
     let mut theirs = Link::new(memcached.address, LONG_PATIENCE);
     let mut ours = Link::new(node, LONG_PATIENCE);
     for link in [&mut theirs, &mut ours] {

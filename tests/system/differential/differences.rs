@@ -106,7 +106,7 @@ pub(crate) const DIFFERENCES: &[Difference] = &[
         },
     },
     Difference {
-        why: "memcached's me tells a key as it was first written, here it is told as in the request",
+        why: "memcached's me returns a key as it was first written; we return it as requested",
         after: After::Alike,
         is: |case| {
             case.is_of("me ") && alike(case, |word| word != b"ME" && !starts(word, "fetch="))
@@ -222,12 +222,12 @@ pub(crate) const DIFFERENCES: &[Difference] = &[
         why: "1.6.18 does not tell the length that a meta set stored",
         after: After::Alike,
         is: |case| {
-            let told = case.has_flag(b's') && alike(case, |word| starts(word, "s"));
-            case.is_of("ms") && told && first_words(case.theirs).all(|word| !starts(word, "s"))
+            let reply = case.has_flag(b's') && alike(case, |word| starts(word, "s"));
+            case.is_of("ms") && reply && first_words(case.theirs).all(|word| !starts(word, "s"))
         },
     },
     Difference {
-        why: "memcached tells a key as it was first written, here it is told as in the request",
+        why: "memcached returns a key as it was first written; we return it as requested",
         after: After::Alike,
         is: |case| {
             let first = case.theirs.split(|&byte| byte == b'\r').next().unwrap_or_default();

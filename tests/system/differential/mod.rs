@@ -4,19 +4,22 @@
 //! `DIFFERENTIAL_SEEDS=from..to` selects other sequences.
 
 mod binary;
+mod compare;
+mod connection;
 mod counts;
 mod differences;
-mod hunt;
-mod link;
+mod embedded;
 mod meta;
-mod normal;
+mod normalize;
 mod random;
 mod step;
 mod text;
 
-use crate::support::servers::{Memcached, Node};
+use crate::memcached::Memcached;
+use crate::support::cluster::start_with_non_owner;
+use compare::{Comparison, Keys};
 use differences::DIFFERENCES;
-use hunt::{Hunt, Keys};
+use embedded::EmbeddedNode;
 use std::net::SocketAddr;
 use std::ops::Range;
 
@@ -27,30 +30,30 @@ fn seeds() -> Range<u64> {
 }
 
 #[test]
-fn answers_are_memcacheds() {
-    let node = Node::start();
-    are_memcacheds(Keys::Here, node.address(), seeds());
+#[ignore = "needs memcached"]
+fn replies_match_memcached() {
+    let node = EmbeddedNode::start();
+    assert_matches_memcached(Keys::Here, node.address(), seeds());
 }
 
 /// Here other nodes own nearly all keys. Some of the sequences are enough: the replies come from
 /// code that the test above covers.
 #[test]
-fn answers_through_another_node_are_memcacheds() {
-    let nodes = crate::support::cluster::start_with_non_owner("differential", "-m 8");
+#[ignore = "needs memcached"]
+fn forwarded_replies_match_memcached() {
+    let nodes = start_with_non_owner("differential", "-m 8");
     let seeds = seeds();
     let some = seeds.start..seeds.start + (seeds.end - seeds.start).div_ceil(4);
-    are_memcacheds(Keys::Remote, nodes[2].address(), some);
+    assert_matches_memcached(Keys::Remote, nodes[2].address(), some);
 }
 
-fn are_memcacheds(keys: Keys, server: SocketAddr, seeds: Range<u64>) {
-    let Some(memcached) = Memcached::start() else {
-        return println!("skipped: memcached is not installed");
-    };
-    let mut hunt = Hunt::new(memcached.address, server, keys);
-    let failures: Vec<String> = seeds.filter_map(|seed| hunt.seed(seed).err()).collect();
-    println!("keys {keys:?}: {} requests beside {}", hunt.steps, memcached.version);
-    for (difference, met) in DIFFERENCES.iter().zip(&hunt.met) {
-        println!("{met:6} {}", difference.why);
+fn assert_matches_memcached(keys: Keys, server: SocketAddr, seeds: Range<u64>) {
+    let memcached = Memcached::start();
+    let mut comparison = Comparison::new(memcached.address, server, keys);
+    let failures: Vec<String> = seeds.filter_map(|seed| comparison.seed(seed).err()).collect();
+    println!("keys {keys:?}: {} requests beside {}", comparison.steps, memcached.version);
+    for (difference, occurrences) in DIFFERENCES.iter().zip(&comparison.occurrences) {
+        println!("{occurrences:6} {}", difference.why);
     }
     assert!(
         failures.is_empty(),

@@ -4,7 +4,7 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
-/// Stands before every key. Its replacement has the same length, also in base64.
+/// The prefix of every key. Its replacement has the same length, also in base64.
 pub(crate) const PLACEHOLDER: &str = "@@@@@@";
 
 /// The protocol of a connection.
@@ -27,7 +27,7 @@ pub(crate) enum Part {
 /// One request.
 #[derive(Clone, Debug)]
 pub(crate) struct Step {
-    pub(crate) speech: Protocol,
+    pub(crate) protocol: Protocol,
     parts: Vec<Part>,
     /// Whether no request may follow, because this one claims to be longer than it is. The reply
     /// then ends after the client has closed its side.
@@ -39,8 +39,8 @@ impl Step {
         Self::of(Protocol::Text, vec![Part::Bytes(line.as_ref().to_vec())])
     }
 
-    pub(crate) fn of(speech: Protocol, parts: Vec<Part>) -> Self {
-        Self { speech, parts, ends: false }
+    pub(crate) fn of(protocol: Protocol, parts: Vec<Part>) -> Self {
+        Self { protocol, parts, ends: false }
     }
 
     pub(crate) fn ending(self) -> Self {

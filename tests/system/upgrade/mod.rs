@@ -2,8 +2,8 @@
 
 mod previous;
 
-use crate::support::cluster::all_serve;
-use crate::support::load::{has_all, run_under_load};
+use crate::support::cluster::wait_until_all_serve;
+use crate::support::load::{assert_has_all_writes, run_under_load};
 use crate::support::node::{Node, path, stable_port};
 use std::fs;
 use std::net::SocketAddr;
@@ -47,7 +47,7 @@ impl Cluster {
         let begun: Vec<Node> = (0..NAMES.len()).map(|at| begin(program, at, &flags[at])).collect();
         let mut cluster = Self { flags, nodes: begun };
         cluster.nodes.iter_mut().for_each(Node::become_ready);
-        all_serve(&cluster.nodes);
+        wait_until_all_serve(&cluster.nodes);
         cluster
     }
 
@@ -57,15 +57,15 @@ impl Cluster {
 
     /// Restarts a node with this program, as `docs/operations.md` says.
     fn restart(&mut self, at: usize, program: &Path) {
-        let said = self.nodes.remove(at).stop();
-        check_log(&said);
-        assert!(said.contains(" written: "), "{said}");
+        let log = self.nodes.remove(at).stop();
+        check_log(&log);
+        assert!(log.contains(" written: "), "{log}");
         let mut node = begin(program, at, &self.flags[at]);
         node.become_ready();
-        let said = node.stderr();
-        assert!(said.contains(" read: ") && !said.contains(" read: 0 items"), "{said}");
+        let log = node.stderr();
+        assert!(log.contains(" read: ") && !log.contains(" read: 0 items"), "{log}");
         self.nodes.insert(at, node);
-        all_serve(&self.nodes);
+        wait_until_all_serve(&self.nodes);
     }
 }
 
@@ -81,9 +81,9 @@ fn begin(program: &Path, at: usize, flags: &str) -> Node {
 
 /// Nodes that do not understand each other say so.
 #[track_caller]
-fn check_log(said: &str) {
+fn check_log(log: &str) {
     for trouble in [" ERROR ", " WARN ", "invalid message", "panicked"] {
-        assert!(!said.contains(trouble), "{said}");
+        assert!(!log.contains(trouble), "{log}");
     }
 }
 
@@ -96,31 +96,29 @@ fn check_status(program: &Path, node: &Node) {
 }
 
 #[test]
+#[ignore = "needs the previous release"]
 fn a_rolling_upgrade_loses_nothing() {
-    let old = match previous::program() {
-        Ok(program) => program,
-        Err(why) => return println!("skipped: {why}"),
-    };
+    let old = previous::program();
     let new = Path::new(env!("CARGO_BIN_EXE_ringcached"));
     let mut cluster = Cluster::start(&old);
-    let met = run_under_load(&cluster.addresses(), |crowd| {
+    let report = run_under_load(&cluster.addresses(), |load| {
         // All are upgraded, then one is rolled back and upgraded again.
         for (at, program) in [(0, new), (1, new), (2, new), (0, &old), (0, new)] {
-            crowd.wait_for_writes(SOME_WRITES);
+            load.wait_for_writes(SOME_WRITES);
             cluster.restart(at, program);
             check_status(&old, &cluster.nodes[at]);
             check_status(new, &cluster.nodes[2]);
         }
-        crowd.wait_for_writes(SOME_WRITES);
+        load.wait_for_writes(SOME_WRITES);
     });
-    println!("{met}");
-    let troubles = (&met.errors, &met.failed, &met.missed);
+    println!("{report}");
+    let troubles = (&report.errors, &report.failed, &report.missed);
     assert!(
-        met.errors.is_empty() && met.failed.is_empty() && met.missed.is_empty(),
+        report.errors.is_empty() && report.failed.is_empty() && report.missed.is_empty(),
         "{troubles:?}"
     );
     for node in &cluster.nodes {
-        has_all(node, &met);
+        assert_has_all_writes(node, &report);
         check_log(&node.stderr());
     }
 }

@@ -1,0 +1,86 @@
+//! `flush_all` empties the whole cluster.
+
+use crate::support::cluster::{listed, nodes};
+use crate::support::node::{Node, wait_until};
+
+#[test]
+fn a_flush_empties_all_nodes() {
+    let nodes = nodes("flush", 3, "");
+    for (number, node) in nodes.iter().enumerate() {
+        let mut clients: Vec<_> = nodes.iter().map(Node::connect).collect();
+        for key in 0..50 {
+            clients[key % 3].ask(&format!("set key-{key} 0 0 3\r\nold\r\n"), "STORED\r\n");
+        }
+        // Requests before the flush in the same packet are flushed; those after it stay.
+        let mut request = String::new();
+        let mut reply = String::new();
+        for key in 0..20 {
+            request += &format!("set before-{key} 0 0 1\r\nx\r\n");
+            reply += "STORED\r\n";
+        }
+        request = request + "flush_all\r\n";
+        reply = reply + "OK\r\n";
+        for key in 0..20 {
+            request += &format!("get before-{key}\r\nset after-{key} 0 0 1\r\nx\r\n");
+            reply += "END\r\nSTORED\r\n";
+        }
+        node.connect().ask(&request, &reply);
+        for client in &mut clients {
+            for key in 0..50 {
+                client.ask(&format!("get key-{key}\r\n"), "END\r\n");
+            }
+            for key in 0..20 {
+                let expected = format!("VALUE after-{key} 0 1\r\nx\r\nEND\r\n");
+                client.ask(&format!("get after-{key}\r\n"), &expected);
+            }
+        }
+        // A write directly after the flush stays, through whichever node it is sent.
+        let other = &mut clients[(number + 1) % 3];
+        other.ask("set at-once 0 0 1\r\nx\r\n", "STORED\r\n");
+        for client in &mut clients {
+            client.ask("get at-once\r\n", "VALUE at-once 0 1\r\nx\r\nEND\r\n");
+        }
+    }
+}
+
+#[test]
+fn a_delayed_flush_empties_all_nodes() {
+    let nodes = nodes("flush-later", 3, "");
+    for key in 0..20 {
+        let set = format!("set key-{key} 0 0 1\r\nx\r\n");
+        nodes[key % 3].connect().ask(&set, "STORED\r\n");
+    }
+    nodes[0].connect().ask("flush_all 2\r\n", "OK\r\n");
+    for node in &nodes {
+        let mut client = node.connect();
+        for key in 0..20 {
+            wait_until("it is flushed", || client.lines(&format!("get key-{key}\r\n")).is_empty());
+        }
+    }
+}
+
+#[test]
+fn a_stalled_node_resurrects_no_flushed_item() {
+    let nodes = nodes("flush-away", 3, "--profile local");
+    for key in 0..100 {
+        let set = format!("set key-{key} 0 0 1\r\nx\r\n");
+        nodes[key % 3].connect().ask(&set, "STORED\r\n");
+    }
+    nodes[2].signal("STOP");
+    nodes[0].connect().ask("flush_all\r\n", "OK\r\n");
+    nodes[2].signal("CONT");
+    for key in 0..100 {
+        for node in &nodes {
+            let mut client = node.connect();
+            assert!(client.lines(&format!("get key-{key}\r\n")).is_empty(), "key-{key}");
+        }
+    }
+    for node in &nodes {
+        wait_until("it is back", || listed(node) == 3);
+    }
+    for key in 0..100 {
+        for node in &nodes {
+            node.connect().ask(&format!("get key-{key}\r\n"), "END\r\n");
+        }
+    }
+}

@@ -1,0 +1,62 @@
+//! Large values of other nodes, and clients that ask for many of them.
+
+use crate::support::cluster::nodes;
+use crate::support::node::{Client, Node, PATIENCE};
+use std::io::Write;
+use std::net::TcpStream;
+use std::thread;
+use std::time::{Duration, Instant};
+
+const VALUE_BYTES: usize = 1_000_000;
+const VALUES: usize = 8;
+
+/// Clients that ask for more than they ever read.
+const STALLED_READERS: usize = 25;
+const ACTIVE_READERS: usize = 25;
+
+/// The most memory that a node may use: its store, the memory for requests and replies under way,
+/// and the rest, such as link buffers.
+const RESIDENT_KB_MAX: u64 = (64 + 64 + 64) << 10;
+
+/// Sends small writes through a node until `is_over`, and returns how long the slowest one took.
+fn longest_small_write(client: &mut Client, is_over: impl Fn() -> bool) -> Duration {
+    let mut longest = Duration::ZERO;
+    while !is_over() {
+        let began = Instant::now();
+        client.ask("set small 0 0 1\r\nx\r\n", "STORED\r\n");
+        longest = longest.max(began.elapsed());
+        thread::sleep(Duration::from_millis(1));
+    }
+    longest
+}
+
+#[test]
+fn slow_readers_of_large_values_do_not_starve_other_clients() {
+    let nodes = nodes("greedy", 3, "-m 64");
+    let value = "x".repeat(VALUE_BYTES);
+    let mut line = "get".to_owned();
+    let mut reply = String::new();
+    for number in 0..VALUES {
+        let set = format!("set large{number} 0 0 {VALUE_BYTES}\r\n{value}\r\n");
+        nodes[0].connect().ask(&set, "STORED\r\n");
+        line += &format!(" large{number}");
+        reply += &format!("VALUE large{number} 0 {VALUE_BYTES}\r\n{value}\r\n");
+    }
+    reply += "END\r\n";
+    let node = &nodes[1];
+    let mut stalled: Vec<TcpStream> =
+        (0..STALLED_READERS).map(|_| TcpStream::connect(node.address()).unwrap()).collect();
+    let endless = format!("get{}\r\n", &line[3..].repeat(50));
+    for client in &mut stalled {
+        client.write_all(endless.as_bytes()).unwrap();
+    }
+    thread::scope(|scope| {
+        let ask = || node.connect().ask(&format!("{line}\r\n"), &reply);
+        let active: Vec<_> = (0..ACTIVE_READERS).map(|_| scope.spawn(ask)).collect();
+        let is_over = || active.iter().all(thread::ScopedJoinHandle::is_finished);
+        let longest = longest_small_write(&mut node.connect(), is_over);
+        assert!(longest < PATIENCE / 10, "a small write took {longest:?}");
+    });
+    let peaks: Vec<u64> = nodes.iter().map(Node::peak_kb).collect();
+    assert!(peaks.iter().all(|&peak| peak < RESIDENT_KB_MAX), "{peaks:?} kB are resident at -m 64");
+}

@@ -1,0 +1,173 @@
+//! Scaling out and in under load.
+
+use super::restart::restarter;
+use crate::support::cluster::{listed, nodes, start_another, wait_until_all_serve};
+use crate::support::load::{LoadReport, assert_has_all_writes, run_under_load};
+use crate::support::node::{Node, wait_until};
+use std::net::SocketAddr;
+use std::thread;
+
+/// Enough writes for all clients to have noticed an event.
+pub(super) const SOME_WRITES: usize = 300;
+
+fn is_settled(node: &Node) -> bool {
+    let stats = node.connect().lines("stats cluster\r\n");
+    let is = |line: &str| stats.iter().any(|stats| stats == line);
+    is("STAT ring_phase settled") && is("STAT slots_with_too_few_copies 0")
+}
+
+fn wait_until_settled(nodes: &[Node]) {
+    wait_until_all_serve(nodes);
+    wait_until("the ring has settled", || nodes.iter().all(is_settled));
+}
+
+/// Checks that no read missed and no write failed.
+pub(super) fn assert_no_failures(what: &str, report: &LoadReport) {
+    println!("{what}: {report}");
+    report.distinct_failures().values().take(20).for_each(|failed| println!("  {failed}"));
+    report.missed.iter().take(20).for_each(|missed| println!("  missed {missed}"));
+    assert!(report.missed.is_empty() && report.failed.is_empty(), "{report}");
+    assert!(report.reads > 2 * SOME_WRITES, "{report}");
+}
+
+#[test]
+fn joins_under_load_fail_no_request() {
+    let mut nodes = nodes("elastic-join", 3, "--profile local");
+    let all: Vec<SocketAddr> = nodes.iter().map(Node::address).collect();
+    let report = run_under_load(&all, |load| {
+        load.wait_for_writes(SOME_WRITES);
+        for number in [3, 4] {
+            nodes.push(start_another(&nodes, "elastic-join", number, "--profile local"));
+            wait_until_settled(&nodes);
+            load.wait_for_writes(SOME_WRITES);
+        }
+    });
+    assert_no_failures("two join three", &report);
+    for node in &nodes {
+        assert_has_all_writes(node, &report);
+    }
+    // The new nodes own slots and have their data: another node may die.
+    drop(nodes.remove(0));
+    wait_until("the node is marked down", || nodes.iter().all(|node| listed(node) == 4));
+    for node in &nodes {
+        assert_has_all_writes(node, &report);
+    }
+}
+
+#[test]
+fn leaves_under_load_fail_no_request() {
+    let mut nodes = nodes("elastic-leave", 5, "--profile local --on-sigterm drain");
+    let all: Vec<SocketAddr> = nodes[..3].iter().map(Node::address).collect();
+    let report = run_under_load(&all, |load| {
+        load.wait_for_writes(SOME_WRITES);
+        for _ in 0..2 {
+            let log = nodes.pop().unwrap().stop();
+            assert!(log.contains("drain complete: other nodes own the keys"), "{log}");
+            wait_until_settled(&nodes);
+            load.wait_for_writes(SOME_WRITES);
+        }
+    });
+    assert_no_failures("two of five leave", &report);
+    for node in &nodes {
+        assert_has_all_writes(node, &report);
+        assert!(!node.stderr().contains("is removed"), "they were waited for");
+    }
+}
+
+#[test]
+fn counters_stay_exact_while_nodes_join_and_leave() {
+    let mut nodes = nodes("elastic-count", 3, "--profile local");
+    let all: Vec<SocketAddr> = nodes.iter().map(Node::address).collect();
+    for number in 0..8 {
+        nodes[0].connect().ask(&format!("set n{number} 0 0 1\r\n0\r\n"), "STORED\r\n");
+    }
+    let is_running = std::sync::atomic::AtomicBool::new(true);
+    let counted: Vec<u64> = thread::scope(|scope| {
+        let counts: Vec<_> = (0..8)
+            .map(|number| {
+                let mut client = nodes[number % 3].connect();
+                let is_running = &is_running;
+                scope.spawn(move || {
+                    let mut count = 0;
+                    while is_running.load(std::sync::atomic::Ordering::Relaxed) {
+                        count += 1;
+                        client.ask(&format!("incr n{number} 1\r\n"), &format!("{count}\r\n"));
+                    }
+                    count
+                })
+            })
+            .collect();
+        nodes.push(start_another(&nodes, "elastic-count", 3, "--profile local --on-sigterm drain"));
+        wait_until_settled(&nodes);
+        let log = nodes.pop().unwrap().stop();
+        assert!(log.contains("drain complete: other nodes own the keys"), "{log}");
+        wait_until_settled(&nodes);
+        is_running.store(false, std::sync::atomic::Ordering::Relaxed);
+        counts.into_iter().map(|count| count.join().unwrap()).collect()
+    });
+    assert_eq!(all.len(), nodes.len());
+    for (number, count) in counted.into_iter().enumerate() {
+        for node in &nodes {
+            let lines = node.connect().lines(&format!("get n{number}\r\n"));
+            assert_eq!(lines[1].trim_end(), count.to_string(), "n{number}");
+        }
+    }
+}
+
+/// No node is left that could take over slots.
+#[test]
+fn all_nodes_may_leave_at_once() {
+    let nodes = nodes("elastic-all", 3, "--profile local");
+    for node in &nodes {
+        node.signal("TERM");
+    }
+    for node in nodes {
+        let (status, log) = node.end();
+        assert_eq!(status.code(), Some(0), "{log}");
+        assert!(!log.contains("not all data was handed over"), "{log}");
+    }
+}
+
+#[test]
+fn a_second_signal_aborts_the_drain() {
+    let nodes = nodes("elastic-twice", 2, "--profile local --on-sigterm drain");
+    // The stalled node never acknowledges a phase of the ring change.
+    nodes[1].signal("STOP");
+    nodes[0].signal("TERM");
+    nodes[0].wait_for_log("draining: handing over all keys");
+    nodes[0].signal("TERM");
+    nodes[0].wait_for_log("shutting down: finishing open requests");
+}
+
+/// With this profile the lease of a dead node lasts longer than a write is retried. Not every node
+/// notices the end of the process itself: gossip tells some, and they tell the others.
+#[test]
+fn writes_do_not_wait_for_a_stopped_node() {
+    let mut nodes = nodes("elastic-stopped", 5, "--profile wan");
+    nodes.pop().unwrap().stop();
+    let mut client = nodes[0].connect();
+    for number in 0..300 {
+        client.ask(&format!("set key-{number} 0 0 1\r\nv\r\n"), "STORED\r\n");
+    }
+}
+
+/// Neither requests forwarded to the node nor copies sent to it make a write fail: not while it
+/// stops, not while it is away, and not when it is back.
+#[test]
+fn no_write_fails_during_a_graceful_restart() {
+    let mut nodes = nodes("elastic-stop", 3, "--profile local");
+    let all: Vec<SocketAddr> = nodes[1..].iter().map(Node::address).collect();
+    let start = restarter("elastic-stop", &nodes[0]);
+    let report = run_under_load(&all, |load| {
+        for _ in 0..3 {
+            load.wait_for_writes(SOME_WRITES);
+            nodes.remove(0).stop();
+            load.wait_for_writes(SOME_WRITES);
+            nodes.insert(0, start());
+            wait_until_settled(&nodes);
+        }
+        load.wait_for_writes(SOME_WRITES);
+    });
+    assert_no_failures("one is stopped and started again", &report);
+    assert_eq!(report.retried, 0, "a request was retried: {report}");
+}

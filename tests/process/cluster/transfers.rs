@@ -1,0 +1,24 @@
+//! Slot transfers use a link of their own.
+
+use crate::support::cluster::{nodes, start_another};
+use crate::support::transfers::{KEYS, VALUE_BYTES, count, peer_stat, read_all, write_all};
+
+#[test]
+fn transfers_use_their_own_link() {
+    let mut nodes = nodes("bulk", 2, "-m 128");
+    write_all(&nodes[0]);
+    assert_eq!(
+        peer_stat(&nodes[0], "cluster-bulk-1", "bulk").unwrap(),
+        "no",
+        "no transfer has run yet"
+    );
+    nodes.push(start_another(&nodes, "bulk", 2, "-m 128"));
+    for node in &nodes[..2] {
+        // The link stays open for some seconds after its last use.
+        assert_eq!(peer_stat(node, "cluster-bulk-2", "bulk").unwrap(), "yes");
+        let items = count(node, "stats cluster", "moved_items");
+        let bytes = count(node, "stats cluster", "moved_bytes");
+        assert!((1..=2 * KEYS).contains(&items) && bytes >= items * VALUE_BYTES, "{items} {bytes}");
+    }
+    read_all(&nodes[2]);
+}

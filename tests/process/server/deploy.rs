@@ -1,0 +1,35 @@
+//! The deployment files in `docs/deploy`. `tests/system` checks those that need a tool.
+
+use std::fs;
+use std::path::Path;
+use yaml_rust2::YamlLoader;
+
+const ROOT: &str = env!("CARGO_MANIFEST_DIR");
+
+/// One service with replicas would replace all nodes at once.
+#[test]
+fn compose_names_each_node() {
+    let text = fs::read_to_string(Path::new(ROOT).join("docs/deploy/compose.yaml")).unwrap();
+    let file = &YamlLoader::load_from_str(&text).unwrap()[0];
+    let services = file["services"].as_hash().unwrap();
+    assert_eq!(services.len(), 3);
+    for (name, service) in services {
+        assert_eq!(&service["environment"]["RINGCACHED_NODE_ID"], name);
+    }
+}
+
+#[test]
+fn images_have_the_programs_version() {
+    let image = concat!("ringcached:", env!("CARGO_PKG_VERSION"));
+    for file in ["deploy.md", "deploy/Dockerfile", "deploy/compose.yaml"] {
+        let text = fs::read_to_string(Path::new(ROOT).join("docs").join(file)).unwrap();
+        assert!(text.contains(image), "{file} does not name {image}");
+    }
+}
+
+#[test]
+fn the_chart_has_the_programs_version() {
+    let version = format!("appVersion: {}\n", env!("CARGO_PKG_VERSION"));
+    let chart = fs::read_to_string(Path::new(ROOT).join("docs/deploy/helm/Chart.yaml")).unwrap();
+    assert!(chart.contains(&version), "{chart}");
+}

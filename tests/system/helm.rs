@@ -1,0 +1,78 @@
+//! The Helm chart in `docs/deploy/helm`.
+
+use crate::support::node::{path, program};
+use crate::tools::{ROOT, output, require};
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+use yaml_rust2::{Yaml, YamlLoader};
+
+/// The manifest for `kubectl` is what the chart makes.
+#[test]
+#[ignore = "needs helm"]
+fn the_chart_renders_the_manifest() {
+    require("helm");
+    let manifest = fs::read_to_string(Path::new(ROOT).join("docs/deploy/kubernetes.yaml")).unwrap();
+    let command = manifest.lines().find_map(|line| line.strip_prefix("#   helm ")).unwrap();
+    let arguments: Vec<&str> = command.split_whitespace().collect();
+    let made = output("helm", &arguments);
+    let objects = |text: &str| YamlLoader::load_from_str(text).unwrap();
+    assert!(objects(&made) == objects(&manifest), "regenerate it: helm {command}");
+    output("helm", &["lint", "--strict", "docs/deploy/helm"]);
+    let mut command = Command::new("helm");
+    command.args(arguments).args(["--set", "options.memory=2048"]).current_dir(ROOT);
+    let refused = String::from_utf8(command.output().unwrap().stderr).unwrap();
+    assert!(refused.contains("/options/memory"), "the container's limit ignores it: {refused}");
+}
+
+/// The loader refuses a chart that writes a key twice.
+#[test]
+#[ignore = "needs helm"]
+fn the_chart_merges_its_values() {
+    require("helm");
+    let values = path("values.yaml");
+    let text = "\
+options: { verbose: 2, drain-timeout: 1.5h, strict-quorum: true, disable-cas: false }
+service: { ports: [{ port: 11311 }], selector: { pool: a } }
+serviceMonitor: { enabled: true, labels: { app.kubernetes.io/name: cache } }
+pod:
+  automountServiceAccountToken: true
+  containers: [{ name: exporter }]
+  securityContext: { fsGroup: 5 }
+  topologySpreadConstraints: []
+  volumes: [{ name: data }]
+";
+    fs::write(&values, text).unwrap();
+    let chart = ["template", "ringcached", "docs/deploy/helm", "--set", "secret=x", "--values"];
+    let render = |more: &[&str]| {
+        let values = [values.to_str().unwrap()];
+        let made = output("helm", &[&chart, &values[..], more].concat());
+        let objects = YamlLoader::load_from_str(&made).unwrap();
+        let set = objects.into_iter().find(|it| it["kind"].as_str() == Some("StatefulSet"));
+        set.unwrap()["spec"]["template"]["spec"].clone()
+    };
+    let pod = render(&[]);
+    let names = |list: &Yaml| {
+        let names = list.as_vec().unwrap().iter().map(|it| it["name"].as_str().unwrap().to_owned());
+        names.collect::<Vec<_>>()
+    };
+    assert_eq!(names(&pod["volumes"]), ["secret", "data"]);
+    assert_eq!(names(&pod["containers"]), ["ringcached", "exporter"]);
+    assert_eq!(pod["securityContext"]["fsGroup"].as_i64(), Some(5));
+    assert_eq!(pod["securityContext"]["runAsNonRoot"].as_bool(), Some(true));
+    assert_eq!(pod["automountServiceAccountToken"].as_bool(), Some(true));
+    assert_eq!(pod["topologySpreadConstraints"].as_vec().unwrap().len(), 0);
+    let arguments = pod["containers"][0]["args"].as_vec().unwrap().iter();
+    let arguments = arguments.map(|argument| argument.as_str().unwrap());
+    let shown = program("config show").args(arguments).output().unwrap();
+    let shown = String::from_utf8(shown.stdout).unwrap();
+    let options: Vec<&str> = shown.lines().filter(|line| line.ends_with("command line")).collect();
+    assert_eq!(options.len(), 4, "the program accepts them: {shown}");
+
+    for (timeout, seconds) in [("90s", 110), ("600", 620), ("1_000", 1020), ("0", 80)] {
+        let pod = render(&["--set", &format!("options.drain-timeout={timeout}")]);
+        let grace = pod["terminationGracePeriodSeconds"].as_i64();
+        assert_eq!(grace, Some(seconds), "{timeout}");
+    }
+    assert_eq!(pod["terminationGracePeriodSeconds"].as_i64(), Some(5420));
+}

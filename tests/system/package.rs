@@ -1,0 +1,147 @@
+//! The files of a release: what `bin/package` makes, and what an operator gets from it.
+
+use crate::support::node::{path, program, secret_file};
+use crate::tools::{ROOT, output, require};
+use serde_json::Value;
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+/// Makes a release and returns its folder. It packages a stub script that calls the program,
+/// because the debug build is large.
+fn release(name: &str) -> PathBuf {
+    for tool in ["python3", "dpkg-deb", "git"] {
+        require(tool);
+    }
+    let folder = path(name);
+    let _ = fs::remove_dir_all(&folder);
+    fs::create_dir_all(&folder).unwrap();
+    let stub = folder.join("stand-in");
+    fs::write(&stub, format!("#!/bin/sh\nexec {} \"$@\"\n", env!("CARGO_BIN_EXE_ringcached")))
+        .unwrap();
+    fs::set_permissions(&stub, Permissions::from_mode(0o755)).unwrap();
+    fs::write(folder.join("ringcached-bench"), "#!/bin/sh\n").unwrap();
+    let script = Path::new(ROOT).join("bin/package");
+    let stub = stub.to_str().unwrap();
+    let to = folder.to_str().unwrap();
+    output(script, &["--program", stub, "--output", to]);
+    folder
+}
+
+#[test]
+#[ignore = "needs python3, dpkg-deb, git and tar"]
+fn a_release_has_all_its_parts() {
+    require("tar");
+    let folder = release("release");
+    let version = env!("CARGO_PKG_VERSION");
+    let name = format!("ringcached-{version}-x86_64-linux");
+    let sums =
+        Command::new("sha256sum").args(["--check", "SHA256SUMS"]).current_dir(&folder).output();
+    let sums = String::from_utf8(sums.unwrap().stdout).unwrap();
+    assert_eq!(sums.matches(": OK\n").count(), 4, "{sums}");
+
+    let archive = folder.join(format!("{name}.tar.gz"));
+    let files = output("tar", &["-tzf", archive.to_str().unwrap()]);
+    for file in [
+        "README.md",
+        "ringcached",
+        "ringcached-bench",
+        "ringcached.service",
+        "ringcached.toml",
+        "LICENSE-MIT",
+    ] {
+        assert!(files.contains(&format!("{name}/{file}\n")), "{file}: {files}");
+    }
+
+    let sbom = fs::read_to_string(folder.join(format!("{name}.cdx.json"))).unwrap();
+    let sbom: Value = serde_json::from_str(&sbom).unwrap();
+    let crates: Vec<&str> = sbom["components"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|it| it["name"].as_str().unwrap())
+        .collect();
+    assert!(crates.contains(&"tokio") && crates.contains(&"ring"), "{crates:?}");
+    assert!(!crates.contains(&"proptest") && !crates.contains(&"anchorhash"), "{crates:?}");
+
+    // The build is reproducible.
+    let again = release("release-again");
+    let package = format!("ringcached_{version}_amd64.deb");
+    for file in [format!("{name}.tar.gz"), package] {
+        assert!(fs::read(folder.join(&file)).unwrap().len() > 1000);
+        // The stub does not mention its own folder, so nothing differs.
+        assert_eq!(
+            fs::read(folder.join(&file)).unwrap(),
+            fs::read(again.join(&file)).unwrap(),
+            "{file}"
+        );
+    }
+}
+
+#[test]
+#[ignore = "needs python3, dpkg-deb, git and systemd-analyze"]
+fn the_debian_package_can_be_configured_and_run() {
+    require("systemd-analyze");
+    let folder = release("debian");
+    let package = folder.join(format!("ringcached_{}_amd64.deb", env!("CARGO_PKG_VERSION")));
+    let package = package.to_str().unwrap();
+    let root = folder.join("root");
+    output("dpkg-deb", &["--extract", package, root.to_str().unwrap()]);
+    output("dpkg-deb", &["--control", package, folder.join("control").to_str().unwrap()]);
+    assert!(!folder.join("control/conffiles").exists(), "upgrades would ask about edits");
+    for script in ["postinst", "prerm", "postrm"] {
+        // A call that has nothing to do.
+        output(folder.join("control").join(script), &["abort-upgrade"]);
+    }
+
+    configure(&folder);
+    let options = root.join("etc/ringcached/ringcached.toml");
+    let memory = root.join("var/lib/ringcached").display().to_string();
+    let text = fs::read_to_string(&options).unwrap().replace("/var/lib/ringcached", &memory);
+    fs::write(&options, &text).unwrap();
+    check_options(&options);
+    // As for a cluster, at addresses that this machine has.
+    let text = text.replace("10.0.0.", "127.0.0.");
+    let secret = secret_file("debian").display().to_string();
+    let text = text.replace("/etc/ringcached/secret", &secret);
+    // Commented-out options have no space after the `#`, but explanations do.
+    let on = |line: &str| {
+        line.strip_prefix('#').filter(|rest| !rest.starts_with(' ')).map(str::to_owned)
+    };
+    let text: Vec<String> =
+        text.lines().map(|line| on(line).unwrap_or_else(|| line.to_owned())).collect();
+    let text = text.join("\n");
+    assert!(text.contains("\njoin = "), "{text}");
+    fs::write(&options, &text).unwrap();
+    check_options(&options);
+    // As for an upgrade.
+    configure(&folder);
+    assert_eq!(fs::read_to_string(&options).unwrap(), text);
+
+    let unit = fs::read_to_string(root.join("usr/lib/systemd/system/ringcached.service")).unwrap();
+    let program = root.join("usr/bin/ringcached");
+    let unit = unit.replace("/usr/bin/ringcached", program.to_str().unwrap());
+    let file = folder.join("ringcached.service");
+    fs::write(&file, unit).unwrap();
+    let file = file.to_str().unwrap();
+    let report = output("systemd-analyze", &["verify", "--man=no", file]);
+    assert_eq!(report, "");
+    let report = output("systemd-analyze", &["security", "--offline=true", "--threshold=20", file]);
+    assert!(report.contains("Overall exposure level"));
+}
+
+/// Configures the extracted package like dpkg, on a machine that has the user.
+fn configure(folder: &Path) {
+    let root = format!("DPKG_ROOT={}", folder.join("root").display());
+    let script = folder.join("control/postinst");
+    let run = "getent() { :; }; systemctl() { :; }; . \"$0\"";
+    output("env", &[&root, "sh", "-c", run, script.to_str().unwrap(), "configure"]);
+}
+
+#[track_caller]
+fn check_options(file: &Path) {
+    let mut command = program("config check");
+    let output = command.arg(file).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+}
