@@ -155,7 +155,7 @@ impl Signals {
                 if let Some((it, _)) = leaving.take() {
                     it.give_up();
                 }
-                stopper.stop(stop);
+                // The line comes first: an idle node may end before this thread runs again.
                 match stop {
                     Stop::Graceful => {
                         info!(
@@ -164,6 +164,7 @@ impl Signals {
                     }
                     Stop::Now => info!("stopping at once"),
                 }
+                stopper.stop(stop);
                 stop = Stop::Now;
             }
         };
