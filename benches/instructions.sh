@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# Counts the instructions of a lookup, and of a request, and holds them against instructions.txt.
-# A count is the same on a busy machine and on an idle one, so a lookup that
-# got slower is caught where a clock would only shrug.
+# Counts the instructions of a lookup, and of a request, and compares them with instructions.txt.
+# A count is the same on a busy machine and on an idle one, so it catches small
+# regressions that a timing would lose in its noise.
 #
-#   benches/instructions.sh [--check]   fails if a lookup takes over 5 % more
+#   benches/instructions.sh [--check]   fails if a lookup takes over 2 % more
 #   benches/instructions.sh --record    accepts the figures of now
 set -euo pipefail
 shopt -s inherit_errexit
@@ -12,11 +12,11 @@ cd "$(dirname "$0")/.."
 readonly RECORD=benches/instructions.txt
 readonly CASES=(hash_only primary owners3 view batch100 get1 get16 mg16 set16 get100)
 readonly LOOKUPS=100000
-readonly MORE_PERCENT_MAX=5
+readonly MORE_PERCENT_MAX=2
 
-skip() {
-    printf 'skipped: %s\n' "$1"
-    exit 0
+fail() {
+    printf '%s\n' "$1" >&2
+    exit 1
 }
 
 # What the figures depend on besides the code.
@@ -26,19 +26,19 @@ compiler() {
 
 # The program that makes the lookups, built as the benchmarks are.
 build() {
-    cargo bench --locked --bench instructions --no-run --message-format=json |
+    cargo build --locked --release --bench instructions --message-format=json |
         sed -n 's/.*"name":"instructions".*"executable":"\([^"]*\)".*/\1/p'
 }
 
 # instructions CASE LOOKUPS: those of a whole run, start-up included.
 instructions() {
-    local said
-    if ! said=$(env CASE="$1" LOOKUPS="$2" valgrind --tool=callgrind \
+    local output
+    if ! output=$(env CASE="$1" LOOKUPS="$2" valgrind --tool=callgrind \
         --callgrind-out-file=/dev/null "$program" 2>&1); then
-        printf '%s\n' "$said" >&2
+        printf '%s\n' "$output" >&2
         return 1
     fi
-    awk '/Collected :/ { print $4; found = 1 } END { exit !found }' <<<"$said"
+    awk '/Collected :/ { print $4; found = 1 } END { exit !found }' <<<"$output"
 }
 
 # per_lookup CASE: what a run with lookups takes more than a run without.
@@ -99,12 +99,12 @@ if [[ $mode != --check && $mode != --record ]]; then
     printf 'usage: %s [--check | --record]\n' "$0" >&2
     exit 2
 fi
-command -v valgrind >/dev/null || skip "valgrind is not installed"
+command -v valgrind >/dev/null || fail "valgrind is not installed"
 if [[ $mode == --check ]]; then
     recorded_with=$(sed -n 's/^# \(.* rustc .*\)/\1/p' "$RECORD")
     host=$(compiler)
     [[ ${host%% *} == "${recorded_with%% *}" ]] ||
-        skip "recorded on ${recorded_with%% *}, this is ${host%% *}"
+        fail "recorded on ${recorded_with%% *}, this is ${host%% *}"
 fi
 program=$(build)
 "${mode#--}"

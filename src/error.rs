@@ -30,7 +30,7 @@ pub enum NodeError {
     Failed(io::Error),
 }
 
-/// What is wrong with the options of a [`LocalNodeBuilder`](crate::LocalNodeBuilder).
+/// A mistake in the options of a [`LocalNodeBuilder`](crate::LocalNodeBuilder).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum NodeOptionError {

@@ -1,4 +1,4 @@
-//! Benchmarks and simulations. This module compares the cluster's own ring with other algorithms on
+//! The program `ringcached-bench`. The top level of this crate compares the cluster's own ring with other algorithms on
 //! identical keys in one run. [`load`] measures running servers, and [`scale`] simulates clusters
 //! that are too large to start.
 //!
@@ -6,7 +6,7 @@
 //! Case (algorithm, nodes, layout) -> build -> figures -> Row
 //! ```
 //!
-//! The module measures and counts; it draws no table and no picture.
+//! Only [`cli`] prints tables and draws charts.
 
 mod built;
 mod case;

@@ -70,7 +70,7 @@ pub enum ErrorReplyKind {
     InvalidRequest,
 }
 
-/// What is wrong with the options of a client.
+/// A mistake in the options of a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ClientOptionError {

@@ -14,7 +14,7 @@
 //! ```
 //!
 //! A lookup costs one hash, a shift and one load, however many nodes and copies there are. A
-//! [`Ring`] never changes: when a node joins or leaves, you build another one, and [`Ring::diff`]
+//! [`Ring`] never changes: when a node joins or leaves, you build another one, and [`Diff`]
 //! tells you what moves.
 //!
 //! A ring depends only on its [`Layout`] and the set of its [`Node`]s, not on their order, a clock or

@@ -17,7 +17,7 @@
 //! | a rule by which nodes decide alike, such as who coordinates or owns a key | Let each node announce its version in its info. Apply the new rule once all members have the version. |
 //! | the warm file | Read the new format in one release, and write it from the next one on. |
 //!
-//! `tests/peers/versions.rs` checks the bytes, and `tests/upgrade` two releases in one cluster.
+//! `tests/versions.rs` checks the bytes, and `tests/system/upgrade` two releases in one cluster.
 
 use std::fmt;
 

@@ -223,7 +223,7 @@ fn assert_no_findings(
 ) {
     let mut findings = Vec::new();
     for Source { path, text } in sources {
-        let lines = text.lines().take_while(|&line| line != "mod tests {");
+        let lines = text.lines().take_while(|&line| !line.ends_with("mod tests {"));
         for (number, line) in (1..).zip(lines) {
             findings.extend(check(line).map(|finding| format!("{path}:{number}: {finding}")));
         }

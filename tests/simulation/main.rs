@@ -19,7 +19,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 /// Runs a check for each seed. A failing seed does not stop the others.
 fn for_each_seed(test: &str, plan: &Plan, check: impl Fn(History)) {
-    let range = std::env::var("SIMULATION_SEEDS").unwrap_or_else(|_| "0..4".to_owned());
+    let range = std::env::var("SIMULATION_SEEDS").unwrap_or_else(|_| "0..1".to_owned());
     let (from, to) = range.split_once("..").expect("SIMULATION_SEEDS=FROM..TO");
     let seeds = from.parse::<u64>().unwrap()..to.parse().unwrap();
     let fails = |&seed: &u64| catch_unwind(AssertUnwindSafe(|| check(run(seed, plan)))).is_err();

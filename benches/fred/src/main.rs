@@ -27,9 +27,9 @@ const VALUE: &[u8] = &[b'v'; 100];
 const TASKS: u64 = 64;
 const ROUNDS: usize = 5;
 const ROUND: Duration = Duration::from_millis(1500);
-const PATIENCE: Duration = Duration::from_secs(30);
+const START_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Processes that end with this.
+/// Server processes, which are killed on drop.
 #[derive(Default)]
 struct Servers(Vec<Child>);
 
@@ -93,15 +93,15 @@ async fn start_ringcached(program: &Path, folder: &Path) -> Result<(Servers, Rea
             command.args(["--join", &peer]);
         }
         servers.0.push(command.spawn()?);
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + START_TIMEOUT;
         while !ready.exists() {
             if Instant::now() > until {
-                return Err("a node does not start".into());
+                return Err("a node did not start".into());
             }
             sleep(Duration::from_millis(10)).await;
         }
-        let said: serde_json::Value = serde_json::from_str(&fs::read_to_string(ready)?)?;
-        let field = |name: &str| said[name].as_str().unwrap_or_default().to_owned();
+        let ready_info: serde_json::Value = serde_json::from_str(&fs::read_to_string(ready)?)?;
+        let field = |name: &str| ready_info[name].as_str().unwrap_or_default().to_owned();
         peer = field("peer");
         address = field("client");
     }
@@ -121,7 +121,7 @@ async fn start_redis(folder: &Path) -> Result<(Servers, Reader), Failed> {
         servers.0.push(command.stdout(Stdio::null()).spawn()?);
     }
     let addresses: Vec<_> = ports[..3].iter().map(|port| format!("127.0.0.1:{port}")).collect();
-    let until = Instant::now() + PATIENCE;
+    let until = Instant::now() + START_TIMEOUT;
     loop {
         let mut create = Command::new("redis-cli");
         create.args(["--cluster", "create"]).args(&addresses).arg("--cluster-yes");
@@ -129,7 +129,7 @@ async fn start_redis(folder: &Path) -> Result<(Servers, Reader), Failed> {
             break;
         }
         if Instant::now() > until {
-            return Err("Redis forms no cluster".into());
+            return Err("Redis did not form a cluster".into());
         }
         sleep(Duration::from_millis(200)).await;
     }
@@ -155,7 +155,7 @@ fn cpu(pid: u32) -> Result<Duration, Failed> {
     Ok(Duration::from_millis(10 * ticks.sum::<u64>()))
 }
 
-/// Reads per second of CPU, with so many keys at a time.
+/// Reads per second of CPU, reading `batch` keys at a time.
 async fn measure(servers: &Servers, reader: &Reader, batch: u64) -> Result<f64, Failed> {
     let total = || -> Result<Duration, Failed> {
         servers.0.iter().map(Child::id).chain([0]).map(cpu).sum::<Result<_, _>>()

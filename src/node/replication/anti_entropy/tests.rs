@@ -323,7 +323,7 @@ fn the_pause_grows_without_repairs_and_shrinks_with_each_round() {
     assert_eq!(anti_entropy.pause_ms, *ANTI_ENTROPY_PAUSE_MS.start());
 }
 
-/// `cargo test --release --lib how_long -- --ignored --nocapture`
+/// `cargo test --release -p ringcached-node how_long -- --ignored --nocapture`
 #[test]
 #[ignore = "a measurement"]
 fn how_long_it_takes_to_gather_the_slots_of_a_round() {
