@@ -1,5 +1,6 @@
 //! The admin ports of nodes that join, leave and hand over slots.
 
+use super::scaling::{assert_no_failures, wait_until_settled};
 use crate::support::cluster::{listed, nodes, start_another};
 use crate::support::http::{address, ask, get, reasons};
 use crate::support::load::{assert_has_all_writes, run_under_load};
@@ -194,11 +195,13 @@ fn a_drain_under_load_fails_no_request() {
         let (status, stderr) = nodes.pop().unwrap().end();
         assert_eq!(status.code(), Some(0), "{stderr}");
         assert!(stderr.contains("drain complete: other nodes own the keys"), "{stderr}");
+        wait_until_settled(&nodes);
         load.wait_for_writes(300);
     });
-    assert!(report.missed.is_empty() && report.failed.is_empty(), "{report}");
+    assert_no_failures("one of four is drained", &report);
     for node in &nodes {
         assert_has_all_writes(node, &report);
+        assert!(!node.stderr().contains("is removed"), "the others did not wait for the drain");
     }
 }
 

@@ -1,4 +1,5 @@
-//! Scaling out and in under load.
+//! Scaling out and in under load: one real case of each. The simulation has the variations, such as
+//! larger clusters and several changes at once.
 
 use super::restart::restarter;
 use crate::support::cluster::{listed, nodes, start_another, wait_until_all_serve};
@@ -16,7 +17,7 @@ fn is_settled(node: &Node) -> bool {
     is("STAT ring_phase settled") && is("STAT slots_with_too_few_copies 0")
 }
 
-fn wait_until_settled(nodes: &[Node]) {
+pub(super) fn wait_until_settled(nodes: &[Node]) {
     wait_until_all_serve(nodes);
     wait_until("the ring has settled", || nodes.iter().all(is_settled));
 }
@@ -31,46 +32,24 @@ pub(super) fn assert_no_failures(what: &str, report: &LoadReport) {
 }
 
 #[test]
-fn joins_under_load_fail_no_request() {
+fn a_join_under_load_fails_no_request() {
     let mut nodes = nodes("elastic-join", 3, "--profile local");
     let all: Vec<SocketAddr> = nodes.iter().map(Node::address).collect();
     let report = run_under_load(&all, |load| {
         load.wait_for_writes(SOME_WRITES);
-        for number in [3, 4] {
-            nodes.push(start_another(&nodes, "elastic-join", number, "--profile local"));
-            wait_until_settled(&nodes);
-            load.wait_for_writes(SOME_WRITES);
-        }
-    });
-    assert_no_failures("two join three", &report);
-    for node in &nodes {
-        assert_has_all_writes(node, &report);
-    }
-    // The new nodes own slots and have their data: another node may die.
-    drop(nodes.remove(0));
-    wait_until("the node is marked down", || nodes.iter().all(|node| listed(node) == 4));
-    for node in &nodes {
-        assert_has_all_writes(node, &report);
-    }
-}
-
-#[test]
-fn leaves_under_load_fail_no_request() {
-    let mut nodes = nodes("elastic-leave", 5, "--profile local --on-sigterm drain");
-    let all: Vec<SocketAddr> = nodes[..3].iter().map(Node::address).collect();
-    let report = run_under_load(&all, |load| {
+        nodes.push(start_another(&nodes, "elastic-join", 3, "--profile local"));
+        wait_until_settled(&nodes);
         load.wait_for_writes(SOME_WRITES);
-        for _ in 0..2 {
-            let log = nodes.pop().unwrap().stop();
-            assert!(log.contains("drain complete: other nodes own the keys"), "{log}");
-            wait_until_settled(&nodes);
-            load.wait_for_writes(SOME_WRITES);
-        }
     });
-    assert_no_failures("two of five leave", &report);
+    assert_no_failures("one joins three", &report);
     for node in &nodes {
         assert_has_all_writes(node, &report);
-        assert!(!node.stderr().contains("is removed"), "they were waited for");
+    }
+    // The new node owns slots and has their data: another node may die.
+    drop(nodes.remove(0));
+    wait_until("the node is marked down", || nodes.iter().all(|node| listed(node) == 3));
+    for node in &nodes {
+        assert_has_all_writes(node, &report);
     }
 }
 
