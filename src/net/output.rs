@@ -30,6 +30,8 @@ impl Output {
     }
 
     /// Appends a value.
+    #[expect(clippy::inline_always, reason = "it is on the path of every read, in another crate")]
+    #[inline(always)]
     pub fn value(&mut self, item: &StoredItem<'_>) {
         match item.large_value() {
             Some(value) => {
@@ -47,6 +49,7 @@ impl Output {
     }
 
     /// Bytes of memory that are not shared with the store.
+    #[must_use]
     pub fn own_bytes(&self) -> usize {
         self.bytes.len()
     }
@@ -146,6 +149,7 @@ impl Output {
     }
 
     /// Moves the unsent bytes into a new output of exactly their size, and clears this one.
+    #[must_use]
     pub fn take_rest(&mut self) -> Self {
         let sent = self.bytes_sent;
         let moved = self.shared.drain(..).map(|(at, value)| (at - sent, value));
@@ -180,6 +184,7 @@ impl Output {
 
     /// Splits off everything after a position. Large values directly before it stay. Nothing may
     /// have been sent yet.
+    #[must_use]
     pub fn split_off(&mut self, from: usize) -> Self {
         debug_assert_eq!((self.bytes_sent, self.first_sent), (0, 0), "nothing is sent yet");
         let first = self.shared.partition_point(|(at, _)| *at <= from);

@@ -51,7 +51,8 @@ impl StoredItem<'_> {
     }
 
     /// Appends the value to `out`.
-    #[inline]
+    #[expect(clippy::inline_always, reason = "it is on the path of every read, in another crate")]
+    #[inline(always)]
     pub fn append_value(&self, out: &mut Vec<u8>) {
         match &self.large_value {
             Some(value) => out.extend_from_slice(value.as_ref()),

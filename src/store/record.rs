@@ -286,10 +286,12 @@ impl<'a> Record<'a> {
         self.words[0].store(self.shape, Ordering::Relaxed);
     }
 
+    #[inline]
     pub(super) fn lease(&self) -> RecacheState {
         RecacheState { stale: self.shape & STALE != 0, won: self.shape & WON != 0 }
     }
 
+    #[inline]
     pub(super) fn flags(&self) -> u32 {
         match self.shape & HAS_FLAGS {
             0 => 0,
@@ -297,6 +299,7 @@ impl<'a> Record<'a> {
         }
     }
 
+    #[inline]
     pub(super) fn own_cas(&self) -> Option<u64> {
         let at = body_start(self.shape & (HAS_EXPIRY | HAS_FLAGS));
         (self.shape & HAS_CAS != 0)

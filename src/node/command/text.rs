@@ -16,19 +16,14 @@ impl Executor<'_> {
         let touch =
             read.touch.map(|seconds| Expiry::from_client(seconds.into(), self.router.now()));
         let cas = read.with_cas && self.router.shared.settings.cas_enabled;
-        let show = |found: &StoredItem<'_>| {
-            let meta = found.meta();
-            let cas = cas.then_some(meta.cas);
-            reply::value_line(out.bytes(), key.bytes(), meta.flags, found.value_len(), cas);
-            out.value(found);
-            end_line(out);
-            found.value_len()
-        };
         let len = match touch {
-            None => self.router.read(key, ReadMode::Counted, show),
+            None => {
+                self.router.read(key, ReadMode::Counted, |found| write_item(key, found, cas, out))
+            }
             Some(_) => {
                 let op = Op::Get(Get { touch, ..Get::default() });
-                self.router.apply(key, &op, |_, found| found.map(show))
+                self.router
+                    .apply(key, &op, |_, found| found.map(|found| write_item(key, found, cas, out)))
             }
         };
         self.accounting.note_read(key.bytes(), len);
@@ -109,4 +104,21 @@ impl Executor<'_> {
         self.accounting.count_reads(u64::from(found), u64::from(!found), true);
         answer(noreply, if found { reply::TOUCHED } else { reply::NOT_FOUND }, out);
     }
+}
+
+/// Writes one item of a read, and returns the length of its value.
+#[expect(clippy::inline_always, reason = "a call costs 3 % of a multiget's instructions")]
+#[inline(always)]
+fn write_item(
+    key: HashedKey<'_>,
+    item: &StoredItem<'_>,
+    with_cas: bool,
+    out: &mut Output,
+) -> usize {
+    let meta = item.meta();
+    let cas = with_cas.then_some(meta.cas);
+    reply::value_line(out.bytes(), key.bytes(), meta.flags, item.value_len(), cas);
+    out.value(item);
+    end_line(out);
+    item.value_len()
 }

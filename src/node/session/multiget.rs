@@ -6,6 +6,7 @@ use ringcached_net::Output;
 use ringcached_protocol::item::{HashedKey, KEY_BYTES_MAX, Key};
 use ringcached_protocol::memcache::Tokens;
 use ringcached_protocol::memcache::text::{Read, Refusal, reply};
+use ringcached_ring::KeyHash;
 use ringcached_store::PREFETCH_MAX;
 use ringcached_wire::ExecuteAs;
 use smallvec::SmallVec;
@@ -21,25 +22,29 @@ impl Session {
         out: &mut Output,
     ) -> RequestStep {
         let is_too_long = |key: &[u8]| key.len() > KEY_BYTES_MAX;
-        let keys = match self.answered {
+        let mut keys = match self.answered {
             0 if is_too_long(line) && read.keys.into_iter().any(is_too_long) => {
                 return self.reply_error(Refusal::BadLine, line, used, out);
             }
             0 => read.keys,
             answered => Tokens::new(&line[answered as usize..]),
         };
-        let mut keys = hashed_keys(keys, self.router.seed());
+        let seed = self.router.seed();
         // An earlier read of one of these keys in the batch has to finish first.
         if read.touch.is_some()
             && self.pending_batch.as_ref().is_some_and(|it| !it.read_from_copies.is_empty())
-            && keys.clone().any(|(key, _)| self.must_wait_for_reads(key.hash))
+            && keys.into_iter().any(|key| self.must_wait_for_reads(KeyHash::new(seed, key)))
         {
             return RequestStep::FlushReplies(0);
         }
         let mut chunk = SmallVec::<[_; PREFETCH_MAX]>::new();
         loop {
             chunk.clear();
-            chunk.extend(keys.by_ref().take(PREFETCH_MAX));
+            while chunk.len() < PREFETCH_MAX
+                && let Some(Ok(key)) = keys.next().map(Key::new)
+            {
+                chunk.push((HashedKey::new(seed, key), keys.rest().len()));
+            }
             if chunk.is_empty() {
                 self.answered = 0;
                 out.bytes().extend_from_slice(reply::END);
@@ -68,9 +73,9 @@ impl Session {
             if !(is_clustered && self.try_forward_read(key, read, out)) {
                 let from = out.bytes().len();
                 if self.executor(ExecuteAs::Primary).read_one(key, read, out) {
-                    hits += 1
+                    hits += 1;
                 } else {
-                    misses += 1
+                    misses += 1;
                 }
                 if is_clustered {
                     self.end_request(None, from, out);
@@ -81,15 +86,4 @@ impl Session {
         self.accounting().count_reads(hits, misses, read.touch.is_some());
         last.map(|&(_, rest)| rest)
     }
-}
-
-/// The keys of a line, each with the number of bytes after it. No key may be too long.
-fn hashed_keys(
-    mut keys: Tokens<'_>,
-    seed: u64,
-) -> impl Iterator<Item = (HashedKey<'_>, usize)> + Clone {
-    std::iter::from_fn(move || {
-        let key = Key::new(keys.next()?).ok()?;
-        Some((HashedKey::new(seed, key), keys.rest().len()))
-    })
 }

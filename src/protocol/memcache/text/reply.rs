@@ -54,7 +54,8 @@ pub fn number_line(out: &mut Vec<u8>, value: u64) {
 }
 
 /// Writes the line before an item's value.
-#[inline]
+#[expect(clippy::inline_always, reason = "it is on the path of every read, in another crate")]
+#[inline(always)]
 pub fn value_line(out: &mut Vec<u8>, key: &[u8], flags: u32, len: usize, cas: Option<u64>) {
     out.extend_from_slice(b"VALUE ");
     out.extend_from_slice(key);
