@@ -14,8 +14,12 @@ from collections import Counter
 from measure import Failed
 
 # The request timeout is longer than the 5 s after which a node returns an error itself.
-REQUEST_TIMEOUT_S, CONNECT_TIMEOUT_S, RETRY_HOME_S = 8, 1, 0.5
-PIPELINE_DEPTH, KEYS_PER_READ, EXAMPLES_MAX = 200, 100, 5
+REQUEST_TIMEOUT_S = 8
+CONNECT_TIMEOUT_S = 1
+RETRY_HOME_S = 0.5
+PIPELINE_DEPTH = 200
+KEYS_PER_READ = 100
+EXAMPLES_MAX = 5
 VALUE_BYTES = 100
 CLIENTS = 10
 # The request rate of the sweeper, which uses multigets to catch faults that single reads would miss. Its
@@ -48,8 +52,10 @@ class Connection(asyncio.Protocol):
     """One request, or one pipeline, at a time."""
 
     def __init__(self):
-        self.buffer, self.lines = bytearray(), 0
-        self.waiting, self.transport = None, None
+        self.buffer = bytearray()
+        self.lines = 0
+        self.waiting = None
+        self.transport = None
         self.done_at = 0.0
 
     @classmethod
@@ -69,7 +75,8 @@ class Connection(asyncio.Protocol):
         if self.waiting and self.is_complete():
             # Take the time here, so that the latency excludes the delay until the waiting task wakes up.
             self.done_at = time.monotonic()
-            reply, self.buffer = bytes(self.buffer), bytearray()
+            reply = bytes(self.buffer)
+            self.buffer = bytearray()
             self.complete(lambda waiting: waiting.set_result(reply))
 
     def is_complete(self):
@@ -89,7 +96,8 @@ class Connection(asyncio.Protocol):
         self.transport.abort()
 
     def complete(self, resolve):
-        waiting, self.waiting = self.waiting, None
+        waiting = self.waiting
+        self.waiting = None
         if waiting and not waiting.done():
             resolve(waiting)
 
@@ -97,7 +105,8 @@ class Connection(asyncio.Protocol):
         """Sends a request and returns a reply of `lines` lines, or the complete reply to a get if `lines` is
         0."""
         loop = asyncio.get_running_loop()
-        self.lines, self.waiting = lines, loop.create_future()
+        self.lines = lines
+        self.waiting = loop.create_future()
         timer = loop.call_later(REQUEST_TIMEOUT_S, self.time_out)
         try:
             self.transport.write(request)
@@ -111,11 +120,15 @@ class Measurements:
 
     def __init__(self):
         self.began = time.monotonic()
-        self.counts, self.errors, self.examples = Counter(), Counter(), []
+        self.counts = Counter()
+        self.errors = Counter()
+        self.examples = []
         # Latencies from the time of sending, and from the time a request was due. The latter include the
         # requests that a slow reply held up, which corrects for coordinated omission.
-        self.done_at, self.took = array("d"), array("d")
-        self.due_done_at, self.due_took = array("d"), array("d")
+        self.done_at = array("d")
+        self.took = array("d")
+        self.due_done_at = array("d")
+        self.due_took = array("d")
 
     def record_latency(self, sent_at, due, interval, done_at):
         self.done_at.append(done_at)
@@ -136,8 +149,10 @@ class Items:
     """Reads and writes of many keys, each of which is written by one client at a time."""
 
     def __init__(self, count, reads):
-        self.count, self.reads = count, reads
-        self.attempted, self.acknowledged = array("I", [1]) * count, array("I", [0]) * count
+        self.count = count
+        self.reads = reads
+        self.attempted = array("I", [1]) * count
+        self.acknowledged = array("I", [0]) * count
         self.being_written = set()
 
     async def fill(self, connections):
@@ -250,7 +265,8 @@ class Counters:
 
     def __init__(self, count):
         self.count = count
-        self.acknowledged, self.unknown = [0] * count, [0] * count
+        self.acknowledged = [0] * count
+        self.unknown = [0] * count
         self.seen = [set() for _ in range(count)]
 
     async def fill(self, connections):
@@ -279,7 +295,8 @@ class Counters:
 
     async def verify(self, connections):
         """Reads every counter through every node, and returns the worst result."""
-        acknowledged, unknown = list(self.acknowledged), list(self.unknown)
+        acknowledged = list(self.acknowledged)
+        unknown = list(self.unknown)
         worst = Counter(acknowledged=sum(acknowledged), unknown=sum(unknown), lost=0, too_many=0, missing=0)
         for connection in connections:
             totals = Counter()
@@ -311,8 +328,11 @@ class Client:
     """Sends requests to its home node, and fails over to another while that one is unreachable."""
 
     def __init__(self, clients, index):
-        self.clients, self.index = clients, index
-        self.connection, self.node, self.retry_home_at = None, None, 0.0
+        self.clients = clients
+        self.index = index
+        self.connection = None
+        self.node = None
+        self.retry_home_at = 0.0
 
     async def run(self):
         await asyncio.sleep(random.random() * self.interval())
@@ -345,7 +365,8 @@ class Client:
 
     async def ask(self, request, lines, due):
         """Returns the reply. If there is none, counts the failure and returns None."""
-        measurements, sent_at = self.clients.measurements, time.monotonic()
+        measurements = self.clients.measurements
+        sent_at = time.monotonic()
         try:
             reply = await self.connection.ask(request, lines)
         except Disconnected:
@@ -375,7 +396,8 @@ class Client:
                 continue
             if self.connection is not None:
                 self.connection.transport.close()
-            self.connection, self.node = connection, node
+            self.connection = connection
+            self.node = node
             return True
         return False
 
@@ -401,8 +423,12 @@ class Clients:
     """All clients, and the commands that the driver can send them."""
 
     def __init__(self, pipe, workload, nodes, clients, rate):
-        self.pipe, self.workload, self.nodes, self.rate = pipe, workload, nodes, rate
-        self.measurements, self.in_flight = Measurements(), 0
+        self.pipe = pipe
+        self.workload = workload
+        self.nodes = nodes
+        self.rate = rate
+        self.measurements = Measurements()
+        self.in_flight = 0
         self.clients = [Client(self, index) for index in range(clients)]
         self.sweepers = [Sweeper(self)] if hasattr(workload, "sweep") else []
         self.running = asyncio.Event()
@@ -411,7 +437,8 @@ class Clients:
         return len(self.clients) / self.rate
 
     async def handle_commands(self):
-        loop, commands = asyncio.get_running_loop(), asyncio.Queue()
+        loop = asyncio.get_running_loop()
+        commands = asyncio.Queue()
         loop.add_reader(self.pipe.fileno(), self.receive_command, commands)
         tasks = [asyncio.ensure_future(client.run()) for client in (*self.clients, *self.sweepers)]
         while (command := await commands.get()) is not None:
@@ -459,7 +486,8 @@ class Clients:
 
     async def collect(self):
         """Returns the measurements since the last call, and starts new ones."""
-        measurements, self.measurements = self.measurements, Measurements()
+        measurements = self.measurements
+        self.measurements = Measurements()
         return {"seconds": self.measurements.began - measurements.began, "cpu_s": time.process_time(), **vars(measurements)}
 
 

@@ -43,7 +43,8 @@ from measure import Failed, Node, Process, merge_options, note, spread, table
 
 REDIS = "redis-server --bind 127.0.0.1 --cluster-enabled yes --save  --appendonly no"
 BATCH = "--pipeline 16"
-RING, THIN = "--ring=primary", "--ring=any"
+RING = "--ring=primary"
+THIN = "--ring=any"
 
 # Name, our side and its load options, their side and its load options, and the highest acceptable CPU ratio.
 ROWS = [
@@ -70,7 +71,9 @@ class Side:
     """Servers that are measured together."""
 
     def __init__(self, options, name, extra):
-        self.options, self.name, self.extra = options, name, extra
+        self.options = options
+        self.name = name
+        self.extra = extra
         self.folder = tempfile.TemporaryDirectory(prefix="cluster-bench-")
         self.processes = []
         try:
@@ -94,7 +97,8 @@ class Side:
         where = f"--server {self.address} --pid {pids}"
         for _ in range(ATTEMPTS_MAX):
             rejoins = self.rejoins()
-            results, failure = {}, ""
+            results = {}
+            failure = ""
             try:
                 results = measure.bench(self.options.load, self.name, f"{where} {line}")
             except Failed as error:
@@ -159,7 +163,8 @@ class Redis(Side):
         return servers[0]
 
     def is_healthy(self, port):
-        state, role = redis_cli(port, "CLUSTER INFO"), redis_cli(port, "INFO replication")
+        state = redis_cli(port, "CLUSTER INFO")
+        role = redis_cli(port, "INFO replication")
         linked = "connected_slaves:1" if "role:master" in role else "master_link_status:up"
         return "cluster_state:ok" in state and linked in role
 
@@ -177,7 +182,8 @@ class Proxy(Side):
             command = ["memcached", *measure.memcached_user_flags(), *f"-p {port} -l 127.0.0.1 -t 1 -m 1024".split()]
             self.track(Process(command, port))
             servers.append(f"   - 127.0.0.1:{port}:1 m{number}")
-        port, admin = measure.free_port(), measure.free_port()
+        port = measure.free_port()
+        admin = measure.free_port()
         file = Path(self.folder.name) / "nutcracker.yml"
         config = ["pool:", f"  listen: 127.0.0.1:{port}", "  hash: fnv1a_64", "  distribution: ketama",
                 "  preconnect: true", "  timeout: 5000", "  servers:", *servers]
@@ -190,7 +196,9 @@ class Options:
     """The command-line options, and the settings derived from them."""
 
     def __init__(self, args):
-        self.quick, self.rounds, self.seconds = args.quick, args.rounds, args.seconds
+        self.quick = args.quick
+        self.rounds = args.rounds
+        self.seconds = args.seconds
         self.ringcached = shlex.split(args.ringcached) if args.ringcached else [measure.release_binary()]
         self.only = args.only
         measure.require_built(self.ringcached[0])
@@ -228,7 +236,8 @@ class Sides(dict):
 def compare(options):
     keys = "10k" if options.quick else "100k"
     timing = f"--keys {keys} --duration {options.seconds}s --warm-up {min(options.seconds / 4, 1)}s"
-    rows, words = [], [word for word in options.only.split(",") if word]
+    rows = []
+    words = [word for word in options.only.split(",") if word]
     with Sides(options) as sides:
         for name, side in sides.items():
             ring = "" if name == "proxy" else RING

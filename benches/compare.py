@@ -69,7 +69,8 @@ class Server(measure.Process):
     """A server on a free port."""
 
     def __init__(self, options, kind, memory_mb, threads=1, connections=1024, cores=None):
-        self.kind, self.memory_mb = kind, memory_mb
+        self.kind = kind
+        self.memory_mb = memory_mb
         port = measure.free_port()
         super().__init__(options.command(kind, port, memory_mb, threads, connections), port, cores)
 
@@ -81,7 +82,8 @@ class Server(measure.Process):
 
     def settled_rss(self, options):
         """The RSS once it is stable within 0.1 %. Hash tables keep growing in the background for a while."""
-        deadline, last = time.monotonic() + 20, self.status("VmRSS")
+        deadline = time.monotonic() + 20
+        last = self.status("VmRSS")
         while time.monotonic() < deadline:
             time.sleep(0.1 if options.quick else 1)
             now = self.status("VmRSS")
@@ -123,7 +125,9 @@ class Options:
     """The command-line options, and the settings derived from them."""
 
     def __init__(self, args):
-        self.quick, self.rounds, self.seconds = args.quick, args.rounds, args.seconds
+        self.quick = args.quick
+        self.rounds = args.rounds
+        self.seconds = args.seconds
         self.ringcached = shlex.split(args.ringcached) if args.ringcached else [measure.release_binary()]
         measure.require_built(self.ringcached[0])
         self.load = measure.load_generator(self.ringcached, args.load)
@@ -251,7 +255,8 @@ def overhead(options, server, items, value_bytes):
     server.bench(options, f"{data} --reads 100% --requests 1k")
     empty = server.settled_rss(options)
     server.bench(options, f"{data} --preload --reads 100% --requests 1k --verify")
-    full, held = server.settled_rss(options), server.items()
+    full = server.settled_rss(options)
+    held = server.items()
     if held != items:
         raise Failed(f"{server.kind} holds {held} of {items} items")
     options.record({"server": server.kind, "items": items, "value_bytes": value_bytes, "rss_empty": empty, "rss": full})
@@ -325,7 +330,8 @@ def filled_share(server, value_bytes):
     """Writes values until one is evicted. Returns the share of -m that all of them would take."""
     memory = server.memory_mb * MIB
     batch_size = max(1, memory // value_bytes // 400)
-    value, written = b"x" * value_bytes, 0
+    value = b"x" * value_bytes
+    written = 0
     with socket.create_connection(("127.0.0.1", server.port), 60) as client:
         while not server.statistic("evictions"):
             if written * value_bytes > 2 * memory:

@@ -64,21 +64,34 @@ from measure import Failed, note, table
 from nodes import Cluster
 
 MIB = 1 << 20
-COUNTERS, COUNTER_CLIENTS, COUNTER_RATE = 100, 8, 400
+COUNTERS = 100
+COUNTER_CLIENTS = 8
+COUNTER_RATE = 400
 # The pause is longer than failure detection takes with any profile except wan.
-PAUSE_S, KILL_GRACE_S = 4, 5
+PAUSE_S = 4
+KILL_GRACE_S = 5
 SLOW_SETTLE_S = 10
 # The value size of the bulk case, its polling interval, and the nice level at which a node runs transfers.
-BULK_BYTES, BULK_POLL_INTERVAL_S, BULK_NICE = 1024, 0.02, 10
+BULK_BYTES = 1024
+BULK_POLL_INTERVAL_S = 0.02
+BULK_NICE = 10
 
 # The goals of each case, all of them upper bounds.
-MISSES, STALE, ERRORS = "reads that miss", "stale reads", "errors"
-LATENCY, ITEMS, BYTES = "p99 from due / quiet", "items moved / minimum", "bytes moved / minimum"
-MEMORY, EXIT = "extra memory per node, MiB", "exit code"
-SLOTS, LOST = "slots that changed owner", "acknowledged writes lost"
+MISSES = "reads that miss"
+STALE = "stale reads"
+ERRORS = "errors"
+LATENCY = "p99 from due / quiet"
+ITEMS = "items moved / minimum"
+BYTES = "bytes moved / minimum"
+MEMORY = "extra memory per node, MiB"
+EXIT = "exit code"
+SLOTS = "slots that changed owner"
+LOST = "acknowledged writes lost"
 CHANGE = {MISSES: 0, STALE: 0, ERRORS: 0, LATENCY: 2, ITEMS: 1.1, BYTES: 1.1, MEMORY: 64}
-COUNTS_LOST, COUNTS_EXTRA = "acknowledged increments lost", "increments applied but never requested"
-RESURRECTED, OTHERS_LOST = "deleted or flushed items that came back", "other items lost"
+COUNTS_LOST = "acknowledged increments lost"
+COUNTS_EXTRA = "increments applied but never requested"
+RESURRECTED = "deleted or flushed items that came back"
+OTHERS_LOST = "other items lost"
 BULK = "bare QUIC throughput / transfer throughput, median"
 GOALS = {
     "join": CHANGE,
@@ -98,7 +111,10 @@ class Report:
     """The results, compared with the goals."""
 
     def __init__(self, options):
-        self.options, self.worst, self.unmeasured, self.gave_up = options, {}, {}, False
+        self.options = options
+        self.worst = {}
+        self.unmeasured = {}
+        self.gave_up = False
         self.out = open(options.out, "a", encoding="utf-8")
 
     def write(self, case, step, record):
@@ -122,7 +138,8 @@ class Report:
     def rows(self, cases):
         for case in cases:
             for goal, limit in GOALS[case].items():
-                value, why = self.worst.get((case, goal)), self.unmeasured.get((case, goal))
+                value = self.worst.get((case, goal))
+                why = self.unmeasured.get((case, goal))
                 yield [case, goal, format_value(limit), format_value(value) or "not measured", self.verdict(goal, limit, value, why)]
 
     def verdict(self, goal, limit, value, why):
@@ -177,8 +194,10 @@ def summarize(results, until=None):
     def upto(done_at, took):
         return [seconds for at, seconds in zip(done_at, took) if until is None or at <= until]
 
-    took, due = upto(results["done_at"], results["took"]), upto(results["due_done_at"], results["due_took"])
-    counts, errors = results["counts"], results["errors"]
+    took = upto(results["done_at"], results["took"])
+    due = upto(results["due_done_at"], results["due_took"])
+    counts = results["counts"]
+    errors = results["errors"]
     return {
         "seconds": results["seconds"], "answers": len(took), "client_cpu_s": results["cpu_s"],
         "p50_s": percentile(took, 0.5), "p99_s": percentile(took, 0.99), "max_s": max(took, default=None),
@@ -219,11 +238,13 @@ def step(options, report, case, name, cluster, load, action):
     load.ask("collect")
     time.sleep(options.quiet_s)
     quiet = summarize(load.ask("collect"))
-    nodes_before, steady = cluster.nodes(), {}
+    nodes_before = cluster.nodes()
+    steady = {}
     for node in nodes_before:
         steady[node.name] = node.rss_max(quiet_at)
         node.reset_peak_rss()
-    moved, rejoins = cluster.moved(), Counter(cluster.rejoins())
+    moved = cluster.moved()
+    rejoins = Counter(cluster.rejoins())
     load.ask("collect")
     started_at = time.monotonic()
     record = action(cluster, load)
@@ -287,12 +308,16 @@ def reported_steps(options, report, case):
 
 def report_steps(options, report, case, steps):
     """Prints the tables and records the goals for joins or drains."""
-    rows, memory = [], []
+    rows = []
+    memory = []
     for name, record, node_count in steps:
-        quiet, during = record["quiet"], record["during"]
+        quiet = record["quiet"]
+        during = record["during"]
         minimum = options.items * options.copies / node_count
-        items, sent = record["moved_items"] / minimum, record["moved_bytes"] / (minimum * (clients.KEY_BYTES + clients.VALUE_BYTES))
-        ratio, due = divide(during["p99_s"], quiet["p99_s"]), divide(during["due_p99_s"], quiet["due_p99_s"])
+        items = record["moved_items"] / minimum
+        sent = record["moved_bytes"] / (minimum * (clients.KEY_BYTES + clients.VALUE_BYTES))
+        ratio = divide(during["p99_s"], quiet["p99_s"])
+        due = divide(during["due_p99_s"], quiet["due_p99_s"])
         ready = f"{record['ready_s']:.1f}" + (f" (exit {record['exit']})" if "exit" in record else "")
         rows.append([
             name, during["reads"], during["misses"], during["stale"], f"{during['errors']} ({during['cut']})",
@@ -347,7 +372,8 @@ def restart(options, report):
         title = f"Clients during a rolling restart of 3 nodes, {how}, {options.items} items"
         warm = how != "killed"
         with table_rows(title, columns) as rows, loaded_cluster(options, report, "restart", 3, warm=warm) as (cluster, load):
-            owned, view = dict(cluster.nodes()[0].monitor.owned[-1][2]), cluster.views()
+            owned = dict(cluster.nodes()[0].monitor.owned[-1][2])
+            view = cluster.views()
             for number in range(3):
                 def action(cluster, load):
                     stop_without_draining(options, cluster, cluster.live[f"node-{number}"], warm)
@@ -378,7 +404,8 @@ def fault_cells(during):
 
 def settled_after(record):
     """Formats the time to settle. If it was long, adds the last thing that the cluster waited for."""
-    seconds, last = record["settled_s"], record["last_unrest"]
+    seconds = record["settled_s"]
+    last = record["last_unrest"]
     if seconds is None:
         return f"never: {last}"
     return f"{seconds:.1f} ({last})" if last and seconds > SLOW_SETTLE_S else f"{seconds:.1f}"
@@ -450,7 +477,9 @@ def counters(options, report):
                 read = load.ask("verify")
                 load.ask("run")
                 report.write("counters", f"{name}, read", read)
-                during, lost, too_many = record["during"], read.get("lost", 0), read.get("too_many", 0)
+                during = record["during"]
+                lost = read.get("lost", 0)
+                too_many = read.get("too_many", 0)
                 report.observe("counters", COUNTS_LOST, lost)
                 report.observe("counters", COUNTS_EXTRA, too_many)
                 report.observe("counters", MISSES, during["misses"] + read.get("missing", 0))
@@ -497,7 +526,10 @@ def remove_while_paused(options, cluster, remove, exceeds_grace):
     time.sleep(max(0, started_at + PAUSE_S - time.monotonic()))
     nodes.resume(paused)
     resumed_at = time.monotonic()
-    detector, back_at, checks, is_settled = nodes.SettleDetector(cluster), {}, 0, False
+    detector = nodes.SettleDetector(cluster)
+    back_at = {}
+    checks = 0
+    is_settled = False
     # Check continuously from the moment the node resumes, and once more after the cluster has settled.
     while not is_settled:
         is_settled = detector.is_settled()
@@ -532,7 +564,8 @@ def keys_present(node, keys):
 def delete_half(cluster, keys):
     """Deletes every other key through the two running nodes, retrying until each delete is acknowledged."""
     connections = [nodes.Connection(node.client, 20) for node in cluster.nodes()[:2]]
-    retries, replies = 0, {}
+    retries = 0
+    replies = {}
     for number, key in enumerate(keys[::2]):
         for attempt in range(100):
             reply = connections[(number + attempt) % 2].line(b"delete %b\r\n" % key).decode()
@@ -548,7 +581,8 @@ def delete_half(cluster, keys):
 
 def flush(cluster, keys):
     connection = nodes.Connection(cluster.clients()[0], 20)
-    retries, replies = -1, {}
+    retries = -1
+    replies = {}
     while "OK" not in replies and retries < 20:
         reply = connection.line(b"flush_all\r\n").decode()
         replies[reply] = replies.get(reply, 0) + 1
@@ -594,7 +628,9 @@ def bulk(options, report):
 
 
 def bulk_row(number, record):
-    streams, cpu, extra = record["streams"], record["cpu_s_per_gib"], record["memory_more"]
+    streams = record["streams"]
+    cpu = record["cpu_s_per_gib"]
+    extra = record["memory_more"]
     speeds = {name: results["bytes_per_s"] for name, results in streams.items()}
     bare = (streams["quic"][f"{end}_cpu_us_per_gib"] / 1e6 for end in ("sender", "receiver"))
     return [number + 1, f"{record['bytes_per_s'] / 1e6:.0f}", f"{speeds['quic'] / 1e6:.0f}",
@@ -619,7 +655,8 @@ def bulk_join(options):
         if cluster.await_settled(options.settle_timeout_s) is None:
             raise Failed(f"the filled node did not settle: {cluster.unsettled_reason()}")
         steady = source.rss_max(time.monotonic() - nodes.SETTLED_AFTER_S)
-        connection, samples = nodes.Connection(source.client), []
+        connection = nodes.Connection(source.client)
+        samples = []
         source.reset_peak_rss()
         # Suspend background polling, because the loop below polls the source itself.
         source.monitor.poll_interval_s = options.settle_timeout_s
@@ -648,7 +685,8 @@ def bulk_join(options):
 
 def fill_bulk(options, source):
     """Stores the items in `noreply` batches. The reply to `version` confirms that a batch is done."""
-    connection, value = nodes.Connection(source.client, 60), b"." * BULK_BYTES
+    connection = nodes.Connection(source.client, 60)
+    value = b"." * BULK_BYTES
     for first in range(0, options.bulk_items, 1000):
         keys = (clients.key(number) for number in range(first, min(first + 1000, options.bulk_items)))
         connection.socket.sendall(b"".join(b"set %b 0 0 %d noreply\r\n%b\r\n" % (key, BULK_BYTES, value) for key in keys))

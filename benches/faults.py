@@ -37,7 +37,9 @@ import soak
 from history import Connection
 from measure import Failed, note, table
 
-KEYS, MANY, LARGE = 300, 3_000_000, 1_000_000
+KEYS = 300
+MANY = 3_000_000
+LARGE = 1_000_000
 HOUR_S = 3600
 
 
@@ -56,8 +58,13 @@ class Requester(threading.Thread):
 
     def __init__(self, member, requests):
         super().__init__(daemon=True)
-        self.member, self.requests, self.stopping = member, requests, threading.Event()
-        self.slowest_s, self.sent, self.failed, self.replies = 0, 0, 0, []
+        self.member = member
+        self.requests = requests
+        self.stopping = threading.Event()
+        self.slowest_s = 0
+        self.sent = 0
+        self.failed = 0
+        self.replies = []
         self.start()
 
     def run(self):
@@ -200,7 +207,8 @@ def full(start):
         connection.ask(b"cache_memlimit 32\r\n")
         connection.close()
     first, second, third = cluster.members
-    connection, value = Connection(first.client), b"x" * 1000
+    connection = Connection(first.client)
+    value = b"x" * 1000
     hot = [b"hot-%d" % key for key in range(10 * KEYS)]
     for key in hot:
         connection.store(b"set", key, value)
@@ -238,7 +246,8 @@ def dead(start):
     for what, nodes, copies, deaths in (("two of four nodes killed", 4, 2, 2), ("one of three killed, one copy", 3, 1, 1)):
         cluster = start(nodes=nodes, copies=copies)
         fill(cluster)
-        killed, survivors = cluster.members[:deaths], cluster.members[deaths:]
+        killed = cluster.members[:deaths]
+        survivors = cluster.members[deaths:]
         for member in killed:
             member.kill()
         reads, writes = run_requesters(10, survivors[:1], read, write)
@@ -277,7 +286,8 @@ def restart(start):
     fill(cluster, b"x" * 200_000)
     first, *others = cluster.members
     moved = lambda: sum(int(member.cluster_stats()["moved_bytes"]) for member in others)
-    before, started_at = moved(), time.monotonic()
+    before = moved()
+    started_at = time.monotonic()
     # The node's own transfer counters are lost when it exits, so only the others are counted.
     process = first.process
     first.signal(signal.SIGTERM)
@@ -314,7 +324,8 @@ PARTS = {part.__name__: part for part in (memory, partition, alone, full, clocks
 
 def run_part(part, program):
     """Runs one part and returns its results by row name."""
-    folder, clusters = Path(tempfile.mkdtemp(prefix="faults-")), []
+    folder = Path(tempfile.mkdtemp(prefix="faults-"))
+    clusters = []
 
     def start(nodes, copies=2, profile="local"):
         options = argparse.Namespace(ringcached=program, seed=1, nodes=nodes, copies=copies, profile=profile, flags=[])

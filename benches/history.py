@@ -22,8 +22,11 @@ from collections import Counter
 # Longer than the time after which a node returns an error itself.
 REQUEST_TIMEOUT_S = 6
 STALL_S = 0.1
-THINK_TIME_S, RETRY_S = 0.002, 0.01
-REGISTERS_PER_CLIENT, COUNTERS, LOCKS_PER_S = 50, 60, 4
+THINK_TIME_S = 0.002
+RETRY_S = 0.01
+REGISTERS_PER_CLIENT = 50
+COUNTERS = 60
+LOCKS_PER_S = 4
 SIZES = (0, 50, 900, 9000)
 EXAMPLES_MAX = 5
 NOT_EXECUTED = (b"SERVER_ERROR not enough live nodes",)
@@ -81,7 +84,9 @@ class Register:
         self.name = name
         # The highest number that a write has attempted, that was acknowledged, and that was read.
         self.attempted = self.acknowledged = self.seen = 0
-        self.last_delete, self.unanswered, self.has_late_delete = 0, set(), False
+        self.last_delete = 0
+        self.unanswered = set()
+        self.has_late_delete = False
 
     def minimum(self):
         return max(self.acknowledged, self.seen)
@@ -105,7 +110,8 @@ class Tally:
     """A counter that is incremented with `incr` or with `cas`."""
 
     def __init__(self, name):
-        self.name, self.round = name, 0
+        self.name = name
+        self.round = 0
         self.lock = threading.Lock()
         self.reset()
 
@@ -113,7 +119,10 @@ class Tally:
         """Switches to a fresh key, so that a violation is counted once instead of by every later request."""
         self.round += 1
         self.key = b"%b-%d" % (self.name, self.round)
-        self.exists, self.acknowledged, self.unanswered, self.won = False, 0, 0, set()
+        self.exists = False
+        self.acknowledged = 0
+        self.unanswered = 0
+        self.won = set()
 
     def check(self, number, minimum):
         if number in self.won:
@@ -128,13 +137,18 @@ class History:
 
     def __init__(self, seed, clients, nodes):
         """`nodes` is a function that returns the nodes which clients may currently use."""
-        self.nodes, self.stopping = nodes, threading.Event()
+        self.nodes = nodes
+        self.stopping = threading.Event()
         self.started_at = time.monotonic()
-        self.counts, self.faults, self.errors = Counter(), Counter(), Counter()
-        self.examples, self.stalls = [], []
+        self.counts = Counter()
+        self.faults = Counter()
+        self.errors = Counter()
+        self.examples = []
+        self.stalls = []
         self.counters = [Tally(b"counter-%d" % number) for number in range(COUNTERS)]
         self.swaps = [Tally(b"swap-%d" % number) for number in range(COUNTERS)]
-        self.locks, self.lock = {}, threading.Lock()
+        self.locks = {}
+        self.lock = threading.Lock()
         self.clients = [Client(self, seed, number) for number in range(clients)]
         self.registers = [register for client in self.clients for register in client.registers]
         for client in self.clients:
@@ -192,7 +206,9 @@ class Client(threading.Thread):
 
     def __init__(self, history, seed, number):
         super().__init__(daemon=True)
-        self.history, self.number, self.random = history, number, random.Random(f"{seed} {number}")
+        self.history = history
+        self.number = number
+        self.random = random.Random(f"{seed} {number}")
         self.registers = [Register(b"register-%d-%d" % (number, key)) for key in range(REGISTERS_PER_CLIENT)]
         self.node = self.connection = self.busy_node = None
         self.saw_frozen_at = 0
@@ -206,7 +222,8 @@ class Client(threading.Thread):
 
     def ask(self, what, request):
         """Calls `request` with a connection and returns its reply."""
-        history, started_at = self.history, time.monotonic()
+        history = self.history
+        started_at = time.monotonic()
         history.counts[what] += 1
         try:
             self.connect()
@@ -251,7 +268,8 @@ class Client(threading.Thread):
 
     def write(self):
         """Retries a write until it is acknowledged, as an application would if a user were waiting for it."""
-        register, started_at = self.random.choice(self.registers), time.monotonic()
+        register = self.random.choice(self.registers)
+        started_at = time.monotonic()
         deletes = self.random.random() < 0.1
         while not self.history.stopping.is_set():
             register.attempted += 1
@@ -307,7 +325,8 @@ class Client(threading.Thread):
         with tally.lock:
             if not tally.exists:
                 return self.create_counter(tally)
-            key, minimum = tally.key, tally.acknowledged
+            key = tally.key
+            minimum = tally.acknowledged
         try:
             reply = change(tally)
         except Refused:

@@ -15,7 +15,9 @@ import time
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
-READY_TIMEOUT_S, STOP_TIMEOUT_S, RUN_TIMEOUT_S = 10, 10, 900
+READY_TIMEOUT_S = 10
+STOP_TIMEOUT_S = 10
+RUN_TIMEOUT_S = 900
 LOAD_GENERATOR = "ringcached-bench"
 STARTED = time.monotonic()
 
@@ -28,7 +30,8 @@ class Process:
     """A server process, which is stopped at the end of a `with` block."""
 
     def __init__(self, command, port=None, cores=None):
-        self.command, self.port = command, port
+        self.command = command
+        self.port = port
         pin = (lambda: os.sched_setaffinity(0, cores)) if cores else None
         # Log to a file, because a pipe that nobody reads would block the server once it is full.
         self.log_file = tempfile.TemporaryFile()
@@ -156,7 +159,8 @@ def merge_options(*lines):
     options = {}
     for word in shlex.split(" ".join(lines)):
         if word.startswith("--"):
-            name, options[word] = word, []
+            name = word
+            options[word] = []
         else:
             options[name].append(word)
     return shlex.join(word for name, values in options.items() for word in (name, *values))
@@ -164,7 +168,9 @@ def merge_options(*lines):
 
 def spread(values, digits=2):
     """Formats the values as "median (minimum to maximum)"."""
-    low, middle, high = min(values), statistics.median(values), max(values)
+    low = min(values)
+    middle = statistics.median(values)
+    high = max(values)
     return f"{middle:.{digits}f} ({low:.{digits}f} to {high:.{digits}f})"
 
 

@@ -20,7 +20,11 @@ from pathlib import Path
 import measure
 from measure import Failed, Node, note, table
 
-KEYS, DIGITS, HOTTEST, SCRAPES, IDLE_S = 1_000_000, 6, 10, 200, 5
+KEYS = 1_000_000
+DIGITS = 6
+HOTTEST = 10
+SCRAPES = 200
+IDLE_S = 5
 # With a million keys, `ringcached-bench load` gives the key of rank r the number r * KEY_STRIDE % KEYS.
 KEY_STRIDE = 618_033
 
@@ -59,10 +63,12 @@ def scrape_cost(node):
         return len(connection.getresponse().read())
 
     size = scrape()
-    before, began = cpu_s(node.pid), time.monotonic()
+    before = cpu_s(node.pid)
+    began = time.monotonic()
     time.sleep(IDLE_S)
     idle = (cpu_s(node.pid) - before) / (time.monotonic() - began)
-    before, began = cpu_s(node.pid), time.monotonic()
+    before = cpu_s(node.pid)
+    began = time.monotonic()
     for _ in range(SCRAPES):
         scrape()
     spent = cpu_s(node.pid) - before - idle * (time.monotonic() - began)
@@ -75,7 +81,8 @@ def main():
     parser.add_argument("--nodes", metavar="N,...", default="3,15,30", help="cluster sizes (default: 3,15,30)")
     parser.add_argument("--seconds", metavar="N", type=float, default=10, help="duration of the load (default: 10)")
     args = parser.parse_args()
-    nodes, rows = [], []
+    nodes = []
+    rows = []
     with tempfile.TemporaryDirectory() as folder:
         try:
             measure.require_built(args.ringcached)

@@ -14,12 +14,15 @@ from measure import Failed, Node, note
 
 # How often to sample a node's RSS, and how often to poll its stats. A poll costs the node about as much as a
 # thousand requests.
-RSS_INTERVAL_S, POLL_INTERVAL_S = 0.05, 0.25
+RSS_INTERVAL_S = 0.05
+POLL_INTERVAL_S = 0.25
 # The cluster is settled after this long without a transfer. It is longer than the pause between two passes of a
 # node.
 SETTLED_AFTER_S = 3
-START_TIMEOUT_S, REQUEST_TIMEOUT_S = 300, 10
-NODES_MAX, PORTS_PER_NODE = 10, 10
+START_TIMEOUT_S = 300
+REQUEST_TIMEOUT_S = 10
+NODES_MAX = 10
+PORTS_PER_NODE = 10
 
 
 class Connection:
@@ -43,7 +46,8 @@ class Connection:
 
     def lines(self, request):
         """The lines of the reply, up to END."""
-        line, lines = self.line(request), []
+        line = self.line(request)
+        lines = []
         while line and line != b"END":
             if b"ERROR" in line[:12]:
                 raise ConnectionError(line.decode())
@@ -61,11 +65,18 @@ class Monitor(threading.Thread):
 
     def __init__(self, node):
         super().__init__(daemon=True)
-        self.node, self.stopping, self.connection = node, threading.Event(), None
-        self.stats, self.stats_at, self.items, self.evictions = {}, 0.0, 0, 0
-        self.moved, self.poll_interval_s = (0, 0), POLL_INTERVAL_S
+        self.node = node
+        self.stopping = threading.Event()
+        self.connection = None
+        self.stats = {}
+        self.stats_at = 0.0
+        self.items = 0
+        self.evictions = 0
+        self.moved = (0, 0)
+        self.poll_interval_s = POLL_INTERVAL_S
         # Samples of (time, RSS in bytes), and of (time, phase, slot count by node).
-        self.rss, self.owned = [], []
+        self.rss = []
+        self.owned = []
         self.start()
 
     def run(self):
@@ -81,17 +92,21 @@ class Monitor(threading.Thread):
     def poll(self):
         try:
             self.connection = self.connection or Connection(self.node.client, 1)
-            stats, general, now = self.connection.stats("cluster"), self.connection.stats(), time.monotonic()
+            stats = self.connection.stats("cluster")
+            general = self.connection.stats()
+            now = time.monotonic()
         except (OSError, ValueError):
             self.disconnect()
             return
         if "phase" not in stats:
             return
-        self.items, self.evictions = int(general["curr_items"]), int(general["evictions"])
+        self.items = int(general["curr_items"])
+        self.evictions = int(general["evictions"])
         self.moved = (int(stats["moved_items"]), int(stats["moved_bytes"]))
         owned = {name: int(slots) for name, slots in stats.items() if name.endswith(":slots")}
         self.owned.append((now, stats["phase"], owned))
-        self.stats, self.stats_at = stats, now
+        self.stats = stats
+        self.stats_at = now
 
     def disconnect(self):
         if self.connection:
@@ -117,7 +132,9 @@ class Member(Node):
     """A monitored node. The constructor doesn't wait for it to serve, so that its startup is monitored too."""
 
     def __init__(self, program, line, file, name, client):
-        self.name, self.client, self.started_at = name, client, time.monotonic()
+        self.name = name
+        self.client = client
+        self.started_at = time.monotonic()
         super().__init__(program, line, file)
         self.monitor = Monitor(self)
 
@@ -159,10 +176,13 @@ class Cluster:
     """Nodes on fixed ports, so that each can be restarted at the same address."""
 
     def __init__(self, options, count, extra_flags="", warm=False):
-        self.options, self.extra_flags, self.warm = options, extra_flags, warm
+        self.options = options
+        self.extra_flags = extra_flags
+        self.warm = warm
         self.folder = tempfile.TemporaryDirectory(prefix="elastic-bench-")
         self.first_port = free_ports(NODES_MAX * PORTS_PER_NODE)
-        self.live, self.all_nodes = {}, []
+        self.live = {}
+        self.all_nodes = []
         try:
             for number in range(count):
                 self.start(number).await_serving()
@@ -191,7 +211,8 @@ class Cluster:
         warm = f"--warm-file {file}.warm" if self.warm else ""
         file.unlink(missing_ok=True)
         node = Member(options.ringcached, f"{line} {cluster} {self.extra_flags} {warm} {join}", file, f"node-{number}", client)
-        node.number, node.peer = number, peer
+        node.number = number
+        node.peer = peer
         self.live[node.name] = node
         self.all_nodes.append(node)
         return node
@@ -281,7 +302,8 @@ class Cluster:
 
     def unsettled_reason(self):
         """Why the cluster is not settled, or None if it is."""
-        count, now = len(self.live), time.monotonic()
+        count = len(self.live)
+        now = time.monotonic()
         for node in self.nodes():
             stats = node.monitor.stats
             if now - node.monitor.stats_at > 2:
@@ -313,7 +335,9 @@ class SettleDetector:
     """Detects when the cluster is healthy and has transferred nothing for SETTLED_AFTER_S."""
 
     def __init__(self, cluster):
-        self.cluster, self.state, self.last_unsettled_reason = cluster, None, None
+        self.cluster = cluster
+        self.state = None
+        self.last_unsettled_reason = None
         self.changed_at = time.monotonic()
 
     def is_settled(self):
@@ -321,7 +345,8 @@ class SettleDetector:
         self.last_unsettled_reason = reason or self.last_unsettled_reason
         state = (reason, self.cluster.moved())
         if state != self.state:
-            self.state, self.changed_at = state, time.monotonic()
+            self.state = state
+            self.changed_at = time.monotonic()
         return reason is None and time.monotonic() - self.changed_at >= SETTLED_AFTER_S
 
 

@@ -47,11 +47,17 @@ import measure
 from history import Connection, History
 from measure import Failed, note, table
 
-CLIENT_PORT, PEER_PORT, ADMIN_PORT = 11211, 7946, 12211
-START_TIMEOUT_S, SETTLE_TIMEOUT_S, STOP_TIMEOUT_S, POLL_INTERVAL_S = 60, 120, 90, 0.2
+CLIENT_PORT = 11211
+PEER_PORT = 7946
+ADMIN_PORT = 12211
+START_TIMEOUT_S = 60
+SETTLE_TIMEOUT_S = 120
+STOP_TIMEOUT_S = 90
+POLL_INTERVAL_S = 0.2
 # Outages range from shorter than failure detection to longer than the grace period.
 OUTAGES_S = (0.1, 0.6, 2, 5, 12)
-GRACE_S, QUIET_S = 10, 2
+GRACE_S = 10
+QUIET_S = 2
 CLOCK_STEPS_S = (1, 15, 70, 3600)
 MIB = 1 << 20
 IN_NAMESPACE = "SOAK_IN_NETWORK"
@@ -61,12 +67,17 @@ class Member:
     """One node, which keeps its addresses across restarts."""
 
     def __init__(self, soak, number):
-        self.soak, self.number, self.name = soak, number, f"node-{number}"
+        self.soak = soak
+        self.number = number
+        self.name = f"node-{number}"
         self.host = f"127.0.1.{number + 1}"
-        self.client, self.peer, self.admin = (self.host, CLIENT_PORT), f"{self.host}:{PEER_PORT}", f"{self.host}:{ADMIN_PORT}"
+        self.client = (self.host, CLIENT_PORT)
+        self.peer = f"{self.host}:{PEER_PORT}"
+        self.admin = f"{self.host}:{ADMIN_PORT}"
         self.ready, self.log, self.clock = (soak.folder / f"{self.name}.{what}" for what in ("ready", "log", "clock"))
         self.clock.write_text("+0")
-        self.process, self.rss = None, []
+        self.process = None
+        self.rss = []
         self.frozen_until = 0
 
     def start(self, joins):
@@ -127,8 +138,11 @@ class LockHolder(threading.Thread):
 
     def __init__(self, soak, number):
         super().__init__(daemon=True)
-        self.soak, self.random, self.tokens = soak, random.Random(f"{soak.options.seed} {number}"), soak.folder / "tokens"
-        self.stopping, self.failed = threading.Event(), Counter()
+        self.soak = soak
+        self.random = random.Random(f"{soak.options.seed} {number}")
+        self.tokens = soak.folder / "tokens"
+        self.stopping = threading.Event()
+        self.failed = Counter()
         self.start()
 
     def run(self):
@@ -158,9 +172,14 @@ class Soak:
     """The cluster, its clients, and what happened to them."""
 
     def __init__(self, options, folder):
-        self.options, self.folder, self.random = options, folder, random.Random(options.seed)
+        self.options = options
+        self.folder = folder
+        self.random = random.Random(options.seed)
         self.faketime = next(iter(glob.glob("/usr/lib/*/faketime/libfaketimeMT.so.1")), None)
-        self.members, self.isolated, self.injected, self.next_number = [], set(), [], 0
+        self.members = []
+        self.isolated = set()
+        self.injected = []
+        self.next_number = 0
         for _ in range(options.nodes):
             self.add()
         for member in self.members:
@@ -202,7 +221,8 @@ class Soak:
             if int(stats["members"]) - len(gone) != len(self.members):
                 return f"{member.name} sees {stats['members']} of {len(self.members)} nodes"
             for name, value in stats.items():
-                node, what = name.rsplit(":", 1)[0], name.rsplit(":", 1)[-1]
+                node = name.rsplit(":", 1)[0]
+                what = name.rsplit(":", 1)[-1]
                 if node not in gone and value != SETTLED_STATS.get(what, value):
                     return f"{member.name}: {name} is {value}"
         return None
@@ -218,14 +238,16 @@ class Soak:
 
     def run(self):
         history = History(self.options.seed, self.options.clients, self.available_nodes)
-        self.history, deadline = history, time.monotonic() + self.options.minutes * 60
+        self.history = history
+        deadline = time.monotonic() + self.options.minutes * 60
         holders = [LockHolder(self, number) for number in range(self.options.locks)]
         faults = self.possible_faults()
         while time.monotonic() < deadline:
             time.sleep(self.random.uniform(0, QUIET_S))
             fault = self.random.choice(faults)
             name = fault.__name__
-            started_at, slowest = time.monotonic(), max((stall[0] for stall in history.stalls), default=0)
+            started_at = time.monotonic()
+            slowest = max((stall[0] for stall in history.stalls), default=0)
             what = fault()
             self.await_settled()
             self.injected.append(name)
@@ -255,7 +277,8 @@ class Soak:
         return [fault for fault in faults if fault.__name__ in (self.options.only or fault.__name__)]
 
     def kill(self):
-        member, outage_s = self.random.choice(self.members), self.random.choice(OUTAGES_S)
+        member = self.random.choice(self.members)
+        outage_s = self.random.choice(OUTAGES_S)
         member.kill()
         time.sleep(outage_s)
         member.start(self.members)
@@ -263,7 +286,8 @@ class Soak:
         return f"{member.name} for {outage_s} s"
 
     def freeze(self):
-        member, outage_s = self.random.choice(self.members), self.random.choice(OUTAGES_S)
+        member = self.random.choice(self.members)
+        outage_s = self.random.choice(OUTAGES_S)
         member.frozen_until = math.inf
         member.signal(signal.SIGSTOP)
         time.sleep(outage_s)
@@ -301,7 +325,8 @@ class Soak:
 
     def partition(self):
         count = self.random.randint(1, max(1, min(self.options.copies - 1, (len(self.members) - 1) // 2)))
-        minority, outage_s = self.random.sample(self.members, count), self.random.choice(OUTAGES_S)
+        minority = self.random.sample(self.members, count)
+        outage_s = self.random.choice(OUTAGES_S)
         direction = self.random.choice(("both ways", "outbound only", "inbound only"))
         self.isolated = set(minority)
         self.history.await_idle(self.isolated)
@@ -409,7 +434,8 @@ def main():
     # Exit through SystemExit, so that the nodes are stopped.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("terminated"))
     folder = Path(tempfile.mkdtemp(prefix="soak-"))
-    soak, passed = None, False
+    soak = None
+    passed = False
     try:
         soak = Soak(options, folder)
         passed = soak.run()

@@ -41,7 +41,8 @@ def probe(read, write):
         expect(write, True, key(number), "before")
     print("ready", flush=True)
     sys.stdin.readline()
-    failed, slowest = 0, 0.0
+    failed = 0
+    slowest = 0.0
     for number in range(KEYS):
         expect(read, "before", key(number))
         expect(write, True, key(number), "after")

@@ -185,7 +185,10 @@ def result(client, program, slowest_ms_max):
 
 
 def main():
-    folder, name, pid, nodes = Path(sys.argv[1]), sys.argv[2], int(sys.argv[3]), sys.argv[4].split(",")
+    folder = Path(sys.argv[1])
+    name = sys.argv[2]
+    pid = int(sys.argv[3])
+    nodes = sys.argv[4].split(",")
     stalls = name == "STOP"
     event, slowest_ms_max = ("stalled", STALLED_MS_MAX) if stalls else ("killed", KILLED_MS_MAX)
     programs = []
