@@ -81,8 +81,8 @@ impl ClientBuilder {
     /// ```no_run
     /// # use ringcached_client::{Client, ClientError};
     /// use std::sync::Arc;
-    /// use tokio_rustls::rustls::pki_types::{CertificateDer, pem::PemObject};
-    /// use tokio_rustls::rustls::{ClientConfig, RootCertStore};
+    /// use ringcached_client::rustls::pki_types::{CertificateDer, pem::PemObject};
+    /// use ringcached_client::rustls::{ClientConfig, RootCertStore};
     ///
     /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
     /// let mut trusted = RootCertStore::empty();

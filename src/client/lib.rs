@@ -58,6 +58,8 @@ pub use bytes::Bytes;
 pub use commands::{Client, VersionedValue};
 pub use error::{ClientError, ClientOptionError, ErrorReply, ErrorReplyKind};
 pub use lock::Lock;
+pub use ringcached_ring::RingError;
+pub use tokio_rustls::rustls;
 
 /// For the other crates of ringcached. It may change in any release.
 #[doc(hidden)]

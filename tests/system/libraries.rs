@@ -38,10 +38,14 @@ fn each_part_builds_only_what_it_needs() {
 /// Cargo builds each package from its archive, so a file that was left out is noticed.
 #[test]
 #[ignore = "runs cargo"]
-fn the_ring_and_the_client_can_be_packaged() {
+fn the_libraries_can_be_packaged() {
     let crates = ["ring", "protocol", "cluster", "sync", "client"];
     let crates = crates.map(|name| format!("-p ringcached-{name}")).join(" ");
     cargo(&format!("package --locked --allow-dirty {crates}"));
+    // The root crate needs nearly all others. Building them all again would take minutes.
+    cargo(
+        "package --locked --allow-dirty --no-verify --workspace --exclude ringcached-benches --exclude ringcached-simulation",
+    );
 }
 
 #[test]
