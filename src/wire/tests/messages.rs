@@ -325,7 +325,7 @@ impl Mutator {
 
 /// `FUZZ_SECONDS` sets how long to run, `FUZZ_SEED` where to start.
 #[test]
-fn mutated_messages_are_rejected_or_decoded() {
+fn fuzzed_messages_are_rejected_or_decoded() {
     let number = |name: &str, fallback: u64| {
         std::env::var(name).map_or(fallback, |text| text.parse().expect("a number"))
     };
