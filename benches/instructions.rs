@@ -59,17 +59,17 @@ fn look_up(case: &str, ring: &Ring, keys: &[&[u8]]) {
         }
         "batch100" => batches(keys, ring),
         "get1" => {
-            requests(keys, 1, |key, request| request.extend([b"get ", key, b"\r\n"].concat()))
+            requests(keys, 1, |key, request| request.extend([b"get ", key, b"\r\n"].concat()));
         }
         "get16" => {
-            requests(keys, 16, |key, request| request.extend([b"get ", key, b"\r\n"].concat()))
+            requests(keys, 16, |key, request| request.extend([b"get ", key, b"\r\n"].concat()));
         }
         "mg16" => {
-            requests(keys, 16, |key, request| request.extend([b"mg ", key, b" v\r\n"].concat()))
+            requests(keys, 16, |key, request| request.extend([b"mg ", key, b" v\r\n"].concat()));
         }
         "set16" => requests(keys, 16, |key, request| request.extend(set(key))),
         "get100" => {
-            requests(keys, BATCH, |keys, request| request.extend([b"get", keys, b"\r\n"].concat()))
+            requests(keys, BATCH, |keys, request| request.extend([b"get", keys, b"\r\n"].concat()));
         }
         _ => exit_with_error("no such case", case),
     }

@@ -77,6 +77,7 @@ enum CliCommand {
     Lead(operator::LockArgs),
     #[command(hide = true)]
     RunLocked(operator::RunLockedArgs),
+    /// Moved to `ringcached-bench load`
     #[command(hide = true)]
     Bench(moved::MovedArgs),
     /// Print the access token of the admin port, for use with curl

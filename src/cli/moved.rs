@@ -4,7 +4,7 @@
 use ringcached_terminal::CliError;
 use std::ffi::OsString;
 
-/// Accepts any arguments, so that no complaint about them hides the advice.
+// Accepts any arguments, so that no complaint about them hides the advice.
 #[derive(Debug, clap::Args)]
 #[command(disable_help_flag = true)]
 pub(crate) struct MovedArgs {

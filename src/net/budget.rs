@@ -39,6 +39,7 @@ impl Drop for Reserved {
 
 impl Budget {
     /// A budget of which nothing is used yet.
+    #[must_use]
     pub fn new(bytes: usize) -> Arc<Self> {
         let free = AtomicIsize::new(isize::try_from(bytes).unwrap_or(isize::MAX));
         Arc::new(Self { free, bytes, largest_failed: AtomicUsize::new(0) })

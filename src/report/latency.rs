@@ -22,7 +22,7 @@ pub fn latency_quantile(buckets: &[u64], share: f64) -> Option<f64> {
             let part = (rank - below) / count;
             return Some((from_us as f64 + part * (to_us - from_us) as f64) / 1e6);
         }
-        below = below + count;
+        below += count;
         from_us = to_us;
     }
     (requests > 0).then_some(from_us as f64 / 1e6)

@@ -3,8 +3,8 @@
 use super::RingError;
 use crate::owners::COPIES_MAX;
 
-/// Maximum virtual nodes per unit of weight. Balance does not improve above 4096; the laboratory
-/// may show that.
+/// Maximum virtual nodes per unit of weight. Balance stops improving at about 4096, and the limit
+/// leaves room to measure that.
 pub const VNODES_MAX: u32 = 1 << 14;
 
 /// Minimum slots of a ring, as a power of two.

@@ -51,7 +51,7 @@ pub struct Node {
     /// The node's zone.
     pub zone: ZoneId,
     /// The node's capacity in units of the smallest node: 1 to
-    /// [`WEIGHT_MAX`](WEIGHT_MAX).
+    /// [`WEIGHT_MAX`].
     pub weight: u32,
 }
 

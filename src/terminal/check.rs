@@ -49,11 +49,13 @@ impl FromStr for Check {
 
 impl Check {
     /// The name of the figure.
+    #[must_use]
     pub fn name(&self) -> &str {
         &self.name
     }
 
     /// An error message if the figure does not meet the condition. NaN never meets a condition.
+    #[must_use]
     pub fn fault(&self, figure: f64) -> Option<String> {
         if (self.is_met)(&figure, &self.limit) {
             return None;

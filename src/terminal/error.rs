@@ -81,11 +81,13 @@ impl CliError {
     }
 
     /// This error with another message.
+    #[must_use]
     pub fn reworded(&self, message: impl Display) -> Self {
         Self::new(self.exit, message)
     }
 
     /// The message for a log or a status, without the lines that it quotes from a file.
+    #[must_use]
     pub fn one_line(&self) -> String {
         let is_quote = |line: &str| {
             line.trim_start_matches(|first: char| first == ' ' || first.is_ascii_digit())

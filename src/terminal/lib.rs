@@ -1,6 +1,8 @@
 //! What `ringcached` and `ringcached-bench` have in common, so that they look and behave alike:
 //! tables and JSON, numbers with units, progress, `--check`, and exit codes.
 
+#![allow(clippy::missing_errors_doc, reason = "each error is a sentence for the program's user")]
+
 pub mod check;
 mod error;
 mod histogram;

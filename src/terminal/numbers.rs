@@ -8,39 +8,40 @@ pub const BAR_WIDTH: u16 = 20;
 use time::OffsetDateTime;
 
 /// Formats a whole number with commas between groups of three digits.
+#[must_use]
 pub fn thousands(number: u64) -> String {
     let digits = number.to_string();
-    let groups: Vec<&str> = digits
-        .as_bytes()
-        .rchunks(3)
-        .rev()
-        .map(|group| std::str::from_utf8(group).expect("digits are ASCII"))
-        .collect();
+    let groups: Vec<_> = digits.as_bytes().rchunks(3).rev().map(String::from_utf8_lossy).collect();
     groups.join(",")
 }
 
 /// Formats an amount as the nearest whole number.
+#[must_use]
 pub fn rounded(amount: f64) -> String {
     thousands(amount.round() as u64)
 }
 
 /// Formats a number with one decimal place.
+#[must_use]
 pub fn tenths(number: f64) -> String {
     format!("{number:.1}")
 }
 
 /// Formats a number with three decimal places, such as a multiple of the fair share.
+#[must_use]
 pub fn thousandths(number: f64) -> String {
     format!("{number:.3}")
 }
 
 /// Formats a number of things, in the singular or plural.
+#[must_use]
 pub fn counted(number: usize, thing: &str) -> String {
     let plural = if number == 1 { "" } else { "s" };
     format!("{} {thing}{plural}", thousands(number as u64))
 }
 
 /// Formats a fraction as a percentage. Smaller values get more digits.
+#[must_use]
 pub fn percent(share: f64) -> String {
     let percent = share * 100.0;
     match percent.abs() {
@@ -53,6 +54,7 @@ pub fn percent(share: f64) -> String {
 }
 
 /// Formats bytes in the largest binary unit that leaves at least 1.
+#[must_use]
 pub fn binary_bytes(bytes: u64) -> String {
     match binary_unit(bytes) {
         (1, unit) => format!("{bytes} {unit}"),
@@ -68,6 +70,7 @@ fn binary_unit(bytes: u64) -> (u64, &'static str) {
 }
 
 /// Formats a duration in its two largest units.
+#[must_use]
 pub fn seconds(seconds: f64) -> String {
     let whole = seconds.max(0.0).round() as u64;
     match whole {
@@ -79,6 +82,7 @@ pub fn seconds(seconds: f64) -> String {
 }
 
 /// Formats a short time, such as the latency of a request.
+#[must_use]
 pub fn latency(seconds: f64) -> String {
     match seconds {
         ..0.000_999_5 => format!("{:.0} µs", seconds * 1e6),
@@ -89,6 +93,7 @@ pub fn latency(seconds: f64) -> String {
 }
 
 /// Formats a part and the whole in one unit: `3.1/4.0 GiB`.
+#[must_use]
 pub fn part_of_bytes(part: u64, whole: u64) -> String {
     let (power, unit) = binary_unit(whole);
     let [part, whole] = [part, whole].map(|bytes| bytes as f64 / power as f64);
@@ -97,6 +102,7 @@ pub fn part_of_bytes(part: u64, whole: u64) -> String {
 }
 
 /// Formats a time in UTC, given in milliseconds since 1970.
+#[must_use]
 pub fn date_and_time(ms: u64) -> String {
     let at =
         i64::try_from(ms / 1000).ok().and_then(|s| OffsetDateTime::from_unix_timestamp(s).ok());
@@ -106,6 +112,7 @@ pub fn date_and_time(ms: u64) -> String {
 }
 
 /// Draws a bar that is `width` characters long at 1.0, in steps of an eighth of a character.
+#[must_use]
 pub fn bar(fraction: f64, width: u16) -> String {
     const EIGHTHS: [&str; 8] = ["", "▏", "▎", "▍", "▌", "▋", "▊", "▉"];
     let eighths = (fraction.clamp(0.0, 1.0) * f64::from(width) * 8.0).round() as usize;

@@ -33,6 +33,7 @@ pub enum Format {
 
 impl Format {
     /// Whether people read this format, so that hints and drawings make sense.
+    #[must_use]
     pub fn is_for_people(self) -> bool {
         matches!(self, Self::Table | Self::Wide)
     }
@@ -85,6 +86,7 @@ pub fn note(message: impl fmt::Display) {
 
 /// Escapes invisible characters and cuts long texts, which then end with `…`. Each line is cut
 /// separately, so that text after a very long line remains, as in TOML error messages.
+#[must_use]
 pub fn readable(text: &str) -> String {
     let lines: Vec<String> =
         text.split('\n').map(|line| cut(&escape_invisible(line), LINE_BYTES_MAX)).collect();
@@ -96,6 +98,7 @@ pub fn readable(text: &str) -> String {
 const LINE_BYTES_MAX: usize = MESSAGE_BYTES_MAX / 4;
 
 /// Escapes the invisible characters of a text.
+#[must_use]
 pub fn escape_invisible(text: &str) -> String {
     let mut seen = String::with_capacity(text.len());
     for character in text.chars() {
@@ -110,6 +113,7 @@ pub fn escape_invisible(text: &str) -> String {
 
 /// Whether a character is invisible: it controls the terminal, changes the text direction, or has
 /// no width.
+#[must_use]
 pub fn is_invisible(character: char) -> bool {
     character.is_control()
         || matches!(character, '\u{61c}' | '\u{200b}'..='\u{200f}' | '\u{202a}'..='\u{202e}')
@@ -196,12 +200,14 @@ impl TextTable {
     }
 
     /// The names of all columns of numbers.
+    #[must_use]
     pub fn figure_names(&self) -> Vec<&'static str> {
         let numbers = self.columns.iter().filter(|column| column.align == Align::Right);
         numbers.map(|column| column.name).collect()
     }
 
     /// The numbers of a row, with the names of their columns.
+    #[must_use]
     pub fn figures(&self, row: usize) -> Vec<(&'static str, f64)> {
         let figure = |column: &Column| Some((column.name, column.cells[row].value.as_f64()?));
         self.columns.iter().filter_map(figure).collect()
@@ -284,6 +290,7 @@ impl<'a, T> TableBuilder<'a, T> {
     }
 
     /// The table with the columns that were added.
+    #[must_use]
     pub fn finish(self) -> TextTable {
         TextTable { columns: self.columns, len: self.rows.len() }
     }
@@ -407,16 +414,19 @@ impl Cell {
     }
 
     /// A key as the admin port writes it. People see it decoded, if it is readable.
+    #[must_use]
     pub fn key(encoded: &str) -> Self {
         Self { text: escape_invisible(&readable_key(encoded)), value: encoded.into() }
     }
 
     /// A drawing, which has no plain value.
+    #[must_use]
     pub fn drawing(text: String) -> Self {
         Self { text, value: Value::Null }
     }
 
     /// Replaces the text for people.
+    #[must_use]
     pub fn shown_as(self, text: String) -> Self {
         Self { text, ..self }
     }

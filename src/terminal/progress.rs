@@ -30,6 +30,7 @@ const ERASE: &str = "\r\x1b[K";
 impl ProgressDisplay {
     /// Progress in so many steps. `None` means percent of work that other processes do: then the
     /// first line appears at once, so that the user knows why the command waits.
+    #[must_use]
     pub fn new(steps: Option<u64>) -> Self {
         let told = steps.map(|_| Instant::now());
         Self { is_terminal: io::stderr().is_terminal(), steps, done: 0, now: String::new(), told }

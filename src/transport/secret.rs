@@ -41,7 +41,7 @@ pub struct Secret {
 pub enum SecretError {
     /// The secret is empty.
     Empty,
-    /// The secret is longer than [`SECRET_BYTES_MAX`].
+    /// The secret is longer than `SECRET_BYTES_MAX`.
     TooLong,
     /// The file cannot be read.
     Unreadable(PathBuf, io::Error),

@@ -107,6 +107,7 @@ fn each_binding_has_its_own_line() {
         assert_eq!(found, None, "{}: bind one name at a time", source.path);
     }
     assert!(tuple_binding("let (a, mut b) =\n (f(1), 2);").is_some());
+    assert!(tuple_binding("let (a, b): (u8, u8) = (1, 2);").is_some());
     assert_eq!(tuple_binding("let (a, b) = f(1, 2); let (c, d) = (a..b).unzip();"), None);
 }
 
@@ -114,7 +115,9 @@ fn each_binding_has_its_own_line() {
 fn tuple_binding(code: &str) -> Option<String> {
     code.match_indices("let (").find_map(|(at, _)| {
         let rest = after_parentheses(&code[at + "let ".len()..])?.trim_start();
-        let value = rest.strip_prefix('=')?.trim_start();
+        // The pattern may have a type.
+        let value = rest.strip_prefix(": ").map_or(Some(rest), after_parentheses)?;
+        let value = value.trim_start().strip_prefix('=')?.trim_start();
         let is_tuple = after_parentheses(value)?.starts_with(';');
         is_tuple.then(|| code[at..code.len() - rest.len()].to_owned())
     })

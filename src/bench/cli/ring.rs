@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::slice;
 
-/// Maximum keys that the laboratory looks up. More would take gigabytes of memory.
+/// Maximum keys to look up. More would take gigabytes of memory.
 const KEYS_MAX: usize = 100_000_000;
 
 #[derive(Debug, clap::Args)]

@@ -350,7 +350,7 @@ impl LoadConnection {
                 held.for_each(|due| batch.stats.record_latency(now.saturating_duration_since(due)));
             }
         }
-        self.answered = self.answered + 1;
+        self.answered += 1;
         self.next = end;
         self.elements = None;
     }

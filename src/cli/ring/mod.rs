@@ -33,8 +33,10 @@ enum RingCommand {
     Plan(plan::PlanArgs),
     /// Write the owners of every slot
     Export(export::ExportArgs),
+    /// Moved to `ringcached-bench ring`
     #[command(hide = true)]
     Bench(MovedArgs),
+    /// Moved to `ringcached-bench scale`
     #[command(hide = true)]
     Scale(MovedArgs),
 }

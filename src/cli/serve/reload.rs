@@ -45,7 +45,7 @@ impl Reloader {
                 let value = if values.is_empty() { "none" } else { &values.join(",") };
                 report.changed.push(format!("{name} = {value}"));
             } else {
-                report.needs_restart.push(name.to_owned())
+                report.needs_restart.push(name.to_owned());
             }
         }
         // What needs a restart is named again at the next reload.

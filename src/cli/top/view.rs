@@ -101,7 +101,8 @@ fn draw_totals(frame: &mut Frame<'_>, state: &TopState, area: Rect) {
         ("traffic", format!("{clients}/s"), |traffic| Some(traffic.bytes_per_s)),
     ];
     let columns = Layout::horizontal([Constraint::Fill(1); 4]).spacing(2);
-    let (labels, charts): ([Rect; 4], [Rect; 4]) = (columns.areas(labels), columns.areas(charts));
+    let labels: [Rect; 4] = columns.areas(labels);
+    let charts: [Rect; 4] = columns.areas(charts);
     for ((label, value, figure), (text, chart)) in
         figures.into_iter().zip(labels.into_iter().zip(charts))
     {

@@ -288,9 +288,9 @@ fn show(
     let len = found.value_len();
     let bytes = out.bytes();
     if with_value {
-        reply::value_start(bytes, len)
+        reply::value_start(bytes, len);
     } else {
-        bytes.extend_from_slice(reply::DONE)
+        bytes.extend_from_slice(reply::DONE);
     }
     reply::item_flags(bytes, request, &ItemView { meta, len, now });
     reply::reader_flags(bytes, meta, notes);
@@ -349,9 +349,9 @@ fn answer_count(
     let with_value = flags.has(b'v');
     let bytes = out.bytes();
     if with_value {
-        reply::value_start(bytes, digits.len())
+        reply::value_start(bytes, digits.len());
     } else {
-        bytes.extend_from_slice(reply::DONE)
+        bytes.extend_from_slice(reply::DONE);
     }
     reply::count_flags(bytes, request, &ItemView { meta, len: 0, now });
     end_line(out);

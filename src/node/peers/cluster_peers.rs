@@ -512,9 +512,9 @@ impl ClusterPeers {
     fn mark_stale(&self, node: NodeId, failed: FailedCall) {
         if failed.is_transfer {
             // Whether the node has missed an acknowledged write is already recorded.
-            self.stale.mark(node, failed.slots)
+            self.stale.mark(node, failed.slots);
         } else {
-            self.stale.mark_missed(node, failed.slots)
+            self.stale.mark_missed(node, failed.slots);
         }
     }
 

@@ -218,9 +218,9 @@ impl Completion {
             return;
         }
         if state.is_pause {
-            state.call_states[0] = CallState::Taken
+            state.call_states[0] = CallState::Taken;
         } else {
-            state.alarm = Some(due)
+            state.alarm = Some(due);
         }
         let waker = state.waker.take();
         drop(state);

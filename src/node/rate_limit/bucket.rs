@@ -67,7 +67,7 @@ mod tests {
         let mut passed = 0;
         while let Some(left) = rate.take(*bucket, 1, now_ns) {
             *bucket = left;
-            passed = passed + 1;
+            passed += 1;
         }
         passed
     }

@@ -78,9 +78,9 @@ impl StaleNotices {
             self.send_notices(&mut round, live);
         }
         if round.slots.is_empty() {
-            self.notified_until = round.notifies_until
+            self.notified_until = round.notifies_until;
         } else {
-            self.round = Some(round)
+            self.round = Some(round);
         }
     }
 

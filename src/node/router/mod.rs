@@ -203,7 +203,7 @@ impl Router {
         let mut count = 0;
         for (place, hash) in hashes.iter_mut().zip(keys) {
             *place = hash;
-            count = count + 1;
+            count += 1;
         }
         if count > 1 {
             let local = self.partition_local(&mut hashes[..count]);

@@ -448,9 +448,9 @@ fn memory(
     let LoadedMemory { store, read, summary: message, is_refused } =
         loaded.map_err(|error| StartError::WarmFile(path, error))?;
     if is_refused {
-        warn!("{message}")
+        warn!("{message}");
     } else {
-        info!("{message}")
+        info!("{message}");
     }
     Ok((store, read))
 }

@@ -22,9 +22,9 @@ impl Shared {
                 let id = connection.id;
                 let peer = &connection.peer;
                 if reason.is_kick() {
-                    debug!("client {id} from {peer} closed: {reason}")
+                    debug!("client {id} from {peer} closed: {reason}");
                 } else {
-                    trace!("client {id} from {peer} closed: {reason}")
+                    trace!("client {id} from {peer} closed: {reason}");
                 }
             }
             ConnectionEvent::OverLimit(peer) => {

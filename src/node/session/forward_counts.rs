@@ -97,9 +97,9 @@ impl Session {
                 if is_forwarded && outcome == ReplyOutcome::Failed {
                     // The primary may see fewer nodes than this one.
                     if reply.text() == reply::TOO_FEW_NODES {
-                        self.counters().writes_refused.add(1)
+                        self.counters().writes_refused.add(1);
                     } else {
-                        self.counters().requests_invalid.add(1)
+                        self.counters().requests_invalid.add(1);
                     }
                 }
                 outcome

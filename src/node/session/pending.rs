@@ -187,8 +187,8 @@ impl PendingBatch {
         let rest = self.out.split_off(from);
         let ready: Vec<_> = self.replies.drain(..first).collect();
         for reply in &mut self.replies {
-            reply.from = reply.from - from;
-            reply.to = reply.to - from;
+            reply.from -= from;
+            reply.to -= from;
         }
         put_in(std::mem::replace(&mut self.out, rest), &ready, out);
         true

@@ -155,9 +155,9 @@ impl MultiOwnerRead {
     fn answered(self, router: &Router) -> Vec<u8> {
         let counters = router.counters();
         if self.is_majority {
-            counters.reads_by_quorum.add(1)
+            counters.reads_by_quorum.add(1);
         } else {
-            counters.reads_from_copies.add(1)
+            counters.reads_from_copies.add(1);
         }
         if let Some(&(newest_owner, newest)) =
             self.versions.iter().max_by_key(|(_, version)| version)

@@ -127,9 +127,9 @@ impl Session {
         let protocol = self.protocol.unwrap_or(Protocol::Text);
         if let Some(request) = ItemRequest::parse(protocol, &head, self.router.seed()) {
             if self.is_clustered && self.try_forward(&request, &body, out) {
-                self.shared().store.recycle_buffer(body)
+                self.shared().store.recycle_buffer(body);
             } else {
-                self.executor(ExecuteAs::Primary).store_large_value(&request, body, out)
+                self.executor(ExecuteAs::Primary).store_large_value(&request, body, out);
             }
         }
         head

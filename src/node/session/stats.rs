@@ -124,9 +124,9 @@ impl Session {
             }
         };
         if is_known {
-            binary::reply::statistic(out.bytes(), header, b"", b"")
+            binary::reply::statistic(out.bytes(), header, b"", b"");
         } else {
-            binary::reply::status(out.bytes(), header, Status::NotFound)
+            binary::reply::status(out.bytes(), header, Status::NotFound);
         }
     }
 }

@@ -33,7 +33,7 @@ impl Password {
     /// Parses a hash in the PHC format, such as [`hash_password`] returns.
     ///
     /// # Errors
-    /// See [`PasswordHashError`].
+    /// See `PasswordHashError`.
     pub fn parse_hash(text: &str) -> Result<Self, PasswordHashError> {
         let hash = PasswordHash::new(text).map_err(|_| PasswordHashError::Invalid)?;
         let params = Params::try_from(&hash).map_err(|_| PasswordHashError::Invalid)?;

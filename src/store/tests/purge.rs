@@ -138,7 +138,7 @@ fn purge_removes_exactly_the_dropped_slots() {
             assert_eq!(cache.get(&key), control.get(&key));
             assert_eq!(cache.version(&key), control.version(&key));
         } else {
-            assert_eq!(cache.get(&key), None)
+            assert_eq!(cache.get(&key), None);
         }
     }
     // The purge did not change the version clocks.

@@ -261,9 +261,9 @@ async fn read(
             has_frames = true;
         }
         if has_frames {
-            handler.idle(link)
+            handler.idle(link);
         } else {
-            handler.partial_frame(link)
+            handler.partial_frame(link);
         }
         match recv.read(frames.read_buffer()).await {
             Ok(Some(bytes)) => frames.advance(bytes),

@@ -1,4 +1,4 @@
-//! Checks the admin port's replies against its OpenAPI description.
+//! Checks the admin port's replies against its `OpenAPI` description.
 
 use crate::support::cluster::nodes;
 use crate::support::http::{address, get, raw};

@@ -57,7 +57,7 @@ fn slow_servers_get_the_whole_timeout() {
         });
         let cache = Client::builder().nodes([server]).timeout(timeout).connect().await?;
         assert_eq!(cache.get("k").await.unwrap(), None);
-        assert_eq!(cache.delete("k").await.unwrap(), false);
+        assert!(!cache.delete("k").await.unwrap());
         Ok(())
     });
 }

@@ -18,8 +18,8 @@ fn a_flush_empties_all_nodes() {
             request += &format!("set before-{key} 0 0 1\r\nx\r\n");
             reply += "STORED\r\n";
         }
-        request = request + "flush_all\r\n";
-        reply = reply + "OK\r\n";
+        request += "flush_all\r\n";
+        reply += "OK\r\n";
         for key in 0..20 {
             request += &format!("get before-{key}\r\nset after-{key} 0 0 1\r\nx\r\n");
             reply += "END\r\nSTORED\r\n";

@@ -228,7 +228,7 @@ impl Fault {
         let again = self.at_ms + FLAP_MS;
         if self.kind.flaps() && self.flaps > 0 && world.now_ms() + 1 == again {
             self.at_ms = again;
-            self.back_ms = self.back_ms + FLAP_MS;
+            self.back_ms += FLAP_MS;
             self.flaps -= 1;
         }
     }

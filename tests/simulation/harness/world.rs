@@ -762,10 +762,10 @@ impl World {
             for peer in ended {
                 self.drop_link(number, peer);
             }
-            if let Some((shared, build)) = build {
+            if let Some((shared, job)) = build {
                 let at = self.now_ms() + self.delay();
-                let built = Box::new(build.build());
-                self.schedule(at, Delivery::RingsBuilt { at: number, shared, built });
+                let rings = Box::new(job.build());
+                self.schedule(at, Delivery::RingsBuilt { at: number, shared, built: rings });
             }
             for (to, bytes) in packets {
                 self.send_packet(number, usize::from(to.port()) - 1000, bytes);

@@ -140,8 +140,8 @@ impl Protocol {
         let readers = cluster.nodes[node].readers();
         let me = &mut cluster.nodes[node];
         let is_sync = has(me.to_sync, to);
-        me.to_sync = me.to_sync & !bit(to);
-        me.to_fill = me.to_fill & !bit(to);
+        me.to_sync &= !bit(to);
+        me.to_fill &= !bit(to);
         let known = me.known[to].map_or(0, |known| known.sequence);
         let other = &mut cluster.nodes[to];
         if is_sync && known >= other.joined_at {
@@ -246,7 +246,7 @@ impl Protocol {
         let now = 1 + times.max().unwrap_or_default();
         let me = &mut cluster.nodes[node];
         me.announced = Some((state, now));
-        me.sequence = me.sequence + 1;
+        me.sequence += 1;
         true
     }
 

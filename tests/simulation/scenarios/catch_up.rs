@@ -38,9 +38,9 @@ fn after_return(seed: u64, plan: &Plan, is_stalled: bool) -> (World, u64) {
     let before = items_sent(&mut world);
     let snapshot = world.snapshot_of(last);
     if is_stalled {
-        world.stall(last, 8000)
+        world.stall(last, 8000);
     } else {
-        world.kill(last)
+        world.kill(last);
     }
     let until = world.now_ms() + 8000;
     while world.nodes[0].up.as_ref().unwrap().controller.members().find(id(last)).unwrap().is_live()

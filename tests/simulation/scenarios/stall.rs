@@ -167,9 +167,9 @@ fn a_stalled_node_rejoins_once_its_pending_writes_finish() {
         world.step();
         if world.is_up(1) && joins_from.is_none() {
             if serves(&world, 1) {
-                serves_until = world.now_ms()
+                serves_until = world.now_ms();
             } else {
-                joins_from = Some(world.now_ms())
+                joins_from = Some(world.now_ms());
             }
         }
     }

@@ -160,6 +160,6 @@ fn a_firewalled_node_does_not_start_its_own_cluster() {
 #[test]
 fn a_majority_with_matching_settings_starts_the_cluster() {
     check_only_two_of_three_start(|world| {
-        world.nodes[1].incompatibility = Some(Incompatibility::Copies)
+        world.nodes[1].incompatibility = Some(Incompatibility::Copies);
     });
 }

@@ -110,9 +110,9 @@ fn input_that_arrives_during_a_wait_is_read_afterwards() {
         server.gate().open();
         waiting.expect("later\nand more\n");
         if half_closes {
-            waiting.expect_end()
+            waiting.expect_end();
         } else {
-            waiting.ask("echo still here\n", "still here\n")
+            waiting.ask("echo still here\n", "still here\n");
         }
     }
 }

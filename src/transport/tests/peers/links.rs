@@ -189,7 +189,7 @@ fn a_full_outbox_refuses_and_does_not_grow() {
     // The outbox may be full for a moment while it is written out. Only a longer refusal counts.
     while last.elapsed() < Duration::from_millis(300) {
         if link.send(frame) == Ok(()) {
-            sent = sent + 1;
+            sent += 1;
             last = Instant::now();
         }
         assert!(link.bytes_waiting() <= OUTBOX_BYTES_MAX);
