@@ -16,7 +16,8 @@ pub struct StoredItem<'a> {
 
 impl StoredItem<'_> {
     /// The item's metadata: everything except key and value.
-    #[inline]
+    #[expect(clippy::inline_always, reason = "it is on the path of every read, in another crate")]
+    #[inline(always)]
     #[must_use]
     pub fn meta(&self) -> Meta {
         self.record.meta(self.epoch_s)

@@ -313,7 +313,8 @@ impl<'a> Record<'a> {
     }
 
     /// The item's metadata. Access times in the record count seconds from `epoch_s`.
-    #[inline]
+    #[expect(clippy::inline_always, reason = "it is on the path of every read, in another crate")]
+    #[inline(always)]
     pub(super) fn meta(&self, epoch_s: u32) -> Meta {
         let version = self.version();
         let access = self.word(1);
@@ -338,7 +339,8 @@ impl<'a> Record<'a> {
     }
 
     /// Appends a value that is stored in the record to `out`.
-    #[inline]
+    #[expect(clippy::inline_always, reason = "it is on the path of every read, in another crate")]
+    #[inline(always)]
     pub(super) fn append_value(&self, out: &mut Vec<u8>) {
         let start = body_start(self.shape) + self.key_len().div_ceil(4);
         let len = self.inline_len();
