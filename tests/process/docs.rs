@@ -4,8 +4,7 @@
 //! `cli.rs` compares what the commands print. Nodes start at a free port, and requests to the
 //! default port of the README go there.
 
-use crate::support::node::{bench_program, program};
-use rustix::process::{Pid, Signal, kill_process};
+use crate::support::node::{bench_program, program, send_signal};
 use std::cell::{OnceCell, RefCell};
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Read, Write};
@@ -289,7 +288,7 @@ fn demo(arguments: &[String]) -> Result<(), String> {
 }
 
 fn terminate(child: &Child) {
-    kill_process(Pid::from_child(child), Signal::TERM).unwrap();
+    assert!(send_signal("TERM", child.id()));
 }
 
 fn require_output(answer: &str) -> Result<(), String> {
