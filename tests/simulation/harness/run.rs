@@ -33,7 +33,7 @@ impl Plan {
         nodes: 3,
         copies: 2,
         zones: 1,
-        write_ack: WriteAck::Quorum,
+        write_ack: WriteAck::All,
         read_from: ReadFrom::Primary,
         min_nodes_for_writes: 0,
         strict_quorum: false,

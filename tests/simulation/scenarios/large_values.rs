@@ -1,10 +1,11 @@
 //! Large values of other nodes: little of them is held in memory for a slow client.
 
+use crate::THREE;
 use crate::harness::client::Client;
 use crate::harness::run::{Plan, advance, ask, wait_until_settled};
 use crate::harness::world::{World, id};
+use crate::scenarios::FIVE_QUORUM_READS;
 use crate::scenarios::circuit_breaker::key_owned_by;
-use crate::{FIVE_QUORUM_READS, THREE};
 use ringcached_net::{ConnectionHandler, Next, Output};
 use ringcached_node::testing::{BATCH_BYTES_HIGH, REPLY_BYTES_HIGH, Session};
 use ringcached_protocol::item::KEY_BYTES_MAX;

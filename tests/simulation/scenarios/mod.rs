@@ -20,3 +20,11 @@ pub(crate) mod startup;
 pub(crate) mod transfer_plan;
 pub(crate) mod unknown_peer;
 pub(crate) mod write_quorum;
+
+use crate::FIVE;
+use crate::harness::run::Plan;
+use ringcached_cluster::ReadFrom;
+use ringcached_node::WriteAck;
+
+const FIVE_QUORUM_READS: Plan =
+    Plan { read_from: ReadFrom::Quorum, write_ack: WriteAck::Quorum, ..FIVE };

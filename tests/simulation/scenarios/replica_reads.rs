@@ -4,7 +4,8 @@
 use crate::harness::client::{BatchResult, Client};
 use crate::harness::run::{Plan, advance, ask, wait_until_settled};
 use crate::harness::world::{World, id};
-use crate::{FIVE, FIVE_NEAREST_READS, FIVE_QUORUM_READS};
+use crate::scenarios::FIVE_QUORUM_READS;
+use crate::{FIVE, FIVE_NEAREST_READS};
 use ringcached_net::{ConnectionHandler, Output};
 use ringcached_node::testing::BATCH_BYTES_HIGH;
 use ringcached_protocol::item::{

@@ -4,8 +4,9 @@
 use crate::harness::client::Client;
 use crate::harness::run::{Plan, advance, ask, wait_until_settled};
 use crate::harness::world::{Delivery, World, id};
+use crate::scenarios::FIVE_QUORUM_READS;
 use crate::scenarios::circuit_breaker::key_owned_by;
-use crate::{FIVE, FIVE_NEAREST_READS, FIVE_QUORUM_READS, THREE};
+use crate::{FIVE, FIVE_NEAREST_READS, THREE};
 use ringcached_cluster::{NodeState, ReadFrom};
 use ringcached_net::{ConnectionHandler, Next, Output};
 use ringcached_transport::gossip::GossipConfig;
