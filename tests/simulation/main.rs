@@ -2,7 +2,9 @@
 //! and may lose, delay or cut them off.
 //!
 //! `SIMULATION_SEEDS=17..18` runs one seed again, `SIMULATION_SEEDS=0..1000` runs many;
-//! `SIMULATION_LOG=1` logs what happens.
+//! `SIMULATION_LOG=1` logs what happens, and the history of each key that fails a check. The seeds
+//! take turns with ample memory, short TTLs and full memory, unless `SIMULATION_CONDITIONS` is
+//! `ample`, `expiring` or `full`.
 
 mod checkers;
 mod harness;
@@ -10,6 +12,7 @@ mod model;
 mod scenarios;
 
 use checkers::history::History;
+use harness::conditions::Conditions;
 use harness::faults::{Faults, Kind};
 use harness::run::{Plan, run};
 use ringcached_cluster::ReadFrom;
@@ -21,14 +24,33 @@ fn for_each_seed(test: &str, plan: &Plan, check: impl Fn(History)) {
     let range = std::env::var("SIMULATION_SEEDS").unwrap_or_else(|_| "0..1".to_owned());
     let (from, to) = range.split_once("..").expect("SIMULATION_SEEDS=FROM..TO");
     let seeds = from.parse::<u64>().unwrap()..to.parse().unwrap();
-    let fails = |&seed: &u64| catch_unwind(AssertUnwindSafe(|| check(run(seed, plan)))).is_err();
+    let conditions = |seed| conditions_of(test, plan.faults.kind, seed);
+    let fails = |&seed: &u64| {
+        let plan = Plan { conditions: conditions(seed), ..*plan };
+        catch_unwind(AssertUnwindSafe(|| check(run(seed, &plan)))).is_err()
+    };
     let failed: Vec<u64> = seeds.filter(fails).collect();
     let Some(&first) = failed.first() else { return };
     panic!(
-        "seeds {failed:?} fail; again: SIMULATION_SEEDS={first}..{} SIMULATION_LOG=1 \
-         cargo test --test simulation -- --exact {test} --nocapture",
-        first + 1
+        "seeds {failed:?} fail; again: SIMULATION_SEEDS={first}..{} SIMULATION_CONDITIONS={} \
+         SIMULATION_LOG=1 cargo test --test simulation -- --exact {test} --nocapture",
+        first + 1,
+        conditions(first).name()
     );
+}
+
+/// The conditions of one run. Seeds 0 to 2 cover all of them, and so does each further three.
+fn conditions_of(test: &str, fault: Kind, seed: u64) -> Conditions {
+    if let Ok(name) = std::env::var("SIMULATION_CONDITIONS") {
+        let named = Conditions::ALL.into_iter().find(|conditions| conditions.name() == name);
+        return named.expect("SIMULATION_CONDITIONS is ample, expiring or full");
+    }
+    let row = SIMULATIONS.iter().position(|&name| name == test).unwrap();
+    // Old copies are most dangerous when nodes forget, so those rows never begin with `Ample`.
+    let first = if fault.leaves_old_copies() { 1 + row % 2 } else { row };
+    // Every third seed has flushes. The shift lets them meet all conditions.
+    let turn = (seed + seed / 3) as usize;
+    Conditions::ALL[(first + turn) % Conditions::ALL.len()]
 }
 
 const THREE: Plan = Plan { nodes: 3, copies: 2, ..Plan::DEFAULT };
@@ -41,6 +63,8 @@ const FIVE_NEAREST_READS: Plan = Plan { read_from: ReadFrom::Nearest, ..FIVE };
 
 macro_rules! simulations {
     ($($(#[$more:meta])* $name:ident: $cluster:expr, $faults:expr, $check:ident;)*) => {
+        const SIMULATIONS: &[&str] = &[$(stringify!($name)),*];
+
         $(#[test]
         $(#[$more])*
         fn $name() {

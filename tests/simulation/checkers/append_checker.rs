@@ -1,6 +1,6 @@
 //! Checks the reads of a growing value: one client adds pieces at both ends, each of them once.
 
-use crate::checkers::history::{Findings, Flush, Operation};
+use crate::checkers::history::{Findings, Flush, Operation, Retention};
 use crate::checkers::running_max::RunningMax;
 use crate::harness::requests::{Command, Observed};
 use std::collections::BTreeMap;
@@ -26,7 +26,12 @@ fn pieces_of(text: &str) -> Option<Vec<u64>> {
     inner.split("><").map(|piece| piece.parse().ok()).collect()
 }
 
-pub(crate) fn check(key: &str, all: &[Operation], flushes: &[Flush], _: bool) -> Findings {
+pub(crate) fn check(
+    key: &str,
+    all: &[Operation],
+    flushes: &[Flush],
+    retention: Retention,
+) -> Findings {
     let mut findings = Findings::default();
     let pieces: BTreeMap<u64, Piece<'_>> =
         all.iter().filter_map(piece).map(|piece| (piece.number, piece)).collect();
@@ -35,6 +40,8 @@ pub(crate) fn check(key: &str, all: &[Operation], flushes: &[Flush], _: bool) ->
     let certain = flushes.iter().filter(|flush| flush.is_certain);
     let flushed_after: RunningMax<u64> =
         certain.map(|flush| (flush.latest_end, flush.began)).collect();
+    let misses = all.iter().filter(|operation| operation.has_found_nothing());
+    let found_missing: RunningMax<u64> = misses.map(|miss| (miss.ended, miss.began)).collect();
     let mut versions: BTreeMap<u64, &str> = BTreeMap::new();
     for operation in all {
         let present = match operation.observed() {
@@ -59,7 +66,16 @@ pub(crate) fn check(key: &str, all: &[Operation], flushes: &[Flush], _: bool) ->
             }
         }
         let flushed_after = flushed_after.before(operation.began);
-        let may_be_deleted = may_be_deleted.before(operation.ended);
+        // The value existed by then, so it must have all pieces that were added later.
+        let created_by = positions.keys().map(|number| pieces[number].writer.latest_end()).min();
+        if created_by.is_some() && found_missing.before(operation.began) > created_by {
+            let what = "a value came back after it was found missing";
+            findings.violations.push(format!("{key}: {what}: {operation}"));
+        }
+        let may_be_deleted = match retention {
+            Retention::Kept => may_be_deleted.before(operation.ended),
+            Retention::Forgettable => created_by.or(Some(u64::MAX)),
+        };
         check_one(
             key,
             operation,

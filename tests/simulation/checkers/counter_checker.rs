@@ -16,7 +16,7 @@ fn number(operation: &Operation) -> Option<u64> {
 }
 
 fn is_increment(operation: &Operation) -> bool {
-    matches!(operation.command, Command::Increment)
+    matches!(operation.command, Command::Increment { .. })
 }
 
 pub(crate) fn check(

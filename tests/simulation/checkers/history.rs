@@ -1,7 +1,10 @@
 //! Records what clients did and saw, and checks that it is consistent.
 
-use crate::checkers::{append_checker, counter_checker, register_checker};
+use crate::checkers::{
+    append_checker, counter_checker, final_read_checker, incarnation_checker, register_checker,
+};
 use crate::harness::client::BatchResult;
+use crate::harness::conditions::Conditions;
 use crate::harness::requests::{
     Command, Done, Form, Observed, Request, RequestResult, parse_batch,
 };
@@ -13,12 +16,15 @@ pub(crate) struct Operation {
     pub(crate) client: usize,
     pub(crate) command: Command,
     pub(crate) form: Form,
+    pub(crate) ttl: i64,
     /// Requests with equal `batch` were sent in one batch, in the order of `position`.
     pub(crate) batch: u64,
     pub(crate) position: usize,
     /// When the request was sent and when its reply was read, in events so far.
     pub(crate) began: u64,
     pub(crate) ended: u64,
+    /// The same two moments in milliseconds.
+    pub(crate) began_ms: u64,
     pub(crate) at_ms: u64,
     /// `None` if the result is unknown.
     pub(crate) done: Option<Done>,
@@ -40,6 +46,13 @@ impl Operation {
         self.done.as_ref().is_none_or(|done| done.wrote)
     }
 
+    /// Whether it would have changed an item, but its reply says that there is none. The client
+    /// then believes that nothing is cached, so this counts as a delete.
+    pub(crate) fn has_found_nothing(&self) -> bool {
+        let is_read = matches!(self.command, Command::Get { .. } | Command::GetAndTouch { .. });
+        !is_read && !self.has_written() && self.observed() == Some(&Observed::Nothing)
+    }
+
     pub(crate) fn observed(&self) -> Option<&Observed> {
         self.done.as_ref().map(|done| &done.observed)
     }
@@ -51,11 +64,12 @@ impl Operation {
 
 impl std::fmt::Display for Operation {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Self { client, command, form, batch, position, at_ms, began, ended, done } = self;
+        let Self { client, command, form, ttl, batch, position, at_ms, began, ended, done, .. } =
+            self;
         let ended = if done.is_some() { format!("{ended}") } else { "?".to_owned() };
         write!(
             f,
-            "[{began}..{ended} until {at_ms} ms, client {client}, {batch}/{position}: {form:?} {command:?} -> "
+            "[{began}..{ended} until {at_ms} ms, client {client}, {batch}/{position}: {form:?} {command:?}, TTL {ttl} -> "
         )?;
         match done {
             Some(Done { observed, wrote, version }) => {
@@ -74,6 +88,14 @@ pub(crate) struct Flush {
     pub(crate) latest_end: u64,
     /// Whether the flush certainly took effect by `latest_end`.
     pub(crate) is_certain: bool,
+}
+
+/// Whether a key has to stay until it is deleted or flushed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Retention {
+    Kept,
+    /// It may expire or be evicted, so a miss is always allowed. An old value never is.
+    Forgettable,
 }
 
 /// The findings about one key.
@@ -102,6 +124,7 @@ pub(crate) struct Batch {
     client: usize,
     number: u64,
     began: u64,
+    began_ms: u64,
     requests: Vec<Request>,
 }
 
@@ -111,8 +134,11 @@ pub(crate) struct History {
     seed: u64,
     /// Whether the fault of this run may refuse requests.
     may_refuse: bool,
+    conditions: Conditions,
     /// The number of events so far.
     ticks: u64,
+    /// When the final reads began.
+    settled_from: Option<u64>,
     log: BTreeMap<String, Vec<Operation>>,
     flushes: Vec<Flush>,
     /// Delayed flushes: when they are certainly done, and their index in `flushes`.
@@ -122,7 +148,8 @@ pub(crate) struct History {
     operations: u64,
     refused: u64,
     unknown: u64,
-    impossible: Vec<String>,
+    /// What went wrong apart from the results of single keys.
+    pub(crate) impossible: Vec<String>,
     /// Differences between the nodes at the end.
     pub(crate) differences: Vec<String>,
 }
@@ -141,8 +168,8 @@ const MISS_AFTER_MS: u64 = 4_900;
 const DELAYED_FLUSH_MS: u64 = 3_500;
 
 impl History {
-    pub(crate) fn new(seed: u64, may_refuse: bool) -> Self {
-        Self { seed, may_refuse, ..Self::default() }
+    pub(crate) fn new(seed: u64, may_refuse: bool, conditions: Conditions) -> Self {
+        Self { seed, may_refuse, conditions, ..Self::default() }
     }
 
     pub(crate) fn keys(&self) -> Vec<String> {
@@ -154,14 +181,19 @@ impl History {
         self.ticks
     }
 
-    pub(crate) fn begin(&mut self, client: usize, requests: Vec<Request>) -> Batch {
+    pub(crate) fn begin(&mut self, client: usize, requests: Vec<Request>, began_ms: u64) -> Batch {
         let began = self.tick();
-        Batch { client, number: began, began, requests }
+        Batch { client, number: began, began, began_ms, requests }
+    }
+
+    /// Records that the cluster has settled, and that only reads follow.
+    pub(crate) fn begin_final_reads(&mut self) {
+        self.settled_from = Some(self.tick());
     }
 
     /// Records the result of a batch that waited for `waited_ms`.
     pub(crate) fn end(&mut self, batch: Batch, ended: &BatchResult, waited_ms: u64, at_ms: u64) {
-        let Batch { client, number, began, requests } = batch;
+        let Batch { client, number, began, began_ms, requests } = batch;
         let ended_at = self.tick();
         if waited_ms > WAIT_MS_MAX {
             self.impossible
@@ -197,12 +229,20 @@ impl History {
                     self.refused += u64::from(*ended != BatchResult::Unknown);
                     self.unknown += u64::from(*ended == BatchResult::Unknown);
                 }
-                let batch = number;
-                let ended = ended_at;
-                self.record(
-                    key,
-                    Operation { client, command, form, batch, position, began, ended, at_ms, done },
-                );
+                let operation = Operation {
+                    client,
+                    command,
+                    form,
+                    ttl: request.ttl,
+                    batch: number,
+                    position,
+                    began,
+                    ended: ended_at,
+                    began_ms,
+                    at_ms,
+                    done,
+                };
+                self.record(key, operation);
             }
         }
     }
@@ -246,16 +286,51 @@ impl History {
         }
     }
 
+    /// Whether a client missed an item after the TTL of its last write had run out.
+    pub(crate) fn has_seen_expiry(&self) -> bool {
+        self.log.values().any(|operations| {
+            let mut expires_ms = None;
+            operations.iter().any(|operation| {
+                let is_due = expires_ms.is_some_and(|ms| ms <= operation.began_ms);
+                if operation.has_written() {
+                    let ttl_ms = 1000 * operation.ttl.unsigned_abs();
+                    expires_ms = (operation.ttl > 0).then_some(operation.at_ms + ttl_ms);
+                }
+                is_due && operation.observed() == Some(&Observed::Nothing)
+            })
+        })
+    }
+
     /// Checks the history of every key.
-    fn findings(&self, is_fault_free: bool) -> Findings {
+    pub(super) fn findings(&self, is_fault_free: bool) -> Findings {
         let mut all = Findings::default();
+        let flushes = &self.flushes;
         for (key, operations) in &self.log {
-            let check = match key.split('-').next() {
-                Some("count") => counter_checker::check,
-                Some("tail") => append_checker::check,
-                _ => register_checker::check,
+            let retention = if self.conditions.may_forget(key) {
+                Retention::Forgettable
+            } else {
+                Retention::Kept
             };
-            let findings = check(key, operations, &self.flushes, is_fault_free);
+            let mut findings = match (key.split('-').next(), retention) {
+                (Some("count"), Retention::Kept) => {
+                    counter_checker::check(key, operations, flushes, is_fault_free)
+                }
+                (Some("count"), Retention::Forgettable) => {
+                    incarnation_checker::check(key, operations, flushes)
+                }
+                (Some("tail"), _) => append_checker::check(key, operations, flushes, retention),
+                _ => register_checker::check(key, operations, flushes, is_fault_free, retention),
+            };
+            if let Some(from) = self.settled_from {
+                let problem = final_read_checker::check(key, operations, flushes, from, retention);
+                findings.impossible.extend(problem);
+            }
+            let has_failed = !findings.impossible.is_empty() || !findings.violations.is_empty();
+            if has_failed && std::env::var_os("SIMULATION_LOG").is_some() {
+                for operation in operations {
+                    println!("history of {key}: {operation}");
+                }
+            }
             all.impossible.extend(findings.impossible);
             all.violations.extend(findings.violations);
             all.checked.add(findings.checked);
@@ -269,8 +344,9 @@ impl History {
             violations.iter().map(String::as_str).take(VIOLATIONS_SHOWN).collect();
         assert!(
             violations.is_empty(),
-            "seed {}: {refused} of {operations} operations refused, {unknown} unknown\n{}",
+            "seed {}, {}: {refused} of {operations} operations refused, {unknown} unknown\n{}",
             self.seed,
+            self.conditions.name(),
             violations.join("\n")
         );
         if std::env::var_os("SIMULATION_LOG").is_some() {
@@ -283,8 +359,8 @@ impl History {
         checked.assert_enough(self.seed);
     }
 
-    /// Checks that all copies are equal in the end, and that no value appears twice or from
-    /// nowhere. Lost writes are allowed.
+    /// Checks that all copies agree in the end, that none of them is an old value, and that no
+    /// value appears twice or from nowhere. Until then, stale reads and lost writes are allowed.
     pub(crate) fn check_converged(self) {
         let findings = self.findings(false);
         let violations =
@@ -292,7 +368,8 @@ impl History {
         self.assert_no_violations(&violations, findings.checked);
     }
 
-    /// Checks that no acknowledged write is lost and no deleted value returns.
+    /// Checks that no old value returns, and that no acknowledged write is lost unless it may have
+    /// expired or been evicted.
     pub(crate) fn check_nothing_lost(self) {
         self.check(false);
     }

@@ -1,6 +1,6 @@
 //! Checks the reads of one key, where each write wrote a unique value.
 
-use crate::checkers::history::{Findings, Flush, Operation};
+use crate::checkers::history::{Findings, Flush, Operation, Retention};
 use crate::checkers::running_max::RunningMax;
 use crate::harness::requests::{Command, Form, Observed};
 use std::collections::BTreeMap;
@@ -24,6 +24,7 @@ fn is_delete(operation: &Operation) -> bool {
 struct Register<'a> {
     key: &'a str,
     all: &'a [Operation],
+    retention: Retention,
     /// Writes by their value.
     writes: BTreeMap<String, &'a Operation>,
     /// The version of each value.
@@ -34,6 +35,8 @@ struct Register<'a> {
     /// `stored`, of deletes and flushes in `deleted`.
     stored: RunningMax<u64>,
     deleted: RunningMax<u64>,
+    /// The same for changes that found nothing.
+    found_missing: RunningMax<u64>,
     /// Until when operations that began before a given time may take effect: writes in `may_store`,
     /// deletes and flushes in `may_be_deleted`.
     may_store: RunningMax<u64>,
@@ -52,8 +55,9 @@ pub(crate) fn check(
     all: &[Operation],
     flushes: &[Flush],
     is_fault_free: bool,
+    retention: Retention,
 ) -> Findings {
-    let mut register = Register::new(key, all, flushes, is_fault_free);
+    let mut register = Register::new(key, all, flushes, is_fault_free, retention);
     for operation in all {
         register.check_value(operation, flushes);
         register.check_version(operation);
@@ -63,7 +67,13 @@ pub(crate) fn check(
 }
 
 impl<'a> Register<'a> {
-    fn new(key: &'a str, all: &'a [Operation], flushes: &[Flush], is_fault_free: bool) -> Self {
+    fn new(
+        key: &'a str,
+        all: &'a [Operation],
+        flushes: &[Flush],
+        is_fault_free: bool,
+        retention: Retention,
+    ) -> Self {
         let writes = || all.iter().filter(|operation| value(operation).is_some());
         let deletes = || all.iter().filter(|operation| is_delete(operation));
         let is_acknowledged = |operation: &&Operation| operation.has_written();
@@ -74,6 +84,7 @@ impl<'a> Register<'a> {
         let mut register = Self {
             key,
             all,
+            retention,
             writes: writes().map(|write| (value(write).unwrap_or_default(), write)).collect(),
             versions: BTreeMap::new(),
             values: BTreeMap::new(),
@@ -83,6 +94,7 @@ impl<'a> Register<'a> {
                 .map(span)
                 .chain(known_flushes.map(|flush| (flush.latest_end, flush.began)))
                 .collect(),
+            found_missing: all.iter().filter(|miss| miss.has_found_nothing()).map(span).collect(),
             may_store: writes().filter(may_have_written).map(possible_span).collect(),
             may_be_deleted: deletes()
                 .filter(may_have_written)
@@ -187,6 +199,8 @@ impl<'a> Register<'a> {
             self.report("a deleted value came back", operation, Some(write));
         } else if stored > Some(write.latest_end()) {
             self.report("stale read", operation, Some(write));
+        } else if self.found_missing.before(operation.began) > Some(write.latest_end()) {
+            self.report("a value came back after it was found missing", operation, Some(write));
         }
         let preceding = self.preceding.get(&(operation.batch, operation.position)).copied();
         if let Some(preceding) = preceding.filter(|preceding| {
@@ -199,6 +213,9 @@ impl<'a> Register<'a> {
     /// Checks a miss: the key was never written, or was deleted.
     fn check_miss(&mut self, operation: &Operation, flushes: &[Flush]) {
         self.findings.checked.reads += 1;
+        if self.retention == Retention::Forgettable {
+            return;
+        }
         // An earlier request of the same batch failed at the same node. No other owner is asked
         // then, and a multiget reports a miss.
         let failed = |other: &&Operation| {
@@ -234,10 +251,11 @@ impl<'a> Register<'a> {
     /// Checks a hit without a value: the key was not deleted, or was written again.
     fn check_hit(&mut self, operation: &Operation) {
         self.findings.checked.reads += 1;
-        if self.latest_start(operation, &self.deleted, is_delete)
-            > self.may_store.before(operation.ended)
-        {
+        let stored_by = self.may_store.before(operation.ended);
+        if self.latest_start(operation, &self.deleted, is_delete) > stored_by {
             self.report("a hit on a deleted key", operation, None);
+        } else if self.found_missing.before(operation.began) > stored_by {
+            self.report("a hit on a key that was found missing", operation, None);
         }
     }
 
@@ -289,7 +307,7 @@ impl<'a> Register<'a> {
                     );
                 }
             }
-            Command::Add { .. } => {
+            Command::Add { .. } if self.retention == Retention::Kept => {
                 let Some((_, other)) = before else { return };
                 let deletes =
                     self.all.iter().filter(|delete| is_delete(delete) && delete.may_write());

@@ -1,15 +1,24 @@
 //! Compares the copies of all owners.
 
+use crate::harness::conditions::Conditions;
 use crate::harness::world::{Up, World, id};
 use ringcached_ring::NodeId;
-use ringcached_store::WalkPosition;
+use ringcached_store::FullWalk;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Version and value of each key on one node.
-type Items = BTreeMap<Vec<u8>, (u64, Vec<u8>)>;
+/// What one node has for each key.
+type Items = BTreeMap<Vec<u8>, Replica>;
+
+#[derive(PartialEq, Eq)]
+struct Replica {
+    version: u64,
+    /// `None` for a tombstone.
+    value: Option<Vec<u8>>,
+}
 
 impl World {
-    /// Describes each key and each slot digest that differs between owners.
+    /// Describes each key and each slot digest that differs between owners. An owner may lack a
+    /// key that may expire or be evicted.
     pub(crate) fn replica_differences(&self) -> Vec<String> {
         let up: BTreeMap<NodeId, (usize, &Up)> = (0..self.regular_nodes)
             .filter_map(|number| Some((id(number), (number, self.nodes[number].up.as_ref()?))))
@@ -26,10 +35,16 @@ impl World {
             let owners = view.read_owners(hash).iter().map(|owner| view.node(owner));
             let replicas: Vec<_> =
                 owners.filter_map(|node| Some((up.get(&node)?.0, items[&node].get(key)))).collect();
-            if replicas.windows(2).any(|pair| pair[0].1 != pair[1].1) {
-                let key = String::from_utf8_lossy(key);
+            let key = String::from_utf8_lossy(key);
+            let copies: Vec<_> = replicas.iter().map(|&(_, replica)| replica).collect();
+            let has_item = |copy: &Option<&Replica>| copy.is_some_and(|copy| copy.value.is_some());
+            let is_lost = copies.iter().any(has_item) && !copies.iter().all(has_item);
+            if has_old_copy(&copies) || is_lost && !self.conditions.may_forget(&key) {
                 differences.push(format!("copies of {key} differ: {replicas:?}"));
             }
+        }
+        if self.conditions != Conditions::Ample {
+            return differences;
         }
         // Flushed items count in the digests until each node has removed them.
         for (number, up) in up.values() {
@@ -50,14 +65,42 @@ impl World {
     fn items(&self, number: usize, up: &Up) -> Items {
         let now = self.now_at(number);
         let mut items = Items::new();
-        let mut from = Some(WalkPosition::default());
-        while let Some(position) = from {
-            from = up.shared.store.walk(position, now, |key, found| {
+        let mut walk = FullWalk::default();
+        while up.shared.store.walk_all(&mut walk, now, |key, found| {
+            let value = (!found.is_tombstone()).then(|| {
                 let mut value = Vec::new();
                 found.append_value(&mut value);
-                items.insert(key.bytes().to_vec(), (found.meta().version.0, value));
+                value
             });
-        }
+            items.insert(key.bytes().to_vec(), Replica { version: found.meta().version.0, value });
+            true
+        }) {}
         items
     }
+}
+
+/// Whether one owner has an item, and another has a different one or a tombstone that replaces it.
+fn has_old_copy(copies: &[Option<&Replica>]) -> bool {
+    let copies = || copies.iter().flatten();
+    let mut items = copies().filter(|copy| copy.value.is_some());
+    items.any(|item| copies().any(|other| other != item && other.version >= item.version))
+}
+
+impl std::fmt::Debug for Replica {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match &self.value {
+            Some(value) => write!(f, "{}: {:.40}", self.version, String::from_utf8_lossy(value)),
+            None => write!(f, "{}: tombstone", self.version),
+        }
+    }
+}
+
+#[test]
+fn a_copy_is_old_only_beside_a_newer_item_or_tombstone() {
+    let item = |version| Replica { version, value: Some(Vec::new()) };
+    let tombstone = |version| Replica { version, value: None };
+    assert!(has_old_copy(&[Some(&item(1)), None, Some(&item(2))]));
+    assert!(has_old_copy(&[Some(&item(1)), Some(&tombstone(2))]));
+    assert!(!has_old_copy(&[Some(&item(2)), None, Some(&item(2))]));
+    assert!(!has_old_copy(&[Some(&item(2)), Some(&tombstone(1))]));
 }

@@ -1,5 +1,6 @@
 //! Faults of a run.
 
+use crate::harness::conditions::Conditions;
 use crate::harness::incompatible_nodes::Incompatibility;
 use crate::harness::shutdown::Leaving;
 use crate::harness::snapshot::Snapshot;
@@ -117,9 +118,10 @@ impl Faults {
 pub(crate) struct Fault {
     kind: Kind,
     node: usize,
-    other: usize,
-    at_ms: u64,
-    back_ms: u64,
+    /// A node that is never killed or stalled.
+    pub(crate) other: usize,
+    pub(crate) at_ms: u64,
+    pub(crate) back_ms: u64,
     flaps: u64,
     /// Kills the leaving node in this phase.
     dies_in: Option<RingPhase>,
@@ -129,6 +131,19 @@ pub(crate) struct Fault {
 }
 
 impl Kind {
+    /// Whether a node misses writes, and then returns with its items.
+    pub(crate) fn leaves_old_copies(self) -> bool {
+        matches!(
+            self,
+            Self::Stall
+                | Self::JoinAndStall
+                | Self::WarmRestart
+                | Self::Partition
+                | Self::LongPartition
+                | Self::Minority(..)
+        )
+    }
+
     /// Whether the fault repeats.
     fn flaps(self) -> bool {
         matches!(self, Self::Flap | Self::Minority(_, Cut::Flapping))
@@ -145,14 +160,15 @@ const RESTART_MS: u64 = 20;
 /// A stopped node has ended after this time.
 const STOP_MS: u64 = 2000;
 
+/// An outage of this length leaves time for the failover, and then for new items to expire or be
+/// evicted.
+const FORGETTING_MS: u64 = 8000;
+
 /// How long a node may be down before its slots get new owners.
 pub(crate) const GRACE_MS: u64 = 30_000;
 
 impl Fault {
-    pub(crate) fn new(world: &mut World, kind: Kind, started: u64) -> Self {
-        let nodes = world.nodes.len();
-        let node = world.random.below(nodes);
-        let at_ms = started + 500 + world.random.below(1500) as u64;
+    fn draw_outage_ms(world: &mut World, seed: u64, kind: Kind) -> u64 {
         let outage_ms_max = match kind {
             Kind::QuickRestart => 300,
             _ if kind.flaps() => FLAP_MS as usize - 1000,
@@ -168,15 +184,28 @@ impl Fault {
             _ => 12_000,
         };
         let mut outage_ms = 10 + world.random.below(outage_ms_max) as u64;
-        if let Kind::Minority(count, _) = kind {
-            world.draw_minority(count);
-        }
         if matches!(kind, Kind::LongOutage | Kind::LongPartition | Kind::Minority(_, Cut::Long)) {
             outage_ms += GRACE_MS;
         }
         if kind == Kind::Stop {
             // The node answers its clients first.
             outage_ms += STOP_MS;
+        }
+        // Half of the seeds, odd and even ones, keep the short outages.
+        let must_forget = world.conditions != Conditions::Ample && seed % 4 < 2;
+        if must_forget && kind.leaves_old_copies() && !kind.flaps() && kind != Kind::JoinAndStall {
+            outage_ms = outage_ms.max(FORGETTING_MS);
+        }
+        outage_ms
+    }
+
+    pub(crate) fn new(world: &mut World, seed: u64, kind: Kind) -> Self {
+        let nodes = world.nodes.len();
+        let node = world.random.below(nodes);
+        let at_ms = world.now_ms() + 500 + world.random.below(1500) as u64;
+        let outage_ms = Self::draw_outage_ms(world, seed, kind);
+        if let Kind::Minority(count, _) = kind {
+            world.draw_minority(count);
         }
         let other = (node + 1 + world.random.below(nodes - 1)) % nodes;
         let extra_ms = match kind {

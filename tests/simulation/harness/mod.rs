@@ -1,7 +1,10 @@
 //! The simulated cluster: its nodes, network and clients, and the faults that a run injects.
 
 pub(crate) mod client;
+pub(crate) mod cold_keys;
+pub(crate) mod conditions;
 pub(crate) mod faults;
+pub(crate) mod filler;
 pub(crate) mod incompatible_nodes;
 pub(crate) mod network_faults;
 pub(crate) mod requests;

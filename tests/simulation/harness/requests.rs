@@ -8,6 +8,8 @@ pub(crate) struct Request {
     pub(crate) command: Command,
     pub(crate) keys: Vec<String>,
     pub(crate) form: Form,
+    /// The TTL of an item that the request stores or creates: 0 for none, -1 for already expired.
+    pub(crate) ttl: i64,
     /// A number that no other request has.
     pub(crate) number: u64,
 }
@@ -51,7 +53,10 @@ pub(crate) enum Command {
     Touch {
         seconds: u64,
     },
-    Increment,
+    /// In the meta form it creates a missing counter with the value `initial`.
+    Increment {
+        initial: u64,
+    },
     /// Adds a piece at one end.
     Extend {
         front: bool,
@@ -109,6 +114,7 @@ impl Request {
         let key = &self.keys[0];
         let number = self.number;
         let form = self.form;
+        let ttl = self.ttl;
         let is_meta = matches!(form, Form::Meta | Form::Quiet);
         let end = match form {
             Form::Classic => "",
@@ -120,22 +126,27 @@ impl Request {
             if is_meta {
                 format!("ms {key} {}{end}{flags}{token}\r\n{value}\r\n", value.len())
             } else {
-                format!("{verb} {key} 0 0 {}{token}{end}\r\n{value}\r\n", value.len())
+                format!("{verb} {key} 0 {ttl} {}{token}{end}\r\n{value}\r\n", value.len())
             }
         };
         let no_token = String::new;
         let text = match &self.command {
-            Command::Set { value } => store("set", "", no_token(), value.to_string()),
-            Command::Add { value } => store("add", " ME", no_token(), value.to_string()),
-            Command::Replace { value } => store("replace", " MR", no_token(), value.to_string()),
+            Command::Set { value } => {
+                store("set", &format!(" T{ttl}"), no_token(), value.to_string())
+            }
+            Command::Add { value } => {
+                store("add", &format!(" ME T{ttl}"), no_token(), value.to_string())
+            }
+            Command::Replace { value } => {
+                store("replace", &format!(" MR T{ttl}"), no_token(), value.to_string())
+            }
             Command::Cas { token, value } => {
                 let token = if is_meta { format!(" C{token}") } else { format!(" {token}") };
-                store("cas", "", token, value.to_string())
+                store("cas", &format!(" T{ttl}"), token, value.to_string())
             }
             Command::Extend { front, piece } => {
-                let (verb, mode) =
-                    if *front { ("prepend", " MP N0") } else { ("append", " MA N0") };
-                store(verb, mode, no_token(), piece_text(*piece))
+                let (verb, mode) = if *front { ("prepend", "MP") } else { ("append", "MA") };
+                store(verb, &format!(" {mode} N{ttl}"), no_token(), piece_text(*piece))
             }
             Command::Delete if is_meta => format!("md {key}{}\r\n", end.replace(" c", "")),
             Command::Delete => format!("delete {key}{end}\r\n"),
@@ -154,8 +165,10 @@ impl Request {
                 format!("{verb} {seconds} {}\r\n", self.keys.join(" "))
             }
             Command::Touch { seconds } => format!("touch {key} {seconds}{end}\r\n"),
-            Command::Increment if is_meta => format!("ma {key} v{end} N0 J1\r\n"),
-            Command::Increment => format!("incr {key} 1{end}\r\n"),
+            Command::Increment { initial } if is_meta => {
+                format!("ma {key} v{end} N{ttl} J{initial}\r\n")
+            }
+            Command::Increment { .. } => format!("incr {key} 1{end}\r\n"),
             Command::Flush { delay: 0 } => "flush_all\r\n".to_owned(),
             Command::Flush { delay } => format!("flush_all {delay}\r\n"),
         };
@@ -184,11 +197,11 @@ impl Request {
         let first = line.split(' ').next().unwrap_or_default();
         match (&self.command, first) {
             (_, "SERVER_ERROR") => RequestResult::Unknown,
-            (Command::Increment, "VA") => match meta_read(line, lines) {
+            (Command::Increment { .. }, "VA") => match meta_read(line, lines) {
                 RequestResult::Done(done) => RequestResult::Done(Done { wrote: true, ..done }),
                 other => other,
             },
-            (Command::Increment, number) if number.parse::<u64>().is_ok() => {
+            (Command::Increment { .. }, number) if number.parse::<u64>().is_ok() => {
                 RequestResult::Done(Done {
                     observed: Observed::Value(number.into()),
                     wrote: true,

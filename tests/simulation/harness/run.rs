@@ -2,13 +2,16 @@
 
 use crate::checkers::history::{Batch, History};
 use crate::harness::client::{BatchResult, Client};
+use crate::harness::cold_keys::{CREATION_ROUNDS, ColdKeys};
+use crate::harness::conditions::Conditions;
 use crate::harness::faults::{Fault, Faults, Kind};
+use crate::harness::filler::Filler;
 use crate::harness::requests::Request;
 use crate::harness::workload::Workload;
 use crate::harness::world::World;
 use ringcached_cluster::ReadFrom;
 use ringcached_node::WriteAck;
-use std::collections::{BTreeMap, BTreeSet};
+use ringcached_store::StoreStats;
 
 /// The parameters of a run.
 #[derive(Clone, Debug)]
@@ -26,6 +29,7 @@ pub(crate) struct Plan {
     pub(crate) clients: usize,
     pub(crate) work_ms: u64,
     pub(crate) faults: Faults,
+    pub(crate) conditions: Conditions,
 }
 
 impl Plan {
@@ -40,6 +44,7 @@ impl Plan {
         clients: 6,
         work_ms: 3000,
         faults: Faults::NONE,
+        conditions: Conditions::Ample,
     };
 }
 
@@ -52,63 +57,178 @@ const FLUSH_EVERY_RUNS: u64 = 3;
 /// Keys in one request of the final reads.
 const FINAL_READ_KEYS: usize = 40;
 
+/// Filler values in each round of cold keys. All rounds together write more than the largest node
+/// holds.
+const FILLER_PER_ROUND: usize = 8;
+
 pub(crate) fn run(seed: u64, plan: &Plan) -> History {
-    let mut world = World::new(seed, plan);
-    let mut history = History::new(seed, plan.faults.may_refuse());
-    let delayed_flushes = plan.faults.kind == Kind::Nothing;
-    let mut workload = Workload::new(seed.is_multiple_of(FLUSH_EVERY_RUNS), delayed_flushes);
-    wait_until_settled(&mut world, seed, "at the start");
-    let mut clients: Vec<(Client, Option<Batch>)> =
-        (0..plan.clients).map(|number| (Client::new(number % plan.nodes), None)).collect();
-    let started = world.now_ms();
-    let mut fault = Fault::new(&mut world, plan.faults.kind, started);
-    loop {
-        world.step();
-        fault.step(&mut world);
-        history.complete_due_flushes(world.now_ms());
-        let is_time_up = world.now_ms() >= started + plan.work_ms + fault.extra_ms;
-        for (number, (client, batch)) in clients.iter_mut().enumerate() {
-            let result = if client.is_busy() {
-                client.poll(&world)
-            } else if is_time_up {
-                None
-            } else {
-                let requests = workload.draw(&mut world.random, number, &history.tokens);
-                begin(&mut world, &mut history, number, client, batch, requests)
-            };
-            if let Some((result, batch)) = result.and_then(|result| Some((result, batch.take()?))) {
-                history.end(batch, &result, client.waited_ms(), world.now_ms());
-            }
-        }
-        if is_time_up && clients.iter().all(|(client, _)| !client.is_busy()) {
-            break;
-        }
-        assert!(
-            world.now_ms() < started + SETTLE_TIMEOUT_MS,
-            "seed {seed}: a request never finishes"
-        );
+    let mut run = Run::new(seed, plan);
+    wait_until_settled(&mut run.world, seed, "at the start");
+    if plan.conditions != Conditions::Ample {
+        run.create_cold_keys();
     }
-    wait_until_settled(&mut world, seed, "at the end");
-    world.minority.clear();
-    wait_for_convergence(&mut world, &mut history);
-    check_final_reads(&mut world, plan, &mut workload, &mut history);
-    history
+    let before = store_stats(&run.world);
+    run.work();
+    wait_until_settled(&mut run.world, seed, "at the end");
+    run.world.minority.clear();
+    wait_for_convergence(&mut run.world, &mut run.history);
+    run.read_all_keys();
+    run.check_items_were_forgotten(&before);
+    run.history
 }
 
-fn begin(
-    world: &mut World,
-    history: &mut History,
-    number: usize,
-    client: &mut Client,
-    batch: &mut Option<Batch>,
-    requests: Vec<Request>,
-) -> Option<BatchResult> {
+struct Run<'a> {
+    seed: u64,
+    plan: &'a Plan,
+    world: World,
+    history: History,
+    workload: Workload,
+    cold_keys: ColdKeys,
+    filler: Filler,
+}
+
+impl<'a> Run<'a> {
+    fn new(seed: u64, plan: &'a Plan) -> Self {
+        // Flushes remove old values too, so the first seeds have none where those are looked for.
+        let flushing_run = if plan.conditions == Conditions::Ample { 0 } else { 2 };
+        let flushes = seed % FLUSH_EVERY_RUNS == flushing_run;
+        let delayed_flushes = plan.faults.kind == Kind::Nothing;
+        Self {
+            seed,
+            plan,
+            world: World::new(seed, plan),
+            history: History::new(seed, plan.faults.may_refuse(), plan.conditions),
+            workload: Workload::new(plan.conditions, flushes, delayed_flushes),
+            cold_keys: ColdKeys::default(),
+            filler: Filler::new(),
+        }
+    }
+
+    /// Creates the cold keys, and fills the memory if it is to be full.
+    fn create_cold_keys(&mut self) {
+        let mut client = Client::new(0);
+        for _ in 0..CREATION_ROUNDS {
+            let requests = self.cold_keys.create(&mut self.world.random, &mut self.workload);
+            self.complete(self.plan.clients, &mut client, requests);
+            if self.plan.conditions == Conditions::Full {
+                ask(&mut self.world, &mut client, &self.filler.write_and_read(FILLER_PER_ROUND));
+            }
+        }
+    }
+
+    /// Lets the clients work until well after the fault.
+    fn work(&mut self) {
+        let plan = self.plan;
+        let started = self.world.now_ms();
+        let mut fault = Fault::new(&mut self.world, self.seed, plan.faults.kind);
+        let mut clients: Vec<(Client, Option<Batch>)> =
+            (0..plan.clients).map(|number| (Client::new(number % plan.nodes), None)).collect();
+        // The filler and the client of the cold keys have to work on during the fault.
+        self.filler.client = Client::new(fault.other);
+        if plan.conditions != Conditions::Ample {
+            clients.push((Client::new(fault.other), None));
+        }
+        loop {
+            self.world.step();
+            fault.step(&mut self.world);
+            let now_ms = self.world.now_ms();
+            self.history.complete_due_flushes(now_ms);
+            let is_time_up = now_ms >= started + plan.work_ms + fault.extra_ms;
+            if plan.conditions == Conditions::Full && (!is_time_up || self.filler.client.is_busy())
+            {
+                self.filler.step(&mut self.world);
+            }
+            for (number, (client, batch)) in clients.iter_mut().enumerate() {
+                let result = if client.is_busy() {
+                    client.poll(&self.world)
+                } else if !is_time_up && let Some(requests) = self.draw(number, &fault) {
+                    let text = encode(&requests);
+                    *batch = Some(self.history.begin(number, requests, now_ms));
+                    client.begin(&mut self.world, &text)
+                } else {
+                    None
+                };
+                if let Some(result) = result
+                    && let Some(batch) = batch.take()
+                {
+                    self.history.end(batch, &result, client.waited_ms(), now_ms);
+                }
+            }
+            let is_busy =
+                self.filler.client.is_busy() || clients.iter().any(|(client, _)| client.is_busy());
+            if is_time_up && !is_busy {
+                return;
+            }
+            let is_late = now_ms >= started + SETTLE_TIMEOUT_MS;
+            assert!(!is_late, "seed {}: a request never finishes", self.seed);
+        }
+    }
+
+    /// The next batch of a client, if one is due.
+    fn draw(&mut self, client: usize, fault: &Fault) -> Option<Vec<Request>> {
+        let now_ms = self.world.now_ms();
+        let random = &mut self.world.random;
+        if client < self.plan.clients {
+            Some(self.workload.draw(random, client, &self.history.tokens))
+        } else {
+            self.cold_keys.draw(random, &mut self.workload, fault, now_ms)
+        }
+    }
+
+    /// Sends a batch, waits for its end, and records it.
+    fn complete(&mut self, number: usize, client: &mut Client, requests: Vec<Request>) {
+        let text = encode(&requests);
+        let batch = self.history.begin(number, requests, self.world.now_ms());
+        let result = client.begin(&mut self.world, &text);
+        let result = result.unwrap_or_else(|| wait(&mut self.world, client, &text));
+        self.history.end(batch, &result, client.waited_ms(), self.world.now_ms());
+    }
+
+    /// Reads all keys through every node.
+    fn read_all_keys(&mut self) {
+        let keys = self.history.keys();
+        self.history.begin_final_reads();
+        for node in 0..self.plan.nodes {
+            if !self.world.is_up(node) {
+                continue;
+            }
+            let mut client = Client::new(node);
+            for keys in keys.chunks(FINAL_READ_KEYS) {
+                let read = self.workload.read_all(keys.to_vec());
+                self.complete(self.plan.clients + 1 + node, &mut client, vec![read]);
+            }
+        }
+    }
+
+    /// A run in which nothing expired or was evicted says nothing about its conditions.
+    fn check_items_were_forgotten(&mut self, before: &[StoreStats]) {
+        let after = store_stats(&self.world);
+        let has_grown = |figure: fn(&StoreStats) -> u64| {
+            before.iter().zip(&after).any(|(before, after)| figure(after) > figure(before))
+        };
+        let conditions = self.plan.conditions;
+        let has_expired = has_grown(|stats| stats.expired) && self.history.has_seen_expiry();
+        if conditions != Conditions::Ample && !has_expired {
+            self.history.impossible.push("nothing expired".to_owned());
+        }
+        if has_grown(|stats| stats.evicted) != (conditions == Conditions::Full) {
+            self.history.impossible.push("only full nodes evict, and they must".to_owned());
+        }
+    }
+}
+
+fn encode(requests: &[Request]) -> String {
     let mut text = String::new();
-    for request in &requests {
+    for request in requests {
         request.encode(&mut text);
     }
-    *batch = Some(history.begin(number, requests));
-    client.begin(world, &text)
+    text
+}
+
+/// The statistics of each node's store; all zero for a node that is gone.
+fn store_stats(world: &World) -> Vec<StoreStats> {
+    let nodes = world.nodes.iter().map(|node| node.up.as_ref());
+    nodes.map(|up| up.map(|up| up.shared.store.stats()).unwrap_or_default()).collect()
 }
 
 /// Stale copies are repaired within this time. After a node that could not take part has ended, its
@@ -128,37 +248,6 @@ fn wait_for_convergence(world: &mut World, history: &mut History) {
         }
     }
     history.differences = world.replica_differences();
-}
-
-/// Reads all keys through every node and compares the answers.
-fn check_final_reads(
-    world: &mut World,
-    plan: &Plan,
-    workload: &mut Workload,
-    history: &mut History,
-) {
-    let keys = history.keys();
-    let mut answers: BTreeMap<usize, Vec<String>> = BTreeMap::new();
-    for node in (0..plan.nodes).filter(|&node| world.is_up(node)).collect::<Vec<_>>() {
-        let mut client = Client::new(node);
-        for keys in keys.chunks(FINAL_READ_KEYS) {
-            let read = workload.read_all(keys.to_vec());
-            let mut batch = None;
-            let number = plan.clients + node;
-            let result = begin(world, history, number, &mut client, &mut batch, vec![read]);
-            let result = result.unwrap_or_else(|| wait(world, &mut client, "the last reads"));
-            if let BatchResult::Answer(answer) = &result {
-                // The opaque tokens of the requests differ from node to node.
-                let fields = answer.split(' ').filter(|field| !field.starts_with('O'));
-                answers.entry(node).or_default().push(fields.collect());
-            }
-            history.end(batch.unwrap(), &result, client.waited_ms(), world.now_ms());
-        }
-    }
-    let answers: BTreeSet<Vec<String>> = answers.into_values().collect();
-    if answers.len() != 1 {
-        history.differences.push("the nodes return different values".to_owned());
-    }
 }
 
 pub(crate) fn wait_until_settled(world: &mut World, seed: u64, when: &str) {

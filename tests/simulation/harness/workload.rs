@@ -1,5 +1,7 @@
 //! Draws the requests of clients from the seed.
 
+use crate::checkers::incarnation_checker::initial_count;
+use crate::harness::conditions::Conditions;
 use crate::harness::requests::{Command, Form, Request};
 use ringcached_random::Random;
 use std::collections::{BTreeMap, BTreeSet};
@@ -7,6 +9,11 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Keys that all clients write.
 const KEYS: usize = 12;
 const COUNTERS: usize = 4;
+
+/// Keys that get a request only every few seconds, so that their items have time to expire or be
+/// evicted. One in `RARE_EVERY` requests goes to them, unless nodes forget nothing.
+const RARE_KEYS: usize = 200;
+const RARE_EVERY: usize = 12;
 
 /// The most requests in one batch.
 const BATCH_REQUESTS_MAX: usize = 5;
@@ -23,6 +30,7 @@ const FLUSH_EVERY: usize = 400;
 /// Draws the requests of one run.
 #[derive(Debug)]
 pub(crate) struct Workload {
+    pub(crate) conditions: Conditions,
     /// Whether clients flush now and then.
     pub(crate) flushes: bool,
     /// Whether some flushes are delayed.
@@ -36,11 +44,12 @@ pub(crate) struct Workload {
 }
 
 impl Workload {
-    pub(crate) fn new(flushes: bool, delayed_flushes: bool) -> Self {
+    pub(crate) fn new(conditions: Conditions, flushes: bool, delayed_flushes: bool) -> Self {
         let requests_drawn = 0;
         let adds = 0;
         let pieces = BTreeMap::new();
-        Self { flushes, delayed_flushes, requests_drawn, adds, pieces, flushed: BTreeSet::new() }
+        let flushed = BTreeSet::new();
+        Self { conditions, flushes, delayed_flushes, requests_drawn, adds, pieces, flushed }
     }
 
     /// Draws the next batch of a client. `tokens` holds the known CAS token of each key.
@@ -61,8 +70,16 @@ impl Workload {
         let hot_key = random.below(KEYS);
         let mut requests = Vec::new();
         for _ in 0..count {
-            let number = if random.below(2) == 0 { hot_key } else { random.below(KEYS) };
-            requests.push(self.draw_request(random, client, &format!("key-{number}"), tokens));
+            let key = if self.conditions != Conditions::Ample && random.below(RARE_EVERY) == 0 {
+                format!("rare-{}", random.below(RARE_KEYS))
+            } else if random.below(2) == 0 {
+                format!("key-{hot_key}")
+            } else {
+                format!("key-{}", random.below(KEYS))
+            };
+            let mut request = self.draw_request(random, client, &key, tokens);
+            self.shorten_ttl(random, &mut request);
+            requests.push(request);
         }
         if self.flushes && random.below(FLUSH_EVERY) == 0 {
             self.flushed.insert(client);
@@ -79,7 +96,7 @@ impl Workload {
         key: &str,
         tokens: &BTreeMap<String, u64>,
     ) -> Request {
-        let value = self.requests_drawn + 1;
+        let value = self.next_value();
         let form = if random.below(2) == 0 { Form::Classic } else { Form::Meta };
         let key = key.to_owned();
         match random.below(100) {
@@ -108,14 +125,13 @@ impl Workload {
             }
             77..87 => {
                 let key = format!("count-{}", random.below(COUNTERS));
-                self.single_key(key, Command::Increment, form)
+                self.increment(key, form)
             }
             87..95 => {
                 let pieces = self.pieces.entry(client).or_default();
                 *pieces += 1;
                 let key = append_key(client, *pieces);
-                let front = random.below(2) == 0;
-                self.single_key(key, Command::Extend { front, piece: value }, form)
+                self.extend(random, key, form)
             }
             _ => {
                 self.adds += random.below(2) as u64;
@@ -164,13 +180,47 @@ impl Workload {
         self.request(keys, Command::Get { token: true }, Form::Quiet)
     }
 
-    fn single_key(&mut self, key: String, command: Command, form: Form) -> Request {
+    /// A value for the next request that no other request writes.
+    pub(crate) fn next_value(&self) -> u64 {
+        self.requests_drawn + 1
+    }
+
+    pub(crate) fn increment(&mut self, key: String, form: Form) -> Request {
+        let may_start_again = self.conditions.may_forget(&key);
+        let initial = if may_start_again { initial_count(self.next_value()) } else { 1 };
+        self.single_key(key, Command::Increment { initial }, form)
+    }
+
+    pub(crate) fn extend(&mut self, random: &mut Random, key: String, form: Form) -> Request {
+        let front = random.below(2) == 0;
+        self.single_key(key, Command::Extend { front, piece: self.next_value() }, form)
+    }
+
+    /// Gives most requests a short TTL, if all their keys may expire.
+    pub(crate) fn shorten_ttl(&self, random: &mut Random, request: &mut Request) {
+        if !request.keys.iter().all(|key| self.conditions.may_expire(key)) || random.below(4) == 0 {
+            return;
+        }
+        let ttl = draw_short_ttl(random);
+        match &mut request.command {
+            Command::Touch { seconds } | Command::GetAndTouch { seconds, .. } => *seconds = ttl,
+            Command::Set { .. } | Command::Replace { .. } | Command::Cas { .. }
+                if random.below(6) == 0 =>
+            {
+                request.ttl = -1;
+            }
+            Command::Get { .. } | Command::Delete | Command::Flush { .. } => {}
+            _ => request.ttl = ttl.cast_signed(),
+        }
+    }
+
+    pub(crate) fn single_key(&mut self, key: String, command: Command, form: Form) -> Request {
         self.request(vec![key], command, form)
     }
 
     fn request(&mut self, keys: Vec<String>, command: Command, form: Form) -> Request {
         self.requests_drawn += 1;
-        Request { command, keys, form, number: self.requests_drawn }
+        Request { command, keys, form, ttl: 0, number: self.requests_drawn }
     }
 }
 
@@ -186,6 +236,11 @@ fn any_form(random: &mut Random) -> Form {
 /// No expiry, or one long after the run.
 fn draw_ttl(random: &mut Random) -> u64 {
     20_000 * random.below(2) as u64
+}
+
+/// One to three seconds.
+pub(crate) fn draw_short_ttl(random: &mut Random) -> u64 {
+    1 + random.below(3) as u64
 }
 
 fn append_key(client: usize, pieces: u64) -> String {

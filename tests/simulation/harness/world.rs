@@ -1,5 +1,6 @@
 //! The nodes, the packets and frames between them, and the clock.
 
+use crate::harness::conditions::Conditions;
 use crate::harness::faults::GRACE_MS;
 use crate::harness::incompatible_nodes::Incompatibility;
 use crate::harness::run::Plan;
@@ -35,6 +36,9 @@ const START_MS: u64 = 1_800_000_000_000;
 /// How often a node checks its clock by itself.
 const TICK_MS: u64 = 5;
 
+/// How often a node removes expired items, if there are any.
+const CRAWL_MS: u64 = 1000;
+
 /// A packet sealed longer ago than this is rejected.
 const PACKET_AGE_MS_MAX: u64 = 60_000;
 
@@ -47,6 +51,7 @@ pub(crate) struct World {
     pub(crate) nodes: Vec<Node>,
     /// Clients use only the first `regular_nodes` nodes.
     pub(crate) regular_nodes: usize,
+    pub(crate) conditions: Conditions,
     layout: Layout,
     write_ack: WriteAck,
     read_from: ReadFrom,
@@ -216,6 +221,7 @@ impl World {
             random: Random::new(seed),
             nodes: Vec::new(),
             regular_nodes: nodes,
+            conditions: plan.conditions,
             layout,
             write_ack: plan.write_ack,
             read_from: plan.read_from,
@@ -305,7 +311,7 @@ impl World {
         self.nodes[number].generation = now.unix_ms();
         let info = self.info(number, now.unix_ms());
         let config = StoreConfig {
-            memory: 64 << 20,
+            memory: self.conditions.memory_bytes(number),
             item_bytes_max: 1 << 20,
             seed: layout.seed,
             slot_bits: layout.slot_bits,
@@ -519,6 +525,10 @@ impl World {
                 up.controller.handle_tick(now).unwrap();
                 // The next tick continues the transfer.
                 up.transfer.step(now, Waker::noop());
+            }
+            let has_ttls = self.conditions != Conditions::Ample;
+            if has_ttls && (now_ms + 300 * number as u64).is_multiple_of(CRAWL_MS) {
+                while !up.shared.store.crawl(now, 1000).finished {}
             }
             self.process_effects(number);
             self.continue_leaving(number);

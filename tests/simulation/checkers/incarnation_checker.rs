@@ -1,0 +1,141 @@
+//! Checks counters that may expire or be evicted, and are then created again.
+//!
+//! Each request that may create the counter names an initial value of its own, so a count tells
+//! which incarnation it belongs to. Within an incarnation every acknowledged increment counts
+//! exactly once, and an incarnation that has ended never returns.
+
+use crate::checkers::history::{Findings, Flush, Operation};
+use crate::checkers::running_max::RunningMax;
+use crate::harness::requests::{Command, Observed};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The distance between initial values. No run has this many increments.
+const COUNTS_PER_INCARNATION: u64 = 1_000_000;
+
+/// The initial value that the request with this number gives a counter.
+pub(crate) fn initial_count(request: u64) -> u64 {
+    request * COUNTS_PER_INCARNATION + 1
+}
+
+fn count(operation: &Operation) -> Option<u64> {
+    match operation.observed()? {
+        Observed::Value(text) => text.trim_end().parse().ok(),
+        _ => None,
+    }
+}
+
+/// The acknowledged increments of one incarnation.
+struct Incarnation {
+    /// When they began, in order.
+    began: Vec<u64>,
+    /// The highest count acknowledged before a given time.
+    highest: RunningMax<u64>,
+    /// When the first one was acknowledged.
+    created_by: u64,
+}
+
+impl Incarnation {
+    fn new(increments: &[(u64, &Operation)]) -> Self {
+        let mut began: Vec<u64> = increments.iter().map(|(_, increment)| increment.began).collect();
+        began.sort_unstable();
+        let counts = || increments.iter().map(|&(count, increment)| (increment.ended, count));
+        let created_by = counts().map(|(ended, _)| ended).min().unwrap_or(u64::MAX);
+        Self { began, highest: counts().collect(), created_by }
+    }
+}
+
+/// Everything known about one counter.
+struct Counter {
+    incarnations: BTreeMap<u64, Incarnation>,
+    /// When the increments began whose result is unknown, in order.
+    unknown: Vec<u64>,
+    /// The initial values of all increments.
+    initial_counts: BTreeSet<u64>,
+    /// Of the acknowledged operations that ended before a given time: the latest start of one that
+    /// left no counter, and the latest creation of an incarnation.
+    emptied: RunningMax<u64>,
+    created: RunningMax<u64>,
+}
+
+pub(crate) fn check(key: &str, all: &[Operation], flushes: &[Flush]) -> Findings {
+    let counter = Counter::new(all, flushes);
+    let mut findings = Findings::default();
+    let mut returned: BTreeMap<u64, &Operation> = BTreeMap::new();
+    for operation in all {
+        let Some(count) = count(operation) else { continue };
+        findings.checked.reads += 1;
+        if !counter.is_possible(count, operation) {
+            findings.impossible.push(format!("{key}: more than was requested: {operation}"));
+        }
+        if let Some(what) = counter.staleness(count, operation) {
+            findings.violations.push(format!("{key}: {what}: {operation}"));
+        }
+        if operation.has_written() {
+            findings.checked.increments += 1;
+            if let Some(other) = returned.insert(count, operation) {
+                findings.violations.push(format!("{key}: counted twice: {other}, {operation}"));
+            }
+        }
+    }
+    findings
+}
+
+impl Counter {
+    fn new(all: &[Operation], flushes: &[Flush]) -> Self {
+        let mut acknowledged: BTreeMap<u64, Vec<(u64, &Operation)>> = BTreeMap::new();
+        let mut unknown = Vec::new();
+        let mut initial_counts = BTreeSet::new();
+        let mut created = Vec::new();
+        for operation in all {
+            let Command::Increment { initial } = operation.command else { continue };
+            initial_counts.insert(initial);
+            if let Some(count) = count(operation) {
+                let incarnation = count / COUNTS_PER_INCARNATION;
+                acknowledged.entry(incarnation).or_default().push((count, operation));
+                if count == initial {
+                    created.push((operation.ended, operation.began));
+                }
+            } else if operation.may_write() {
+                unknown.push(operation.began);
+            }
+        }
+        unknown.sort_unstable();
+        let incarnations = acknowledged
+            .iter()
+            .map(|(&incarnation, increments)| (incarnation, Incarnation::new(increments)))
+            .collect();
+        let misses = all.iter().filter(|operation| operation.has_found_nothing());
+        let flushes = flushes.iter().filter(|flush| flush.is_certain);
+        let emptied = misses
+            .map(|miss| (miss.ended, miss.began))
+            .chain(flushes.map(|flush| (flush.latest_end, flush.began)))
+            .collect();
+        let created = created.into_iter().collect();
+        Self { incarnations, unknown, initial_counts, emptied, created }
+    }
+
+    /// Whether a request created this incarnation, and enough increments were requested for it.
+    fn is_possible(&self, count: u64, operation: &Operation) -> bool {
+        let incarnation = count / COUNTS_PER_INCARNATION;
+        let so_far = |began: &[u64]| began.partition_point(|&began| began < operation.ended) as u64;
+        let known = self.incarnations.get(&incarnation).map_or(0, |known| so_far(&known.began));
+        self.initial_counts.contains(&initial_count(incarnation))
+            && count % COUNTS_PER_INCARNATION <= known + so_far(&self.unknown)
+    }
+
+    /// Why this count is an old one, if it is.
+    fn staleness(&self, count: u64, operation: &Operation) -> Option<&'static str> {
+        let incarnation = self.incarnations.get(&(count / COUNTS_PER_INCARNATION))?;
+        let own = u64::from(operation.has_written());
+        let least = incarnation.highest.before(operation.began).map(|highest| highest + own);
+        if self.created.before(operation.began) > Some(incarnation.created_by) {
+            Some("an earlier incarnation came back")
+        } else if self.emptied.before(operation.began) > Some(incarnation.created_by) {
+            Some("a counter came back after it was found missing")
+        } else if least > Some(count) {
+            Some("the count went back")
+        } else {
+            None
+        }
+    }
+}
