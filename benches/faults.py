@@ -328,7 +328,9 @@ def run_part(part, program):
     clusters = []
 
     def start(nodes, copies=2, profile="local"):
-        options = argparse.Namespace(ringcached=program, seed=1, nodes=nodes, copies=copies, profile=profile, flags=[])
+        options = argparse.Namespace(
+            ringcached=program, seed=1, nodes=nodes, copies=copies, profile=profile, flags=[], ample_memory=True, warm_files=False,
+        )
         for file in folder.iterdir():
             file.unlink()
         clusters.append(soak.Soak(options, folder))

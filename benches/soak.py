@@ -4,23 +4,29 @@
     cargo build --release --workspace
     benches/soak.py                       # two minutes
     benches/soak.py --minutes 60 --seed 7
+    benches/soak.py --minutes 60 --ample-memory
     benches/soak.py --minutes 60 --locks 4   # also run programs under `ringcached lock`
 
-Faults come one at a time, each after all copies have been restored, so no acknowledged write may be lost. The seed
-determines each fault, its node and its duration. The script prints the seed and a line for each fault. Clients send
-requests to all nodes throughout; benches/history.py describes what they check. Exit code 1 means that a guarantee
-was violated, and in that case the nodes' logs are kept.
+The nodes run as a real cache does: their memory is full, and many items have short TTLs. A read may miss, but it must
+never return an old value or a wrong count. With --ample-memory nothing expires or is evicted, and no acknowledged
+write may be lost either, because faults come one at a time, each after all copies have been restored.
+
+The seed determines each fault, its node and its duration. The script prints the seed and a line for each fault.
+Clients send requests to all nodes throughout; benches/history.py describes what they check. Exit code 1 means that a
+guarantee was violated, and in that case the nodes' logs are kept.
 
 kill        A process is killed and restarted, either immediately or after its slots have new owners.
 freeze      A process is paused, for less or more time than failure detection takes.
 stop        A node is stopped with SIGTERM and restarted.
+warm        A node is stopped with SIGTERM, and returns later with the items of its warm file.
 replace     A node is drained, and a new one joins.
 partition   Fewer nodes than there are copies are cut off from the rest, in one or both directions. Clients move
             off them first, because writes on both sides of a partition have different guarantees.
 clock       The wall clock of one node, or of all, is set forward or back by up to an hour.
 
 With --locks, writes need a majority of the nodes, and the programs use any node, even one that is cut off. Each
-holder of the lock must get a higher fencing token than all earlier holders.
+holder of the lock must get a higher fencing token than all earlier holders. Locks can be evicted, so --locks implies
+--ample-memory.
 
 Partitions need root, `unshare` and `iptables`, and clock steps need libfaketime. If something is missing, the
 script says so and skips that fault. Linux only.
@@ -59,6 +65,9 @@ OUTAGES_S = (0.1, 0.6, 2, 5, 12)
 GRACE_S = 10
 QUIET_S = 2
 CLOCK_STEPS_S = (1, 15, 70, 3600)
+AMPLE_MEMORY_MIB = (256,)
+# Full nodes differ in size, so that one owner often has an item that another has evicted.
+FULL_MEMORY_MIB = (8, 10, 12)
 MIB = 1 << 20
 IN_NAMESPACE = "SOAK_IN_NETWORK"
 
@@ -75,6 +84,7 @@ class Member:
         self.peer = f"{self.host}:{PEER_PORT}"
         self.admin = f"{self.host}:{ADMIN_PORT}"
         self.ready, self.log, self.clock = (soak.folder / f"{self.name}.{what}" for what in ("ready", "log", "clock"))
+        self.warm_file = soak.folder / f"{self.name}.warm"
         self.clock.write_text("+0")
         self.process = None
         self.rss = []
@@ -83,8 +93,11 @@ class Member:
     def start(self, joins):
         self.ready.unlink(missing_ok=True)
         join = [word for node in joins if node is not self for word in ("--join", node.peer)]
+        sizes_mib = AMPLE_MEMORY_MIB if self.soak.options.ample_memory else FULL_MEMORY_MIB
+        memory = ["-m", str(sizes_mib[self.number % len(sizes_mib)])]
+        warm = ["--warm-file", str(self.warm_file)] if self.soak.options.warm_files else []
         command = [
-            self.soak.options.ringcached, "-l", self.host, "-p", str(CLIENT_PORT), "-t", "1", "-m", "256",
+            self.soak.options.ringcached, "-l", self.host, "-p", str(CLIENT_PORT), "-t", "1", *memory, *warm,
             "--peer-listen", self.peer, "--admin-listen", self.admin, "--node-id", self.name,
             "--copies", str(self.soak.options.copies), "--profile", self.soak.options.profile, "--grace", f"{GRACE_S}s",
             "--ready-file", str(self.ready), *join, *self.soak.options.flags,
@@ -116,10 +129,13 @@ class Member:
         self.process.wait()
 
     def cluster_stats(self):
-        """The node's `stats cluster`, as a dictionary."""
+        return self.stats(b"stats cluster")
+
+    def stats(self, command=b"stats"):
+        """The reply to a `stats` command, as a dictionary."""
         connection = Connection(self.client)
         try:
-            connection.socket.sendall(b"stats cluster\r\n")
+            connection.socket.sendall(command + b"\r\n")
             lines = (line.decode().removeprefix("STAT ") for line in iter(connection.line, b"END"))
             return {name: value for name, _, value in (line.partition(" ") for line in lines)}
         finally:
@@ -179,6 +195,8 @@ class Soak:
         self.members = []
         self.isolated = set()
         self.injected = []
+        # The highest figures that any node has reported.
+        self.forgotten = dict.fromkeys(FORGETTING_STATS, 0)
         self.next_number = 0
         for _ in range(options.nodes):
             self.add()
@@ -237,7 +255,7 @@ class Soak:
             time.sleep(POLL_INTERVAL_S)
 
     def run(self):
-        history = History(self.options.seed, self.options.clients, self.available_nodes)
+        history = History(self.options.seed, self.options.clients, self.available_nodes, is_real=not self.options.ample_memory)
         self.history = history
         deadline = time.monotonic() + self.options.minutes * 60
         holders = [LockHolder(self, number) for number in range(self.options.locks)]
@@ -251,6 +269,7 @@ class Soak:
             what = fault()
             self.await_settled()
             self.injected.append(name)
+            self.sample_forgotten()
             broken = ", ".join(f"{count} {fault}" for fault, count in history.faults.items())
             note(f"{name}: {what}; recovered after {time.monotonic() - started_at:.1f} s" + (f"; so far {broken}" if broken else ""))
             if history.stalls and history.stalls[0][0] > slowest:
@@ -262,10 +281,18 @@ class Soak:
                 note(f"{count} of {why}")
             history.faults.update({"token did not increase": regressions} if regressions else {})
         history.finish()
+        if history.is_real:
+            # Such a run would prove nothing.
+            history.faults.update(f"no {name}" for name, count in {**self.forgotten, "hits": history.hits}.items() if not count)
         return self.report(history)
 
+    def sample_forgotten(self):
+        for member in self.members:
+            stats = member.stats()
+            self.forgotten = {name: max(count, int(stats[name])) for name, count in self.forgotten.items()}
+
     def possible_faults(self):
-        faults = [self.kill, self.freeze, self.stop, self.replace]
+        faults = [self.kill, self.freeze, self.stop, self.warm, self.replace]
         if IN_NAMESPACE in os.environ:
             faults.append(self.partition)
         else:
@@ -299,9 +326,20 @@ class Soak:
         member = self.random.choice(self.members)
         member.signal(signal.SIGTERM)
         self.await_exit(member)
+        member.warm_file.unlink(missing_ok=True)
         member.start(self.members)
         member.await_serving()
         return member.name
+
+    def warm(self):
+        member = self.random.choice(self.members)
+        outage_s = self.random.choice(OUTAGES_S)
+        member.signal(signal.SIGTERM)
+        self.await_exit(member)
+        time.sleep(outage_s)
+        member.start(self.members)
+        member.await_serving()
+        return f"{member.name} for {outage_s} s"
 
     def replace(self, member=None):
         member = member or self.random.choice(self.members)
@@ -365,6 +403,8 @@ class Soak:
             f"{self.injected.count(name)} {name}" for name in sorted(set(self.injected)))]]
         rows += [[f"BROKEN: {what}" if what != "late" else "stale reads after an unanswered write was applied late", count]
                  for what, count in sorted(history.faults.items())]
+        rows += [["reads of registers that hit", f"{history.hits:,}"]]
+        rows += [[f"most {name} of a node", f"{count:,}"] for name, count in self.forgotten.items()]
         rows += [["requests that failed", f"{history.errors.total():,}"]]
         rows += [[f"longest wait at {at:.0f} s: {what}", f"{seconds:.2f} s"] for seconds, at, what in history.stalls[:3]]
         grown = [(max(member.rss[-20:]), max(member.rss[:20])) for member in self.members if len(member.rss) >= 40]
@@ -382,6 +422,9 @@ class Soak:
             if member.process and member.process.poll() is None:
                 member.kill()
 
+
+# The figures of `stats` which show that items were evicted, and that others expired.
+FORGETTING_STATS = ("evictions", "expired_unfetched")
 
 # The values of `stats cluster` on a settled node.
 SETTLED_STATS = {
@@ -418,7 +461,10 @@ def arguments():
     parser.add_argument("--profile", default="local")
     parser.add_argument("--only", type=lambda names: names.split(","), help="comma-separated faults to inject")
     parser.add_argument("--locks", type=int, default=0, help="programs that compete for a lock")
+    parser.add_argument("--ample-memory", action="store_true", help="nothing expires or is evicted, and nothing may be lost")
     options = parser.parse_args()
+    options.ample_memory |= options.locks > 0
+    options.warm_files = True
     options.flags = ["--min-nodes-for-writes", str(options.nodes // 2 + 1)] if options.locks else []
     return options
 
