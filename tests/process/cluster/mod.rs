@@ -17,6 +17,7 @@ mod large_values;
 mod membership;
 mod metrics;
 mod near_cache;
+mod old_values;
 mod operator_commands;
 mod rate_limits;
 mod reads;

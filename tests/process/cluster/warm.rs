@@ -14,7 +14,7 @@ fn warm_file(name: &str) -> PathBuf {
 }
 
 /// Starts nodes of which the last has a warm file. Also returns the flags that restart it.
-fn nodes_with_file(name: &str, count: usize, flags: &str) -> (Vec<Node>, String) {
+pub(super) fn nodes_with_file(name: &str, count: usize, flags: &str) -> (Vec<Node>, String) {
     let file = warm_file(name);
     let _ = fs::remove_file(&file);
     let flags = format!("--profile local {flags}");

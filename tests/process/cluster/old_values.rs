@@ -1,0 +1,107 @@
+//! A node that returns with its items keeps those that are current, and brings back no old ones.
+
+use super::warm::nodes_with_file;
+use crate::support::cluster::{listed, nodes, wait_until_all_serve};
+use crate::support::node::{Node, wait_until};
+use crate::support::transfers::count;
+use std::ops::Range;
+
+/// Keys in one batch of requests.
+const BATCH: usize = 100;
+
+fn write(node: &Node, prefix: &str, numbers: Range<usize>, ttl_s: u32, value: &str) {
+    let mut client = node.connect();
+    let set = |number| format!("set {prefix}-{number} 0 {ttl_s} {}\r\n{value}\r\n", value.len());
+    for from in numbers.clone().step_by(BATCH) {
+        let to = numbers.end.min(from + BATCH);
+        client.ask(&(from..to).map(set).collect::<String>(), &"STORED\r\n".repeat(to - from));
+    }
+}
+
+/// The values of those keys that hit.
+fn read(node: &Node, prefix: &str, numbers: Range<usize>) -> Vec<String> {
+    let mut client = node.connect();
+    let keys: Vec<String> = numbers.map(|number| format!("{prefix}-{number}")).collect();
+    let lines =
+        keys.chunks(BATCH).flat_map(|keys| client.lines(&format!("get {}\r\n", keys.join(" "))));
+    lines.filter(|line| !line.starts_with("VALUE ")).collect()
+}
+
+/// How many of these keys are in the node's own memory.
+fn count_own_items(node: &Node, prefix: &str) -> usize {
+    let start = format!("key={prefix}-");
+    let lines = node.connect().lines("lru_crawler metadump all\r\n");
+    lines.iter().filter(|line| line.starts_with(&start)).count()
+}
+
+fn sum(nodes: &[Node], command: &str, what: &str) -> usize {
+    nodes.iter().map(|node| count(node, command, what)).sum()
+}
+
+fn wait_until_caught_up(nodes: &[Node]) {
+    wait_until_all_serve(nodes);
+    wait_until("no slot is stale", || {
+        let lines = nodes.iter().flat_map(|node| node.connect().lines("stats cluster\r\n"));
+        lines.filter(|line| line.contains("stale_slots ")).all(|line| line.ends_with(" 0"))
+    });
+}
+
+#[test]
+fn an_overwritten_value_stays_gone_after_a_stall_although_the_newer_one_has_expired() {
+    const KEYS: Range<usize> = 0..200;
+    let nodes = nodes("old-expired", 3, "--profile local");
+    write(&nodes[0], "key", KEYS, 0, "old");
+    nodes[2].stall();
+    wait_until("others take over", || nodes[..2].iter().all(|node| listed(node) == 2));
+    write(&nodes[0], "key", KEYS, 1, "new");
+    wait_until("the new values have expired", || read(&nodes[0], "key", KEYS).is_empty());
+    nodes[2].signal("CONT");
+    wait_until_caught_up(&nodes);
+    let old_values: Vec<usize> = nodes.iter().map(|node| read(node, "key", KEYS).len()).collect();
+    assert_eq!(old_values, [0, 0, 0], "old values through each node");
+}
+
+/// The other nodes evict while it is away, so it has items that they have forgotten.
+#[test]
+fn a_warm_restart_in_a_full_cluster_keeps_unchanged_items_without_sending_them_again() {
+    const UNCHANGED: Range<usize> = 0..10_000;
+    const CHANGED: Range<usize> = 0..200;
+    let (mut nodes, restart_flags) = nodes_with_file("old-full", 3, "-m 16 --grace 120");
+    let filler = "x".repeat(4000);
+    let mut written = 0;
+    let mut write_filler = |node: &Node| {
+        write(node, "filler", written..written + BATCH, 0, &filler);
+        written += BATCH;
+    };
+    while nodes.iter().any(|node| count(node, "stats", "evictions") == 0) {
+        write_filler(&nodes[0]);
+    }
+    write(&nodes[0], "changed", CHANGED, 0, "old");
+    write(&nodes[0], "unchanged", UNCHANGED, 0, &"x".repeat(200));
+    // Items that were read outlast the filler.
+    assert_eq!(read(&nodes[0], "unchanged", UNCHANGED).len(), UNCHANGED.len());
+    let had = count_own_items(&nodes[2], "unchanged");
+    assert!((UNCHANGED.len() / 2..UNCHANGED.len()).contains(&had), "{had} items");
+
+    let log = nodes.pop().unwrap().stop_by("INT");
+    assert!(log.contains(" written: "), "{log}");
+    let sent_before = sum(&nodes, "stats cluster", "moved_items");
+    let evicted_before = sum(&nodes, "stats", "evictions");
+    write(&nodes[0], "changed", CHANGED, 0, "new");
+    let mut writes = CHANGED.len();
+    while sum(&nodes, "stats", "evictions") < evicted_before + 5 * BATCH {
+        write_filler(&nodes[0]);
+        writes += BATCH;
+    }
+    nodes.push(Node::start_as("cluster-old-full-again", &restart_flags));
+    wait_until_caught_up(&nodes);
+
+    assert!(read(&nodes[2], "changed", CHANGED).iter().all(|value| value == "new"));
+    let has = count_own_items(&nodes[2], "unchanged");
+    let sent = sum(&nodes[..2], "stats cluster", "moved_items") - sent_before;
+    let sent_again = sent.saturating_sub(writes);
+    assert!(
+        has >= had * 9 / 10 + sent_again,
+        "it has {has} of {had} unchanged items, and was sent {sent} items after {writes} writes"
+    );
+}
