@@ -37,8 +37,8 @@ impl World {
                 owners.filter_map(|node| Some((up.get(&node)?.0, items[&node].get(key)))).collect();
             let key = String::from_utf8_lossy(key);
             let copies: Vec<_> = replicas.iter().map(|&(_, replica)| replica).collect();
-            let has_item = |copy: &Option<&Replica>| copy.is_some_and(|copy| copy.value.is_some());
-            let is_lost = copies.iter().any(has_item) && !copies.iter().all(has_item);
+            let holders = copies.iter().flatten().filter(|copy| copy.value.is_some()).count();
+            let is_lost = (1..copies.len()).contains(&holders);
             if has_old_copy(&copies) || is_lost && !self.conditions.may_forget(&key) {
                 differences.push(format!("copies of {key} differ: {replicas:?}"));
             }

@@ -48,8 +48,15 @@ impl Workload {
         let requests_drawn = 0;
         let adds = 0;
         let pieces = BTreeMap::new();
-        let flushed = BTreeSet::new();
-        Self { conditions, flushes, delayed_flushes, requests_drawn, adds, pieces, flushed }
+        Self {
+            conditions,
+            flushes,
+            delayed_flushes,
+            requests_drawn,
+            adds,
+            pieces,
+            flushed: BTreeSet::new(),
+        }
     }
 
     /// Draws the next batch of a client. `tokens` holds the known CAS token of each key.
