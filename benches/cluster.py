@@ -21,7 +21,7 @@ thin         Connections are spread over all nodes and request any key, so two o
              three requests are forwarded. nutcracker's clients only know the
              proxy's address.
 WAIT each    `WAIT 1 0` after every set, so that each is acknowledged once a replica
-             has it, as with --write-ack quorum. A set's latency includes its WAIT.
+             has it, as with --write-ack all. A set's latency includes its WAIT.
 WAIT batch   One `WAIT 1 0` after all sets of a batch, for clients that can afford
              to wait. Reported for reference, without a goal.
 """
@@ -49,18 +49,18 @@ THIN = "--ring=any"
 # Name, our side and its load options, their side and its load options, and the highest acceptable CPU ratio.
 ROWS = [
     ("90/10 pipelined 16, one / asynchronous", "one", f"{RING} {BATCH}", "redis", f"{RING} {BATCH}", 0.6),
-    ("90/10 pipelined 16, quorum / WAIT each", "quorum", f"{RING} {BATCH}", "redis", f"{RING} {BATCH} --wait each", 0.6),
-    ("90/10 pipelined 16, quorum / WAIT batch", "quorum", f"{RING} {BATCH}", "redis", f"{RING} {BATCH} --wait batch", None),
-    ("set pipelined 16, quorum / WAIT each", "quorum", f"{RING} {BATCH} --reads 0%", "redis",
+    ("90/10 pipelined 16, all / WAIT each", "all", f"{RING} {BATCH}", "redis", f"{RING} {BATCH} --wait each", 0.6),
+    ("90/10 pipelined 16, all / WAIT batch", "all", f"{RING} {BATCH}", "redis", f"{RING} {BATCH} --wait batch", None),
+    ("set pipelined 16, all / WAIT each", "all", f"{RING} {BATCH} --reads 0%", "redis",
      f"{RING} {BATCH} --reads 0% --wait each", 0.3),
-    ("set pipelined 16, quorum / WAIT batch", "quorum", f"{RING} {BATCH} --reads 0%", "redis",
+    ("set pipelined 16, all / WAIT batch", "all", f"{RING} {BATCH} --reads 0%", "redis",
      f"{RING} {BATCH} --reads 0% --wait batch", None),
-    ("set, no pipeline, quorum / WAIT each", "quorum", f"{RING} --reads 0%", "redis", f"{RING} --reads 0% --wait each", 0.8),
-    ("get, no pipeline, thin / nutcracker", "quorum", f"{THIN} --reads 100%", "proxy", "--reads 100%", 1.0),
-    ("get pipelined 16, thin / nutcracker", "quorum", f"{THIN} {BATCH} --reads 100%", "proxy", f"{BATCH} --reads 100%", 0.7),
-    ("multiget of 100, thin / nutcracker", "quorum", f"{THIN} --reads 100% --multiget 100",
+    ("set, no pipeline, all / WAIT each", "all", f"{RING} --reads 0%", "redis", f"{RING} --reads 0% --wait each", 0.8),
+    ("get, no pipeline, thin / nutcracker", "all", f"{THIN} --reads 100%", "proxy", "--reads 100%", 1.0),
+    ("get pipelined 16, thin / nutcracker", "all", f"{THIN} {BATCH} --reads 100%", "proxy", f"{BATCH} --reads 100%", 0.7),
+    ("multiget of 100, thin / nutcracker", "all", f"{THIN} --reads 100% --multiget 100",
      "proxy", "--reads 100% --multiget 100", None),
-    ("multiget of 100 pipelined 16, thin / nutcracker", "quorum", f"{THIN} {BATCH} --reads 100% --multiget 100",
+    ("multiget of 100 pipelined 16, thin / nutcracker", "all", f"{THIN} {BATCH} --reads 100% --multiget 100",
      "proxy", f"{BATCH} --reads 100% --multiget 100", 0.7),
 ]
 FORWARDED_US = 150
@@ -215,7 +215,7 @@ class Sides(dict):
 
     def __init__(self, options):
         super().__init__()
-        kinds = {"one": (Ringcached, ""), "quorum": (Ringcached, ""), "redis": (Redis, "--protocol redis"),
+        kinds = {"one": (Ringcached, ""), "all": (Ringcached, ""), "redis": (Redis, "--protocol redis"),
                  "proxy": (Proxy, "")}
         try:
             for name, (kind, extra) in kinds.items():
@@ -257,7 +257,7 @@ def compare(options):
             table("CPU of the whole cluster, ringcached / baseline", columns, rows)
         if not words or "forwarded" in words:
             note("forwarded")
-            measure_forwarding(options, sides["quorum"], timing)
+            measure_forwarding(options, sides["all"], timing)
 
 
 def measure_row(options, sides, row, timing):

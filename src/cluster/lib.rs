@@ -32,11 +32,11 @@ pub use follower::{FollowerInput, PendingStep, PhaseCondition, RingAnswer};
 pub use info::{ADDRESS_BYTES_MAX, NODE_NAME_BYTES_MAX, NodeInfo, NodeState, ZONE_NAME_BYTES_MAX};
 pub use members::{Incompatibility, Liveness, Member, MemberChange, MemberChangeKind, Members};
 pub use plan::{SlotSource, TransferPlan};
-pub use read_from::{ReadCandidate, ReadFrom, majority, nearest};
+pub use read_from::{ReadCandidate, ReadFrom, nearest};
 pub use ring_build::{BuiltRings, RingBuild};
 pub use ring_tables::RingTables;
 pub use rings::{
     ClusterId, CoordinatorInput, EpochOrder, Participant, RingPhase, RingState, RingVersion,
 };
 pub use stop_impact::StopImpact;
-pub use view::{AfterFailure, Capability, ClusterView};
+pub use view::{Capability, ClusterView};

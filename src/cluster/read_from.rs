@@ -12,8 +12,6 @@ pub enum ReadFrom {
     Primary,
     /// The nearest owner.
     Nearest,
-    /// A majority of the live owners. The newest version counts.
-    Quorum,
 }
 
 impl fmt::Display for ReadFrom {
@@ -21,7 +19,6 @@ impl fmt::Display for ReadFrom {
         f.write_str(match self {
             Self::Primary => "primary",
             Self::Nearest => "nearest",
-            Self::Quorum => "quorum",
         })
     }
 }
@@ -41,22 +38,14 @@ pub struct ReadCandidate {
     pub round_trip: Duration,
 }
 
-/// Chooses up to `count` owners, the nearest first. The node itself comes first, then owners in its
+/// Chooses the nearest owner. The node itself comes first, then owners in its
 /// zone, then the others, each group by round-trip time. Equal owners stay in ring order. Owners
 /// that do not answer calls are left out.
 #[must_use]
-pub fn nearest(owners: impl IntoIterator<Item = ReadCandidate>, count: usize) -> Vec<NodeId> {
-    let mut owners: Vec<ReadCandidate> =
-        owners.into_iter().filter(|owner| !owner.is_unresponsive).collect();
-    // The sort is stable, so equal owners stay in ring order.
-    owners.sort_by_key(|owner| (!owner.is_local, !owner.is_in_zone, owner.round_trip));
-    owners.into_iter().take(count).map(|owner| owner.node).collect()
-}
-
-/// The smallest number that is more than half.
-#[must_use]
-pub fn majority(of: usize) -> usize {
-    of / 2 + 1
+pub fn nearest(owners: impl IntoIterator<Item = ReadCandidate>) -> Option<NodeId> {
+    let owners = owners.into_iter().filter(|owner| !owner.is_unresponsive);
+    let distance = |owner: &ReadCandidate| (!owner.is_local, !owner.is_in_zone, owner.round_trip);
+    owners.min_by_key(distance).map(|owner| owner.node)
 }
 
 #[cfg(test)]
@@ -108,17 +97,13 @@ mod tests {
         ];
         for (what, owners, expected) in cases {
             let expected: Vec<NodeId> = expected.iter().map(|&node| NodeId(node)).collect();
-            for count in 0..=owners.len() {
-                let some = &expected[..count.min(expected.len())];
-                assert_eq!(nearest(owners.iter().copied(), count), some, "{what}, {count}");
+            // Each owner in turn is the nearest of those that remain.
+            let mut owners = owners.to_vec();
+            for node in expected {
+                assert_eq!(nearest(owners.iter().copied()), Some(node), "{what}");
+                owners.retain(|owner| owner.node != node);
             }
-        }
-    }
-
-    #[test]
-    fn two_majorities_have_one_in_common() {
-        for of in 1..=usize::from(ringcached_ring::COPIES_MAX) {
-            assert!(2 * majority(of) > of && majority(of) <= of, "of {of}");
+            assert_eq!(nearest(owners), None, "{what}");
         }
     }
 }

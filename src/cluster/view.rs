@@ -38,17 +38,6 @@ pub struct ClusterView {
     pub(super) fallback_owners: Owners,
 }
 
-/// What the failure of other nodes means for the slots of one node.
-#[derive(Clone, Debug, Default)]
-pub struct AfterFailure {
-    /// Slots that the node becomes the primary of.
-    pub new_primary_of: Vec<u32>,
-    /// Slots that the node owned together with a failed node, whatever other owners they have.
-    pub shared: Vec<u32>,
-    /// Other live owners of the shared slots.
-    pub other_owners: BTreeSet<NodeId>,
-}
-
 /// What a node can do for its slots.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Capability {
@@ -362,17 +351,6 @@ impl ClusterView {
         owners.any(|owner| self.node(owner) == node)
     }
 
-    /// The other owners of a slot if `first` is its first owner and all its owners execute.
-    #[must_use]
-    pub fn other_owners_if_first(&self, slot: u32, first: NodeId) -> Option<BTreeSet<NodeId>> {
-        let owners = self.read.slot_owners(slot)?;
-        let is_first = owners.iter().next().is_some_and(|owner| self.node(owner) == first);
-        if !is_first || !owners.iter().all(|owner| self.executes(owner)) {
-            return None;
-        }
-        Some(owners.iter().skip(1).map(|owner| self.node(owner)).collect())
-    }
-
     /// Whether a node may answer reads of a key. Former owners may too while they still get every
     /// write.
     #[must_use]
@@ -416,29 +394,17 @@ impl ClusterView {
         slots.filter(|(_, owners)| owners.contains(index)).map(|(slot, _)| slot).collect()
     }
 
-    /// What the failure of the nodes in `dead` means for the slots that `me` owns with them.
+    /// The slots that `me` becomes the primary of if the nodes in `dead` fail.
     #[must_use]
-    pub fn after_failure(&self, dead: &BTreeSet<NodeId>, me: NodeId) -> AfterFailure {
-        let mut after = AfterFailure::default();
-        for (slot, owners) in (0..).zip(self.read.slots()) {
-            let executing = || {
-                let executing = owners.iter().filter(|&owner| self.executes(owner));
-                executing.map(|owner| self.node(owner))
-            };
-            if !executing().any(|node| node == me) || !executing().any(|node| dead.contains(&node))
-            {
-                continue;
-            }
-            after.shared.push(slot);
-            let lost_primary = executing().next().is_some_and(|node| dead.contains(&node));
-            if lost_primary && executing().find(|node| !dead.contains(node)) == Some(me) {
-                after.new_primary_of.push(slot);
-            }
-            let live = owners.iter().filter(|&owner| self.keeps_copies(owner));
-            after.other_owners.extend(live.map(|owner| self.node(owner)));
-        }
-        after.other_owners.retain(|node| *node != me && !dead.contains(node));
-        after
+    pub fn slots_taken_over(&self, dead: &BTreeSet<NodeId>, me: NodeId) -> Vec<u32> {
+        let is_taken_over = |owners: &Owners| {
+            let executing = owners.iter().filter(|&owner| self.executes(owner));
+            let mut executing = executing.map(|owner| self.node(owner));
+            executing.next().is_some_and(|primary| dead.contains(&primary))
+                && executing.find(|node| !dead.contains(node)) == Some(me)
+        };
+        let slots = (0..).zip(self.read.slots());
+        slots.filter(|(_, owners)| is_taken_over(owners)).map(|(slot, _)| slot).collect()
     }
 
     /// The slot of a key: the top bits of its hash.
@@ -571,34 +537,20 @@ mod tests {
         assert_eq!(accepts(&view), [true, false, true, true, false, true]);
     }
 
-    /// Compares the slots of a node after these failures, and the other nodes that keep them, with
-    /// a view that knows of the failures.
+    /// Compares the slots that a node takes over with a view that knows of the failures.
     fn check_slots_after(view: &ClusterView, dead: &[NodeId], me: NodeId) {
         let dead: BTreeSet<NodeId> = dead.iter().copied().collect();
-        let AfterFailure { new_primary_of, shared, other_owners } = view.after_failure(&dead, me);
+        let taken_over = view.slots_taken_over(&dead, me);
         let after = view.clone().with_capabilities(|node| {
             if dead.contains(&node) { Capability::Unavailable } else { Capability::Executes }
         });
-        let mut expected = BTreeSet::new();
-        let mut after_all = 0;
+        assert!(!taken_over.is_empty());
         for key in 0..2000_u32 {
             let hash = view.hash(&key.to_le_bytes());
             let was_dead = view.primary(hash).is_some_and(|primary| dead.contains(&primary));
             let is_next = was_dead && after.primary(hash) == Some(me);
-            assert_eq!(new_primary_of.contains(&view.slot(hash)), is_next);
-            let owners = node_ids(view, view.read_owners(hash));
-            let is_shared = owners.contains(&me) && owners.iter().any(|node| dead.contains(node));
-            assert_eq!(shared.contains(&view.slot(hash)), is_shared);
-            if is_shared {
-                after_all += usize::from(
-                    owners.iter().filter(|node| dead.contains(node)).count() == dead.len(),
-                );
-                expected.extend(owners);
-            }
+            assert_eq!(taken_over.contains(&view.slot(hash)), is_next);
         }
-        let ends = &dead | &BTreeSet::from([me]);
-        assert!(after_all > 0 && other_owners.is_superset(&(&expected - &ends)));
-        assert!(other_owners.is_disjoint(&ends));
     }
 
     #[test]

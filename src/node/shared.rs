@@ -25,6 +25,7 @@ use ringcached_store::Store;
 use ringcached_sync::Locked;
 use ringcached_transport::gossip::ClusterTime;
 use ringcached_transport::peers::LinkRefusal;
+use ringcached_wire::Clocks;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -241,6 +242,11 @@ impl Shared {
     #[must_use]
     pub fn now(&self) -> Timestamp {
         (self.ticks)()
+    }
+
+    /// The clocks that other nodes are told.
+    pub(crate) fn clocks(&self) -> Clocks {
+        Clocks { wall_ms: (self.wall_ms)(), version_ms: self.unix_ms() }
     }
 
     /// The time since the node started.

@@ -31,5 +31,5 @@ pub(crate) fn node_of(nodes: &[NodeId], clock_ms: &Arc<AtomicU64>) -> Arc<Shared
     let clock_ms = Arc::clone(clock_ms);
     let ticks = Box::new(move || Timestamp::from_unix_ms(clock_ms.load(Ordering::Relaxed)));
     let shared = Shared::new(store, view, Settings::default(), ticks);
-    Arc::new(shared.in_cluster(nodes[0], WriteAck::One))
+    Arc::new(shared.in_cluster(nodes[0], WriteAck::All))
 }

@@ -20,7 +20,7 @@ pub struct ClusterReport {
     pub problems: Vec<Problem>,
     /// Copies of each key.
     pub copies: u64,
-    /// How many owners acknowledge a write: `one`, `quorum` or `all`.
+    /// How many owners acknowledge a write: `one` or `all`.
     pub write_ack: String,
     /// The ring. None as long as the node has none.
     pub ring: Option<RingReport>,

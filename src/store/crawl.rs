@@ -105,7 +105,7 @@ impl Stripe {
         while word < segment.filled() && checked < records_max {
             let record = Record::at(segment, word);
             checked += 1;
-            if !record.is_dead() && !shared.is_expired(record, now) {
+            if !record.is_dead() && !shared.is_removable(record, now) {
                 segment.note_expiry(record.expiry());
             } else if !record.is_dead() {
                 let place = Place::new(number, word);

@@ -13,6 +13,7 @@ mod digest;
 mod evictions;
 mod excess;
 mod figures;
+mod forgotten;
 mod found;
 mod ghost;
 mod index;
@@ -39,9 +40,10 @@ mod walk;
 pub use config::StoreConfig;
 pub use evictions::Evicted;
 pub use figures::{Crawled, MissCounts, StoreStats};
+pub use forgotten::Forgotten;
 pub use found::StoredItem;
 pub use large_values::SharedValue;
-pub use merge::{MergeOutcome, TOMBSTONE_S};
+pub use merge::{CopySource, IN_FLIGHT_MS, MergeOutcome, TOMBSTONE_S};
 pub use purge::Purged;
 pub use recent_reads::RECENT_READS_MAX;
 pub use record::INLINE_VALUE_BYTES_MAX;
@@ -170,19 +172,56 @@ impl Store {
         self.stripe(key.hash).clear_expired(&self.shared, request);
     }
 
-    /// Shows the item or tombstone with this hash, if there is one, whatever its key.
-    pub fn find(
+    /// Shows the item or tombstone with this hash, whatever its key. It shows what [`Store::list`]
+    /// shows, so if there is nothing, [`Store::forgotten`] covers whatever there was.
+    pub fn find<R>(
         &self,
         hash: KeyHash,
         now: Timestamp,
-        visit: impl FnOnce(Key<'_>, &StoredItem<'_>),
-    ) {
-        let Some(guard) = self.shared.index.hold(hash) else { return };
-        let Some(segment) = self.shared.arena.segment(guard.place().segment) else { return };
+        visit: impl FnOnce(Key<'_>, &StoredItem<'_>) -> R,
+    ) -> Option<R> {
+        let guard = self.shared.index.hold(hash)?;
+        let segment = self.shared.arena.segment(guard.place().segment)?;
         let record = Record::at(&segment, guard.place().word);
-        if self.shared.hash(record) == hash && !self.shared.is_expired(record, now) {
-            visit(record.key(&mut KeyRoom::new()), &self.shared.stored_item(record));
+        if self.shared.hash(record) != hash {
+            return None;
         }
+        if self.shared.is_removable(record, now) {
+            self.shared.forget(hash, record);
+            return None;
+        }
+        Some(visit(record.key(&mut KeyRoom::new()), &self.shared.stored_item(record)))
+    }
+
+    /// Removes the item with this hash if it still has this version, because another owner cannot
+    /// confirm it. Returns whether it did.
+    pub fn discard(&self, hash: KeyHash, version: Version) -> bool {
+        let mut stripe = self.stripe(hash);
+        let has_version = |place: &Place| {
+            let segment = self.shared.arena.segment(place.segment);
+            segment.is_some_and(|segment| Record::at(&segment, place.word).version() == version)
+        };
+        let Some(place) = self.shared.index.place(hash).filter(has_version) else { return false };
+        stripe.remove(&self.shared, hash, place);
+        true
+    }
+
+    /// The highest version that this store has forgotten in each slot.
+    #[must_use]
+    pub fn forgotten(&self) -> &Forgotten {
+        &self.shared.forgotten
+    }
+
+    /// The slot of a hash.
+    #[must_use]
+    pub fn slot(&self, hash: KeyHash) -> u32 {
+        self.shared.digests.slot(hash) as u32
+    }
+
+    /// Whether memory is so full that more items would soon cause evictions.
+    #[must_use]
+    pub fn is_nearly_full(&self) -> bool {
+        self.shared.memory.is_over(self.shared.memory.limit() / 4)
     }
 
     #[inline]
@@ -276,29 +315,28 @@ impl Store {
         self.shared.pool.put_back(bytes);
     }
 
-    /// Merges an item or a delete from another node, unless the local version is newer.
+    /// Merges an item or a delete that is known to be current, unless the local version is newer.
     pub fn merge(
         &self,
         key: HashedKey<'_>,
         now: Timestamp,
         copied: &ReplicatedItem<'_>,
     ) -> MergeOutcome {
-        self.flush_if_due(now);
-        let request = StoreRequest { key, now, large_value: None };
-        self.write(request, |stripe| stripe.merge(&self.shared, request, copied, true))
+        self.merge_from(key, now, copied, CopySource::CURRENT)
     }
 
-    /// Merges an item or a delete from a node that was down. That node may have missed changes of
-    /// expiry, which have no version of their own: for equal versions the local expiry stays.
-    pub fn merge_keeping_expiry(
+    /// Merges an item or a delete from another node, unless this store has a newer version, or may
+    /// have forgotten one that the sender did not know of.
+    pub fn merge_from(
         &self,
         key: HashedKey<'_>,
         now: Timestamp,
         copied: &ReplicatedItem<'_>,
+        source: CopySource,
     ) -> MergeOutcome {
         self.flush_if_due(now);
         let request = StoreRequest { key, now, large_value: None };
-        self.write(request, |stripe| stripe.merge(&self.shared, request, copied, false))
+        self.write(request, |stripe| stripe.merge(&self.shared, request, copied, source))
     }
 
     /// Runs `write` under the lock of the key's stripe. Afterwards other stripes evict what this
@@ -346,8 +384,8 @@ impl Store {
         self.shared.digests.slots()
     }
 
-    /// From now on each delete leaves a tombstone, which also deletes the copies on nodes that
-    /// missed it.
+    /// From now on each delete leaves a tombstone, and so does each other change that finds no item.
+    /// The tombstone removes the copies of the other owners.
     pub fn keep_tombstones(&self) {
         self.shared.keep_tombstones();
     }
@@ -394,10 +432,14 @@ impl Store {
         last.unwrap_or(Version::ZERO)
     }
 
-    /// Sets whether a node is down that may return with its items. In the meantime even a delete
-    /// that finds no item leaves a tombstone.
-    pub fn set_peers_down(&self, down: bool) {
-        self.shared.set_peers_down(down);
+    /// Makes all later versions greater than those that other nodes have given so far, as far as
+    /// their clocks agree. After a flush, versions run ahead of the time, so the time alone does not
+    /// ensure that.
+    pub fn advance_versions(&self) {
+        let next_ms = Timestamp::from_unix_ms(self.last_version().unix_ms() + 1);
+        for stripe in &self.stripes {
+            lock(stripe).clock.observe(Version::end_of(next_ms));
+        }
     }
 
     /// Learns the time that another node uses for its versions. From now on this node's time is
@@ -524,11 +566,6 @@ impl Store {
     /// of them counts as [`MissCounts::lost`] unless another reason is known.
     pub fn note_lost_slots(&self, slots: impl Iterator<Item = u32>, now: Timestamp) {
         self.shared.misses.note_lost_slots(slots, self.slots(), now);
-    }
-
-    /// Returns whether an item was evicted or refused for lack of room since the last call.
-    pub fn take_memory_shortage(&self) -> bool {
-        self.shared.take_memory_shortage()
     }
 
     /// The digest of a slot. It is equal on two nodes that have equal items in the slot.

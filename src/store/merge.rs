@@ -12,32 +12,49 @@ use ringcached_protocol::item::{
 };
 use std::cmp::Ordering;
 
-/// Seconds that a tombstone is kept. That is longer than a failed node stays a member, plus the
-/// time to bring its copies up to date when it returns.
-pub const TOMBSTONE_S: u32 = 600;
+/// Seconds that a tombstone is kept. It only has to outlast the copies in flight. After that it saves
+/// misses: a node that returns within this time loses the deleted item, and no other of its slot.
+pub const TOMBSTONE_S: u32 = 60;
+
+/// The longest time in milliseconds between a write and the acknowledgement of its copies.
+pub const IN_FLIGHT_MS: u64 = 5000;
+
+/// What the sender of a copy knew when it sent it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CopySource {
+    /// No acknowledged write below this version has replaced the item.
+    pub current_until: Version,
+    /// Whether the sender has seen all changes of expiry, which have no version of their own. If
+    /// not, the local expiry stays for equal versions.
+    pub has_current_expiry: bool,
+}
+
+impl CopySource {
+    pub(super) const CURRENT: Self =
+        Self { current_until: Version(u64::MAX), has_current_expiry: true };
+}
 
 /// What happened to an item that another node sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MergeOutcome {
     /// The store has it now.
     Stored,
-    /// The local version is as new, or newer.
+    /// The local version is as new or newer, or a newer one may have been forgotten.
     Outdated,
-    /// There is no room for the item.
+    /// There is no room for the item. An older version of it was removed.
     NoRoom,
     /// Its version is too far in the future: no clock produces it.
     InvalidVersion,
 }
 
 impl Stripe {
-    /// Merges an item or a delete from another node, unless the local version is newer. For equal
-    /// versions it takes the other expiry only if `amends` is set.
+    /// Merges an item or a delete from another node, unless the local version is newer.
     pub(super) fn merge(
         &mut self,
         shared: &StoreShared,
         request: StoreRequest<'_>,
         copied: &ReplicatedItem<'_>,
-        amends: bool,
+        source: CopySource,
     ) -> MergeOutcome {
         let version = copied.version;
         if shared.is_flushed(version) {
@@ -52,7 +69,11 @@ impl Stripe {
         // Later writes on this node get greater versions.
         self.clock.observe(version);
         let (local, tombstone) = shared.version_of(request.key);
-        match (version.cmp(&local), copied.body) {
+        let slot = shared.digests.slot(request.key.hash) as u32;
+        let may_be_replaced =
+            || shared.forgotten.highest(slot) >= version.max(source.current_until);
+        let outcome = match (version.cmp(&local), copied.body) {
+            (_, Some(_)) if local == Version::ZERO && may_be_replaced() => MergeOutcome::Outdated,
             (Ordering::Equal, Some(body)) if !tombstone => {
                 // The local copy has expired, but a `touch` may have extended the other one.
                 let Some(present) = self.find(shared, request, false) else {
@@ -63,7 +84,7 @@ impl Stripe {
                     // Every node keeps the greater value, so all copies end up equal.
                     Ordering::Less => self.store_copied(shared, request, copied, &body),
                     Ordering::Greater => MergeOutcome::Outdated,
-                    Ordering::Equal if !amends => MergeOutcome::Outdated,
+                    Ordering::Equal if !source.has_current_expiry => MergeOutcome::Outdated,
                     Ordering::Equal => {
                         self.merge_metadata(shared, request, present, copied.expiry, body.lease)
                     }
@@ -75,7 +96,11 @@ impl Stripe {
             (Ordering::Less | Ordering::Equal, _) => MergeOutcome::Outdated,
             (Ordering::Greater, None) => self.delete(shared, request, version),
             (Ordering::Greater, Some(body)) => self.store_copied(shared, request, copied, &body),
+        };
+        if outcome == MergeOutcome::NoRoom && version > local {
+            self.forget_refused(shared, request, version);
         }
+        outcome
     }
 
     /// Merges expiry and recache state of two copies of one write: these change without a new
@@ -94,7 +119,7 @@ impl Stripe {
         let lease = RecacheState { won: lease.won || won, ..lease };
         match self.amend(shared, request, Some(present), expiry, lease) {
             Some(_) => MergeOutcome::Stored,
-            None => self.refuse_for_memory(shared),
+            None => MergeOutcome::NoRoom,
         }
     }
 
@@ -106,7 +131,7 @@ impl Stripe {
     ) -> MergeOutcome {
         match self.write_tombstone(shared, request, version) {
             Some(_) => MergeOutcome::Stored,
-            None => self.refuse_for_memory(shared),
+            None => MergeOutcome::NoRoom,
         }
     }
 
@@ -136,7 +161,7 @@ impl Stripe {
         body: &ReplicatedBody<'_>,
     ) -> MergeOutcome {
         if item_bytes(request.key.bytes().len(), body.value.len()) > self.item_bytes_max {
-            return self.refuse_for_memory(shared);
+            return MergeOutcome::NoRoom;
         }
         let present = self.find(shared, request, false);
         let draft = ItemDraft {
@@ -150,16 +175,24 @@ impl Stripe {
         let version = copied.version;
         match self.write_value(shared, request, present, &draft, body.value, version) {
             Ok(_) => MergeOutcome::Stored,
-            Err(_) => self.refuse_for_memory(shared),
+            Err(_) => MergeOutcome::NoRoom,
         }
     }
 
-    /// Reports that there was no room for an item. From now on other nodes may have items that this
-    /// node lacks.
-    fn refuse_for_memory(&mut self, shared: &StoreShared) -> MergeOutcome {
-        shared.note_memory_shortage();
-        self.has_refused = true;
-        MergeOutcome::NoRoom
+    /// Removes what a write that found no room would have replaced.
+    #[cold]
+    fn forget_refused(
+        &mut self,
+        shared: &StoreShared,
+        request: StoreRequest<'_>,
+        version: Version,
+    ) {
+        let hash = request.key.hash;
+        shared.forgotten.raise(shared.digests.slot(hash) as u32, version);
+        let (local, _) = shared.version_of(request.key);
+        if let Some(place) = shared.index.place(hash).filter(|_| local != Version::ZERO) {
+            self.remove(shared, hash, place);
+        }
     }
 
     /// Replaces the entry of a key, if there is one, by a tombstone.
@@ -187,7 +220,7 @@ impl Stripe {
         shared.misses.note_removal(request.key.hash, MissReason::Absent);
         let (written, old) = self.append(shared, request.key.hash, segment, &new);
         // An entry of another key may have been replaced, if both share an index entry.
-        let replaced_hash = old.and_then(|place| shared.hash_at(place));
+        let replaced_hash = old.and_then(|place| shared.hash_of_replaced(place, request.key.hash));
         if let Some(old) = old.and_then(|place| self.retire(shared, place)) {
             shared.digests.toggle(replaced_hash.unwrap_or(request.key.hash), old);
             self.items -= 1;

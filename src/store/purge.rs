@@ -10,6 +10,7 @@ use super::shared::StoreShared;
 use super::state::{Store, WalkPosition};
 use super::stripe::Stripe;
 use super::walk::{FullWalk, WALK_ITEMS};
+use ringcached_protocol::item::Version;
 
 /// The result of one step of a purge.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -26,9 +27,9 @@ pub struct Purged {
 const LARGE_BYTES_PER_STEP: usize = 4 << 20;
 
 impl Store {
-    /// Removes some items and tombstones of slots that are not kept, continuing where the last call
-    /// with this walk stopped. Writes reuse their memory, and [`Store::crawl`] frees empty
-    /// segments.
+    /// Removes some items and tombstones that are not kept, by slot and version, continuing
+    /// where the last call with this walk stopped. Writes reuse their memory, and
+    /// [`Store::crawl`] frees empty segments.
     ///
     /// The walk reaches every item that exists from its beginning to its end. Items written
     /// meanwhile need another walk, and so do slots that `is_kept` gives up only during the walk. A
@@ -37,7 +38,7 @@ impl Store {
     /// `is_kept` runs under the lock of the item's stripe. It must not block and must not call the
     /// store. If it reflects the present owners, a slot that is owned again loses none of its new
     /// writes.
-    pub fn purge(&self, walk: &mut FullWalk, is_kept: impl Fn(u32) -> bool) -> Purged {
+    pub fn purge(&self, walk: &mut FullWalk, is_kept: impl Fn(u32, Version) -> bool) -> Purged {
         let mut items = 0;
         let more = self.advance_walk(walk, |from| {
             let (reached, next, removed) = self.purge_segment(from, is_kept);
@@ -52,7 +53,7 @@ impl Store {
     fn purge_segment(
         &self,
         from: WalkPosition,
-        is_kept: impl Fn(u32) -> bool,
+        is_kept: impl Fn(u32, Version) -> bool,
     ) -> (WalkPosition, Option<WalkPosition>, usize) {
         let purged = self.with_locked_segment(from.segment, |stripe, segment| {
             let from = from.within(segment);
@@ -73,7 +74,7 @@ impl Stripe {
         shared: &StoreShared,
         segment: &Segment,
         from: Place,
-        is_kept: impl Fn(u32) -> bool,
+        is_kept: impl Fn(u32, Version) -> bool,
     ) -> (u32, usize) {
         let mut place = from;
         let mut removed = 0;
@@ -85,7 +86,7 @@ impl Stripe {
             let record = Record::at(segment, place.word);
             if !record.is_dead() {
                 let hash = shared.hash(record);
-                if !is_kept(shared.digests.slot(hash) as u32) {
+                if !is_kept(shared.digests.slot(hash) as u32, record.version()) {
                     self.remove(shared, hash, place);
                     removed += 1;
                 }

@@ -29,8 +29,8 @@ use std::sync::atomic::Ordering;
 /// points lower, with a scan and without.
 const SMALL_PART: usize = 20;
 
-/// The part of all segments that tombstones keep when memory is full: 1 / 20. A delete that is on
-/// its way to another owner takes seconds at most, so even a full node keeps its tombstone longer.
+/// The part of all segments that tombstones keep when memory is full: 1 / 20. Dropping one early is
+/// safe, but may cost a returning node other items of its slot.
 const TOMBSTONES_PART: usize = 20;
 
 /// Small segments that tombstones keep even if memory is full: while one is cleared, the other one
@@ -425,7 +425,7 @@ impl Stripe {
             return self.remove_expired(shared, hash, place, record);
         }
         if record.is_tombstone() {
-            shared.note_memory_shortage();
+            shared.forget(hash, record);
             return self.remove(shared, hash, place);
         }
         let main = queue == QueueKind::Main;
@@ -449,7 +449,7 @@ impl Stripe {
             let memory = item.memory();
             shared.evictions.keep(Evicted { key, meta, memory });
         }
-        shared.note_memory_shortage();
+        shared.forget(hash, record);
         shared.misses.note_removal(hash, MissReason::Evicted);
         self.counts.evicted += 1;
         self.counts.evicted_unfetched += u64::from(!record.is_fetched());

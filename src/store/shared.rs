@@ -3,10 +3,12 @@
 use super::arena::{Arena, Place};
 use super::digest::Digests;
 use super::evictions::Evictions;
+use super::forgotten::Forgotten;
 use super::found::StoredItem;
 use super::index::{ENTRY_BYTES, Index};
 use super::large_values::LargeValues;
 use super::memory::Memory;
+use super::merge::IN_FLIGHT_MS;
 use super::misses::MissTracker;
 use super::pool::Pool;
 use super::recent_reads::ReadLog;
@@ -24,6 +26,7 @@ pub(super) struct StoreShared {
     pub(super) large_values: LargeValues,
     pub(super) pool: Arc<Pool>,
     pub(super) digests: Digests,
+    pub(super) forgotten: Forgotten,
     pub(super) evictions: Evictions,
     pub(super) recent_reads: ReadLog,
     pub(super) misses: MissTracker,
@@ -43,11 +46,6 @@ pub(super) struct StoreShared {
     moved: AtomicU64,
     /// Whether a delete leaves a tombstone.
     tombstones: AtomicBool,
-    /// Whether an item was evicted or refused for lack of room since the last call of
-    /// `take_memory_shortage`.
-    memory_shortage: AtomicBool,
-    /// Whether a node is down that may return with its items.
-    peers_down: AtomicBool,
 }
 
 impl StoreShared {
@@ -61,6 +59,7 @@ impl StoreShared {
             large_values: LargeValues::default(),
             pool,
             digests: Digests::new(slot_bits),
+            forgotten: Forgotten::new(slot_bits),
             evictions: Evictions::default(),
             recent_reads: ReadLog::default(),
             misses,
@@ -72,20 +71,12 @@ impl StoreShared {
             flushes: AtomicU64::new(0),
             moved: AtomicU64::new(0),
             tombstones: AtomicBool::new(false),
-            memory_shortage: AtomicBool::new(false),
-            peers_down: AtomicBool::new(false),
         }
     }
 
     /// Hashes the key of a record: records do not store the hash.
     pub(super) fn hash(&self, record: Record<'_>) -> KeyHash {
         KeyHash::new(self.seed, record.key(&mut KeyRoom::new()).bytes())
-    }
-
-    /// The hash of the key of the record at `place`.
-    pub(super) fn hash_at(&self, place: Place) -> Option<KeyHash> {
-        let segment = self.arena.segment(place.segment)?;
-        Some(self.hash(Record::at(&segment, place.word)))
     }
 
     /// The item or tombstone of a record.
@@ -163,28 +154,6 @@ impl StoreShared {
         }
     }
 
-    pub(super) fn peers_down(&self) -> bool {
-        self.peers_down.load(Ordering::Relaxed)
-    }
-
-    pub(super) fn set_peers_down(&self, down: bool) {
-        self.peers_down.store(down, Ordering::Relaxed);
-    }
-
-    /// Notes that an item was evicted or refused for lack of room.
-    #[inline]
-    pub(super) fn note_memory_shortage(&self) {
-        // Every eviction reads the flag, and only the first one writes it: the cache line stays
-        // shared.
-        if !self.memory_shortage.load(Ordering::Relaxed) {
-            self.memory_shortage.store(true, Ordering::Relaxed);
-        }
-    }
-
-    pub(super) fn take_memory_shortage(&self) -> bool {
-        self.memory_shortage.swap(false, Ordering::Relaxed)
-    }
-
     #[inline]
     pub(super) fn is_flushed(&self, version: Version) -> bool {
         version.0 <= self.floor.load(Ordering::Acquire)
@@ -194,6 +163,37 @@ impl StoreShared {
     #[inline]
     pub(super) fn is_expired(&self, record: Record<'_>, now: Timestamp) -> bool {
         record.expiry().has_passed(now) || self.is_flushed(record.version())
+    }
+
+    /// Whether a record has expired and is of no more use. In a cluster, an item that expires soon
+    /// after its write stays for a while, as a tombstone would: an older copy may still be in flight.
+    #[inline]
+    pub(super) fn is_removable(&self, record: Record<'_>, now: Timestamp) -> bool {
+        let is_young =
+            || record.version().unix_ms() + 2 * IN_FLIGHT_MS > self.version_time(now).unix_ms();
+        record.expiry().has_passed(now) && !(self.keeps_tombstones() && is_young())
+            || self.is_flushed(record.version())
+    }
+
+    /// Notes that a record is about to go without a trace.
+    #[inline]
+    pub(super) fn forget(&self, hash: KeyHash, record: Record<'_>) {
+        // The flush floor already keeps out every copy that is as old as a flushed record.
+        if !self.is_flushed(record.version()) {
+            self.forgotten.raise(self.digests.slot(hash) as u32, record.version());
+        }
+    }
+
+    /// The hash of a record whose index entry was just taken over by a write of `hash`. If it belongs
+    /// to another key with the same index hash, that key is forgotten.
+    pub(super) fn hash_of_replaced(&self, place: Place, hash: KeyHash) -> Option<KeyHash> {
+        let segment = self.arena.segment(place.segment)?;
+        let record = Record::at(&segment, place.word);
+        let replaced = self.hash(record);
+        if replaced != hash {
+            self.forget(replaced, record);
+        }
+        Some(replaced)
     }
 
     /// Measures the index and returns its bytes. The stripes claim an average for each entry; the

@@ -17,8 +17,8 @@ use super::queue::{NumberedSegment, Queue, VICTIM_SEARCH_WORDS, Victim};
 use super::record::{INLINE_VALUE_BYTES_MAX, NewRecord, Payload, Record};
 use super::shared::StoreShared;
 use ringcached_protocol::item::{
-    Delete, Effect, ExistingItem, Expiry, HashedKey, ItemDraft, NewValue, Op, Outcome,
-    RecacheState, Timestamp, Version, VersionClock, decide,
+    Effect, ExistingItem, Expiry, HashedKey, ItemDraft, NewValue, Op, Outcome, RecacheState,
+    Timestamp, Version, VersionClock, decide,
 };
 use ringcached_ring::KeyHash;
 use std::sync::Arc;
@@ -58,8 +58,6 @@ pub(super) struct Stripe {
     pub(super) over_limit_bytes: usize,
     pub(super) counts: StripeCounters,
     pub(super) scratch: Vec<u8>,
-    /// Whether the stripe ever refused an item from another node for lack of room.
-    pub(super) has_refused: bool,
 }
 
 /// The existing item of an operation's key.
@@ -107,7 +105,6 @@ impl Stripe {
             over_limit_bytes: 0,
             counts: StripeCounters::default(),
             scratch: Vec::new(),
-            has_refused: false,
         }
     }
 
@@ -125,8 +122,13 @@ impl Stripe {
             Effect::Leave | Effect::Remove
                 if shared.keeps_tombstones()
                     && (ruling.effect == Effect::Remove
-                        || self.others_may_have(shared, request, op, ruling.outcome)) =>
+                        || present.is_none() && op.changes_item()) =>
             {
+                if op.is_read() {
+                    shared.note_miss(request.key.hash, request.now);
+                }
+                // The client now believes that nothing is cached, but another owner may still have
+                // an item that was evicted here.
                 let version = self.clock.next_version(shared.version_time(request.now), |least| {
                     shared.grant_counts(least)
                 });
@@ -164,21 +166,6 @@ impl Stripe {
         }
     }
 
-    /// Whether another node may have an item that a delete did not find here. This node may have
-    /// evicted or refused the item, or a node that is down may have it.
-    fn others_may_have(
-        &self,
-        shared: &StoreShared,
-        request: StoreRequest<'_>,
-        op: &Op<'_>,
-        outcome: Outcome,
-    ) -> bool {
-        let deletes = matches!(op, Op::Delete(Delete { compare: None, .. }));
-        let may_lack_items = self.counts.evicted > 0 || self.has_refused || shared.peers_down();
-        (deletes && outcome == Outcome::NotFound && may_lack_items)
-            && !shared.version_of(request.key).1
-    }
-
     /// The item of a key. An expired or flushed one is removed.
     pub(super) fn find(
         &mut self,
@@ -193,7 +180,11 @@ impl Stripe {
             return None;
         }
         if shared.is_expired(record, now) {
-            self.remove_expired(shared, hash, place, record);
+            if shared.is_removable(record, now) {
+                self.remove_expired(shared, hash, place, record);
+            } else {
+                shared.misses.note_removal(hash, MissReason::Expired);
+            }
             return None;
         }
         if record.is_tombstone() {
@@ -349,7 +340,9 @@ impl Stripe {
         self.counts.total += u64::from(same.is_none());
         let entry = DigestEntry::of(version, draft.lease);
         // The replaced entry may belong to another key, and so to another slot.
-        let other = old.filter(|_| present.is_none()).and_then(|place| shared.hash_at(place));
+        let other = old
+            .filter(|_| present.is_none())
+            .and_then(|place| shared.hash_of_replaced(place, hash));
         match old.and_then(|place| self.retire(shared, place)) {
             Some(old) => match other.filter(|&other| other != hash) {
                 None => shared.digests.replace(hash, old, entry),
@@ -454,6 +447,7 @@ impl Stripe {
         place: Place,
         record: Record<'_>,
     ) {
+        shared.forget(hash, record);
         if record.is_tombstone() {
             return self.remove(shared, hash, place);
         }
@@ -470,7 +464,11 @@ impl Stripe {
     pub(super) fn clear_expired(&mut self, shared: &StoreShared, request: StoreRequest<'_>) {
         let expired = self.counts.expired;
         let flushed = self.counts.flushed;
-        self.find(shared, request, false);
+        if self.find(shared, request, false).is_none() {
+            let (version, is_tombstone) = shared.version_of(request.key);
+            // The item is too young to be removed.
+            self.counts.reads_expired += u64::from(version != Version::ZERO && !is_tombstone);
+        }
         self.counts.reads_flushed += self.counts.flushed - flushed;
         self.counts.reads_expired +=
             self.counts.expired - expired - (self.counts.flushed - flushed);

@@ -120,6 +120,7 @@ impl<'de, C> BorrowDecode<'de, C> for Execute<'de> {
     fn borrow_decode<D: BorrowDecoder<'de, Context = C>>(d: &mut D) -> Result<Self, BincodeError> {
         Ok(Self {
             call: BorrowDecode::borrow_decode(d)?,
+            deadline_ms: BorrowDecode::borrow_decode(d)?,
             executor: BorrowDecode::borrow_decode(d)?,
             requests: list(d, EXECUTE_REQUESTS_MAX)?,
         })
@@ -137,6 +138,7 @@ impl<'de, C> BorrowDecode<'de, C> for Replicate<'de> {
         Ok(Self {
             call: BorrowDecode::borrow_decode(d)?,
             floor: BorrowDecode::borrow_decode(d)?,
+            current_until: BorrowDecode::borrow_decode(d)?,
             items: list(d, REPLICATE_ITEMS_MAX)?,
         })
     }

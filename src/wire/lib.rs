@@ -11,6 +11,7 @@ mod hello;
 mod info;
 mod message;
 mod rings;
+mod sync;
 #[cfg(test)]
 mod tests;
 mod version;
@@ -25,10 +26,10 @@ pub use hello::{
 };
 pub use info::{NODE_INFO_BYTES_MAX, NodeInfoError, decode_info, encode_info};
 pub use message::{
-    Ack, Announce, ApplyPhase, ClientProtocol, CompareDigests, ComparedDigests, Execute, ExecuteAs,
-    Executed, Flush, Inspect, Inspected, KeyListState, LeaseRequest, ListKeys, ListedKeys, Message,
-    PhaseApplied, RecentReads, RecoverWrites, RecoveryStatus, ReplicaBody, ReplicaItem, Replicate,
-    Reply, Request, StaleCopy, SyncDone, TransferKeys, WallClockNotice,
+    Ack, Announce, ApplyPhase, ClientProtocol, Clocks, CompareDigests, CompareItems, Confirm,
+    Execute, ExecuteAs, Executed, Flush, Inspect, Inspected, LeaseRequest, Message, PhaseApplied,
+    RecentReads, ReplicaBody, ReplicaItem, Replicate, Reply, Request, SyncAnswer, SyncDone,
 };
 pub use rings::{RingDecodeError, decode_rings, encode_rings};
+pub use sync::{ForgottenSlot, ListedItem, SYNC_ENTRIES_MAX, Verdict};
 pub use version::{MESSAGES, PROTOCOL_VERSION, Versions, knows_message};

@@ -21,12 +21,6 @@ pub enum Message<'a> {
     SyncDone(SyncDone<'a>),
     /// Flush all items up to a version.
     Flush(Flush),
-    /// The receiver has been sent the last writes of a failed node, or will be.
-    RecoveryStatus(RecoveryStatus),
-    /// Another owner has an older copy than the receiver.
-    StaleCopy(StaleCopy),
-    /// Asks for the last writes of a failed node.
-    RecoverWrites(RecoverWrites),
     /// Follow these rings.
     ApplyPhase(ApplyPhase<'a>),
     /// The sender follows the rings, and has not finished what their phase asks for. A refusing
@@ -34,16 +28,14 @@ pub enum Message<'a> {
     PhaseApplied(PhaseApplied),
     /// Asks for the digests of slots.
     CompareDigests(CompareDigests<'a>),
-    /// Digests of slots.
-    ComparedDigests(ComparedDigests<'a>),
-    /// Asks for a list of the keys in slots.
-    ListKeys(ListKeys<'a>),
-    /// The keys in slots.
-    ListedKeys(ListedKeys<'a>),
-    /// Transfer items to another node.
-    TransferKeys(TransferKeys<'a>),
-    /// The wall clock of the sender's machine.
-    WallClock(WallClockNotice),
+    /// Asks which of these items the receiver has.
+    CompareItems(CompareItems<'a>),
+    /// What the sender has forgotten, and which of the receiver's items must be confirmed.
+    Confirm(Confirm<'a>),
+    /// The answer to one of the three messages of a slot sync.
+    SyncAnswer(SyncAnswer<'a>),
+    /// The clocks of the sender.
+    Clocks(Clocks),
     /// Items that the sender has read.
     RecentReads(RecentReads<'a>),
     /// Asks for a report for operators.
@@ -57,6 +49,9 @@ pub enum Message<'a> {
 pub struct Execute<'a> {
     /// The call number.
     pub call: u32,
+    /// The sender gives up at this time, by the clock of versions in Unix milliseconds. After it the
+    /// receiver refuses the requests, because their clients may have written newer values.
+    pub deadline_ms: u64,
     /// The role in which the receiver executes them.
     pub executor: ExecuteAs,
     /// The requests as the clients sent them.
@@ -108,22 +103,11 @@ pub struct Executed<'a> {
 pub enum Reply<'a> {
     /// The request was executed. The bytes go to the client unchanged.
     Done(&'a [u8]),
-    /// An owner answered a read. The bytes go to the client if no other owner has a greater
-    /// version.
-    Versioned {
-        /// The version of the item, or of its tombstone.
-        version: u64,
-        /// How many owners may hold writes to this key, this one included. The reader derives its
-        /// read quorum from it.
-        owners: u8,
-        /// The reply, to be sent unchanged.
-        bytes: &'a [u8],
-    },
     /// The request was not executed: the receiver may not execute it, or not yet.
     NotPrimary,
     /// This request and all after it were not executed: the replies have reached their size limit.
     ReplyLimitReached,
-    /// The request was executed, but fewer owners than required acknowledged it.
+    /// The request was executed, but a live owner did not acknowledge it.
     Unacknowledged,
 }
 
@@ -135,6 +119,9 @@ pub struct Replicate<'a> {
     /// The flush floor: items up to this version are gone. Newer items may move the receiver's
     /// version clock above the floor, and without it the receiver would keep flushed items.
     pub floor: u64,
+    /// No acknowledged write below this version has replaced the items. A receiver that has
+    /// forgotten a higher version in an item's slot cannot rule out that this one did.
+    pub current_until: u64,
     /// The items.
     pub items: Vec<ReplicaItem<'a>>,
 }
@@ -186,9 +173,6 @@ pub struct LeaseRequest {
     pub call: u32,
     /// The term in milliseconds. Until it ends, the receiver does not take over the sender's slots.
     pub term_ms: u32,
-    /// Writes stamped from this millisecond on may still be on their way to other owners. All
-    /// owners have the older ones, or the sender has reported the stale copy with [`StaleCopy`].
-    pub open_since_ms: u64,
 }
 
 /// The sender's node info. The answer is an [`Ack`], once the receiver uses the info.
@@ -221,29 +205,6 @@ pub struct SyncDone<'a> {
     pub live: &'a [u8],
 }
 
-/// The sender has sent the last writes of a failed node that it has, or will send them.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
-pub struct RecoveryStatus {
-    /// The flush floor: items up to this version are gone.
-    pub floor: u64,
-    /// The failed node.
-    pub node: u64,
-    /// The failed node's last generation whose writes are meant.
-    pub generation: u64,
-    /// Whether all of these writes are sent.
-    pub is_complete: bool,
-}
-
-/// Asks the receiver to send the last writes of a failed node to the other owners, once it knows of
-/// the failure. The answer is a [`RecoveryStatus`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
-pub struct RecoverWrites {
-    /// The failed node.
-    pub node: u64,
-    /// The failed node's last generation whose writes are meant.
-    pub generation: u64,
-}
-
 /// The rings that the sender follows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
 pub struct ApplyPhase<'a> {
@@ -266,7 +227,9 @@ pub struct PhaseApplied {
     pub ring_epoch: u64,
 }
 
-/// Asks whether the receiver has the same data as the sender. The answer is a [`ComparedDigests`].
+/// Asks whether the receiver has the same data as the sender. The answer is a [`SyncAnswer`]
+/// with one digest for each slot, eight bytes in little endian. It is zero if the receiver keeps
+/// nothing in the slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
 pub struct CompareDigests<'a> {
     /// The call number.
@@ -275,70 +238,47 @@ pub struct CompareDigests<'a> {
     pub slots: &'a [u8],
 }
 
-/// The answer to a [`CompareDigests`].
+/// Lists items of the sender without their values. The answer is a [`SyncAnswer`] with one byte for
+/// each item, or a refusing [`Ack`] if the sender is down in the receiver's view.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
-pub struct ComparedDigests<'a> {
+pub struct CompareItems<'a> {
     /// The call number.
     pub call: u32,
-    /// The sender evicted items lately, so it may lack data that it was sent.
-    pub has_evicted_lately: bool,
-    /// One digest for each slot, in order, eight bytes each in little endian. Zero if the sender
-    /// keeps nothing in the slot; empty if it has nothing in any of them.
-    pub digests: &'a [u8],
-}
-
-/// Asks for the keys in slots whose copies differ. The answer is a [`ListedKeys`] that may take a
-/// while.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
-pub struct ListKeys<'a> {
-    /// The number that the sender gave to this list.
-    pub number: u64,
-    /// The slots in little endian, four bytes each.
-    pub slots: &'a [u8],
-}
-
-/// How far the answer to a [`ListKeys`] has come.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
-pub enum KeyListState {
-    /// The sender has more items in the slots than a list may contain.
-    TooLarge,
-    /// The list has all items that the sender has, and all deletes that it knows of.
-    Complete,
-    /// The sender evicted items lately, so any item may be missing.
-    HasEvictedLately,
-    /// The sender makes lists for other nodes. The receiver should ask again.
-    Busy,
-    /// The list is not finished. Another message follows.
-    InProgress,
-}
-
-/// The answer to a [`ListKeys`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
-pub struct ListedKeys<'a> {
-    /// The number of the list.
-    pub number: u64,
-    /// How far the list has come.
-    pub state: KeyListState,
-    /// Sixteen bytes in little endian for each item and each known delete: the hash of the key,
-    /// then twice the version, plus one for a delete.
+    /// The sender has no reason to think that the receiver has missed a write.
+    pub is_periodic: bool,
+    /// The items, as [`ListedItem`](crate::ListedItem) encodes them.
     pub items: &'a [u8],
 }
 
-/// Asks the receiver to transfer items to a node that lacks them or has older ones. There is no
-/// answer.
+/// Ends a slot sync. The answer is a [`SyncAnswer`] with one byte: 1 once the receiver has confirmed
+/// or dropped all items that the sender has doubted, and 0 until then. The sender asks again with an
+/// empty list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
-pub struct TransferKeys<'a> {
-    /// The node that gets the items.
-    pub node: u64,
-    /// The hashes of the keys, eight bytes each in little endian.
-    pub hashes: &'a [u8],
+pub struct Confirm<'a> {
+    /// The call number.
+    pub call: u32,
+    /// No more slots follow, so the receiver can begin.
+    pub is_last: bool,
+    /// The slots, as [`ForgottenSlot`](crate::ForgottenSlot) encodes them.
+    pub slots: &'a [u8],
 }
 
-/// The wall clock of the sender's machine, right or wrong. There is no answer.
+/// The answer to a [`CompareDigests`], a [`CompareItems`] or a [`Confirm`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
-pub struct WallClockNotice {
-    /// Milliseconds since 1970.
-    pub unix_ms: u64,
+pub struct SyncAnswer<'a> {
+    /// The call number.
+    pub call: u32,
+    /// What the call asked for.
+    pub bytes: &'a [u8],
+}
+
+/// The clocks of the sender, in milliseconds since 1970. There is no answer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
+pub struct Clocks {
+    /// The wall clock of its machine, right or wrong.
+    pub wall_ms: u64,
+    /// The clock that its versions and deadlines come from.
+    pub version_ms: u64,
 }
 
 /// Items that clients have read at the sender. The receiver owns them too, and should not evict
@@ -375,14 +315,4 @@ pub struct Flush {
     pub call: u32,
     /// The version.
     pub floor: u64,
-}
-
-/// Reports that another owner has an older copy in a slot than the receiver. A read found it, or a
-/// write did not arrive there. There is no answer.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
-pub struct StaleCopy {
-    /// The slot.
-    pub slot: u32,
-    /// The owner with the stale copy.
-    pub node: u64,
 }

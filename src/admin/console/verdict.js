@@ -54,7 +54,7 @@ class ProblemEntry {
     }
 }
 
-const ACKNOWLEDGED = { one: "one copy", quorum: "most copies", all: "all copies" };
+const ACKNOWLEDGED = { one: "one copy", all: "all copies" };
 
 function summary({ members, copies, write_ack }) {
     const counts = new Map();

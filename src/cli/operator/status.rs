@@ -106,14 +106,14 @@ mod tests {
             problems: vec![problem],
             cluster: Some("demo".to_owned()),
             copies: 2,
-            write_ack: "quorum".to_owned(),
+            write_ack: "all".to_owned(),
             ..ClusterReport::default()
         };
         let mut out = Vec::new();
         write_status(&mut out, &report, Format::Table).unwrap();
         let text = String::from_utf8(out).unwrap();
         let lines: Vec<&str> = text.lines().take(2).collect();
-        let verdict = "DEGRADED  cluster demo  1 member  copies 2  write-ack quorum";
+        let verdict = "DEGRADED  cluster demo  1 member  copies 2  write-ack all";
         assert_eq!(lines, [verdict, "  warning   b is down\\u{1b}[2J"]);
     }
 }

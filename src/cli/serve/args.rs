@@ -181,8 +181,7 @@ pub(crate) struct ServeArgs {
     #[arg(long, value_name = "PATH")]
     pub(super) ready_file: Option<PathBuf>,
 
-    /// File that keeps the items over a restart: written at a stop, read at the next start. In a
-    /// cluster, that must begin within 300 s
+    /// File that keeps the items over a restart: written at a stop, read at the next start
     #[arg(long, value_name = "PATH")]
     pub(super) warm_file: Option<PathBuf>,
 
@@ -260,7 +259,7 @@ pub(crate) struct ClusterArgs {
     pub(super) copies: u8,
 
     /// Copies that must have a write before it is acknowledged; should be the same on all nodes
-    #[arg(long, value_name = "HOW", default_value = "quorum")]
+    #[arg(long, value_name = "HOW", default_value = "all")]
     pub(super) write_ack: WriteAck,
 
     /// Reject writes while this node sees fewer serving nodes than this, itself included,
@@ -274,7 +273,7 @@ pub(crate) struct ClusterArgs {
     #[arg(long)]
     pub(super) strict_quorum: bool,
 
-    /// Owner that answers reads; `nearest` may return a value older than the last write
+    /// Owner that answers reads; with `nearest`, a node that is cut off may return old values
     #[arg(long, value_name = "OWNER", default_value = "primary")]
     pub(super) read_from: ReadFromName,
 
@@ -307,8 +306,6 @@ pub(crate) enum ReadFromName {
     Primary,
     /// This node, an owner in its zone, or the owner that answers first
     Nearest,
-    /// The newest copy among more than half of the live owners
-    Quorum,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

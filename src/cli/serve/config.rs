@@ -190,7 +190,6 @@ fn settings(args: &ServeArgs, extended: &Extended, users: Option<Users>) -> Sett
         read_from: match args.cluster.read_from {
             ReadFromName::Primary => ReadFrom::Primary,
             ReadFromName::Nearest => ReadFrom::Nearest,
-            ReadFromName::Quorum => ReadFrom::Quorum,
         },
         move_limit: args.cluster.move_limit,
         flush_enabled: !args.disable_flush_all,

@@ -6,7 +6,6 @@ use super::{Executor, NotPrimary, refuse};
 use crate::peers::completion::CallSet;
 use crate::router::Route;
 use ringcached_net::Output;
-use ringcached_protocol::item::Version;
 use ringcached_protocol::memcache::ItemRequest;
 use ringcached_protocol::memcache::binary::Status;
 use ringcached_protocol::memcache::text::reply;
@@ -16,23 +15,14 @@ use ringcached_store::ReadMode;
 /// is read separately, so that it is not copied.
 pub(crate) const WAITED_BODY_BYTES_MAX: usize = 64 << 10;
 
-/// The version information that an owner adds to the reply to a read.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct OwnerAnswer {
-    /// The version of the item read, or an older one.
-    pub(crate) version: Version,
-    /// As in [`Reply::Versioned`](ringcached_wire::Reply::Versioned).
-    pub(crate) owners: u8,
-}
-
 impl Executor<'_> {
     /// Executes a request as the primary of its key. Returns the calls that copy its writes to
-    /// other nodes, and how many of them must be acknowledged.
+    /// other nodes, and must be acknowledged.
     pub(crate) fn execute_as_primary(
         &self,
         request: &ItemRequest<'_>,
         out: &mut Output,
-    ) -> Result<(CallSet, u8), NotPrimary> {
+    ) -> Result<CallSet, NotPrimary> {
         let body = request.body().unwrap_or_default();
         if !request.reads() && self.router.refuses_writes() {
             self.accounting.counters.writes_refused.add(1);
@@ -62,15 +52,13 @@ impl Executor<'_> {
         &self,
         request: &ItemRequest<'_>,
         out: &mut Output,
-    ) -> Result<OwnerAnswer, NotPrimary> {
+    ) -> Result<(), NotPrimary> {
         let router = self.router;
         let key = request.key();
         if !request.reads() || !router.answers(key.hash) {
             return Err(NotPrimary);
         }
-        let version = router.shared.store.version(key, router.now());
-        self.execute(request, b"", out)?;
-        Ok(OwnerAnswer { version, owners: router.possible_owners(key.hash) })
+        self.execute(request, b"", out)
     }
 
     /// The length of the value that the reply to a request would hold now.

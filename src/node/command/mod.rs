@@ -7,8 +7,6 @@ pub(crate) mod forwarded;
 mod meta;
 mod text;
 
-pub(crate) use forwarded::OwnerAnswer;
-
 use crate::observe::watch::Topic;
 use crate::router::Router;
 use accounting::{Accounting, WrittenItem};

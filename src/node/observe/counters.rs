@@ -131,8 +131,6 @@ counters! {
     bytes_written,
     /// Reads answered by an owner other than the primary.
     reads_from_copies,
-    /// Reads answered by more than half of the owners.
-    reads_by_quorum,
     /// Reads sent to other owners because the primary did not answer in time.
     reads_hedged,
     /// Client requests forwarded to other nodes.
@@ -143,8 +141,6 @@ counters! {
     requests_unreachable,
     /// Writes refused because this node saw too few others.
     writes_refused,
-    /// Slots marked for repair because a read found an older copy.
-    read_repairs,
     /// Requests that no node answered in time.
     requests_timed_out,
     /// Writes and flushes that too few other nodes acknowledged.

@@ -1,35 +1,33 @@
 //! Executes the requests of other nodes, and stores the copies that they send.
 
 use crate::command::accounting::Accounting;
-use crate::command::{Executor, NotPrimary, OwnerAnswer};
+use crate::command::{Executor, NotPrimary};
 use crate::peers::batch::SentBatch;
 use crate::peers::completion::{CallOutcome, CallSet};
-use crate::peers::digests::COMPARE_SLOTS_MAX;
 use crate::peers::overview::InfoVersion;
-use crate::peers::replies::{PeerDigests, Replies};
+use crate::peers::replies::Replies;
 use crate::peers::reply_memory::REPLY_BYTES_HIGH;
-use crate::replication::anti_entropy::AntiEntropyMessage;
-use crate::replication::key_lists::{LIST_ITEMS_MAX, LIST_SLOTS_MAX};
-use crate::replication::merge_plan::KeyVersion;
+use crate::replication::verdict::{judge_list, note_forgotten};
 use crate::router::Router;
 use crate::statistics::node_report;
 use ringcached_cluster::{NodeInfo, RingState, RingVersion};
 use ringcached_net::{OUTPUT_KEPT_BYTES_MAX, Output};
 use ringcached_protocol::item::{
-    Expiry, HashedKey, Key, RecacheState, ReplicatedBody, ReplicatedItem, Timestamp, Version,
+    Expiry, HashedKey, Key, RecacheState, ReplicatedBody, ReplicatedItem, Timestamp,
+    VERSION_UNIX_MS_MAX, Version,
 };
 use ringcached_protocol::memcache::binary::{self, Head, InvalidRequest, Status};
 use ringcached_protocol::memcache::text::Refusal;
 use ringcached_protocol::memcache::{ItemRequest, Protocol};
 use ringcached_ring::{KeyHash, NODES_MAX, NodeId};
-use ringcached_store::{MergeOutcome, PREFETCH_MAX, RECENT_READS_MAX};
+use ringcached_store::{CopySource, MergeOutcome, PREFETCH_MAX, RECENT_READS_MAX};
 use ringcached_sync::Locked;
+use ringcached_transport::gossip::ClusterTime;
 use ringcached_transport::peers::Link;
 use ringcached_wire::{
-    Ack, Announce, ApplyPhase, CompareDigests, ComparedDigests, Execute, Executed, Inspect,
-    Inspected, LeaseRequest, ListKeys, ListedKeys, Message, NodeGeneration, PhaseApplied,
-    RecentReads, RecoverWrites, RecoveryStatus, Replicate, Reply, StaleCopy, SyncDone,
-    TransferKeys,
+    Ack, Announce, ApplyPhase, CompareDigests, CompareItems, Confirm, Execute, Executed, Inspect,
+    Inspected, LeaseRequest, Message, PhaseApplied, RecentReads, Replicate, Reply,
+    SYNC_ENTRIES_MAX, SyncAnswer, SyncDone,
 };
 use smallvec::SmallVec;
 use std::collections::BTreeMap;
@@ -72,15 +70,8 @@ pub(crate) enum ControlMessage {
     PhaseApplied(RingVersion),
     /// A ring change to apply. With a call number, the coordinator waits for it.
     ApplyPhase(Option<u32>, RingState),
-    /// A message of anti-entropy.
-    AntiEntropy(AntiEntropyMessage),
-    /// The sender asks for the recent writes of a failed node.
-    RecoverWrites(NodeGeneration),
-    /// Whether the sender has sent all recent writes of a failed node.
-    RecoveryStatus(NodeGeneration, bool),
-    /// The sender was granted a primary lease of this length. Owners may lack its writes from this
-    /// time on, in Unix milliseconds.
-    LeaseRequest(Duration, u64),
+    /// The sender was granted a primary lease of this length.
+    LeaseRequest(Duration),
 }
 
 /// The state of a node that has synced another one.
@@ -115,18 +106,14 @@ struct ExecutedRequest {
     is_skipped: bool,
     /// The place of the reply in `Job::replies`.
     reply: Option<Range<usize>>,
-    /// The version and the number of owners, for a read that this node answered from its copy.
-    owner_answer: Option<OwnerAnswer>,
     calls: CallSet,
-    required_acks: u8,
 }
 
 impl Job {
     fn send_replies(&self) {
         // Most requests are reads, which have no copies to check.
         let is_refused = |request: &ExecutedRequest| {
-            !request.calls.is_empty()
-                && self.sent.completion.is_met(request.calls, request.required_acks) == Some(false)
+            !request.calls.is_empty() && self.sent.completion.is_met(request.calls) == Some(false)
         };
         send_replies(&self.link, self.call, &self.executed, &self.replies, is_refused);
     }
@@ -188,20 +175,18 @@ impl PeerExecutor {
                     if ack.accepted { CallOutcome::Accepted } else { CallOutcome::Refused };
                 self.router.cluster().answered(link, ack.call, outcome, now);
             }
-            Message::CompareDigests(compare) => self.compare(link, &compare, now)?,
-            Message::ComparedDigests(ComparedDigests {
-                call,
-                has_evicted_lately: evicts,
-                digests,
-            }) => {
-                let outcome = CallOutcome::Compared(PeerDigests { evicts, bytes: digests.into() });
-                self.router.cluster().answered(link, call, outcome, now);
+            message @ (Message::CompareDigests(_)
+            | Message::CompareItems(_)
+            | Message::Confirm(_)) => {
+                self.answer_sync(link, &message, now)?;
             }
-            message
-            @ (Message::ListKeys(_) | Message::ListedKeys(_) | Message::TransferKeys(_)) => {
-                let is_live = self.router.is_live(link.node());
-                let message = decode_anti_entropy(&message)?.filter(|_| is_live);
-                return Ok(message.map(ControlMessage::AntiEntropy));
+            Message::SyncAnswer(SyncAnswer { call, bytes }) => {
+                self.router.cluster().answered(
+                    link,
+                    call,
+                    CallOutcome::Answered(bytes.into()),
+                    now,
+                );
             }
             Message::Execute(message) => self.execute(link, &message, now),
             Message::Replicate(message) => self.store_copies(link, &message, now),
@@ -209,16 +194,10 @@ impl PeerExecutor {
                 let is_valid = self.router.shared().apply_flush(Version(flush.floor));
                 acknowledge(link, flush.call, is_valid);
             }
-            Message::StaleCopy(StaleCopy { slot, node }) if self.router.is_live(link.node()) => {
-                self.router.mark_stale(slot, NodeId(node));
-            }
-            Message::StaleCopy(_) => {}
-            Message::WallClock(clock) => {
-                self.router.cluster().wall_clocks.record(
-                    link.node(),
-                    clock.unix_ms,
-                    self.router.wall_ms(),
-                );
+            Message::Clocks(clocks) => {
+                let wall_clocks = &self.router.cluster().wall_clocks;
+                wall_clocks.record(link.node(), clocks.wall_ms, self.router.wall_ms());
+                self.router.shared().observe_time(clocks.version_ms.min(VERSION_UNIX_MS_MAX));
             }
             Message::RecentReads(RecentReads { hashes }) => {
                 let hashes = words(hashes, RECENT_READS_MAX)?.into_iter().map(KeyHash);
@@ -266,20 +245,11 @@ impl PeerExecutor {
                 let version = RingVersion { coordinator_epoch, coordinator, ring_epoch };
                 Some(ControlMessage::PhaseApplied(version))
             }
-            Message::RecoveryStatus(RecoveryStatus { node, generation, is_complete, floor }) => {
-                self.router.shared().apply_flush(Version(floor));
-                let failed = NodeGeneration { node: NodeId(node), generation };
-                Some(ControlMessage::RecoveryStatus(failed, is_complete))
-            }
-            Message::RecoverWrites(RecoverWrites { node, generation }) => {
-                let failed = NodeGeneration { node: NodeId(node), generation };
-                self.router.is_live(link.node()).then_some(ControlMessage::RecoverWrites(failed))
-            }
-            Message::LeaseRequest(LeaseRequest { call, term_ms, open_since_ms }) => {
+            Message::LeaseRequest(LeaseRequest { call, term_ms }) => {
                 let accepted = self.router.is_live(link.node());
                 acknowledge(link, call, accepted);
                 let term = Duration::from_millis(term_ms.into());
-                accepted.then_some(ControlMessage::LeaseRequest(term, open_since_ms))
+                accepted.then_some(ControlMessage::LeaseRequest(term))
             }
             _ => None,
         })
@@ -310,17 +280,28 @@ impl PeerExecutor {
         Waker::from(Arc::new(JobWaker { ready: Arc::clone(&self.ready), job }))
     }
 
-    fn execute(&mut self, link: &Arc<Link>, message: &Execute<'_>, now: Timestamp) {
-        let executor = Executor::new(Accounting::of_peers(&self.router), message.executor);
+    /// Whether this node may execute the requests of a call at all.
+    fn may_execute(&self, link: &Link, message: &Execute<'_>, now: Timestamp) -> bool {
+        let shared = self.router.shared();
+        if shared.store.version_time(now).unix_ms() > message.deadline_ms {
+            // If the sender's clock is merely behind, its next attempt is in time.
+            respond(link, &Message::Clocks(shared.clocks()));
+            return false;
+        }
         // The sender may not know yet that this node has restarted. After a network partition, old
         // requests may arrive that the other side has executed already. A node that returns from a
         // partition also sends copies, which are refused while this node considers it down.
-        let in_minority = self.router.cluster().leases.in_minority.load(Ordering::Relaxed);
-        let is_allowed = match message.executor {
+        let in_minority = shared.cluster.leases.in_minority.load(Ordering::Relaxed);
+        match message.executor {
             ringcached_wire::ExecuteAs::Primary if in_minority => self.router.is_live(link.node()),
             ringcached_wire::ExecuteAs::Primary => !self.router.is_unavailable(link.node()),
             _ => self.router.is_up_to_date(now),
-        };
+        }
+    }
+
+    fn execute(&mut self, link: &Arc<Link>, message: &Execute<'_>, now: Timestamp) {
+        let executor = Executor::new(Accounting::of_peers(&self.router), message.executor);
+        let is_allowed = self.may_execute(link, message, now);
         let mut out = Output::default();
         *out.bytes() = std::mem::take(&mut self.spare_buffer);
         // The other node reads replies more slowly than it sends requests. Executing more would
@@ -344,10 +325,8 @@ impl PeerExecutor {
                 _ if is_full => return executed,
                 (Some(request), ringcached_wire::ExecuteAs::Primary) => executor
                     .execute_as_primary(request, &mut out)
-                    .map(|copies| (executed.calls, executed.required_acks) = copies),
-                (Some(request), _) => executor
-                    .read_copy(request, &mut out)
-                    .map(|answer| executed.owner_answer = Some(answer)),
+                    .map(|calls| executed.calls = calls),
+                (Some(request), _) => executor.read_copy(request, &mut out),
                 (None, ringcached_wire::ExecuteAs::Primary) => {
                     refuse_unknown(sent, &mut out);
                     Ok(())
@@ -391,7 +370,10 @@ impl PeerExecutor {
             if Version(message.floor) > self.router.shared().store.flush_floor(now) {
                 self.router.shared().apply_flush(Version(message.floor));
             }
-            let sender_catching_up = self.router.is_syncing(link.node());
+            let source = CopySource {
+                current_until: Version(message.current_until),
+                has_current_expiry: !self.router.is_syncing(link.node()),
+            };
             let mut hashes = SmallVec::<[_; PREFETCH_MAX]>::new();
             let seed = self.router.seed();
             for items in message.items.chunks(PREFETCH_MAX) {
@@ -399,7 +381,7 @@ impl PeerExecutor {
                 hashes.extend(items.iter().map(|item| KeyHash::new(seed, item.key)));
                 self.router.shared().store.prefetch(&hashes);
                 for (item, &hash) in items.iter().zip(&hashes) {
-                    accepted &= self.store_copy(hash, sender_catching_up, item, now);
+                    accepted &= self.store_copy(hash, source, item, now);
                 }
             }
         }
@@ -415,41 +397,53 @@ impl PeerExecutor {
         respond(link, &Message::Inspected(Inspected { call: *call, report: &report }));
     }
 
-    /// Sends the current digests of some slots.
-    fn compare(
+    /// Answers a message of a slot sync.
+    fn answer_sync(
         &self,
-        link: &Arc<Link>,
-        compare: &CompareDigests<'_>,
+        link: &Link,
+        message: &Message<'_>,
         now: Timestamp,
     ) -> Result<(), InvalidMessage> {
-        let (slots, rest) = compare.slots.as_chunks();
-        if !rest.is_empty() || slots.len() > COMPARE_SLOTS_MAX {
-            return Err(InvalidMessage);
-        }
-        let slots = slots.iter().map(|slot| u32::from_le_bytes(*slot));
-        let digests: Vec<u8> = if self.router.has_items() {
-            self.router.digests(slots).into_iter().flat_map(u64::to_le_bytes).collect()
-        } else {
-            Vec::new()
+        let router = &*self.router;
+        let from = link.node();
+        let (call, bytes) = match message {
+            &Message::CompareDigests(CompareDigests { call, slots }) => {
+                let (slots, rest) = slots.as_chunks();
+                if !rest.is_empty() || slots.len() > SYNC_ENTRIES_MAX {
+                    return Err(InvalidMessage);
+                }
+                let digests = router.digests(slots.iter().map(|slot| u32::from_le_bytes(*slot)));
+                (call, digests.into_iter().flat_map(u64::to_le_bytes).collect())
+            }
+            Message::CompareItems(list) if router.accepts_copies_from(from) => {
+                (list.call, judge_list(router, from, list, now).map_err(|_| InvalidMessage)?)
+            }
+            Message::Confirm(list) if router.accepts_copies_from(from) => {
+                let is_settled =
+                    note_forgotten(router, from, list, now).map_err(|_| InvalidMessage)?;
+                (list.call, vec![is_settled.into()])
+            }
+            &(Message::CompareItems(CompareItems { call, .. })
+            | Message::Confirm(Confirm { call, .. })) => {
+                acknowledge(link, call, false);
+                return Ok(());
+            }
+            _ => return Err(InvalidMessage),
         };
-        let call = compare.call;
-        let evicts = self.router.has_evicted_lately(now);
-        let compared = ComparedDigests { call, has_evicted_lately: evicts, digests: &digests };
-        respond(link, &Message::ComparedDigests(compared));
+        respond(link, &Message::SyncAnswer(SyncAnswer { call, bytes: &bytes }));
         Ok(())
     }
 
     fn store_copy(
         &self,
         hash: KeyHash,
-        sender_catching_up: bool,
+        source: CopySource,
         item: &ringcached_wire::ReplicaItem<'_>,
         now: Timestamp,
     ) -> bool {
         let Ok(key) = Key::new(item.key) else { return false };
         let key = HashedKey { key, hash };
-        let merged =
-            self.router.merge(key, &to_replicated_item(item, now), sender_catching_up, now);
+        let merged = self.router.merge(key, &to_replicated_item(item, now), source, now);
         matches!(merged, None | Some(MergeOutcome::Stored | MergeOutcome::Outdated))
     }
 }
@@ -491,34 +485,6 @@ fn decode_sync_done(message: &SyncDone<'_>) -> Result<ControlMessage, InvalidMes
     Ok(ControlMessage::SyncDone(InfoVersion { generation, sequence }, synced_by))
 }
 
-/// Decodes a message of anti-entropy.
-fn decode_anti_entropy(
-    message: &Message<'_>,
-) -> Result<Option<AntiEntropyMessage>, InvalidMessage> {
-    Ok(Some(match *message {
-        Message::ListKeys(ListKeys { number, slots }) => {
-            let (slots, rest) = slots.as_chunks();
-            if !rest.is_empty() || slots.len() > LIST_SLOTS_MAX {
-                return Err(InvalidMessage);
-            }
-            AntiEntropyMessage::List(
-                number,
-                slots.iter().map(|slot| u32::from_le_bytes(*slot)).collect(),
-            )
-        }
-        Message::ListedKeys(ListedKeys { number, state, items }) => {
-            let items = words(items, 2 * LIST_ITEMS_MAX)?;
-            let list = items.chunks_exact(2).map(|item| (KeyHash(item[0]), KeyVersion(item[1])));
-            AntiEntropyMessage::Listed(number, state, list.collect())
-        }
-        Message::TransferKeys(TransferKeys { node, hashes }) => {
-            let hashes = words(hashes, LIST_ITEMS_MAX)?.into_iter().map(KeyHash).collect();
-            AntiEntropyMessage::Transfer(NodeId(node), hashes)
-        }
-        _ => return Ok(None),
-    }))
-}
-
 /// Decodes at most `max` words of eight bytes.
 fn words(bytes: &[u8], max: usize) -> Result<Vec<u64>, InvalidMessage> {
     let (words, rest) = bytes.as_chunks();
@@ -554,7 +520,7 @@ fn refuse_unknown(request: &ringcached_wire::Request<'_>, out: &mut Output) {
     binary::reply::status(out.bytes(), &header, Status::Unknown);
 }
 
-/// Answers a call. A request `is_refused` if too few copies of its write were accepted.
+/// Answers a call. A request `is_refused` if a live owner did not accept its write.
 fn send_replies(
     link: &Link,
     call: u32,
@@ -566,15 +532,7 @@ fn send_replies(
         None if executed.is_skipped => Reply::ReplyLimitReached,
         None => Reply::NotPrimary,
         Some(_) if is_refused(executed) => Reply::Unacknowledged,
-        Some(reply) => {
-            let reply = &bytes[reply];
-            match executed.owner_answer {
-                None => Reply::Done(reply),
-                Some(OwnerAnswer { version, owners }) => {
-                    Reply::Versioned { version: version.0, owners, bytes: reply }
-                }
-            }
-        }
+        Some(reply) => Reply::Done(&bytes[reply]),
     });
     respond(link, &Message::Executed(Executed { call, replies: replies.collect() }));
 }
@@ -599,7 +557,12 @@ mod tests {
         let link = Arc::new(Link::detached(NodeId(1), 1, 1 << 20, || {}));
         let requests = requests.iter().map(|request| request.as_bytes());
         let requests = requests.map(|bytes| Request { protocol: ClientProtocol::Text, bytes });
-        let call = Execute { call: 1, executor: ExecuteAs::Primary, requests: requests.collect() };
+        let call = Execute {
+            call: 1,
+            deadline_ms: u64::MAX,
+            executor: ExecuteAs::Primary,
+            requests: requests.collect(),
+        };
         let mut frame = Vec::new();
         Message::Execute(call).encode(&mut frame);
         assert!(executor.frame(&link, &frame[FRAME_PREFIX_BYTES..]).is_ok());

@@ -79,7 +79,7 @@ mod tests {
     const OTHER: NodeId = NodeId(2);
 
     fn cluster() -> ClusterPeers {
-        let cluster = ClusterPeers::new(NodeId(1), WriteAck::Quorum, 2);
+        let cluster = ClusterPeers::new(NodeId(1), WriteAck::All, 2);
         cluster.linked(&Arc::new(Link::detached(OTHER, 1, 1 << 20, || {})));
         cluster
     }
@@ -87,7 +87,7 @@ mod tests {
     /// Begins a call that carries copies for these slots.
     fn call(cluster: &ClusterPeers, slots: Vec<u32>) -> u32 {
         let deadline = Timestamp::from_unix_ms(u64::MAX);
-        let call = Call { waiter: None, slots, is_transfer: false, has_requests: false, deadline };
+        let call = Call { waiter: None, slots, has_requests: false, deadline };
         let mut call_number = 0;
         let peer = cluster.peer(OTHER).unwrap();
         peer.call(0, call, true, |number, _| call_number = number).unwrap();

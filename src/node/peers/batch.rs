@@ -1,7 +1,7 @@
 //! The messages of one batch of requests to other nodes: forwarded requests, and copies of items
 //! that were written here.
 
-use super::completion::{BatchQuorums, CallSet, Completion, RequiredCalls};
+use super::completion::{CallSet, Completion};
 use super::reply_memory::ReplyShare;
 use ringcached_protocol::item::{Expiry, Timestamp, Version};
 use ringcached_protocol::memcache::Protocol;
@@ -29,14 +29,13 @@ pub const BULK_TURN_ROOM_BYTES: usize = BULK_TURN_BYTES + (4 << 10);
 pub(crate) struct OutgoingBatch {
     /// One call for each entry.
     pub(crate) calls: Vec<OutgoingCall>,
-    required: BatchQuorums,
     /// Calls that carry copies of what the current request wrote.
     copy_calls: CallSet,
     /// The number of requests and items, and their bytes.
     pub(crate) parts: usize,
     pub(crate) bytes: usize,
-    /// Whether the batch belongs to a slot transfer. If a copy fails, its slot is marked stale.
-    pub(super) is_transfer: bool,
+    /// For a batch of a slot sync: the time of versions at which its items were known to be current.
+    pub(super) transfer_as_of: Option<Timestamp>,
     /// How much of the reply memory the replies may use.
     pub(crate) share: ReplyShare,
 }
@@ -52,6 +51,10 @@ pub(crate) struct OutgoingCall {
     sent_bytes: usize,
     /// Whether the call has copies, or a request that is no read.
     writes: bool,
+    /// Whether the batch waits for the end of the call.
+    pub(super) is_awaited: bool,
+    /// Whether the call has a copy that may have been replaced without this node's knowledge.
+    pub(super) has_unconfirmed: bool,
 }
 
 #[derive(Debug)]
@@ -103,7 +106,8 @@ impl OutgoingBatch {
 
     /// Whether the batch is large enough to be sent before more is added.
     pub(crate) fn is_full(&self) -> bool {
-        let bytes_high = if self.is_transfer { BULK_TURN_BYTES } else { BATCH_BYTES_HIGH };
+        let bytes_high =
+            if self.transfer_as_of.is_some() { BULK_TURN_BYTES } else { BATCH_BYTES_HIGH };
         self.parts >= EXECUTE_REQUESTS_MAX.min(REPLICATE_ITEMS_MAX) || self.bytes >= bytes_high
     }
 
@@ -112,15 +116,9 @@ impl OutgoingBatch {
         self.bytes += bytes;
     }
 
-    /// Creates a batch for a slot transfer. If a copy fails, its slot is marked stale and sent
-    /// again.
-    pub(crate) fn for_transfer() -> Self {
-        Self { is_transfer: true, ..Self::default() }
-    }
-
-    /// Makes every call of this batch required for its completion.
-    pub(crate) fn wait_for_all(&mut self) {
-        self.required.extend((0..self.calls.len() as u16).map(RequiredCalls::of));
+    /// Creates a batch for a slot sync, whose items are current at this time of versions.
+    pub(crate) fn for_transfer(as_of: Timestamp) -> Self {
+        Self { transfer_as_of: Some(as_of), ..Self::default() }
     }
 
     /// Adds a request, given in parts, for the node that executes it.
@@ -138,8 +136,10 @@ impl OutgoingBatch {
         };
         let call =
             self.call_to(to, fits, || CallBody::Execute { executor, requests: SmallVec::new() });
-        let OutgoingCall { body, bytes, writes, .. } = &mut self.calls[usize::from(call)];
+        let OutgoingCall { body, bytes, writes, is_awaited, .. } =
+            &mut self.calls[usize::from(call)];
         *writes |= !is_read;
+        *is_awaited = true;
         let len = parts.iter().map(|part| part.len()).sum();
         bytes.reserve(len);
         for part in parts {
@@ -152,14 +152,11 @@ impl OutgoingBatch {
         self.parts += 1;
         self.bytes += len;
         let request = requests.len() as u16 - 1;
-        if request == 0 {
-            self.required.push(RequiredCalls::of(call));
-        }
         RequestRef { call, request }
     }
 
-    /// Adds a copy of an item that the current request has written. It counts towards the
-    /// acknowledgements of that request.
+    /// Adds a copy of an item that the current request has written. The reply waits for its
+    /// acknowledgement.
     pub(crate) fn add_required_copy(
         &mut self,
         to: NodeId,
@@ -168,6 +165,7 @@ impl OutgoingBatch {
         item: &StoredItem<'_>,
     ) {
         let call = self.add_copy(to, slot, key, item);
+        self.calls[usize::from(call)].is_awaited = true;
         self.copy_calls.push(call);
     }
 
@@ -182,9 +180,17 @@ impl OutgoingBatch {
         self.add_item(to, Some(slot), key, item)
     }
 
-    /// Adds a copy that is not sent again if it fails.
-    pub(crate) fn add_optional_copy(&mut self, to: NodeId, key: &[u8], item: &StoredItem<'_>) {
-        self.add_item(to, None, key, item);
+    /// Adds an item of a slot sync, which is repeated as a whole if a message fails.
+    pub(crate) fn add_transferred(&mut self, to: NodeId, key: &[u8], item: &StoredItem<'_>) {
+        let call = self.add_item(to, None, key, item);
+        self.calls[usize::from(call)].is_awaited = true;
+    }
+
+    /// Adds a copy that the receiver keeps only if it can rule out a later write. It is not sent
+    /// again if it fails.
+    pub(crate) fn add_unconfirmed(&mut self, to: NodeId, key: &[u8], item: &StoredItem<'_>) {
+        let call = self.add_item(to, None, key, item);
+        self.calls[usize::from(call)].has_unconfirmed = true;
     }
 
     fn add_item(
@@ -228,18 +234,10 @@ impl OutgoingBatch {
         call
     }
 
-    /// Ends the current request. Returns the calls that carry its copies, of which `required_acks`
-    /// must be acknowledged before the client gets the reply.
-    pub(crate) fn end_request(&mut self, required_acks: u8) -> CallSet {
-        let calls = std::mem::take(&mut self.copy_calls);
-        if required_acks > 0 && !calls.is_empty() {
-            self.required.push(RequiredCalls { calls, min_successes: required_acks });
-        }
-        calls
-    }
-
-    pub(crate) fn into_parts(self) -> (Vec<OutgoingCall>, BatchQuorums) {
-        (self.calls, self.required)
+    /// Ends the current request. Returns the calls that must be acknowledged before the client gets
+    /// the reply.
+    pub(crate) fn end_request(&mut self) -> CallSet {
+        std::mem::take(&mut self.copy_calls)
     }
 
     fn call_to(
@@ -251,13 +249,15 @@ impl OutgoingBatch {
         let index = self.calls.iter().position(|call| call.to == to && fits(&call.body));
         let index = index.unwrap_or_else(|| {
             // A transfer message is nearly always filled, so its buffer is allocated at full size.
-            let capacity = if self.is_transfer { BULK_TURN_ROOM_BYTES } else { 0 };
+            let capacity = if self.transfer_as_of.is_some() { BULK_TURN_ROOM_BYTES } else { 0 };
             self.calls.push(OutgoingCall {
                 to,
                 body: make(),
                 bytes: Vec::with_capacity(capacity),
                 sent_bytes: 0,
                 writes: false,
+                is_awaited: false,
+                has_unconfirmed: false,
             });
             self.calls.len() - 1
         });
@@ -398,14 +398,20 @@ mod tests {
 
     #[test]
     fn a_transfer_batch_has_its_own_size_limit() {
-        assert!(!batch_with(OutgoingBatch::for_transfer(), BULK_TURN_BYTES - 1).is_full());
-        assert!(batch_with(OutgoingBatch::for_transfer(), BULK_TURN_BYTES).is_full());
+        assert!(
+            !batch_with(OutgoingBatch::for_transfer(Timestamp::default()), BULK_TURN_BYTES - 1)
+                .is_full()
+        );
+        assert!(
+            batch_with(OutgoingBatch::for_transfer(Timestamp::default()), BULK_TURN_BYTES)
+                .is_full()
+        );
         assert!(!batch_with(OutgoingBatch::default(), BATCH_BYTES_HIGH - 1).is_full());
     }
 
     #[test]
     fn a_transfer_message_is_allocated_at_full_size() {
-        let batch = batch_with(OutgoingBatch::for_transfer(), BULK_TURN_BYTES);
+        let batch = batch_with(OutgoingBatch::for_transfer(Timestamp::default()), BULK_TURN_BYTES);
         assert_eq!(batch.calls[0].bytes.capacity(), BULK_TURN_ROOM_BYTES);
         // A batch that may have a single key allocates no more than it needs.
         assert!(batch_with(OutgoingBatch::default(), 100).calls[0].bytes.capacity() < 1000);

@@ -13,10 +13,8 @@ const CALLS_MAX: usize = 1 << 16;
 pub(crate) struct Call {
     /// The batch that waits for the outcome, and the number of this call within the batch.
     pub(crate) waiter: Option<(Arc<Completion>, u16)>,
-    /// The slots of the copies that the call carries.
+    /// The slots to mark as stale if the call fails.
     pub(crate) slots: Vec<u32>,
-    /// Whether the copies belong to a slot transfer, and are sent again if the call fails.
-    pub(crate) is_transfer: bool,
     /// Whether the call forwards requests.
     pub(crate) has_requests: bool,
     /// The call ends at this time, answered or not.
@@ -139,7 +137,7 @@ mod tests {
 
     fn call(deadline_ms: u64) -> Call {
         let deadline = Timestamp::from_unix_ms(deadline_ms);
-        Call { waiter: None, slots: Vec::new(), is_transfer: false, has_requests: false, deadline }
+        Call { waiter: None, slots: Vec::new(), has_requests: false, deadline }
     }
 
     #[test]

@@ -5,7 +5,7 @@ use super::batch::{CallBody, OutgoingBatch, OutgoingCall, SentBatch};
 use super::breaker::Breakers;
 use super::calls::Call;
 use super::completion::{CallOutcome, Completion};
-use super::counters::{DigestCounters, FailoverCounters};
+use super::counters::{FailoverCounters, SyncCounters};
 use super::draining::DrainHandle;
 use super::held_leases::HeldLeases;
 use super::overview::{ClientRoster, ClusterOverview, InfoVersion, OverviewCell};
@@ -16,6 +16,7 @@ use super::slots::SharedSlotSet;
 use super::stale_slots::StaleSlots;
 use super::timers::WakeTimers;
 use super::transfers::Transfers;
+use super::unconfirmed::Unconfirmed;
 use super::wait_times::WaitTimes;
 use super::wall_clocks::WallClocks;
 use crate::peers::breaker::BREAKER_FAILURES;
@@ -24,10 +25,10 @@ use ringcached_cluster::{ClusterView, NodeInfo};
 use ringcached_net::{BUDGET_STEP_BYTES, Reserved};
 use ringcached_protocol::item::{HashedKey, Timestamp, Version};
 use ringcached_ring::{KeyHash, NodeId};
-use ringcached_store::{StoredItem, TOMBSTONE_S};
+use ringcached_store::{IN_FLIGHT_MS, StoredItem};
 use ringcached_sync::Locked;
 use ringcached_transport::peers::{CALL_MS, Link};
-use ringcached_wire::{BULK_LANE, Flush, Message, SyncDone, WallClockNotice};
+use ringcached_wire::{BULK_LANE, Clocks, Flush, Message, SyncDone};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -40,21 +41,32 @@ const STALL_MS: u64 = 1000;
 /// After a long stall, requests that have waited for this node are read within this time.
 const OLD_REQUESTS_MS: u64 = 250;
 
+// An acknowledged write has reached all owners within the time of one call.
+const _: () = assert!(CALL_MS <= IN_FLIGHT_MS);
+
+/// What a node knows of versions when it sends a batch.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct VersionState {
+    /// Everything up to this version is flushed.
+    pub(crate) floor: Version,
+    /// The clock that versions come from, on which all nodes agree.
+    pub(crate) time: Timestamp,
+}
+
 /// The other nodes, as this one sees them.
 #[derive(Debug, Default)]
 pub(crate) struct ClusterPeers {
     pub(crate) me: NodeId,
     pub(crate) write_ack: WriteAck,
     pub(crate) stale: StaleSlots,
+    pub(crate) unconfirmed: Unconfirmed,
     pub(crate) transfers: Transfers,
     pub(crate) wait_times: WaitTimes,
-    pub(crate) digest_counters: DigestCounters,
+    pub(crate) sync_counters: SyncCounters,
     pub(crate) wall_clocks: WallClocks,
     /// Slots that this node has taken over from other primaries, and must not serve yet.
     pub(crate) held_back: SharedSlotSet,
     pub(crate) failovers: FailoverCounters,
-    /// Slots in which this node may lack writes that a failed node has acknowledged.
-    pub(crate) slots_missing_writes_here: SharedSlotSet,
     pub(crate) leases: HeldLeases,
     pub(crate) active_batches: ActiveBatches,
     /// This node leaves or has stepped down, and executes nothing any more.
@@ -84,8 +96,6 @@ pub(crate) struct ClusterPeers {
     resumed_ms: AtomicU64,
     /// The time at which this node resumed after a stall in which others could take over.
     replaced_ms: AtomicU64,
-    /// The last time at which this node was short of memory, in Unix milliseconds.
-    short_of_memory_ms: AtomicU64,
 }
 
 impl ClusterPeers {
@@ -97,23 +107,22 @@ impl ClusterPeers {
         Self { me, write_ack, active_batches, lanes, ..Self::default() }
     }
 
-    /// Adds copies of an item that was written here for all other live owners. Returns how many of
-    /// the copies must be acknowledged.
+    /// Adds copies of an item that was written here for all other live owners.
     pub(crate) fn replicate(
         &self,
         batch: &mut OutgoingBatch,
         view: &ClusterView,
         HashedKey { key, hash }: HashedKey<'_>,
         item: &StoredItem<'_>,
-    ) -> u8 {
+    ) {
         let key = key.bytes();
         let slot = view.slot(hash);
         let needs_all = view.needs_all(hash);
+        let needs_owners = needs_all || self.write_ack == WriteAck::All;
         let (owners, write_only) = view.owners_for_write(hash);
         let others = write_only.iter().filter(|&owner| !owners.contains(owner));
         let others = others.map(|owner| (owner, needs_all));
-        let mut required_copies = 0;
-        for (owner, is_required) in owners.iter().map(|owner| (owner, true)).chain(others) {
+        for (owner, is_required) in owners.iter().map(|owner| (owner, needs_owners)).chain(others) {
             let node = view.node(owner);
             if node == self.me {
                 continue;
@@ -122,32 +131,26 @@ impl ClusterPeers {
                 self.stale.mark_missed(node, [slot]);
             } else if is_required {
                 batch.add_required_copy(node, slot, key, item);
-                required_copies += 1;
             } else {
                 batch.add_copy(node, slot, key, item);
             }
         }
-        if needs_all {
-            required_copies as u8
-        } else {
-            self.write_ack.required_acks(required_copies)
-        }
     }
 
-    /// Sends everything that a batch has gathered, on one lane. Everything up to `floor` is
-    /// flushed.
+    /// Sends everything that a batch has gathered, on one lane.
     pub(crate) fn send(
         &self,
         lane: usize,
         batch: OutgoingBatch,
-        floor: Version,
+        versions: VersionState,
         now: Timestamp,
     ) -> SentBatch {
-        let is_transfer = batch.is_transfer;
-        let share = batch.share;
-        let (mut calls, required) = batch.into_parts();
-        let is_urgent = !required.is_empty();
-        let completion = Arc::new(Completion::new(calls.len(), required).with_share(share));
+        let versions =
+            VersionState { time: batch.transfer_as_of.unwrap_or(versions.time), ..versions };
+        let mut calls = batch.calls;
+        let awaited = calls.iter().map(|call| call.is_awaited);
+        let is_urgent = awaited.clone().any(|is_awaited| is_awaited);
+        let completion = Arc::new(Completion::new(awaited).with_share(batch.share));
         // Copies go first: a request may rely on the copy of its item.
         for has_requests in [false, true] {
             for (number, outgoing) in (0..).zip(&mut calls) {
@@ -155,15 +158,13 @@ impl ClusterPeers {
                     continue;
                 }
                 let call = Call {
-                    // Without requirements no task asks for the outcome.
-                    waiter: is_urgent.then(|| (Arc::clone(&completion), number)),
+                    waiter: outgoing.is_awaited.then(|| (Arc::clone(&completion), number)),
                     slots: outgoing.slots(),
-                    is_transfer,
                     has_requests,
                     deadline: now.after_ms(CALL_MS),
                 };
-                // Copies without required acknowledgements may wait for more messages.
-                self.call(lane, outgoing, floor, call, is_urgent || has_requests, now);
+                // Copies that no client waits for may wait for more messages.
+                self.call(lane, outgoing, versions, call, is_urgent, now);
                 outgoing.free_copies();
             }
         }
@@ -174,7 +175,7 @@ impl ClusterPeers {
         &self,
         lane: usize,
         outgoing: &OutgoingCall,
-        floor: Version,
+        versions: VersionState,
         call: Call,
         is_urgent: bool,
         now: Timestamp,
@@ -182,17 +183,28 @@ impl ClusterPeers {
         let Some(peer) = self.peer(outgoing.to) else {
             return self.mark_stale(outgoing.to, failed(call, CallOutcome::Unsent));
         };
+        let time_ms = versions.time.unix_ms();
         let sent = peer.call(lane, call, is_urgent, |call, frame| {
             let message = match &outgoing.body {
                 CallBody::Execute { executor, .. } => Message::Execute(ringcached_wire::Execute {
                     call,
+                    deadline_ms: time_ms + CALL_MS,
                     executor: *executor,
                     requests: outgoing.requests(),
                 }),
                 CallBody::Replicate(_) => {
-                    let floor = floor.0;
-                    let items = outgoing.items(now);
-                    Message::Replicate(ringcached_wire::Replicate { call, floor, items })
+                    let settled = Timestamp::from_unix_ms(time_ms.saturating_sub(IN_FLIGHT_MS));
+                    let current_until = if outgoing.has_unconfirmed {
+                        Version::ZERO
+                    } else {
+                        Version::start_of(settled)
+                    };
+                    Message::Replicate(ringcached_wire::Replicate {
+                        call,
+                        floor: versions.floor.0,
+                        current_until: current_until.0,
+                        items: outgoing.items(now),
+                    })
                 }
             };
             message.encode(frame);
@@ -243,6 +255,7 @@ impl ClusterPeers {
     /// Handles the news that a node is down: its links end, and all calls to it.
     pub(crate) fn declared_down(&self, node: NodeId) {
         self.down(node);
+        self.unconfirmed.forget(node);
         if let Some(peer) = self.peer(node) {
             peer.end_links();
         }
@@ -282,6 +295,7 @@ impl ClusterPeers {
         self.down(node);
         self.peers.write().unwrap_or_else(PoisonError::into_inner).remove(&node);
         self.stale.forget(node);
+        self.unconfirmed.forget(node);
     }
 
     /// Tells a node that this one has sent it everything it lacked. `announced` is the node info
@@ -342,19 +356,29 @@ impl ClusterPeers {
         now: Timestamp,
         message: impl Fn(u32) -> Message<'m>,
     ) -> Arc<Completion> {
+        self.call_all_on(0, to, now, message)
+    }
+
+    /// As [`ClusterPeers::call_all`], on another lane.
+    pub(crate) fn call_all_on<'m>(
+        &self,
+        lane: usize,
+        to: &[NodeId],
+        now: Timestamp,
+        message: impl Fn(u32) -> Message<'m>,
+    ) -> Arc<Completion> {
         let completion = Arc::new(Completion::for_all(to.len()));
         for (number, &node) in to.iter().enumerate() {
             let call = Call {
                 waiter: Some((Arc::clone(&completion), number as u16)),
                 slots: Vec::new(),
-                is_transfer: false,
                 has_requests: false,
                 deadline: now.after_ms(CALL_MS),
             };
             match self.peer(node) {
                 // A failed call is reported through `completion`.
                 Some(peer) => {
-                    drop(peer.call(0, call, true, |call, frame| message(call).encode(frame)));
+                    drop(peer.call(lane, call, true, |call, frame| message(call).encode(frame)));
                 }
                 None => call.end(CallOutcome::Unsent),
             }
@@ -417,16 +441,6 @@ impl ClusterPeers {
         }
     }
 
-    /// Whether this node is short of memory, or was within the lifetime of a tombstone. It may then
-    /// have evicted items that other owners still have.
-    pub(crate) fn was_short_of_memory(&self, is_short: bool, now: Timestamp) -> bool {
-        if is_short {
-            self.short_of_memory_ms.fetch_max(now.unix_ms(), Ordering::Relaxed);
-        }
-        let last = self.short_of_memory_ms.load(Ordering::Relaxed);
-        now.unix_ms() < last + u64::from(TOMBSTONE_S) * 1000
-    }
-
     /// Stops executing requests. Other nodes take over as soon as they learn of it.
     pub(crate) fn step_down(&self) {
         self.stepped_down.store(true, Ordering::SeqCst);
@@ -454,7 +468,7 @@ impl ClusterPeers {
     pub(crate) fn is_idle_until(&self, until: Timestamp) -> bool {
         let calls = |peer: &Peer| match self.write_ack {
             WriteAck::One => peer.calls(),
-            WriteAck::Quorum | WriteAck::All => peer.calls_of_no_worker(),
+            WriteAck::All => peer.calls_of_no_worker(),
         };
         self.timers.is_quiet_until(until) && self.peers().iter().all(|peer| calls(peer) == 0)
     }
@@ -510,12 +524,7 @@ impl ClusterPeers {
 
     /// Marks the slots of copies that did not reach a node as stale.
     fn mark_stale(&self, node: NodeId, failed: FailedCall) {
-        if failed.is_transfer {
-            // Whether the node has missed an acknowledged write is already recorded.
-            self.stale.mark(node, failed.slots);
-        } else {
-            self.stale.mark_missed(node, failed.slots);
-        }
+        self.stale.mark_missed(node, failed.slots);
     }
 
     /// Whether no other node can have become primary of a key in place of this one.
@@ -537,10 +546,10 @@ impl ClusterPeers {
         self.reply_memory().reserve(bytes, share)
     }
 
-    /// Announces this machine's wall clock to these nodes.
-    pub(crate) fn announce_clock(&self, unix_ms: u64, to: &[NodeId]) {
+    /// Announces this node's clocks to these nodes.
+    pub(crate) fn announce_clocks(&self, clocks: Clocks, to: &[NodeId]) {
         for &node in to {
-            self.tell(node, &Message::WallClock(WallClockNotice { unix_ms }));
+            self.tell(node, &Message::Clocks(clocks));
         }
     }
 }

@@ -1,6 +1,6 @@
 //! The completion of a batch: the outcomes of all calls that it sent to other nodes.
 
-use super::replies::{PeerDigests, Replies};
+use super::replies::Replies;
 use super::reply_memory::ReplyShare;
 use ringcached_protocol::item::Timestamp;
 use ringcached_sync::Locked;
@@ -13,8 +13,8 @@ use std::task::Waker;
 pub(crate) enum CallOutcome {
     /// The other node executed the requests. These are its replies.
     Replied(Arc<Replies>),
-    /// The other node sent these digests.
-    Compared(PeerDigests),
+    /// The other node answered a message of a slot sync.
+    Answered(Arc<[u8]>),
     /// The other node sent this report for operators, in JSON.
     Inspected(Arc<[u8]>),
     /// The other node accepted the message.
@@ -39,34 +39,6 @@ impl CallOutcome {
     }
 }
 
-/// A quorum: at least `min_successes` of these calls have to succeed.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct RequiredCalls {
-    pub(crate) calls: CallSet,
-    pub(crate) min_successes: u8,
-}
-
-/// All quorums that a batch waits for. Most batches have so few that they need no allocation.
-pub(crate) type BatchQuorums = SmallVec<[RequiredCalls; 2]>;
-
-impl RequiredCalls {
-    /// Waits for the end of this call. Only [`CallOutcome::Accepted`] meets the requirement. The
-    /// replies of forwarded requests end the wait too, and the caller takes them.
-    pub(crate) fn of(call: u16) -> Self {
-        Self { calls: CallSet::one(call), min_successes: 1 }
-    }
-
-    /// How many successes are required when `down` of the nodes are down. If all calls are
-    /// required, all live nodes remain required. Otherwise at most half of the live nodes are.
-    fn min_successes_without(&self, down: u8) -> u8 {
-        match (self.calls.len, self.calls.len - down) {
-            // A single call is for work that only that node can do, or for the only copy.
-            (all, live) if self.min_successes == all => live,
-            (_, live) => self.min_successes.min(live.div_ceil(2)),
-        }
-    }
-}
-
 /// A few calls of one batch. The capacity fits all owners of a key, both before and after a ring
 /// change.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -77,12 +49,6 @@ pub(crate) struct CallSet {
 
 impl CallSet {
     const MOST: usize = 2 * ringcached_ring::COPIES_MAX as usize;
-
-    fn one(call: u16) -> Self {
-        let mut calls = Self::default();
-        calls.push(call);
-        calls
-    }
 
     pub(crate) fn push(&mut self, call: u16) {
         if !self.iter().any(|other| other == call) && (self.len as usize) < Self::MOST {
@@ -100,8 +66,8 @@ impl CallSet {
     }
 }
 
-/// The outcomes of the calls of one batch. It wakes the waiting task as soon as enough calls have
-/// ended.
+/// The outcomes of the calls of one batch. It wakes the waiting task as soon as all awaited calls
+/// have ended.
 #[derive(Debug)]
 pub(crate) struct Completion {
     state: Mutex<CompletionState>,
@@ -111,7 +77,6 @@ pub(crate) struct Completion {
 #[derive(Debug)]
 struct CompletionState {
     call_states: SmallVec<[CallState; 2]>,
-    required: BatchQuorums,
     waker: Option<Waker>,
     /// The time at which the task was woken early, if it was.
     alarm: Option<Timestamp>,
@@ -119,50 +84,35 @@ struct CompletionState {
     last_ended: Option<u16>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 enum CallState {
-    #[default]
+    /// No task waits for the outcome.
+    Ignored,
     Open,
     Answered(CallOutcome),
     Taken,
 }
 
-impl CompletionState {
-    /// Whether a requirement is met; `None` while it is still open.
-    fn is_met(&self, requirement: &RequiredCalls) -> Option<bool> {
-        let mut accepted = 0;
-        let mut down = 0;
-        let mut open = false;
-        for call in requirement.calls.iter() {
-            match &self.call_states[usize::from(call)] {
-                CallState::Answered(CallOutcome::Accepted) => accepted += 1,
-                CallState::Answered(CallOutcome::PeerDown) => down += 1,
-                CallState::Answered(_) | CallState::Taken => {}
-                CallState::Open => open = true,
-            }
-        }
-        if accepted >= requirement.min_successes_without(down) {
-            Some(true)
-        } else if open {
-            None
-        } else {
-            Some(false)
-        }
+impl CallState {
+    /// Whether the call has done what is needed. Nothing is needed of a node that is down.
+    fn is_met(&self) -> bool {
+        matches!(self, Self::Answered(CallOutcome::Accepted | CallOutcome::PeerDown))
     }
+}
 
+impl CompletionState {
     fn is_complete(&self) -> bool {
-        self.required.iter().all(|requirement| self.is_met(requirement).is_some())
+        !self.call_states.iter().any(|call| matches!(call, CallState::Open))
     }
 }
 
 impl Completion {
-    /// Creates the completion of `calls` calls. It is over once the outcome of every requirement is
-    /// known.
-    pub(crate) fn new(calls: usize, required: BatchQuorums) -> Self {
-        let call_states = std::iter::repeat_with(CallState::default).take(calls).collect();
+    /// Creates the completion of some calls. It is over once those that are awaited have ended.
+    pub(crate) fn new(awaited: impl Iterator<Item = bool>) -> Self {
+        let first_state =
+            |is_awaited| if is_awaited { CallState::Open } else { CallState::Ignored };
         let state = CompletionState {
-            call_states,
-            required,
+            call_states: awaited.map(first_state).collect(),
             waker: None,
             alarm: None,
             is_pause: false,
@@ -194,9 +144,9 @@ impl Completion {
         wake(waker);
     }
 
-    /// Creates a completion that requires every call to succeed.
+    /// Creates a completion that waits for every call.
     pub(crate) fn for_all(calls: usize) -> Self {
-        Self::new(calls, (0..calls as u16).map(RequiredCalls::of).collect())
+        Self::new(std::iter::repeat_n(true, calls))
     }
 
     /// Creates a pause: a completion that only a timer ends.
@@ -248,12 +198,15 @@ impl Completion {
         self.state.locked().alarm.take()
     }
 
-    /// Whether at least `min_successes` of these calls succeeded; `None` while that is open.
-    pub(crate) fn is_met(&self, calls: CallSet, min_successes: u8) -> Option<bool> {
-        self.state.locked().is_met(&RequiredCalls { calls, min_successes })
+    /// Whether all live nodes have accepted these calls; `None` while any of them is open.
+    pub(crate) fn is_met(&self, calls: CallSet) -> Option<bool> {
+        let state = self.state.locked();
+        let calls = || calls.iter().map(|call| &state.call_states[usize::from(call)]);
+        let is_open = calls().any(|call| matches!(call, CallState::Open));
+        (!is_open).then(|| calls().all(CallState::is_met))
     }
 
-    /// Whether the outcome of every requirement is known.
+    /// Whether all awaited calls have ended.
     pub(crate) fn is_complete(&self) -> bool {
         self.state.locked().is_complete()
     }
@@ -269,10 +222,17 @@ impl Completion {
         matches!(call_state, CallState::Answered(CallOutcome::Accepted))
     }
 
-    /// Whether every requirement is met.
+    /// Whether all live nodes have accepted their calls.
     pub(crate) fn all_met(&self) -> bool {
-        let state = self.state.locked();
-        state.required.iter().all(|requirement| state.is_met(requirement) == Some(true))
+        self.state.locked().call_states.iter().all(CallState::is_met)
+    }
+
+    /// Takes the answer to a single call of a slot sync. None if the call has failed.
+    pub(crate) fn take_answer(&self) -> Option<Arc<[u8]>> {
+        match self.take(0)? {
+            CallOutcome::Answered(bytes) => Some(bytes),
+            _ => None,
+        }
     }
 
     /// Takes the outcome of a call, if it has ended. Do not take the outcomes of copies:
@@ -284,7 +244,7 @@ impl Completion {
         }
         match std::mem::replace(call_state, CallState::Taken) {
             CallState::Answered(outcome) => Some(outcome),
-            CallState::Open | CallState::Taken => None,
+            CallState::Ignored | CallState::Open | CallState::Taken => None,
         }
     }
 }

@@ -1,6 +1,5 @@
-//! Totals of failovers and comparisons, for the metrics.
+//! Totals of failovers and slot syncs, for the metrics.
 
-use crate::observe::counters::Counter;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -25,12 +24,46 @@ impl FailoverCounters {
     }
 }
 
-/// Totals of all comparisons since the start. Only the control thread counts them.
+/// Totals of all slot syncs since the start.
 #[derive(Debug, Default)]
-pub(crate) struct DigestCounters {
-    pub(crate) slots: Counter,
-    /// Slots that differed or had no answer.
-    pub(crate) differing: Counter,
-    /// Items that were sent to a node because a comparison showed that it lacks them.
-    pub(crate) repaired: Counter,
+pub(crate) struct SyncCounters {
+    compared: AtomicU64,
+    differing: AtomicU64,
+    repaired: AtomicU64,
+    dropped: AtomicU64,
+}
+
+/// The values of [`SyncCounters`].
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SyncCounts {
+    pub(crate) slots_compared: u64,
+    pub(crate) slots_differing: u64,
+    /// Items that a periodic check has sent.
+    pub(crate) items_repaired: u64,
+    /// Items of this node that no other owner could confirm.
+    pub(crate) items_dropped: u64,
+}
+
+impl SyncCounters {
+    pub(crate) fn count_compared(&self, slots: u32, differing: u32) {
+        self.compared.fetch_add(slots.into(), Ordering::Relaxed);
+        self.differing.fetch_add(differing.into(), Ordering::Relaxed);
+    }
+
+    pub(crate) fn count_repaired(&self, items: u64) {
+        self.repaired.fetch_add(items, Ordering::Relaxed);
+    }
+
+    pub(crate) fn count_dropped(&self, items: u64) {
+        self.dropped.fetch_add(items, Ordering::Relaxed);
+    }
+
+    pub(crate) fn counts(&self) -> SyncCounts {
+        SyncCounts {
+            slots_compared: self.compared.load(Ordering::Relaxed),
+            slots_differing: self.differing.load(Ordering::Relaxed),
+            items_repaired: self.repaired.load(Ordering::Relaxed),
+            items_dropped: self.dropped.load(Ordering::Relaxed),
+        }
+    }
 }

@@ -9,7 +9,6 @@ pub(crate) mod calls;
 pub(crate) mod cluster_peers;
 pub(crate) mod completion;
 pub(crate) mod counters;
-pub(crate) mod digests;
 pub(crate) mod draining;
 pub(crate) mod held_leases;
 pub(crate) mod inspection;
@@ -24,6 +23,7 @@ pub(crate) mod slots;
 pub(crate) mod stale_slots;
 pub(crate) mod timers;
 pub(crate) mod transfers;
+pub(crate) mod unconfirmed;
 pub(crate) mod wait_times;
 pub(crate) mod wall_clocks;
 

@@ -103,8 +103,6 @@ impl Drop for LockedCalls<'_> {
 #[derive(Debug)]
 pub(crate) struct FailedCall {
     pub(crate) slots: Vec<u32>,
-    /// Whether its copies belong to a slot transfer.
-    pub(crate) is_transfer: bool,
 }
 
 impl Peer {
@@ -395,7 +393,7 @@ fn unsent(call: Call) -> FailedCall {
 
 pub(crate) fn failed(call: Call, outcome: CallOutcome) -> FailedCall {
     call.end(outcome);
-    FailedCall { slots: call.slots, is_transfer: call.is_transfer }
+    FailedCall { slots: call.slots }
 }
 
 #[cfg(test)]
@@ -404,13 +402,7 @@ mod tests {
 
     fn begin_call(peer: &Peer, now_ms: u64) -> Result<u32, FailedCall> {
         let deadline = Timestamp::from_unix_ms(now_ms + CALL_MS);
-        let call = Call {
-            waiter: None,
-            slots: Vec::new(),
-            is_transfer: false,
-            has_requests: false,
-            deadline,
-        };
+        let call = Call { waiter: None, slots: Vec::new(), has_requests: false, deadline };
         let mut number = 0;
         peer.call(0, call, true, |call_number, _| number = call_number).map(|()| number)
     }

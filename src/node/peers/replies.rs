@@ -4,7 +4,6 @@ use ringcached_net::{BUDGET_STEP_BYTES, Reserved};
 use ringcached_wire::{Executed, Reply};
 use smallvec::SmallVec;
 use std::ops::Range;
-use std::sync::Arc;
 
 /// The replies of one message, in the order of the requests. The message is decoded once. Each
 /// reply is then copied once, from here to the client.
@@ -22,11 +21,6 @@ pub(crate) struct Replies {
 #[derive(Debug, PartialEq, Eq)]
 enum ReplyRange {
     Done(Range<usize>),
-    Versioned {
-        version: u64,
-        owners: u8,
-        bytes: Range<usize>,
-    },
     NotPrimary,
     LimitReached,
     Unacknowledged,
@@ -54,10 +48,6 @@ impl Replies {
         };
         let to_range = |reply: &Reply<'_>| match *reply {
             Reply::Done(text) => append(text).map_or(ReplyRange::Dropped, ReplyRange::Done),
-            Reply::Versioned { version, owners, bytes } => {
-                let versioned = |bytes| ReplyRange::Versioned { version, owners, bytes };
-                append(bytes).map_or(ReplyRange::Dropped, versioned)
-            }
             Reply::NotPrimary => ReplyRange::NotPrimary,
             Reply::ReplyLimitReached => ReplyRange::LimitReached,
             Reply::Unacknowledged => ReplyRange::Unacknowledged,
@@ -65,9 +55,7 @@ impl Replies {
         let ranges: SmallVec<_> = executed.replies.iter().map(to_range).collect();
         let is_unanswered =
             |reply: &ReplyRange| matches!(reply, ReplyRange::LimitReached | ReplyRange::Dropped);
-        let is_answered = |reply: &&ReplyRange| {
-            matches!(reply, ReplyRange::Done(_) | ReplyRange::Versioned { .. })
-        };
+        let is_answered = |reply: &&ReplyRange| matches!(reply, ReplyRange::Done(_));
         let has_unanswered = ranges.iter().any(is_unanswered);
         let answered_before_limit =
             has_unanswered.then(|| ranges.iter().filter(is_answered).count());
@@ -79,10 +67,6 @@ impl Replies {
     pub(crate) fn get(&self, request: u16) -> Option<Reply<'_>> {
         Some(match self.ranges.get(usize::from(request))? {
             ReplyRange::Done(text) => Reply::Done(&self.bytes[text.clone()]),
-            ReplyRange::Versioned { version, owners, bytes } => {
-                let bytes = &self.bytes[bytes.clone()];
-                Reply::Versioned { version: *version, owners: *owners, bytes }
-            }
             ReplyRange::NotPrimary => Reply::NotPrimary,
             ReplyRange::LimitReached | ReplyRange::Dropped => Reply::ReplyLimitReached,
             ReplyRange::Unacknowledged => Reply::Unacknowledged,
@@ -97,7 +81,7 @@ impl Replies {
     /// The place of the reply for the client in [`Replies::bytes`]; empty if there is none.
     pub(crate) fn range(&self, request: u16) -> Range<usize> {
         match self.ranges.get(usize::from(request)) {
-            Some(ReplyRange::Done(bytes) | ReplyRange::Versioned { bytes, .. }) => bytes.clone(),
+            Some(ReplyRange::Done(bytes)) => bytes.clone(),
             _ => 0..0,
         }
     }
@@ -107,14 +91,6 @@ impl Replies {
     }
 }
 
-/// The digests that another node sent.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct PeerDigests {
-    pub(crate) evicts: bool,
-    /// Eight bytes for each digest; none at all if the node is empty.
-    pub(crate) bytes: Arc<[u8]>,
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -122,7 +98,7 @@ mod tests {
 
     #[test]
     fn each_request_has_its_reply() {
-        let owned = Reply::Versioned { version: 7, owners: 3, bytes: b"VALUE" };
+        let owned = Reply::Done(b"VALUE");
         let replies =
             vec![Reply::Done(b"STORED\r\n"), Reply::NotPrimary, owned, Reply::ReplyLimitReached];
         let replies =

@@ -17,10 +17,9 @@ impl SlotSet {
         self.0[word] |= 1 << (slot % 64);
     }
 
-    pub(crate) fn remove(&mut self, slot: u32) {
-        if let Some(word) = self.0.get_mut(slot as usize / 64) {
-            *word &= !(1 << (slot % 64));
-        }
+    pub(crate) fn insert_all(&mut self, other: &Self) {
+        self.0.resize(self.0.len().max(other.0.len()), 0);
+        self.0.iter_mut().zip(&other.0).for_each(|(word, other)| *word |= other);
     }
 
     pub(crate) fn contains(&self, slot: u32) -> bool {
@@ -39,15 +38,6 @@ impl SlotSet {
 
     pub(crate) fn is_empty(&self) -> bool {
         self.0.iter().all(|&word| word == 0)
-    }
-
-    /// Removes and returns at most `max` slots.
-    pub(crate) fn take_some(&mut self, max: usize) -> Vec<u32> {
-        let removed: Vec<u32> = self.iter().take(max).collect();
-        for &slot in &removed {
-            self.remove(slot);
-        }
-        removed
     }
 }
 

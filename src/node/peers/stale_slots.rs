@@ -1,22 +1,23 @@
-//! Stale slots: which copies on other nodes may lack writes. Marks take one bit for each slot and
-//! node, and store no items.
+//! Stale slots: which copies on other nodes may lack writes, and since when. Marks take one bit for
+//! each slot and node, and store no items.
 
 use super::slots::SlotSet;
-use super::transfers::{RecordKind, TransferOutcome, TransferScope};
-use ringcached_protocol::item::Timestamp;
-use ringcached_ring::NodeId;
+use super::transfers::TransferOutcome;
+use ringcached_protocol::item::{Timestamp, Version};
+use ringcached_ring::{NODES_MAX, NodeId};
+use ringcached_store::Forgotten;
 use ringcached_sync::Locked;
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::{iter, mem};
 
-/// Milliseconds between two attempts to send a node data that it refused.
-pub(crate) const REPAIR_PAUSE_MS: u64 = 1000;
+/// Milliseconds between two attempts to sync a node.
+pub(crate) const SYNC_PAUSE_MS: u64 = 1000;
 
-/// Number of attempts to send a node data that it refuses, because it lacks room or a version is
-/// far ahead. After that the transfer counts as done.
-pub(crate) const REPAIR_TRIES: u32 = 3;
+/// Number of attempts to send a node items that it refuses for lack of room. After that the sync
+/// counts as done: the node has dropped its older copies of them.
+pub(crate) const SYNC_TRIES: u32 = 3;
 
 /// The slots whose copies on other nodes may be older than this node's.
 #[derive(Debug, Default)]
@@ -24,235 +25,216 @@ pub(crate) struct StaleSlots {
     copies: Mutex<BTreeMap<NodeId, StaleCopies>>,
     /// Whether any slot is stale, so that requests need no lock in the usual case.
     are_any: AtomicBool,
-    /// The slots that reads have reported in the current interval, and the number of that interval.
-    reported: Mutex<(u64, SlotSet)>,
+    /// Nodes that have been away, each with the lowest version that it may have missed.
+    absences: Mutex<BTreeMap<NodeId, Version>>,
+    /// The slots that this node has served, and has not purged since. In other slots, the lack of an
+    /// item means nothing.
+    served: Mutex<Arc<SlotSet>>,
 }
 
 /// The copies of one node that may lack writes.
 #[derive(Debug, Default)]
 struct StaleCopies {
-    marked: TransferScope,
-    /// The marks that were taken for the transfer in progress.
-    in_transfer: Option<TransferScope>,
-    /// Slots with missed writes of which the other owners have not been notified yet. They have to
-    /// know, because this node may fail before it has transferred the slots.
-    notices_due: SlotSet,
+    marked: Marks,
+    /// The marks that were taken for the sync in progress.
+    in_sync: Option<Marks>,
     /// How often in a row the node has refused items.
     refusals: u32,
-    /// The time of the next attempt after a transfer that failed.
+    /// The time of the next attempt after a sync that failed.
     retry_at: Option<Timestamp>,
 }
 
+/// The slots in which a node may lack writes.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Marks {
+    /// All of them.
+    pub(crate) slots: SlotSet,
+    /// Those in which a write of this node is known not to have arrived. Equal digests prove nothing
+    /// for them, because a change of expiry is in no digest.
+    pub(crate) missed: SlotSet,
+}
+
+impl Marks {
+    fn extend(&mut self, other: &Self) {
+        self.slots.extend(other.slots.iter());
+        self.missed.extend(other.missed.iter());
+    }
+}
+
 impl StaleCopies {
-    fn scopes(&self) -> impl Iterator<Item = &TransferScope> {
-        iter::once(&self.marked).chain(&self.in_transfer)
+    fn marks(&self) -> impl Iterator<Item = &Marks> {
+        iter::once(&self.marked).chain(&self.in_sync)
     }
 
-    /// Slots with an acknowledged write that the node may lack.
-    fn missed(&self) -> impl Iterator<Item = u32> {
-        self.scopes().flat_map(|scope| scope.missed.iter())
-    }
-
-    fn mark_missed(&mut self, slot: u32) {
-        self.marked.mark(slot);
-        self.marked.missed.insert(slot);
-    }
-
-    /// Whether the node has no stale slots, and none in transfer.
     fn is_clean(&self) -> bool {
-        self.in_transfer.is_none() && self.marked.is_empty()
+        self.in_sync.is_none() && self.marked.slots.is_empty()
     }
 
     /// Whether the node keeps refusing items.
     fn refuses(&self) -> bool {
-        self.refusals >= REPAIR_TRIES
+        self.refusals >= SYNC_TRIES
+    }
+}
+
+/// What one node may have missed of the writes that this one has had.
+#[derive(Debug)]
+pub(crate) struct Doubts {
+    absent_since: Option<Version>,
+    missed: SlotSet,
+    served: Arc<SlotSet>,
+}
+
+impl Doubts {
+    /// The version up to which the node's items of a slot may have been replaced by a write that this
+    /// node has forgotten. Zero if there is no such write.
+    pub(crate) fn up_to(&self, slot: u32, forgotten: &Forgotten) -> Version {
+        let highest = forgotten.highest_served(slot);
+        let may_have_missed =
+            self.missed.contains(slot) || self.absent_since.is_some_and(|since| highest >= since);
+        if may_have_missed && self.has_served(slot) { highest } else { Version::ZERO }
     }
 
-    fn is_empty(&self) -> bool {
-        self.in_transfer.is_none() && self.marked.is_empty() && self.notices_due.is_empty()
+    /// Whether this node has had all writes of a slot.
+    pub(crate) fn has_served(&self, slot: u32) -> bool {
+        self.served.contains(slot)
     }
 }
 
 impl StaleSlots {
-    /// Marks the copies of these slots on a node as stale.
+    /// Marks slots that a node has to get, as far as they differ. The next sync begins at once.
     pub(crate) fn mark(&self, node: NodeId, slots: impl IntoIterator<Item = u32>) {
-        self.update(node, |copies| slots.into_iter().for_each(|slot| copies.marked.mark(slot)));
-    }
-
-    /// Marks slots of a node that was unreachable as suspected. A comparison of digests may clear
-    /// them. Slots that are already marked stay as they are. The next transfer begins at once.
-    pub(crate) fn mark_maybe_stale(&self, node: NodeId, slots: impl IntoIterator<Item = u32>) {
         self.update(node, |copies| {
             copies.refusals = 0;
             copies.retry_at = None;
-            slots.into_iter().for_each(|slot| copies.marked.suspect(slot));
+            copies.marked.slots.extend(slots);
         });
     }
 
-    /// Marks slots in which a node missed a new write. The other owners will be notified.
+    /// Marks slots in which a node missed a write.
     pub(crate) fn mark_missed(&self, node: NodeId, slots: impl IntoIterator<Item = u32>) {
         self.update(node, |copies| {
             for slot in slots {
-                copies.mark_missed(slot);
-                copies.notices_due.insert(slot);
+                copies.marked.slots.insert(slot);
+                copies.marked.missed.insert(slot);
             }
         });
     }
 
-    /// Marks a slot after a stale notice from another owner. The notice is not passed on.
-    pub(crate) fn mark_reported_stale(&self, node: NodeId, slot: u32) {
-        self.update(node, |copies| copies.mark_missed(slot));
-    }
-
-    /// Takes all slots of which the other owners have not been notified yet.
-    pub(crate) fn take_notices(&self) -> BTreeMap<NodeId, SlotSet> {
-        let mut copies = self.copies.locked();
-        let due = copies.iter_mut().filter(|(_, copies)| !copies.notices_due.is_empty());
-        let due = due.map(|(&node, copies)| (node, mem::take(&mut copies.notices_due))).collect();
-        copies.retain(|_, copies| !copies.is_empty());
-        self.are_any.store(!copies.is_empty(), Ordering::Release);
-        due
-    }
-
-    /// Schedules another stale notice for this slot.
-    pub(crate) fn notify_later(&self, node: NodeId, slot: u32) {
-        self.update(node, |copies| copies.notices_due.insert(slot));
-    }
-
-    /// Schedules all stale notices again, because a node may not have received them. Returns
-    /// whether there are any.
-    pub(crate) fn repeat_notices(&self) -> bool {
-        for copies in self.copies.locked().values_mut() {
-            let missed = copies.missed().collect::<Vec<_>>();
-            copies.notices_due.extend(missed);
-        }
-        !self.has_no_missing_writes()
-    }
-
-    /// Whether no node is known to lack an acknowledged write.
-    pub(crate) fn has_no_missing_writes(&self) -> bool {
-        self.copies.locked().values().all(|copies| copies.missed().next().is_none())
-    }
-
-    /// Whether a node may lack an acknowledged write that has not been transferred to it yet.
+    /// Whether a node has missed a write that it has not been sent since.
     pub(crate) fn has_missed(&self, node: NodeId) -> bool {
-        self.copies.locked().get(&node).is_some_and(|copies| copies.missed().next().is_some())
-    }
-
-    /// Clears the missed writes of a node that gets all items from all other nodes anyway.
-    pub(crate) fn clear_missed_writes(&self, node: NodeId) {
-        self.update(node, |copies| {
-            copies.notices_due = SlotSet::default();
-            let scopes = iter::once(&mut copies.marked).chain(&mut copies.in_transfer);
-            scopes.for_each(|scope| scope.missed = SlotSet::default());
-        });
-    }
-
-    /// Takes all marks of a node for a transfer, if there are any. No other transfer to the node
-    /// may be in progress.
-    pub(crate) fn begin_transfer(&self, node: NodeId) -> Option<TransferScope> {
-        self.update(node, |copies| {
-            if !copies.marked.is_empty() {
-                copies.in_transfer = Some(mem::take(&mut copies.marked));
-            }
-            copies.in_transfer.clone()
+        self.copies.locked().get(&node).is_some_and(|copies| {
+            !copies.refuses() && copies.marks().any(|marks| !marks.missed.is_empty())
         })
     }
 
-    /// Ends the transfer to a node. After a lost transfer all marks count again.
-    ///
-    /// The slots of refused items were marked again, and are repeated after a pause. After some
-    /// attempts they no longer keep the node from serving.
-    pub(crate) fn end_transfer(&self, node: NodeId, outcome: TransferOutcome, now: Timestamp) {
+    /// Notes that a node does not serve, and may miss writes from this version on. An absence
+    /// outlasts the node's membership, because the node may return after a long partition.
+    pub(crate) fn begin_absence(&self, node: NodeId, since: Version) {
+        let mut absences = self.absences.locked();
+        if absences.len() >= 2 * NODES_MAX && !absences.contains_key(&node) {
+            let oldest = absences.iter().min_by_key(|&(_, since)| since).map(|(&node, _)| node);
+            absences.retain(|&node, _| Some(node) != oldest);
+        }
+        absences.entry(node).or_insert(since);
+    }
+
+    /// Ends the absences of the nodes that serve again, and that this node has synced.
+    pub(crate) fn end_absences(&self, serves: impl Fn(NodeId) -> bool) {
+        self.absences.locked().retain(|&node, _| !(serves(node) && self.is_synced(node)));
+    }
+
+    /// Adds slots that this node serves.
+    pub(crate) fn note_served(&self, slots: impl IntoIterator<Item = u32>) {
+        Arc::make_mut(&mut self.served.locked()).extend(slots);
+    }
+
+    /// Removes all served slots but these, before the others are purged.
+    pub(crate) fn keep_served(&self, kept: &SlotSet) {
+        let mut served = self.served.locked();
+        *served = Arc::new(served.iter().filter(|&slot| kept.contains(slot)).collect());
+    }
+
+    /// What a node may have missed, as far as it is known now.
+    pub(crate) fn doubts(&self, node: NodeId) -> Doubts {
+        let mut missed = SlotSet::default();
+        for marks in self.copies.locked().get(&node).into_iter().flat_map(StaleCopies::marks) {
+            missed.insert_all(&marks.missed);
+        }
+        let absent_since = self.absences.locked().get(&node).copied();
+        Doubts { absent_since, missed, served: Arc::clone(&self.served.locked()) }
+    }
+
+    /// Takes all marks of a node for a sync. No other sync of the node may be in progress.
+    pub(crate) fn begin_sync(&self, node: NodeId) -> Marks {
+        self.update(node, |copies| copies.in_sync.insert(mem::take(&mut copies.marked)).clone())
+    }
+
+    /// Ends the sync of a node. If it has failed, its marks count again after a pause.
+    pub(crate) fn end_sync(&self, node: NodeId, outcome: TransferOutcome, now: Timestamp) {
         self.update(node, |copies| {
-            let scope = copies.in_transfer.take().unwrap_or_default();
-            copies.retry_at = Some(now.after_ms(REPAIR_PAUSE_MS));
-            let is_over = match outcome {
+            let marks = copies.in_sync.take().unwrap_or_default();
+            copies.retry_at = Some(now.after_ms(SYNC_PAUSE_MS));
+            match outcome {
                 TransferOutcome::Done => {
                     copies.refusals = 0;
                     copies.retry_at = None;
-                    true
                 }
                 TransferOutcome::Refused => {
                     copies.refusals += 1;
-                    copies.refuses()
+                    if !copies.refuses() {
+                        copies.marked.extend(&marks);
+                    }
                 }
-                TransferOutcome::Lost => {
-                    scope.stale.iter().for_each(|slot| copies.marked.mark(slot));
-                    scope.maybe_stale.iter().for_each(|slot| copies.marked.suspect(slot));
-                    false
-                }
-            };
-            if !is_over {
-                copies.marked.missed.extend(scope.missed.iter());
+                TransferOutcome::Lost => copies.marked.extend(&marks),
             }
         });
     }
 
-    /// The number of stale slots of a node, without those in transfer.
+    /// The number of stale slots of a node, without those of the sync in progress.
     pub(crate) fn count(&self, node: NodeId) -> u32 {
-        self.copies.locked().get(&node).map_or(0, |copies| copies.marked.len())
+        self.copies.locked().get(&node).map_or(0, |copies| copies.marked.slots.len())
     }
 
     /// Whether a node has everything that this one has for it, or keeps refusing the rest.
     pub(crate) fn is_synced(&self, node: NodeId) -> bool {
-        self.copies.locked().get(&node).is_none_or(|copies| copies.is_clean() || copies.refuses())
+        self.copies.locked().get(&node).is_none_or(StaleCopies::refuses)
     }
 
-    /// Whether no node has stale slots, or slots in transfer.
+    /// Whether no node has stale slots.
     pub(crate) fn are_all_synced(&self) -> bool {
-        self.copies.locked().values().all(StaleCopies::is_clean)
+        !self.are_any.load(Ordering::Acquire)
     }
 
-    /// Whether a slot is stale on a node, or being transferred to it.
+    /// Whether a slot is stale on a node.
     #[inline]
     pub(crate) fn has(&self, node: NodeId, slot: u32) -> bool {
+        let has_slot = |copies: &StaleCopies| copies.marks().any(|it| it.slots.contains(slot));
         self.are_any.load(Ordering::Acquire)
-            && self.copies.locked().get(&node).is_some_and(|copies| {
-                copies.scopes().any(|scope| scope.has(slot, RecordKind::Tombstones))
-            })
+            && self.copies.locked().get(&node).is_some_and(has_slot)
     }
 
-    /// All stale slots by node, including those that are being transferred.
+    /// All stale slots by node, including those of syncs in progress.
     pub(crate) fn lacking(&self) -> BTreeMap<NodeId, SlotSet> {
-        let slots = |copies: &StaleCopies| {
-            let sets = copies.scopes().flat_map(|scope| [&scope.stale, &scope.maybe_stale]);
-            sets.flat_map(SlotSet::iter).collect()
-        };
+        let slots = |copies: &StaleCopies| copies.marks().flat_map(|it| it.slots.iter()).collect();
         self.copies.locked().iter().map(|(&node, copies)| (node, slots(copies))).collect()
     }
 
-    /// The nodes to which a transfer may begin.
+    /// The nodes whose sync may begin.
     pub(crate) fn due(&self, now: Timestamp) -> Vec<NodeId> {
         let is_due = |copies: &StaleCopies| {
-            !copies.marked.is_empty()
-                && copies.in_transfer.is_none()
-                && copies.retry_at.is_none_or(|at| now >= at)
+            copies.in_sync.is_none() && copies.retry_at.is_none_or(|at| now >= at)
         };
         let copies = self.copies.locked();
         copies.iter().filter(|(_, copies)| is_due(copies)).map(|(&node, _)| node).collect()
     }
 
-    /// Removes the marks of a node whose copies no longer count. A transfer in progress still ends
-    /// by [`StaleSlots::end_transfer`].
+    /// Removes the marks of a node whose copies no longer count. A sync in progress still ends by
+    /// [`StaleSlots::end_sync`].
     pub(crate) fn forget(&self, node: NodeId) {
         self.update(node, |copies| {
-            let in_transfer = copies.in_transfer.take().map(|_| TransferScope::default());
-            *copies = StaleCopies { in_transfer, ..StaleCopies::default() };
+            let in_sync = copies.in_sync.take().map(|_| Marks::default());
+            *copies = StaleCopies { in_sync, ..StaleCopies::default() };
         });
-    }
-
-    /// Whether this is the first report of a slot by a read in this interval. Every read of a copy
-    /// that cannot be repaired would report it again.
-    pub(crate) fn is_first_report(&self, slot: u32, now: Timestamp) -> bool {
-        let time = now.unix_ms() / REPAIR_PAUSE_MS;
-        let mut reported = self.reported.locked();
-        if reported.0 != time {
-            *reported = (time, SlotSet::default());
-        }
-        let is_first = !reported.1.contains(slot);
-        reported.1.insert(slot);
-        is_first
     }
 
     /// Changes the marks of a node, and drops them once they are empty.
@@ -260,7 +242,7 @@ impl StaleSlots {
         let mut all = self.copies.locked();
         let copies = all.entry(node).or_default();
         let result = change(copies);
-        if copies.is_empty() {
+        if copies.is_clean() {
             all.remove(&node);
         }
         self.are_any.store(!all.is_empty(), Ordering::Release);
@@ -271,108 +253,80 @@ impl StaleSlots {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::test_nodes::{START_MS, node_of};
+    use std::sync::atomic::AtomicU64;
 
-    const NOW: Timestamp = Timestamp::from_unix_ms(1_800_000_000_000);
+    const NODE: NodeId = NodeId(2);
 
-    #[test]
-    fn marks_count_once_and_are_taken_once() {
-        let stale = StaleSlots::default();
-        stale.mark(NodeId(1), [3, 255, 3]);
-        stale.mark(NodeId(2), []);
-        assert_eq!((stale.count(NodeId(1)), stale.due(NOW)), (2, vec![NodeId(1)]));
-        let slots = stale.begin_transfer(NodeId(1)).unwrap().stale;
-        assert!(slots.contains(3) && slots.contains(255) && !slots.contains(4));
-        stale.end_transfer(NodeId(1), TransferOutcome::Done, NOW);
-        assert!(stale.begin_transfer(NodeId(1)).is_none());
+    fn at(ms: u64) -> Timestamp {
+        Timestamp::from_unix_ms(START_MS + ms)
+    }
+
+    fn listed(slots: &SlotSet) -> Vec<u32> {
+        slots.iter().collect()
     }
 
     #[test]
-    fn slots_in_transfer_count_as_stale_until_it_ends() {
+    fn slots_are_stale_until_their_sync_has_ended() {
         let stale = StaleSlots::default();
-        let node = NodeId(1);
-        let lacking = || -> Vec<u32> {
-            stale.lacking().remove(&node).map_or(Vec::new(), |slots| slots.iter().collect())
-        };
-        stale.mark(node, [3, 4]);
-        assert!(stale.begin_transfer(node).is_some());
-        stale.mark(node, [9]);
-        assert_eq!(lacking(), [3, 4, 9]);
-        stale.end_transfer(node, TransferOutcome::Done, NOW);
-        assert_eq!(lacking(), [9]);
+        stale.mark(NODE, [3, 255, 3]);
+        stale.mark(NodeId(3), []);
+        assert_eq!((stale.count(NODE), stale.due(at(0))), (2, vec![NODE]));
+        assert_eq!(listed(&stale.begin_sync(NODE).slots), [3, 255]);
+        stale.mark_missed(NODE, [9]);
+        assert_eq!(listed(&stale.lacking()[&NODE]), [3, 9, 255]);
+        assert!(stale.due(at(0)).is_empty(), "one sync at a time");
+        stale.end_sync(NODE, TransferOutcome::Done, at(0));
+        assert!(stale.has_missed(NODE) && !stale.has(NODE, 3) && stale.due(at(0)) == [NODE]);
+        assert_eq!(listed(&stale.begin_sync(NODE).missed), [9]);
+        stale.end_sync(NODE, TransferOutcome::Done, at(0));
+        assert!(stale.is_synced(NODE) && stale.are_all_synced());
     }
 
-    #[test]
-    fn certainly_stale_slots_are_not_suspected() {
+    /// The number of attempts, with pauses between them, until a sync with this outcome is given up.
+    fn attempts(outcome: TransferOutcome) -> u32 {
         let stale = StaleSlots::default();
-        let node = NodeId(1);
-        stale.mark(node, [1]);
-        stale.mark_maybe_stale(node, [1, 2, 3, 4, 5]);
-        assert_eq!(stale.count(node), 5);
-        stale.mark(node, [2]);
-        stale.mark_missed(node, [3]);
-        stale.mark_reported_stale(node, 4);
-        // After a lost transfer all marks count again.
-        for lost in [true, false] {
-            let scope = stale.begin_transfer(node).unwrap();
-            assert_eq!(scope.stale.iter().collect::<Vec<_>>(), [1, 2, 3, 4], "{lost}");
-            assert_eq!(scope.maybe_stale.iter().collect::<Vec<_>>(), [5], "{lost}");
-            let outcome = if lost { TransferOutcome::Lost } else { TransferOutcome::Done };
-            stale.end_transfer(node, outcome, NOW);
+        stale.mark_missed(NODE, [7]);
+        let mut attempts = 0;
+        while !stale.is_synced(NODE) && attempts < 10 {
+            let ms = u64::from(attempts) * SYNC_PAUSE_MS;
+            assert!(stale.has_missed(NODE) && stale.due(at(ms)) == [NODE]);
+            assert_eq!(listed(&stale.begin_sync(NODE).missed), [7]);
+            stale.end_sync(NODE, outcome, at(ms));
+            assert!(stale.due(at(ms + SYNC_PAUSE_MS - 1)).is_empty());
+            attempts += 1;
         }
-        stale.mark_maybe_stale(node, [6]);
-        stale.forget(node);
-        stale.mark_maybe_stale(node, []);
-        assert!(stale.begin_transfer(node).is_none());
+        attempts
     }
 
     #[test]
-    fn notices_can_be_repeated_until_the_transfer_ends() {
-        let stale = StaleSlots::default();
-        let node = NodeId(1);
-        stale.mark(node, [1]);
-        stale.mark_reported_stale(node, 2);
-        let notices_due = || -> Vec<u32> {
-            stale.take_notices().remove(&node).map_or(Vec::new(), |slots| slots.iter().collect())
-        };
-        assert!(
-            notices_due().is_empty() && stale.has_missed(node),
-            "the other owners need no notice"
-        );
-        stale.mark_missed(node, [3, 4, 255]);
-        assert_eq!(notices_due(), [3, 4, 255]);
-        assert!(notices_due().is_empty());
-        // Each missed write counts, even in a marked slot: nodes with an earlier notice may already
-        // have transferred what they had by then.
-        stale.mark_missed(node, [3]);
-        stale.notify_later(node, 9);
-        assert_eq!(notices_due(), [3, 9]);
-        assert!(stale.repeat_notices());
-        assert_eq!(notices_due(), [2, 3, 4, 255]);
-        assert_eq!(stale.begin_transfer(node).unwrap().len(), 5);
-        assert!(stale.has_missed(node), "the transfer has not ended");
-        assert!(stale.repeat_notices());
-        assert_eq!(notices_due(), [2, 3, 4, 255]);
-        stale.mark_missed(node, [7]);
-        stale.end_transfer(node, TransferOutcome::Done, NOW);
-        assert!(stale.has_missed(node), "it missed another write during the transfer");
-        assert_eq!(notices_due(), [7]);
-        assert!(stale.begin_transfer(node).is_some());
-        stale.end_transfer(node, TransferOutcome::Refused, NOW);
-        assert!(stale.has_missed(node), "the transfer failed");
-        stale.mark(node, [7]);
-        assert!(stale.begin_transfer(node).is_some());
-        stale.end_transfer(node, TransferOutcome::Done, NOW);
-        assert!(
-            !stale.has_missed(node) && stale.has_no_missing_writes() && !stale.repeat_notices()
-        );
+    fn a_lost_sync_is_repeated_for_ever_and_a_refused_one_a_few_times() {
+        assert_eq!(attempts(TransferOutcome::Lost), 10);
+        assert_eq!(attempts(TransferOutcome::Refused), SYNC_TRIES);
     }
 
     #[test]
-    fn a_slot_is_reported_once_in_each_interval() {
+    fn only_forgotten_writes_that_a_node_may_have_missed_raise_doubts() {
+        let shared = node_of(&[NodeId(1), NODE], &Arc::new(AtomicU64::new(START_MS)));
+        let forgotten = shared.store.forgotten();
+        for (slot, version) in [(1, 10), (2, 10), (3, 30), (4, 30)] {
+            forgotten.raise(slot, Version(version));
+        }
         let stale = StaleSlots::default();
-        let at = |ms| Timestamp::from_unix_ms(ms);
-        let reports = [(7, 0), (7, 1), (8, 1), (7, REPAIR_PAUSE_MS - 1), (7, REPAIR_PAUSE_MS)];
-        let is_first = reports.map(|(slot, ms)| stale.is_first_report(slot, at(ms)));
-        assert_eq!(is_first, [true, false, true, false, true]);
+        let doubted = || [0, 1, 2, 3, 4].map(|slot| stale.doubts(NODE).up_to(slot, forgotten).0);
+        stale.note_served(0..4);
+        assert_eq!(doubted(), [0; 5]);
+        stale.mark_missed(NODE, [0, 1]);
+        stale.begin_absence(NODE, Version(20));
+        stale.begin_absence(NODE, Version(40));
+        assert_eq!(doubted(), [0, 10, 0, 30, 0], "this node has never served the last slot");
+        stale.end_absences(|_| true);
+        stale.keep_served(&[2, 3, 4].into_iter().collect());
+        assert_eq!(doubted(), [0, 0, 0, 30, 0], "the node is not synced yet");
+        stale.forget(NODE);
+        stale.end_absences(|_| false);
+        assert_eq!(doubted(), [0, 0, 0, 30, 0], "the node does not serve yet");
+        stale.end_absences(|_| true);
+        assert_eq!(doubted(), [0; 5]);
     }
 }

@@ -25,7 +25,10 @@ pub struct Transfers {
 
 #[derive(Debug, Default)]
 struct TransferState {
-    requested: BTreeMap<NodeId, TransferScope>,
+    requested: BTreeMap<NodeId, SyncScope>,
+    /// The periodic check, until the transfer thread takes it.
+    check: BTreeMap<NodeId, SyncScope>,
+    is_checking: bool,
     running: BTreeMap<NodeId, TransferProgress>,
 }
 
@@ -67,7 +70,7 @@ impl TransferProgress {
 pub(crate) enum TransferOutcome {
     /// All items were accepted.
     Done,
-    /// The node refused some items. Their slots are marked stale again.
+    /// The node refused some items.
     Refused,
     /// A message was not answered.
     Lost,
@@ -75,14 +78,34 @@ pub(crate) enum TransferOutcome {
 
 impl Transfers {
     /// Requests a transfer. No other transfer to this node may be in progress.
-    pub(crate) fn request(&self, to: NodeId, scope: TransferScope) {
+    pub(crate) fn request(&self, to: NodeId, scope: SyncScope) {
         self.state.locked().requested.insert(to, scope);
         self.wakeup.notify_one();
     }
 
     /// Takes all transfers that were requested since the last call.
-    pub(crate) fn take_requested(&self) -> BTreeMap<NodeId, TransferScope> {
+    pub(crate) fn take_requested(&self) -> BTreeMap<NodeId, SyncScope> {
         std::mem::take(&mut self.state.locked().requested)
+    }
+
+    /// Requests the periodic check of these slots.
+    pub(crate) fn request_check(&self, scopes: BTreeMap<NodeId, SyncScope>) {
+        let mut state = self.state.locked();
+        state.is_checking = !scopes.is_empty();
+        state.check = scopes;
+        self.wakeup.notify_one();
+    }
+
+    pub(crate) fn take_check(&self) -> BTreeMap<NodeId, SyncScope> {
+        std::mem::take(&mut self.state.locked().check)
+    }
+
+    pub(crate) fn end_check(&self) {
+        self.state.locked().is_checking = false;
+    }
+
+    pub(crate) fn is_checking(&self) -> bool {
+        self.state.locked().is_checking
     }
 
     pub(crate) fn end(&self, to: NodeId) {
@@ -127,15 +150,15 @@ impl Transfers {
     }
 
     /// Updates the progress of these transfers after a part of the memory was scanned.
-    pub(crate) fn update_progress<'a>(
+    pub(crate) fn update_progress(
         &self,
-        nodes: impl Iterator<Item = &'a NodeId>,
+        nodes: impl Iterator<Item = NodeId>,
         share_done: f64,
         elapsed: Duration,
     ) {
         let mut state = self.state.locked();
         for node in nodes {
-            if let Some(progress) = state.running.get_mut(node) {
+            if let Some(progress) = state.running.get_mut(&node) {
                 progress.update_progress(share_done, elapsed);
             }
         }
@@ -171,59 +194,31 @@ impl Transfers {
     }
 }
 
-/// The slots in which a node may lack records.
+/// Why slots are synced.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum SyncReason {
+    /// The node joins or returns, becomes an owner, or has missed a write.
+    #[default]
+    Stale,
+    /// Nothing is known to be missing. The sync gives way to all others, and nothing waits for it.
+    Periodic,
+}
+
+/// The slots of one sync, after the comparison of their digests.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct TransferScope {
-    /// Slots that certainly differ. Everything in them is transferred.
-    pub(crate) stale: SlotSet,
-    /// Slots that are only suspected, because the node was unreachable for a while. If the digests
-    /// are equal, the node has all items, and only the tombstones are transferred.
-    pub(crate) maybe_stale: SlotSet,
-    /// Slots in which the node missed a write that other owners may have acknowledged.
-    pub(crate) missed: SlotSet,
+pub(crate) struct SyncScope {
+    pub(crate) reason: SyncReason,
+    /// All slots of the sync.
+    pub(crate) slots: SlotSet,
+    /// Those whose items may differ.
+    pub(crate) differing: SlotSet,
+    /// Those in which the receiver had no items, and so no old ones.
+    pub(crate) empty: SlotSet,
 }
 
-/// The records that a scan of the memory looks for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum RecordKind {
-    /// Tombstones of deleted items.
-    Tombstones,
-    /// Items.
-    Items,
-}
-
-impl RecordKind {
-    pub(crate) fn is(self, is_tombstone: bool) -> bool {
-        is_tombstone == (self == Self::Tombstones)
-    }
-}
-
-impl TransferScope {
-    /// Adds a slot that certainly differs.
-    pub(crate) fn mark(&mut self, slot: u32) {
-        self.stale.insert(slot);
-        self.maybe_stale.remove(slot);
-    }
-
-    /// Adds a slot that may differ, unless it is known to.
-    pub(crate) fn suspect(&mut self, slot: u32) {
-        if !self.stale.contains(slot) {
-            self.maybe_stale.insert(slot);
-        }
-    }
-
-    pub(crate) fn is_empty(&self) -> bool {
-        [&self.stale, &self.maybe_stale, &self.missed].into_iter().all(SlotSet::is_empty)
-    }
-
-    /// The number of slots.
-    pub(crate) fn len(&self) -> u32 {
-        self.stale.len() + self.maybe_stale.len()
-    }
-
-    /// Whether records of this kind are transferred for this slot.
-    pub(crate) fn has(&self, slot: u32, kind: RecordKind) -> bool {
-        self.stale.contains(slot)
-            || kind == RecordKind::Tombstones && self.maybe_stale.contains(slot)
+impl SyncScope {
+    /// Stale slots that were not compared.
+    pub(crate) fn all_of(slots: SlotSet) -> Self {
+        Self { differing: slots.clone(), slots, ..Self::default() }
     }
 }

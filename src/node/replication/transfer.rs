@@ -1,40 +1,34 @@
-//! Slot transfers: scans the memory, and sends other nodes the items that they lack. The receiver
-//! keeps anything newer. One pass serves all nodes that wait when it begins. The total rate adapts
-//! so that clients do not notice.
+//! Carries out slot syncs: opens their links, and runs their passes over the memory. One pass serves
+//! all nodes that wait when it begins. The total rate adapts so that clients do not notice.
 //!
 //! A pass is as slow as its slowest receiver. A node that missed a few writes must not wait for a
-//! node that is being filled, so several passes may run at once.
+//! node that is being filled, so several passes may run at once. The periodic check gives way to all
+//! of them.
 //!
-//! Tombstones are sent first and without a rate limit. They expire after a while, and a node that
-//! missed one would bring the deleted item back.
-//!
-//! Bulk data would delay the requests on a shared link. So transfers use a link of their own if the
+//! Bulk data would delay the requests on a shared link. So syncs use a link of their own if the
 //! other node has an address for it.
 
-use super::in_flight::InFlight;
+use super::confirmation::{CONFIRM_POLL_MS, Confirmation};
+use super::pass::{Part, Pass, Task};
 use super::transfer_rate::TransferRate;
-use crate::peers::batch::OutgoingBatch;
-use crate::peers::transfers::{RecordKind, TransferOutcome, TransferProgress, TransferScope};
+use crate::peers::stale_slots::SYNC_PAUSE_MS;
+use crate::peers::transfers::{SyncScope, TransferOutcome, TransferProgress};
 use crate::router::Router;
 use crate::shared::Shared;
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::NodeId;
-use ringcached_store::FullWalk;
 use ringcached_transport::peers::LaneLinks;
 use ringcached_wire::BULK_LANE;
 use std::collections::BTreeMap;
+use std::mem;
 use std::sync::Arc;
 use std::task::Waker;
 use std::time::Duration;
 
-/// Maximum store regions that one step of a slot transfer scans to find something to send: some
-/// milliseconds.
-const TRANSFER_SCANS_MAX: usize = 32;
-
-/// Maximum transfer passes over the memory at a time.
+/// Maximum passes over the memory that send items at a time.
 const PASSES_MAX: usize = 4;
 
-/// Milliseconds that a transfer waits for a link of its own. After that it shares the main link.
+/// Milliseconds that a sync waits for a link of its own. After that it shares the main link.
 const BULK_LINK_MS: u64 = 1000;
 
 /// Milliseconds that an idle transfer link is kept.
@@ -54,31 +48,20 @@ pub enum NextStep {
 /// The interval at which open and awaited links are checked. A new link also wakes the thread.
 const LINK_CHECK: Duration = Duration::from_millis(100);
 
-/// Sends other nodes the items that they lack. Belongs to the transfer thread.
+/// Carries out the slot syncs of this node. Belongs to the transfer thread.
 pub struct SlotTransfer {
     router: Router,
     /// The links for slot transfers. Without them, all messages use the first link to a node.
     links: Option<Arc<LaneLinks>>,
     rate: TransferRate,
-    /// Transfers that wait for their link, and the time of their request.
-    waiting: BTreeMap<NodeId, (TransferScope, Timestamp)>,
-    passes: Vec<TransferPass>,
+    /// Syncs that wait for their link, and the time of their request.
+    waiting: BTreeMap<NodeId, (SyncScope, Timestamp)>,
+    passes: Vec<Pass>,
+    /// The pass of the periodic check.
+    check: Option<Pass>,
+    confirmations: Vec<Confirmation>,
     /// Nodes with an open link, and the time of its last use.
     open_links: BTreeMap<NodeId, Timestamp>,
-}
-
-/// One scan of this node's memory for some receivers.
-struct TransferPass {
-    scopes: BTreeMap<NodeId, TransferScope>,
-    /// Receivers that have refused or not answered a message.
-    failures: BTreeMap<NodeId, TransferOutcome>,
-    walk: FullWalk,
-    /// The kind of records that the current scan looks for.
-    kind: RecordKind,
-    /// The scan has covered the whole memory.
-    is_scanned: bool,
-    sent: InFlight,
-    began: Duration,
 }
 
 impl SlotTransfer {
@@ -92,76 +75,99 @@ impl SlotTransfer {
             rate: TransferRate::new(shared.settings.move_limit),
             waiting: BTreeMap::new(),
             passes: Vec::new(),
+            check: None,
+            confirmations: Vec::new(),
             open_links: BTreeMap::new(),
         }
     }
 
-    /// Continues all transfers. Returns when to call it again.
+    /// Continues all syncs. Returns when to call it again.
     pub fn step(&mut self, now: Timestamp, waker: &Waker) -> NextStep {
-        self.update_links(now);
-        self.begin(now);
-        let has_links = !self.waiting.is_empty() || !self.open_links.is_empty();
-        let mut next_step =
-            if has_links { NextStep::After(LINK_CHECK) } else { NextStep::WhenWoken };
-        if self.passes.is_empty() {
-            return next_step;
-        }
-        self.rate.adapt(&self.router.cluster().wait_times, self.router.shared().elapsed());
-        self.router.cluster().transfers.set_bytes_per_s(self.rate.bytes_per_s());
-        let mut passes = std::mem::take(&mut self.passes);
-        passes.retain_mut(|pass| {
-            self.reap(pass, now, waker);
-            next_step = next_step.min(self.send_next(pass, now, waker));
-            let is_over = pass.is_scanned && pass.sent.is_empty() || pass.scopes.is_empty();
-            if is_over {
-                self.end(pass, now);
-                next_step = NextStep::AtOnce;
-            }
-            !is_over
+        self.begin_passes(now);
+        self.close_idle_links(now);
+        let mut next_step = self.step_passes(now, waker);
+        let router = &self.router;
+        self.confirmations.retain_mut(|confirmation| {
+            let Some(outcome) = confirmation.step(router, now, waker) else { return true };
+            end_sync(router, confirmation.receiver(), outcome, now);
+            false
         });
-        if !passes.is_empty() {
-            // Each pass comes first once, and may then send as much as the rate allows.
-            passes.rotate_left(1);
+        if !self.confirmations.is_empty() {
+            next_step = next_step.min(NextStep::After(Duration::from_millis(CONFIRM_POLL_MS)));
         }
-        self.passes = passes;
-        if self.passes.is_empty() {
-            self.router.cluster().transfers.set_bytes_per_s(None);
+        if !self.waiting.is_empty() || !self.open_links.is_empty() {
+            next_step = next_step.min(NextStep::After(LINK_CHECK));
         }
         next_step
     }
 
-    /// Reports the results of a pass whose messages were all answered.
-    fn end(&mut self, pass: &TransferPass, now: Timestamp) {
-        for &to in pass.scopes.keys() {
-            self.open_links.entry(to).and_modify(|last| *last = now);
-            let failure = pass.failures.get(&to).copied();
-            let outcome = failure.unwrap_or(TransferOutcome::Done);
-            self.report(to, outcome, now);
-        }
-    }
-
-    fn report(&self, to: NodeId, outcome: TransferOutcome, now: Timestamp) {
-        self.router.cluster().transfers.end(to);
-        self.router.cluster().stale.end_transfer(to, outcome, now);
-    }
-
-    /// Opens links for new transfers, and closes links that were idle for long.
-    fn update_links(&mut self, now: Timestamp) {
+    fn begin_passes(&mut self, now: Timestamp) {
         for (to, scope) in self.router.cluster().transfers.take_requested() {
-            let address =
-                self.router.cluster().bulk_address(to).filter(|_| self.router.has_items());
-            if let (Some(links), Some((address, generation))) = (&self.links, address) {
-                links.add_peer(to, BULK_LANE, address, generation);
-                self.open_links.insert(to, now);
-            }
+            self.open_link(to, now);
             self.waiting.insert(to, (scope, now));
         }
-        let is_in_use = |node: &NodeId| {
-            self.waiting.contains_key(node)
-                || self.passes.iter().any(|pass| pass.scopes.contains_key(node))
+        if self.passes.len() < PASSES_MAX {
+            let ready = self.take_ready(now);
+            let progress =
+                ready.iter().map(|(to, scope)| TransferProgress::new(*to, scope.differing.len()));
+            self.router.cluster().transfers.begin(progress);
+            let pass = self.new_pass(ready.into_iter().map(|(to, scope)| (to, Task::Send(scope))));
+            self.passes.extend(pass);
+        }
+        // Other nodes wait for these, and have a link open already.
+        let can_ask = |node| self.router.is_live(node) && self.router.cluster().is_linked(node);
+        let doubted = self.router.cluster().unconfirmed.begin(now, can_ask).into_iter();
+        let pass = self.new_pass(doubted.map(|(node, versions)| (node, Task::Confirm(versions))));
+        self.passes.extend(pass);
+
+        let check = self.router.cluster().transfers.take_check();
+        if !check.is_empty() {
+            check.keys().for_each(|&to| self.open_link(to, now));
+            self.check =
+                self.new_pass(check.into_iter().map(|(to, scope)| (to, Task::Send(scope))));
+        }
+        // What the check has compared may be out of date when the other passes are over.
+        if self.check.take_if(|_| !self.passes.is_empty()).is_some() {
+            self.router.cluster().transfers.end_check();
+        }
+    }
+
+    fn new_pass(&mut self, tasks: impl Iterator<Item = (NodeId, Task)>) -> Option<Pass> {
+        let mut tasks = tasks.peekable();
+        tasks.peek()?;
+        let began = self.router.shared().elapsed();
+        if self.passes.is_empty() {
+            self.rate.begin(&self.router.cluster().wait_times, began);
+        }
+        Some(Pass::new(tasks, began))
+    }
+
+    /// Takes the syncs whose link is ready or has timed out.
+    fn take_ready(&mut self, now: Timestamp) -> Vec<(NodeId, SyncScope)> {
+        let is_ready = |node: &NodeId, (_, since): &mut (SyncScope, Timestamp)| {
+            let is_link_pending =
+                self.open_links.contains_key(node) && now < since.after_ms(BULK_LINK_MS);
+            !is_link_pending || self.router.cluster().has_bulk_link(*node)
         };
+        self.waiting.extract_if(.., is_ready).map(|(node, (scope, _))| (node, scope)).collect()
+    }
+
+    fn open_link(&mut self, to: NodeId, now: Timestamp) {
+        let address = self.router.cluster().bulk_address(to).filter(|_| self.router.has_items());
+        if let (Some(links), Some((address, generation))) = (&self.links, address) {
+            links.add_peer(to, BULK_LANE, address, generation);
+            self.open_links.insert(to, now);
+        }
+    }
+
+    fn close_idle_links(&mut self, now: Timestamp) {
+        let parts = self.passes.iter().chain(&self.check).flat_map(Pass::parts);
+        let in_use = parts.map(|part| part.node).chain(self.waiting.keys().copied());
+        for node in in_use.chain(self.confirmations.iter().map(Confirmation::receiver)) {
+            self.open_links.entry(node).and_modify(|last| *last = now);
+        }
         self.open_links.retain(|node, last| {
-            let stays = is_in_use(node) || !is_past(*last, BULK_LINK_PAUSE_MS, now);
+            let stays = now < last.after_ms(BULK_LINK_PAUSE_MS);
             if let Some(links) = self.links.as_ref().filter(|_| !stays) {
                 links.disconnect_lane(*node, BULK_LANE);
             }
@@ -169,119 +175,82 @@ impl SlotTransfer {
         });
     }
 
-    /// Begins a pass for all receivers whose link is ready or has timed out.
-    fn begin(&mut self, now: Timestamp) {
-        if self.passes.len() >= PASSES_MAX {
-            return;
+    fn step_passes(&mut self, now: Timestamp, waker: &Waker) -> NextStep {
+        let mut next_step = NextStep::WhenWoken;
+        if self.passes.is_empty() && self.check.is_none() {
+            return next_step;
         }
-        let cluster = self.router.cluster();
-        let open_links = &self.open_links;
-        let is_ready = |&(node, (_, since)): &(&NodeId, &(TransferScope, Timestamp))| {
-            let is_link_pending =
-                open_links.contains_key(node) && !is_past(*since, BULK_LINK_MS, now);
-            !is_link_pending || cluster.has_bulk_link(*node)
-        };
-        let ready = self.waiting.iter().filter(is_ready).map(|(&node, _)| node);
-        let ready: Vec<NodeId> = ready.collect();
-        let slots = |node| Some((node, self.waiting.remove(&node)?.0));
-        let scopes: BTreeMap<NodeId, TransferScope> = ready.into_iter().filter_map(slots).collect();
-        if !scopes.is_empty() {
-            let began = self.router.shared().elapsed();
-            if self.passes.is_empty() {
-                self.rate.begin(&self.router.cluster().wait_times, began);
-            }
-            let progress =
-                scopes.iter().map(|(&to, scope)| TransferProgress::new(to, scope.stale.len()));
-            self.router.cluster().transfers.begin(progress);
-            self.passes.push(TransferPass {
-                scopes,
-                failures: BTreeMap::new(),
-                walk: FullWalk::default(),
-                kind: RecordKind::Tombstones,
-                is_scanned: false,
-                sent: InFlight::default(),
-                began,
-            });
+        self.rate.adapt(&self.router.cluster().wait_times, self.router.shared().elapsed());
+        let mut passes = mem::take(&mut self.passes);
+        let mut check = self.check.take();
+        for pass in passes.iter_mut().chain(&mut check) {
+            next_step = next_step.min(self.step_pass(pass, now, waker));
         }
+        passes.retain(|pass| !pass.is_over());
+        if !passes.is_empty() {
+            // Each pass comes first once, and may then send as much as the rate allows.
+            passes.rotate_left(1);
+        }
+        let transfers = &self.router.cluster().transfers;
+        if check.take_if(|check| check.is_over()).is_some() {
+            transfers.end_check();
+        }
+        transfers.set_bytes_per_s(self.rate.bytes_per_s().filter(|_| !passes.is_empty()));
+        self.passes = passes;
+        self.check = check;
+        next_step
     }
 
-    /// Handles the outcomes of sent messages.
-    fn reap(&self, pass: &mut TransferPass, now: Timestamp, waker: &Waker) {
-        for (to, outcome) in pass.sent.reap(waker) {
-            let worst = pass.failures.entry(to).or_insert(outcome);
-            *worst = outcome.max(*worst);
+    /// Sends one message to each node of a pass, if the window and the rate allow it.
+    fn step_pass(&mut self, pass: &mut Pass, now: Timestamp, waker: &Waker) -> NextStep {
+        for part in pass.reap(&self.router, waker) {
+            self.end_part(part, now);
         }
-        pass.scopes.retain(|&to, _| {
-            let is_lost = pass.failures.get(&to) == Some(&TransferOutcome::Lost);
-            let stays = !is_lost && self.router.is_live(to);
-            if !stays {
-                self.report(to, TransferOutcome::Lost, now);
-            }
-            stays
-        });
-    }
-
-    /// Sends one message, if the window and the rate allow it.
-    fn send_next(&mut self, pass: &mut TransferPass, now: Timestamp, waker: &Waker) -> NextStep {
-        let at = self.router.shared().elapsed();
-        // If few items match, large parts of the memory must be scanned for one message.
-        for _ in 0..TRANSFER_SCANS_MAX {
-            if pass.is_scanned || pass.sent.are_full() {
-                return NextStep::WhenWoken;
-            }
-            if pass.kind == RecordKind::Items {
-                if self.router.cluster().transfers.is_paused() {
-                    return NextStep::WhenWoken;
-                }
-                let wait = self.rate.wait(at);
-                if !wait.is_zero() {
-                    return NextStep::After(wait);
-                }
-            }
-            let batch = self.gather(pass, now, at);
-            if batch.is_empty() {
-                continue;
-            }
-            let bytes = batch.bytes;
-            self.rate.take(bytes, at);
-            self.router.cluster().transfers.count(&batch.calls);
-            let sent = self.router.send(batch, now);
-            // This registers the waker for the end of the call. If the call is already over, it
-            // could not be sent.
-            let is_over = sent.completion.is_over(waker);
-            pass.sent.push(sent, if is_over { 0 } else { bytes });
-            // One message for each step: it leaves while it is still in the cache.
+        if pass.is_over() {
             return NextStep::AtOnce;
         }
+        let transfers = &self.router.cluster().transfers;
+        let at = self.router.shared().elapsed();
+        let senders = || pass.parts().filter(|part| matches!(part.task, Task::Send(_)));
+        let took = at.saturating_sub(pass.began());
+        let share_done = pass.share_done(&self.router);
+        transfers.update_progress(senders().map(|part| part.node), share_done, took);
+        if !pass.can_send() || transfers.is_paused() && senders().next().is_some() {
+            return NextStep::WhenWoken;
+        }
+        let wait = self.rate.wait(at);
+        if !wait.is_zero() {
+            return NextStep::After(wait);
+        }
+        // One message for each step: it leaves while it is still in the cache.
+        self.rate.take(pass.send(&self.router, now, waker), at);
         NextStep::AtOnce
     }
 
-    /// Scans the next part of the memory, and gathers one message for each receiver.
-    fn gather(&self, pass: &mut TransferPass, now: Timestamp, at: Duration) -> OutgoingBatch {
-        let mut batch = OutgoingBatch::for_transfer();
-        let is_over = !self.router.gather(&mut pass.walk, pass.kind, now, &pass.scopes, &mut batch);
-        match (pass.kind, is_over) {
-            (RecordKind::Tombstones, false) => {}
-            (RecordKind::Tombstones, true) => {
-                pass.walk = FullWalk::default();
-                pass.kind = RecordKind::Items;
+    fn end_part(&mut self, part: Part, now: Timestamp) {
+        let unconfirmed = &self.router.cluster().unconfirmed;
+        let node = part.node;
+        match (&part.task, part.outcome) {
+            // The next check finds what this one has left.
+            (task, _) if task.is_periodic() => {}
+            (Task::Send(_), TransferOutcome::Lost) => {
+                end_sync(&self.router, node, part.outcome, now)
             }
-            (RecordKind::Items, _) => {
-                pass.is_scanned = is_over;
-                let done =
-                    if is_over { 1.0 } else { self.router.shared().store.walked(&pass.walk) };
-                self.router.cluster().transfers.update_progress(
-                    pass.scopes.keys(),
-                    done,
-                    at.saturating_sub(pass.began),
-                );
+            (Task::Send(scope), outcome) => {
+                match Confirmation::begin(&self.router, node, scope, outcome) {
+                    Some(confirmation) => self.confirmations.push(confirmation),
+                    None => end_sync(&self.router, node, outcome, now),
+                }
+            }
+            (Task::Confirm(_), TransferOutcome::Done) => unconfirmed.end(node),
+            (Task::Confirm(versions), _) => {
+                unconfirmed.put_back(node, versions, now.after_ms(SYNC_PAUSE_MS));
             }
         }
-        batch.wait_for_all();
-        batch
     }
 }
 
-fn is_past(since: Timestamp, ms: u64, now: Timestamp) -> bool {
-    now.unix_ms() >= since.unix_ms() + ms
+fn end_sync(router: &Router, to: NodeId, outcome: TransferOutcome, now: Timestamp) {
+    router.cluster().transfers.end(to);
+    router.cluster().stale.end_sync(to, outcome, now);
 }

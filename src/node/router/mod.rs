@@ -3,7 +3,6 @@
 pub(crate) mod read_routing;
 mod replica;
 mod sampling;
-mod slots;
 pub(crate) mod timing;
 
 use crate::observe::counters::Counters;
@@ -12,6 +11,7 @@ use crate::observe::latency::{Latencies, RequestCounts};
 use crate::observe::watch::Topic;
 use crate::peers::ClusterPeers;
 use crate::peers::batch::{OutgoingBatch, RequestRef, SentBatch};
+use crate::peers::cluster_peers::VersionState;
 use crate::peers::completion::{CallSet, Completion};
 use crate::peers::latency::HEDGE_MS;
 use crate::peers::slots::SlotSet;
@@ -20,9 +20,9 @@ use crate::shared_view::ViewReader;
 use ringcached_cluster::ClusterView;
 use ringcached_protocol::item::{HashedKey, Op, Outcome, StoreOp, Timestamp};
 use ringcached_protocol::memcache::Protocol;
-use ringcached_ring::{KeyHash, NodeId, Owners};
+use ringcached_ring::{KeyHash, NodeId};
 use ringcached_store::{PREFETCH_MAX, ReadMode, SharedValue, StoredItem};
-use ringcached_wire::ExecuteAs;
+use ringcached_wire::{ExecuteAs, Message};
 use std::cell::{Cell, RefCell, RefMut};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -42,8 +42,6 @@ pub(crate) struct Router {
     worker: usize,
     /// Requests and copies that the current batch sends to other nodes.
     batch: RefCell<OutgoingBatch>,
-    /// How many copies of the current request must be acknowledged.
-    required_acks: Cell<u8>,
     /// Keys of this node whose execution was deferred in the current batch. Later requests of the
     /// batch for the same keys must not overtake the deferred ones.
     deferred_keys: RefCell<Vec<KeyHash>>,
@@ -71,7 +69,6 @@ impl Router {
             view: RefCell::new(shared.view.reader()),
             worker,
             batch: RefCell::default(),
-            required_acks: Cell::new(0),
             deferred_keys: RefCell::default(),
             has_old_requests: Cell::default(),
             now: Cell::new(shared.now()),
@@ -176,7 +173,8 @@ impl Router {
             self.shared.store.apply_with_large_value(key, now, op, shared, |outcome, found| {
                 has_changed = op.has_changed(outcome);
                 self.replicate(key, has_changed, found);
-                visit(outcome, found)
+                // A tombstone is for the other owners. The client sees that there is no item.
+                visit(outcome, found.filter(|found| !found.is_tombstone()))
             });
         self.announce_change(key, has_changed, now);
         result
@@ -283,8 +281,6 @@ pub(crate) enum Route {
     LocalReplica,
     /// The copy of another node that is not the primary.
     RemoteReplica(NodeId),
-    /// More than half of the owners.
-    Quorum,
 }
 
 /// Ends a worker's batch when dropped.
@@ -325,7 +321,7 @@ impl Router {
             {
                 Route::AwaitingLease
             }
-            // Other owners may have acknowledged writes that have not arrived here yet.
+            // The previous primary may still hold a lease.
             Some(_) if cluster.held_back.has(view.slot(hash)) => Route::NoPrimaryYet,
             Some(_) => return Route::Local,
             None if self.knows_down_nodes(view) && view.are_all_owners_down(hash) => {
@@ -406,7 +402,7 @@ impl Router {
         if !self.is_unreachable(primary) {
             return false;
         }
-        let others = self.live_owners_except(hash, Some(primary)).owners;
+        let others = self.live_owners_except(hash, Some(primary));
         !reads || others.iter().all(|&owner| self.is_unreachable(owner))
     }
 
@@ -441,32 +437,33 @@ impl Router {
         self.batch.borrow_mut()
     }
 
-    /// Ends the current request: returns its copies to other nodes, and how many of them must be
-    /// acknowledged.
-    pub(crate) fn end_request(&self) -> (CallSet, u8) {
-        let required_acks = self.required_acks.take();
-        (self.batch().end_request(required_acks), required_acks)
+    /// Ends the current request, and returns the calls that must be acknowledged before its reply.
+    pub(crate) fn end_request(&self) -> CallSet {
+        self.batch().end_request()
     }
 
     /// Sends the batch to the other nodes.
     pub(crate) fn send(&self, batch: OutgoingBatch, now: Timestamp) -> SentBatch {
-        let floor = self.shared.store.flush_floor(now);
-        self.shared.cluster.send(self.shared.lane(self.worker), batch, floor, now)
+        let store = &self.shared.store;
+        let versions =
+            VersionState { floor: store.flush_floor(now), time: store.version_time(now) };
+        self.shared.cluster.send(self.shared.lane(self.worker), batch, versions, now)
+    }
+
+    /// Sends a node a call on this thread's lane. `message` makes the message for a call number.
+    pub(crate) fn call<'m>(
+        &self,
+        to: NodeId,
+        now: Timestamp,
+        message: impl Fn(u32) -> Message<'m>,
+    ) -> Arc<Completion> {
+        self.shared.cluster.call_all_on(self.shared.lane(self.worker), &[to], now, message)
     }
 
     /// The slots whose writes this node receives.
     pub(crate) fn own_slots(&self) -> SlotSet {
         let mut reader = self.view.borrow_mut();
         reader.view().slots_kept_by(self.me()).into_iter().collect()
-    }
-
-    /// The live owners of a slot, without this node.
-    pub(crate) fn other_owners(&self, slot: u32) -> Vec<NodeId> {
-        let mut reader = self.view.borrow_mut();
-        let view = reader.view();
-        let owners = view.readers_of_slot(slot).into_iter().flat_map(Owners::iter);
-        let live = owners.filter(|&owner| view.keeps_copies(owner)).map(|owner| view.node(owner));
-        live.filter(|&node| !self.is_me(node)).collect()
     }
 
     /// All live nodes, without this one.
@@ -517,8 +514,7 @@ impl Router {
             let mut reader = self.view.borrow_mut();
             let view = reader.view();
             if !view.is_alone() {
-                let acks = self.shared.cluster.replicate(&mut self.batch(), view, key, found);
-                self.required_acks.set(self.required_acks.get().max(acks));
+                self.shared.cluster.replicate(&mut self.batch(), view, key, found);
             }
         }
     }
@@ -559,15 +555,13 @@ mod tests {
         let set = StoreOp::new(StoreMode::Set, b"v", Expiry::Never);
         let broken = catch_unwind(AssertUnwindSafe(|| {
             let _guard = Router::begin_batch(&router);
-            router.required_acks.set(1);
             let key = router.hashed(Key::new(b"k").unwrap());
             router.store(key, set, None, |_, _| ());
             panic!("as a bug in a command would");
         }));
         assert!(broken.is_err());
         let _next = Router::begin_batch(&router);
-        let (copies, required_acks) = router.end_request();
-        assert!(copies.is_empty() && required_acks == 0, "no reply waits for its copies");
+        assert!(router.end_request().is_empty(), "no reply waits for its copies");
         assert!(!router.batch().is_empty(), "the copy still goes to the other owner");
     }
 }

@@ -150,7 +150,7 @@ impl Session {
             _ => None,
         };
         let retry = || Retry::new(protocol, bytes.concat(), kind);
-        if bypass.is_some() || matches!(route, Route::RemoteReplica(_) | Route::Quorum) {
+        if bypass.is_some() || matches!(route, Route::RemoteReplica(_)) {
             self.pending().read_from_copies.insert(hash);
         }
         let state = match route {
@@ -163,7 +163,6 @@ impl Session {
                 let at = batch.add_request(node, ExecuteAs::ReplicaRead, protocol, true, bytes);
                 ReplyState::Forwarded(at, kind)
             }
-            Route::Quorum => self.ask_majority(hash, Retry { at_once: true, ..retry() }),
             // No node may execute for the key yet. The request is routed again after a pause.
             Route::Local
             | Route::LocalReplica
@@ -218,11 +217,6 @@ impl Session {
         if self.has_pending_write() || breakers.may_ask(primary, router.shared.now()) {
             return None;
         }
-        let others = self.router.readable_owners_except(hash, Some(primary));
-        if others.owners.len() < usize::from(others.required) {
-            // The remaining owners may lack an acknowledged write.
-            return None;
-        }
         let request = Retry::new(protocol, bytes.concat(), kind);
         let retry = Retry { silent_primary: Some(primary), ..request };
         let state = self.ask_owners(hash, Some(primary), &retry)?;
@@ -230,11 +224,11 @@ impl Session {
         Some(state)
     }
 
-    /// Makes the reply that starts at `from` wait until enough copies are acknowledged. Without a
-    /// `request`, it is the reply for one of many keys: if too few are, the key is a miss.
+    /// Makes the reply that starts at `from` wait until its copies are acknowledged. Without a
+    /// `request`, it is the reply for one of many keys: if one is not, the key is a miss.
     pub(super) fn end_request(&mut self, request: Option<&[u8]>, from: usize, out: &mut Output) {
-        let (calls, required_acks) = self.router.end_request();
-        if required_acks > 0 && !calls.is_empty() {
+        let calls = self.router.end_request();
+        if !calls.is_empty() {
             let to = out.bytes().len();
             let failed = match request.filter(|_| from == to) {
                 Some(it) => unacknowledged_quiet(self.protocol.unwrap_or(Protocol::Text), it),
@@ -242,7 +236,7 @@ impl Session {
             };
             let text = None;
             let partial_reply = request.is_none();
-            let write = AwaitedAcks { text, failed, calls, required_acks, partial_reply };
+            let write = AwaitedAcks { text, failed, calls, partial_reply };
             let state = ReplyState::AwaitingAcks(write);
             self.pending().push(PendingReply::new(from, to, state));
         }

@@ -51,8 +51,6 @@ pub(super) struct Retry {
     pub(super) silent_primary: Option<NodeId>,
     /// Whether the retry skips the pause between two attempts, because a node may answer it now.
     pub(super) at_once: bool,
-    /// Whether some owners have answered, but too few.
-    pub(super) too_few_answers: bool,
     /// Whether the node that was asked is not the primary of the key, or not yet. Another owner may
     /// answer a read at once.
     pub(super) not_primary: bool,
@@ -61,15 +59,7 @@ pub(super) struct Retry {
 impl Retry {
     /// Creates a retry of a request, with all flags off.
     pub(super) fn new(protocol: Protocol, bytes: Vec<u8>, kind: RequestKind) -> Self {
-        Self {
-            protocol,
-            bytes,
-            kind,
-            silent_primary: None,
-            at_once: false,
-            too_few_answers: false,
-            not_primary: false,
-        }
+        Self { protocol, bytes, kind, silent_primary: None, at_once: false, not_primary: false }
     }
 }
 

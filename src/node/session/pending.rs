@@ -113,15 +113,6 @@ impl PendingBatch {
         }
     }
 
-    /// Whether all retries are reads that too few owners have answered.
-    pub(super) fn only_lacks_answers(&self) -> bool {
-        let replies = self.retryable_replies().iter();
-        replies.filter(|reply| reply.must_be_retried()).all(|reply| match &reply.state {
-            ReplyState::Retry(retry) => retry.too_few_answers,
-            _ => false,
-        })
-    }
-
     /// Whether the time for retries is over. Time in the queue for memory does not count.
     pub(super) fn is_timed_out(&self, now: Timestamp) -> bool {
         !self.backlog.is_queued() && now.unix_ms() >= self.since.unix_ms() + RETRY_TIMEOUT_MS
@@ -221,16 +212,12 @@ impl<'a> RoundProgress<'a> {
     /// Takes the answers to the requests of a round. `replies` are those of the whole batch.
     fn of(round: usize, sent: &'a SentBatch, replies: &[PendingReply], router: &Router) -> Self {
         let due = sent.completion.take_alarm();
-        // A read with one answer still waits for the other: it may be newer.
-        let lacks_answer = |number| {
-            let waits = |reply: &&PendingReply| reply.round == round && reply.waits_for(number);
-            let mut waiting = replies.iter().filter(waits).peekable();
-            waiting.peek().is_some() && !waiting.any(PendingReply::has_answer)
-        };
+        let is_awaited =
+            |number| replies.iter().any(|reply| reply.round == round && reply.waits_for(number));
         let is_late = |number, call: &OutgoingCall| {
             call.only_reads()
                 && due.is_some_and(|due| {
-                    lacks_answer(number) && router.check_read_timeout(call.to, sent.at, due)
+                    is_awaited(number) && router.check_read_timeout(call.to, sent.at, due)
                 })
         };
         let progress = |(number, call): (u16, &OutgoingCall)| {

@@ -4,9 +4,9 @@ use super::failure_replies::{
     FailureReason, failure_reply, unacknowledged_quiet, unacknowledged_reply,
 };
 use super::forwarded_request::{RequestInfo, RequestKind, Retry};
+use super::hedged_read::HedgedRead;
 use super::peer_reply::PeerReply;
 use super::pending::{CallProgress, RoundProgress};
-use super::quorum_read::MultiOwnerRead;
 use crate::command::accounting::CountedRequest;
 use crate::peers::batch::{RequestRef, SentBatch};
 use crate::peers::completion::{CallOutcome, CallSet, Completion};
@@ -47,8 +47,8 @@ pub(super) struct PendingReply {
 pub(super) enum ReplyState {
     /// Another node's answer to a forwarded request.
     Forwarded(RequestRef, RequestKind),
-    /// The newest answer of several owners.
-    Quorum(Box<MultiOwnerRead>),
+    /// The first answer of the owners that were asked in place of the primary.
+    Hedged(Box<HedgedRead>),
     /// The result of a request executed here, once its copies are acknowledged.
     AwaitingAcks(AwaitedAcks),
     /// The bytes already in the output, once all nodes have applied a flush.
@@ -63,7 +63,7 @@ pub(super) enum ReplyState {
     Retry(Box<Retry>),
 }
 
-/// The result of a write that waits for other nodes. If too few of them acknowledge their copies,
+/// The result of a write that waits for other nodes. If one does not acknowledge its copy,
 /// the client gets an error, or a miss for one of many keys.
 #[derive(Debug)]
 pub(super) struct AwaitedAcks {
@@ -72,7 +72,6 @@ pub(super) struct AwaitedAcks {
     /// The error for requests without a reply on success.
     pub(super) failed: Vec<u8>,
     pub(super) calls: CallSet,
-    pub(super) required_acks: u8,
     pub(super) partial_reply: bool,
 }
 
@@ -107,7 +106,7 @@ impl ReplyState {
     pub(super) fn requests_of_call(&self) -> usize {
         let calls = match self {
             Self::Forwarded(at, _) => std::slice::from_ref(at),
-            Self::Quorum(read) => &read.open_calls,
+            Self::Hedged(read) => &read.open_calls,
             _ => &[],
         };
         calls.iter().map(|at| usize::from(at.request) + 1).max().unwrap_or(0)
@@ -144,7 +143,7 @@ impl PendingReply {
             ReplyState::Forwarded(_, kind) => !kind.reads,
             ReplyState::Retry(retry) => !retry.kind.reads,
             ReplyState::AwaitingAcks(_) | ReplyState::Flush(_) => true,
-            ReplyState::Quorum(_)
+            ReplyState::Hedged(_)
             | ReplyState::Failed { .. }
             | ReplyState::Finished(_)
             | ReplyState::FinishedByPeer(_) => false,
@@ -154,7 +153,7 @@ impl PendingReply {
     /// Whether a request that is sent to the primary in this round could execute before this one.
     pub(super) fn can_be_overtaken_in(&self, round: usize) -> bool {
         match self.state {
-            ReplyState::Retry(_) | ReplyState::Quorum(_) => true,
+            ReplyState::Retry(_) | ReplyState::Hedged(_) => true,
             ReplyState::Forwarded(..) => self.round != round,
             _ => false,
         }
@@ -164,7 +163,7 @@ impl PendingReply {
     pub(super) fn take_late_answer(&mut self, answer: &CallOutcome) {
         let Some((_, at)) = self.primary_call.take() else { return };
         let kind = match &self.state {
-            ReplyState::Quorum(read) => read.retry.kind,
+            ReplyState::Hedged(read) => read.retry.kind,
             ReplyState::Retry(retry) => retry.kind,
             ReplyState::Forwarded(_, kind) => *kind,
             _ => return,
@@ -191,7 +190,7 @@ impl PendingReply {
             ReplyState::Finished(text) | ReplyState::Failed { text, .. } => text.len(),
             ReplyState::AwaitingAcks(write) => write.text.as_ref().map_or(0, Vec::len),
             ReplyState::Retry(retry) => retry.bytes.len(),
-            ReplyState::Quorum(read) => read.held(),
+            ReplyState::Hedged(read) => read.retry.bytes.len(),
             ReplyState::Forwarded(..) | ReplyState::Flush(_) | ReplyState::FinishedByPeer(_) => 0,
         }
     }
@@ -229,7 +228,7 @@ impl PendingReply {
     pub(super) fn may_be_hedged(&self) -> bool {
         matches!(
             self.state,
-            ReplyState::Forwarded(_, RequestKind { reads: true, .. }) | ReplyState::Quorum(_)
+            ReplyState::Forwarded(_, RequestKind { reads: true, .. }) | ReplyState::Hedged(_)
         )
     }
 
@@ -237,8 +236,7 @@ impl PendingReply {
     pub(super) fn awaited_rounds(&mut self) -> impl Iterator<Item = &mut usize> {
         let is_settled = self.is_settled();
         let is_awaited = match &self.state {
-            ReplyState::Forwarded(..) | ReplyState::AwaitingAcks(_) => true,
-            ReplyState::Quorum(read) => !read.open_calls.is_empty(),
+            ReplyState::Forwarded(..) | ReplyState::Hedged(_) | ReplyState::AwaitingAcks(_) => true,
             ReplyState::Flush(flush) => !flush.needs_retry,
             _ => false,
         };
@@ -268,18 +266,10 @@ impl PendingReply {
             ReplyState::Forwarded(at, kind) => {
                 self.settle_forwarded(&rounds[self.round], at, kind, is_timed_out, router)
             }
-            ReplyState::Quorum(mut read) => {
-                let is_late = !read.open_calls.is_empty() && read.take_answers(&rounds[self.round]);
-                if is_late && read.is_majority {
-                    ReplyState::Retry(Box::new(read.retry))
-                } else {
-                    let may_give_up = self.primary_call.is_none() || is_timed_out;
-                    read.settled(may_give_up, is_timed_out, router)
-                }
-            }
+            ReplyState::Hedged(read) => read.settle(&rounds[self.round], is_timed_out, router),
             ReplyState::AwaitingAcks(write) => {
                 let completion = &rounds[self.round].sent.completion;
-                match (completion.is_met(write.calls, write.required_acks), write.text) {
+                match (completion.is_met(write.calls), write.text) {
                     (None, text) => ReplyState::AwaitingAcks(AwaitedAcks { text, ..write }),
                     (Some(true), None) => return self.keep_output(),
                     (Some(true), Some(text)) => ReplyState::Finished(text),
@@ -342,9 +332,8 @@ impl PendingReply {
             Some((replies, _)) if !call.only_reads() && replies.is_dropped(at.request) => {
                 ReplyState::failed(FailureReason::NoMemory, protocol, bytes, kind)
             }
-            Some((replies, Some(reply @ (Reply::Done(_) | Reply::Versioned { .. })))) => {
-                let is_from_copy = matches!(reply, Reply::Versioned { .. });
-                router.counters().reads_from_copies.add(is_from_copy.into());
+            Some((replies, Some(Reply::Done(_)))) => {
+                router.counters().reads_from_copies.add(primary.is_none().into());
                 ReplyState::FinishedByPeer(PeerReply::new(replies, at, kind))
             }
             Some((replies, Some(Reply::NotPrimary | Reply::ReplyLimitReached)))
@@ -369,16 +358,11 @@ impl PendingReply {
         }
     }
 
-    /// Whether one of several owners has answered.
-    pub(super) fn has_answer(&self) -> bool {
-        matches!(&self.state, ReplyState::Quorum(read) if !read.is_majority && read.has_an_answer())
-    }
-
     /// Whether the reply waits for this call of its round.
     pub(super) fn waits_for(&self, call: u16) -> bool {
         match &self.state {
             ReplyState::Forwarded(at, _) => at.call == call,
-            ReplyState::Quorum(read) => read.open_calls.iter().any(|at| at.call == call),
+            ReplyState::Hedged(read) => read.open_calls.iter().any(|at| at.call == call),
             _ => false,
         }
     }

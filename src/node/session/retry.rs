@@ -29,10 +29,6 @@ const RETRY_PAUSE_MS: u64 = 5;
 /// a few milliseconds.
 const RING_CHANGE_PAUSE_MS: u64 = 1;
 
-/// Milliseconds between two attempts if too few owners have answered: the missing ones are slow or
-/// dead.
-const FEW_ANSWERS_PAUSE_MS: u64 = 25;
-
 /// The keys of a batch's earlier requests that have not executed yet, and are not in the messages
 /// that go out now.
 #[derive(Default)]
@@ -150,13 +146,8 @@ impl Session {
             && pending.retryable_replies().iter().any(PendingReply::must_be_retried)
         {
             // The nodes do not agree on the primary yet, or none may execute.
-            let ms = if pending.only_lacks_answers() {
-                FEW_ANSWERS_PAUSE_MS
-            } else if self.router.has_just_changed() {
-                RING_CHANGE_PAUSE_MS
-            } else {
-                RETRY_PAUSE_MS
-            };
+            let ms =
+                if self.router.has_just_changed() { RING_CHANGE_PAUSE_MS } else { RETRY_PAUSE_MS };
             pending.retry_timer = Some(self.router.pause(ms));
         }
         if pending.replies.iter().any(PendingReply::may_be_hedged) {
@@ -294,18 +285,13 @@ impl Session {
                 let executor =
                     Executor::new(Accounting::deferred(&self.router), ExecuteAs::Primary);
                 // The lease may have ended since the request was routed.
-                let (calls, required_acks) =
-                    executor.execute_as_primary(&request, &mut reply).ok()?;
+                let calls = executor.execute_as_primary(&request, &mut reply).ok()?;
                 let text = Some(trim_partial(reply.take(), kind));
                 self.router.batch().add_held_bytes(text.as_ref().map_or(0, Vec::len));
                 let failed = unacknowledged_quiet(protocol, bytes);
                 let partial_reply = kind.partial_reply;
-                let write = AwaitedAcks { text, failed, calls, required_acks, partial_reply };
+                let write = AwaitedAcks { text, failed, calls, partial_reply };
                 return Some(ReplyState::AwaitingAcks(write));
-            }
-            Route::AwaitingLease if kind.reads && may_overtake => {
-                let local = self.ask_local_copy(hash, retry);
-                return local.or_else(|| self.ask_owners(hash, None, retry));
             }
             // A new primary waits until the lease of the previous one has ended. Other owners have
             // the acknowledged writes, so they can be read meanwhile.
@@ -313,8 +299,9 @@ impl Session {
                 return self.ask_owners(hash, None, retry);
             }
             Route::Primary(primary) => primary,
-            // The next primary may not execute yet.
-            Route::NoPrimaryYet if kind.reads && may_overtake => {
+            // The primary may not execute yet. Its copy has every acknowledged write, unless another
+            // owner has taken over unnoticed in a network partition.
+            Route::AwaitingLease | Route::NoPrimaryYet if kind.reads && may_overtake => {
                 return self.ask_owners(hash, None, retry);
             }
             _ => return None,

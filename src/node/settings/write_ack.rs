@@ -8,10 +8,8 @@ use std::fmt;
 pub enum WriteAck {
     /// Only the primary.
     One,
-    /// More than half of the live owners.
-    #[default]
-    Quorum,
     /// All live owners.
+    #[default]
     All,
 }
 
@@ -19,31 +17,7 @@ impl fmt::Display for WriteAck {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::One => "one",
-            Self::Quorum => "quorum",
             Self::All => "all",
         })
-    }
-}
-
-impl WriteAck {
-    /// How many of the live owners other than the primary must acknowledge a write.
-    pub(crate) fn required_acks(self, others: usize) -> u8 {
-        match self {
-            Self::One => 0,
-            Self::Quorum => others.div_ceil(2) as u8,
-            Self::All => others as u8,
-        }
-    }
-
-    /// How many of the live owners other than the primary must answer a read in its place. With
-    /// that many answers, at least one has every acknowledged write.
-    pub(crate) fn required_read_answers(self, others: usize) -> u8 {
-        match self {
-            // The primary may have been the only owner with the write.
-            Self::One => 1,
-            Self::Quorum | Self::All => {
-                (others as u8 + 1).saturating_sub(self.required_acks(others))
-            }
-        }
     }
 }

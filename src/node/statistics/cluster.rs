@@ -44,10 +44,11 @@ pub(super) fn report(shared: &Shared, now: Timestamp, report: &mut StatsWriter<'
     report.stat("move_limit", shared.settings.move_limit);
     report.stat("move_bytes_per_s", cluster.transfers.bytes_per_s().unwrap_or(0));
     report.yes_no("moves_paused", cluster.transfers.is_paused());
-    let digests = &cluster.digest_counters;
-    report.stat("slots_compared", digests.slots.count());
-    report.stat("slots_differing", digests.differing.count());
-    report.stat("items_repaired", digests.repaired.count());
+    let syncs = cluster.sync_counters.counts();
+    report.stat("slots_compared", syncs.slots_compared);
+    report.stat("slots_differing", syncs.slots_differing);
+    report.stat("items_repaired", syncs.items_repaired);
+    report.stat("items_unconfirmed", syncs.items_dropped);
     let others = || overview.members.iter().filter(|&(node, _)| node != me.node);
     report.stat("members", others().count() + 1);
     node_info(me, report);
@@ -74,9 +75,7 @@ fn reads(shared: &Shared, report: &mut StatsWriter<'_>) {
     report.stat("requests_executed_for_nodes", for_peers.requests());
     report.stat("requests_forwarded", sums.requests_forwarded);
     report.stat("reads_from_copies", sums.reads_from_copies);
-    report.stat("reads_by_quorum", sums.reads_by_quorum);
     report.stat("reads_hedged", sums.reads_hedged);
-    report.stat("read_repairs", sums.read_repairs);
     report.stat("requests_without_owner", sums.requests_without_owner);
     report.stat("requests_unreachable", sums.requests_unreachable);
     report.stat("requests_timed_out", sums.requests_timed_out);

@@ -109,15 +109,20 @@ fn transfers(cluster: &ClusterPeers) {
     );
     let is_paused = u8::from(cluster.transfers.is_paused());
     set("ringcached_transfers_paused", "Whether transfers are paused", is_paused.into());
-    let digests = &cluster.digest_counters;
-    let compared = digests.slots.count();
-    let differing = digests.differing.count();
+    let syncs = cluster.sync_counters.counts();
+    let compared = syncs.slots_compared;
+    let differing = syncs.slots_differing;
     count("ringcached_slots_compared_total", "Slots compared with other owners", compared);
     count("ringcached_slots_differing_total", "Compared slots that differed", differing);
     count(
         "ringcached_items_repaired_total",
-        "Items sent to owners whose copies differed",
-        digests.repaired.count(),
+        "Items that the periodic check sent to owners that lacked them",
+        syncs.items_repaired,
+    );
+    count(
+        "ringcached_items_unconfirmed_total",
+        "Items dropped because they may have been overwritten while this node was away",
+        syncs.items_dropped,
     );
 }
 

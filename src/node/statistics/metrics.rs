@@ -202,10 +202,7 @@ fn items(stats: &StoreStats) {
     counter!(name, "reason" => "evicted").absolute(stats.evicted);
     counter!(name, "reason" => "expired").absolute(stats.expired);
     let name = "ringcached_misses_total";
-    describe_counter!(
-        name,
-        "Reads that found nothing on this node, by reason; a quorum read counts on each node"
-    );
+    describe_counter!(name, "Reads that found nothing on this node, by reason");
     for (reason, value) in [
         ("absent", stats.misses.absent),
         ("expired", stats.misses.expired),

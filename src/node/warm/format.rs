@@ -3,12 +3,14 @@
 //! | bytes | content |
 //! |---|---|
 //! | 64 | header: `ringwarm`, format, origin, time of writing, last flush, checksum |
-//! | … | chunks |
+//! | … | chunks of items |
+//! | … | chunks of what the node has forgotten |
 //! | 16 | the end: the head of an empty chunk |
 //!
 //! A chunk consists of the length of its items in bytes (4 bytes), their number (4), a checksum
 //! (8), and the items. An item consists of an [`ItemHead`] with the key, and the value. All numbers
-//! are little-endian.
+//! are little-endian. A chunk that claims no items has slots instead: for each, its number (4) and
+//! the highest version that was forgotten in it (8).
 //!
 //! Each checksum is seeded with that of the header and the number of the chunk. So a chunk from
 //! another file, or from another place in the same file, is refused.
@@ -30,7 +32,7 @@ const MAGIC: [u8; 8] = *b"ringwarm";
 
 /// The only format that is written and read. An upgrade is a restart, so a release with a new format
 /// must read this one too.
-const FORMAT: u32 = 1;
+const FORMAT: u32 = 2;
 
 pub(super) const HEADER_BYTES: usize = 64;
 pub(super) const CHUNK_HEAD_BYTES: usize = 16;
@@ -84,8 +86,6 @@ pub(super) enum ReadError {
     /// The node ran alone, and would join a cluster.
     RanAlone,
     OtherNode,
-    /// The age of the file and the greatest age allowed, in seconds.
-    Old(u64, u64),
     Io(io::Error),
 }
 
@@ -104,10 +104,6 @@ impl fmt::Display for ReadError {
                  --join, and the others join it",
             ),
             Self::OtherNode => f.write_str("it belongs to a node with another --node-id"),
-            Self::Old(age_s, most_s) => write!(
-                f,
-                "it is {age_s} s old: after {most_s} s, other nodes may have forgotten deletes"
-            ),
             Self::Io(why) => why.fmt(f),
         }
     }
@@ -281,6 +277,19 @@ pub(super) fn item<'a>(rest: &mut &'a [u8]) -> Option<Item<'a>> {
     Some(Item { key, copied, is_fetched: item_flags & FETCHED != 0 })
 }
 
+/// Bytes of one slot in a chunk of what was forgotten.
+pub(super) const FORGOTTEN_BYTES: usize = 12;
+
+pub(super) fn append_forgotten(slot: u32, version: Version, into: &mut Vec<u8>) {
+    into.extend(slot.to_le_bytes());
+    into.extend(version.0.to_le_bytes());
+}
+
+/// Reads the next slot of a chunk, and advances `rest` behind it. None if the bytes are too few.
+pub(super) fn forgotten(rest: &mut &[u8]) -> Option<(u32, Version)> {
+    Some((u32(rest)?, Version(u64(rest)?)))
+}
+
 fn split<'a>(rest: &mut &'a [u8], bytes: usize) -> Option<&'a [u8]> {
     let (first, behind) = rest.split_at_checked(bytes)?;
     *rest = behind;
@@ -312,7 +321,7 @@ mod tests {
     #[test]
     fn the_bytes_of_a_header_never_change() {
         let text = header().bytes().escape_ascii().to_string();
-        let words = r"ringwarm\x01\x00\x00\x00\x03\x00\x00\x00\x07\x00\x00\x00\x00\x00\x00\x00\xff";
+        let words = r"ringwarm\x02\x00\x00\x00\x03\x00\x00\x00\x07\x00\x00\x00\x00\x00\x00\x00\xff";
         assert!(text.starts_with(words), "{text}");
         let flushes = FileHeader { flush_at: Some(Timestamp::from_unix_ms(5)), ..header() };
         let no_origin = FileHeader { origin: FileOrigin { cluster: None, node: None }, ..header() };

@@ -3,7 +3,7 @@
 //!
 //! **A file is never read twice**, because items deleted after the first time would reappear. So a
 //! file that was read is removed before its node serves. A refused file is renamed: a later start
-//! might accept it, for example after the clock was corrected, but by then its data is out of date.
+//! might accept it, for example with other options, but by then its data is out of date.
 //! If a node fails to start, its file stays as it was, because nothing has changed since.
 //!
 //! The running process holds the lock on the file's draft all the time. So no other process can
@@ -18,6 +18,7 @@ pub(crate) mod write;
 
 use super::clock;
 use crate::control::config::ClusterConfig;
+use crate::peers::slots::SlotSet;
 use crate::shared::Shared;
 use crate::shared_view::ViewReader;
 use draft::{Draft, with_path, with_suffix};
@@ -25,18 +26,14 @@ use format::{FileHeader, FileOrigin, ReadError};
 use read::{ReadIn, Requirements};
 use ringcached_cluster::NodeState;
 use ringcached_net::{Stop, Stopper};
-use ringcached_protocol::item::{Key, Timestamp};
+use ringcached_protocol::item::Timestamp;
 use ringcached_ring::{Layout, NodeId};
-use ringcached_store::{Store, TOMBSTONE_S};
+use ringcached_store::Store;
 use ringcached_wire::layout_fingerprint;
 use std::fs::{self, File};
 use std::io::{self, BufReader};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
-
-/// Maximum age in seconds at which a cluster node still reads its warm restart file: half the
-/// lifetime of a tombstone. The other half is left for the nodes to exchange missing data.
-const WARM_AGE_S_MAX: u64 = TOMBSTONE_S as u64 / 2;
 
 /// The file that keeps a node's memory over a restart.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -119,13 +116,10 @@ impl WarmStop {
         Self { now, wall: Timestamp::from_unix_ms(clock::wall_ms()), view, node, has_all }
     }
 
-    /// Whether this node owns a key, now or after the present ring change. It does not learn of
-    /// deletes of other keys.
-    fn keeps(&mut self, key: Key<'_>) -> bool {
-        let view = self.view.view();
-        let Some(me) = view.index_of(self.node) else { return false };
-        let (owners, write_only) = view.owners_for_write(view.hash(key.bytes()));
-        owners.contains(me) || write_only.contains(me)
+    /// The slots that this node owns, now or after the present ring change. It does not learn of
+    /// writes in other slots.
+    fn kept_slots(&mut self) -> SlotSet {
+        self.view.view().slots_kept_by(self.node).into_iter().collect()
     }
 }
 
@@ -144,9 +138,8 @@ impl WarmRestart {
     ) -> io::Result<LoadedMemory> {
         let WarmFile { path, node } = file;
         let origin = FileOrigin { cluster: cluster.map(|_| layout_fingerprint(layout)), node };
-        let age_max = cluster.map(|_| Duration::from_secs(WARM_AGE_S_MAX));
         let joins = cluster.is_some_and(|cluster| !cluster.join.is_empty());
-        let wanted = Requirements { origin, joins, age_max, seed: layout.seed, now };
+        let wanted = Requirements { origin, joins, seed: layout.seed, now };
         let draft = Draft::open(&path)?;
         let started = Instant::now();
         let mut store = empty();
@@ -210,7 +203,8 @@ impl WarmRestart {
             flush_at: store.scheduled_flush().map(|at| wall.after_ms(flushes_in_ms(at))),
         };
         let is_cut_short = || stopper.requested() == Some(Stop::Now);
-        let keeps = |key: Key<'_>| stop_state.keeps(key);
+        let kept = stop_state.kept_slots();
+        let keeps = |slot| kept.contains(slot);
         let Self { path, draft, .. } = self;
         let written = write::write(store, &header, now, wall, keeps, is_cut_short, draft.file());
         let kept = written.and_then(|written| {

@@ -3,14 +3,13 @@
 
 use super::format::{
     BESIDE_VALUE_BYTES_MAX, CHUNK_HEAD_BYTES, ChecksumSeeds, ChunkHead, FileHeader, FileOrigin,
-    HEADER_BYTES, Item, ReadError, item,
+    HEADER_BYTES, Item, ReadError, forgotten, item,
 };
 use crate::warm::format::WARM_CHUNK_BYTES;
 use ringcached_protocol::item::{HashedKey, ReplicatedItem, Timestamp};
 use ringcached_store::{INLINE_VALUE_BYTES_MAX, MergeOutcome, Store};
 use std::io::Read;
 use std::mem;
-use std::time::Duration;
 use xxhash_rust::xxh3::Xxh3;
 
 /// Bytes that are read at a time to skip an item that is larger than the limit.
@@ -22,9 +21,6 @@ pub(super) struct Requirements {
     pub(super) origin: FileOrigin,
     /// Whether the node joins others.
     pub(super) joins: bool,
-    /// The greatest age of the file, if it matters. If the clock was set back since, the file
-    /// counts as new.
-    pub(super) age_max: Option<Duration>,
     /// The seed of the store's key hashes.
     pub(super) seed: u64,
     pub(super) now: Timestamp,
@@ -73,7 +69,7 @@ pub(super) fn read(
 
 impl Requirements {
     fn check(&self, header: &FileHeader) -> Result<(), ReadError> {
-        let FileHeader { origin, written, .. } = header;
+        let origin = header.origin;
         // A node that ran alone may begin a cluster, and gets its ID then. If it joined one, its items
         // would replace newer ones and bring back deleted ones.
         let ran_alone = origin.cluster.is_none() && self.origin.cluster.is_some();
@@ -86,11 +82,7 @@ impl Requirements {
         if !(ran_alone && origin.node.is_none()) && origin.node != self.origin.node {
             return Err(ReadError::OtherNode);
         }
-        let age = Duration::from_millis(self.now.unix_ms().saturating_sub(written.unix_ms()));
-        match self.age_max {
-            Some(age_max) if age > age_max => Err(ReadError::Old(age.as_secs(), age_max.as_secs())),
-            _ => Ok(()),
-        }
+        Ok(())
     }
 }
 
@@ -163,6 +155,10 @@ impl<'a, R: Read> Reading<'a, R> {
         for _ in 0..head.items {
             self.store_item(&item(&mut rest).ok_or(ReadError::Damaged)?);
         }
+        while head.items == 0 && !rest.is_empty() {
+            let (slot, version) = forgotten(&mut rest).ok_or(ReadError::Damaged)?;
+            self.store.forgotten().raise(slot, version);
+        }
         if !rest.is_empty() {
             return Err(ReadError::Damaged);
         }
@@ -197,11 +193,12 @@ impl<'a, R: Read> Reading<'a, R> {
         let is_item = u64::from(copied.body.is_some());
         let expiry = copied.expiry.by_other_clock(self.written, self.written.min(now));
         let copied = ReplicatedItem { expiry, ..copied };
+        let key = HashedKey::new(self.wanted.seed, key);
         if copied.expiry.has_passed(now) {
+            self.store.forgotten().raise(self.store.slot(key.hash), copied.version);
             self.read_in.expired += is_item;
             return;
         }
-        let key = HashedKey::new(self.wanted.seed, key);
         match self.store.merge(key, now, &copied) {
             MergeOutcome::Stored => self.read_in.items += is_item,
             // The item was flushed.

@@ -8,7 +8,7 @@ use crate::warm::read::WARM_PIECE_BYTES;
 use ringcached_cluster::ClusterView;
 use ringcached_net::Stopper;
 use ringcached_protocol::item::{
-    Expiry, HashedKey, RecacheState, ReplicatedBody, ReplicatedItem, Version,
+    Expiry, HashedKey, Key, RecacheState, ReplicatedBody, ReplicatedItem, Version,
 };
 use ringcached_ring::{KeyHash, Node, Ring};
 use ringcached_store::{FullWalk, MergeOutcome, StoreConfig};
@@ -95,7 +95,7 @@ fn written(store: &Store) -> Vec<u8> {
 }
 
 fn wanted(now: Timestamp) -> Requirements {
-    Requirements { origin: ALONE, joins: false, age_max: None, seed: SEED, now }
+    Requirements { origin: ALONE, joins: false, seed: SEED, now }
 }
 
 fn read_again(bytes: &[u8], now: Timestamp, store: &Store) -> Result<ReadIn, ReadError> {
@@ -172,8 +172,26 @@ fn a_changed_byte_is_refused() {
     }
 }
 
+/// Otherwise a node that missed these writes could bring back what they replaced.
 #[test]
-fn files_of_other_nodes_and_old_files_are_refused() {
+fn a_cluster_node_remembers_what_it_has_forgotten() {
+    let before = mixed();
+    before.forgotten().raise(7, Version(70));
+    before.forgotten().raise(8, Version(80));
+    let origin = FileOrigin { cluster: Some(1), node: Some(NodeId(1)) };
+    let mut bytes = Vec::new();
+    let header = FileHeader { origin, ..header(&before) };
+    write(&before, &header, NOW, NOW, |slot| slot != 8, || false, &mut bytes).unwrap();
+    let after = empty();
+    read(&bytes[..], bytes.len() as u64, &Requirements { origin, ..wanted(later(200)) }, &after)
+        .unwrap();
+    assert_eq!([7, 8].map(|slot| after.forgotten().highest(slot).0), [70, 0]);
+    let expired = after.slot(KeyHash::new(SEED, b"expires"));
+    assert_eq!(after.forgotten().highest(expired), item(2, b"").version);
+}
+
+#[test]
+fn files_of_other_nodes_are_refused() {
     let bytes = |origin, written| {
         let store = empty();
         let mut bytes = Vec::new();
@@ -182,21 +200,19 @@ fn files_of_other_nodes_and_old_files_are_refused() {
         bytes
     };
     let mine = FileOrigin { cluster: Some(1), node: Some(NodeId(1)) };
-    let age_max = Some(Duration::from_secs(30));
     let joins = std::cell::Cell::new(false);
     let refusal = |origin, written, now| {
         let bytes = bytes(origin, written);
         let joins = joins.get();
-        let wanted = Requirements { origin: mine, joins, age_max, ..wanted(now) };
+        let wanted = Requirements { origin: mine, joins, ..wanted(now) };
         let read_in = read(&bytes[..], bytes.len() as u64, &wanted, &empty());
         read_in.err().map(|why| why.to_string()).unwrap_or_default()
     };
-    assert_eq!(refusal(mine, NOW, later(30)), "");
+    assert_eq!(refusal(mine, NOW, later(86_400)), "", "the other owners confirm its items");
     let cluster = FileOrigin { cluster: Some(2), ..mine };
     assert!(refusal(cluster, NOW, NOW).contains("another cluster"));
     let alone = FileOrigin { cluster: None, node: None };
     assert_eq!(refusal(alone, NOW, later(30)), "", "a node that ran alone begins a cluster");
-    assert!(refusal(alone, NOW, later(31)).contains("31 s old"));
     joins.set(true);
     assert!(refusal(alone, NOW, NOW).contains("ran alone"), "it would join one");
     joins.set(false);
@@ -204,9 +220,6 @@ fn files_of_other_nodes_and_old_files_are_refused() {
     assert!(refusal(other, NOW, NOW).contains("--node-id"));
     assert!(refusal(FileOrigin { node: Some(NodeId(2)), ..mine }, NOW, NOW).contains("--node-id"));
     assert!(refusal(FileOrigin { node: None, ..mine }, NOW, NOW).contains("--node-id"));
-    let old = refusal(mine, NOW, later(31));
-    assert!(old.contains("31 s old") && old.contains("after 30 s"), "{old}");
-    assert_eq!(refusal(mine, later(3600), NOW), "", "the clock was set back since");
 }
 
 #[test]
@@ -218,7 +231,7 @@ fn a_clock_that_was_set_back_does_not_shorten_the_expiry() {
     write(&before, &header, NOW, later(7200), |_| true, || false, &mut bytes).unwrap();
     assert_eq!(read_again(&bytes, NOW, &after).unwrap().items, 4);
     assert_eq!(all(&after, NOW), all(&before, NOW));
-    assert_eq!(all(&after, later(100)).len(), 4, "one is over");
+    assert_eq!(all(&after, later(100)).len(), 3, "one item and the tombstone are over");
 }
 
 /// Records the largest read that was requested.
@@ -349,7 +362,7 @@ impl Drop for Folder {
 
 /// The state at the stop of node 1 of this many.
 fn stop_state(nodes: u64) -> WarmStop {
-    let layout = Layout { seed: SEED, copies: 1, ..Layout::default() };
+    let layout = Layout { seed: SEED, copies: 1, slot_bits: 8, ..Layout::default() };
     let nodes: Vec<Node> = (1..=nodes).map(|id| Node::new(NodeId(id))).collect();
     let view = SharedView::new(ClusterView::settled(&Ring::new(&layout, &nodes).unwrap()));
     WarmStop { now: NOW, wall: NOW, view: view.reader(), node: NodeId(1), has_all: true }
@@ -462,8 +475,8 @@ fn only_keys_that_the_node_owns_are_written() {
     let begun = folder.begin().unwrap();
     let kept = all(&begun.store, NOW).len();
     assert!((400..600).contains(&kept), "{kept} of 1000, as one of two: {said}");
-    let mut stop_state = stop_state(2);
-    let mut keeps = |key: &Vec<u8>| stop_state.keeps(Key::new(key).unwrap());
+    let slots = stop_state(2).kept_slots();
+    let keeps = |key: &Vec<u8>| slots.contains(store.slot(KeyHash::new(SEED, key)));
     assert_eq!(all(&store, NOW).keys().filter(|&key| keeps(key)).count(), kept);
 }
 

@@ -1,8 +1,10 @@
 //! Writes the items in the memory to a warm file.
 
-use super::format::{ChecksumSeeds, ChunkHead, FileHeader, ItemHead};
+use super::format::{
+    ChecksumSeeds, ChunkHead, FORGOTTEN_BYTES, FileHeader, ItemHead, append_forgotten,
+};
 use crate::warm::format::WARM_CHUNK_BYTES;
-use ringcached_protocol::item::{Key, Meta, Timestamp};
+use ringcached_protocol::item::{Key, Meta, Timestamp, Version};
 use ringcached_store::{FullWalk, Store, StoredItem};
 use std::io::{self, Write};
 use std::mem;
@@ -15,8 +17,8 @@ pub(super) struct WrittenFile {
     pub(super) bytes: u64,
 }
 
-/// Writes all items and tombstones whose keys this node `keeps`. The store must not change until
-/// this returns.
+/// Writes all items and tombstones of the slots that this node `keeps`, and what it has forgotten
+/// in them. The store must not change until this returns.
 ///
 /// The current time is given by the node's clock and by the wall clock, because the next process
 /// reads the file by the wall clock. Writing stops early once `is_cut_short` returns true.
@@ -25,7 +27,7 @@ pub(super) fn write(
     header: &FileHeader,
     now: Timestamp,
     by_wall: Timestamp,
-    mut keeps: impl FnMut(Key<'_>) -> bool,
+    keeps: impl Fn(u32) -> bool,
     is_cut_short: impl Fn() -> bool,
     to: impl Write,
 ) -> io::Result<WrittenFile> {
@@ -42,17 +44,27 @@ pub(super) fn write(
     let mut has_more = true;
     while has_more {
         let mut outcome = Ok(());
-        has_more = store.walk_all(&mut walk, now, |key, found| {
-            if keeps(key) {
+        has_more = store.list(&mut walk, now, |hash, key, found| {
+            if outcome.is_ok() && keeps(store.slot(hash)) {
                 let mut meta = found.meta();
                 meta.expiry = meta.expiry.by_other_clock(now, by_wall);
                 outcome = writing.item(key, meta, found);
             }
-            outcome.is_ok()
         });
         outcome?;
     }
     writing.end_chunk()?;
+    // Only a node of a cluster meets other copies. The walk has forgotten the expired items.
+    let mut slots = Vec::new();
+    for slot in (0..store.slots()).filter(|&slot| header.origin.cluster.is_some() && keeps(slot)) {
+        let version = store.forgotten().highest(slot);
+        if version > Version::ZERO {
+            append_forgotten(slot, version, &mut slots);
+        }
+    }
+    for slots in slots.chunks(WARM_CHUNK_BYTES / FORGOTTEN_BYTES * FORGOTTEN_BYTES) {
+        writing.chunk_of(0, &[slots])?;
+    }
     writing.chunk_of(0, &[])?;
     Ok(writing.written)
 }
@@ -106,7 +118,7 @@ impl<W: Write, C: Fn() -> bool> Writing<W, C> {
         Ok(())
     }
 
-    /// Writes a chunk with this many items. A chunk without items ends the file.
+    /// Writes a chunk with this many items. A chunk without bytes ends the file.
     fn chunk_of(&mut self, items: u32, parts: &[&[u8]]) -> io::Result<()> {
         if (self.is_cut_short)() {
             return Err(io::Error::other("the node must stop at once"));

@@ -25,6 +25,12 @@ impl Op<'_> {
         matches!(self, Op::Get(Get { unseen: false, .. }) | Op::Touch(_))
     }
 
+    /// Whether the client means to change the item, if there is one.
+    #[must_use]
+    pub fn changes_item(&self) -> bool {
+        !matches!(self, Op::Get(Get { touch: None, .. }))
+    }
+
     /// Whether an operation with this outcome has changed its item.
     #[must_use]
     pub fn has_changed(&self, outcome: Outcome) -> bool {

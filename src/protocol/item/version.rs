@@ -31,6 +31,12 @@ impl Version {
     /// Less than the version of any write.
     pub const ZERO: Self = Self(0);
 
+    /// The least version of this millisecond.
+    #[must_use]
+    pub fn start_of(now: Timestamp) -> Self {
+        Self(now.unix_ms() << (COUNTER_BITS + NODE_BITS))
+    }
+
     /// The greatest version that the clock itself gives in this millisecond.
     #[must_use]
     pub fn end_of(now: Timestamp) -> Self {

@@ -38,7 +38,7 @@ fn purge(store: &Store, is_kept: impl Fn(u32) -> bool) -> usize {
     let mut walk = FullWalk::default();
     let mut items = 0;
     loop {
-        let purged = store.purge(&mut walk, &is_kept);
+        let purged = store.purge(&mut walk, |slot, _| is_kept(slot));
         items += purged.items;
         if !purged.more {
             return items;
@@ -191,7 +191,7 @@ fn purge_steps_are_bounded() {
     let mut steps = 0;
     loop {
         let before = cache.store.stats();
-        let purged = cache.store.purge(&mut walk, |_| false);
+        let purged = cache.store.purge(&mut walk, |_, _| false);
         assert!(purged.items <= 500, "{} items", purged.items);
         let bytes = before.bytes - cache.store.stats().bytes;
         assert!(bytes < 6_000_000, "{bytes} bytes");
@@ -239,7 +239,7 @@ fn purge_finds_items_moved_by_compaction() {
             cache.set(dropped_key, &[b'g'; 80]);
         }
         let mut walk = FullWalk::default();
-        while cache.store.purge(&mut walk, is_kept).more {
+        while cache.store.purge(&mut walk, |slot, _| is_kept(slot)).more {
             for _ in 0..500 {
                 let value = vec![b's'; 200 + random.below(400) as usize];
                 cache.set(&kept_keys[random.below(30_000) as usize], &value);

@@ -1,10 +1,10 @@
 //! Merging items that other nodes replicated.
 
-use super::{NOW, SEED, TestCache, delete, expiring};
-use crate::{FullWalk, MergeOutcome};
+use super::{NOW, SEED, TestCache, config, delete, expiring, increment, store};
+use crate::{CopySource, FullWalk, IN_FLIGHT_MS, MergeOutcome, StoreConfig};
 use ringcached_protocol::item::{
-    Expiry, HashedKey, Key, Op, Outcome, RecacheState, ReplicatedBody, ReplicatedItem, Timestamp,
-    VERSION_AHEAD_MS, VERSION_UNIX_MS_MAX, Version,
+    Expiry, Get, HashedKey, Key, Op, Outcome, RecacheState, ReplicatedBody, ReplicatedItem,
+    StoreMode, StoreOp, Timestamp, VERSION_AHEAD_MS, VERSION_UNIX_MS_MAX, Version,
 };
 use ringcached_ring::KeyHash;
 use std::collections::BTreeSet;
@@ -175,79 +175,120 @@ fn tombstones(cache: &TestCache) -> Vec<Vec<u8>> {
     keys
 }
 
-/// Another node may still have an item that was evicted here: it has to learn of the delete.
+/// Another node may still have an item that was evicted here, and the client believes that nothing is
+/// cached.
 #[test]
-fn deleting_an_evicted_key_leaves_a_tombstone() {
+fn every_change_that_finds_nothing_leaves_a_tombstone() {
     let cache = TestCache::new(8 << 20);
     cache.store.keep_tombstones();
-    assert_eq!(cache.apply(b"never", &delete()), Outcome::NotFound);
-    assert_eq!(tombstones(&cache), Vec::<Vec<u8>>::new(), "no node can have this key");
-    for number in 0..40_000 {
-        cache.set(format!("key-{number}").as_bytes(), &[b'x'; 400]);
+    let set = StoreOp::new(StoreMode::Set, b"v", Expiry::Never);
+    let changes = [
+        delete(),
+        increment(1),
+        store(StoreMode::Replace, b"v"),
+        store(StoreMode::Append, b"v"),
+        Op::Store(StoreOp { compare: Some(7), ..set }),
+        Op::Touch(Expiry::Never),
+        Op::Get(Get { touch: Some(Expiry::Never), ..Get::default() }),
+    ];
+    let key = HashedKey::new(SEED, Key::new(b"key").unwrap());
+    // Each is a new one, because the one before may not have reached the other owners.
+    let mut last = Version::ZERO;
+    for op in changes {
+        let tombstone = cache.store.apply(key, NOW, &op, |outcome, found| {
+            assert!(matches!(outcome, Outcome::NotFound | Outcome::NotStored), "{op:?}");
+            found.filter(|found| found.is_tombstone()).map(|found| found.meta().version)
+        });
+        assert!(tombstone > Some(last), "{op:?}");
+        last = tombstone.unwrap();
     }
-    assert!(cache.store.stats().evicted > 10_000);
-    let is_gone = |key: &String| cache.get(key.as_bytes()).is_none();
-    let gone: Vec<String> =
-        (0..40_000).map(|number| format!("key-{number}")).filter(is_gone).take(3).collect();
-    for key in &gone {
-        let hash = KeyHash::new(SEED, key.as_bytes());
-        let key = Key::new(key.as_bytes()).unwrap();
-        let has_tombstone =
-            cache.store.apply(HashedKey { key, hash }, NOW, &delete(), |outcome, found| {
-                assert_eq!(outcome, Outcome::NotFound);
-                found.is_some_and(crate::StoredItem::is_tombstone)
-            });
-        assert!(has_tombstone);
-        // One tombstone is enough.
-        let again =
-            cache.store.apply(HashedKey { key, hash }, NOW, &delete(), |_, found| found.is_some());
-        assert!(!again);
-    }
-    let deleted = tombstones(&cache);
-    assert!(gone.iter().all(|key| deleted.contains(&key.as_bytes().to_vec())), "{deleted:?}");
+    cache.apply(b"read", &Op::Get(Get::default()));
+    assert_eq!(tombstones(&cache), [b"key"]);
 }
 
-fn list(cache: &TestCache, now: Timestamp, is_wanted: impl Fn(u32) -> bool) -> BTreeSet<KeyHash> {
+fn list(cache: &TestCache) -> BTreeSet<KeyHash> {
     let mut walk = FullWalk::default();
     let mut hashes = BTreeSet::new();
-    while cache.store.list(&mut walk, now, &is_wanted, |hash, _| {
+    while cache.store.list(&mut walk, cache.now, |hash, _, _| {
         hashes.insert(hash);
     }) {}
     hashes
 }
 
-/// Otherwise the item would count in the digests of some copies, and not of others, until it is
-/// read.
+fn forgotten(cache: &TestCache, key: &[u8]) -> u64 {
+    cache.store.forgotten().highest(cache.store.slot(KeyHash::new(SEED, key))).0
+}
+
 #[test]
-fn listing_a_slot_removes_its_expired_and_flushed_items() {
-    let mut cache = TestCache::new(64 << 20);
-    let now = NOW;
-    let slot = |hash: KeyHash| (hash.0 >> 52) as u32;
-    let hashes = |name: &str| -> Vec<KeyHash> {
-        let keys = (0..100).map(|number| format!("{name}-{number}"));
-        keys.map(|key| KeyHash::new(SEED, key.as_bytes())).collect()
-    };
-    for number in 0..100 {
-        cache.set(format!("flushed-{number}").as_bytes(), b"value");
+fn each_write_is_either_listed_or_forgotten() {
+    let mut cache = TestCache::new(8 << 20);
+    cache.store.keep_tombstones();
+    let mut versions = Vec::new();
+    for number in 0..40_000 {
+        let key = format!("key-{number}").into_bytes();
+        let op = match number % 4 {
+            0 => delete(),
+            1 => expiring(b"value", Expiry::after(1, NOW)),
+            _ => store(StoreMode::Set, &[b'x'; 800]),
+        };
+        let hashed = HashedKey::new(SEED, Key::new(&key).unwrap());
+        let version = cache.store.apply(hashed, NOW, &op, |_, found| found.unwrap().meta().version);
+        versions.push((key, version.0));
     }
-    cache.store.flush(now, now);
-    cache.now = Timestamp::from_unix_ms(now.unix_ms() + 3000);
-    for number in 0..100 {
-        let expires_soon = expiring(b"value", Expiry::after(10, cache.now));
-        cache.apply(format!("over-{number}").as_bytes(), &expires_soon);
-        cache.set(format!("stays-{number}").as_bytes(), b"value");
+    cache.now = NOW.after_ms(100_000);
+    let listed = list(&cache);
+    assert!(cache.store.stats().evicted > 1000 && listed.len() > 1000);
+    assert_eq!(cache.store.stats().items, listed.len() as u64, "the expired items are removed");
+    for (key, version) in versions {
+        assert!(listed.contains(&KeyHash::new(SEED, &key)) || forgotten(&cache, &key) >= version);
     }
-    let later = Timestamp::from_unix_ms(cache.now.unix_ms() + 20_000);
-    let is_wanted = |slot: u32| slot.is_multiple_of(2);
-    let wanted = |name: &str| -> BTreeSet<KeyHash> {
-        hashes(name).into_iter().filter(|&hash| is_wanted(slot(hash))).collect()
-    };
-    let all = cache.store.stats().items;
-    assert_eq!(list(&cache, later, is_wanted), wanted("stays"));
-    let gone = wanted("over").len() + wanted("flushed").len();
-    assert_eq!(cache.store.stats().items, all - gone as u64);
-    let live_slots: BTreeSet<u32> = hashes("stays").into_iter().map(slot).collect();
-    let digest = |&slot: &u32| cache.store.digest(slot as usize).unwrap();
-    let emptied = (0..1 << 12).filter(|slot| is_wanted(*slot) && !live_slots.contains(slot));
-    assert!(emptied.collect::<Vec<_>>().iter().all(|slot| digest(slot) == 0));
+}
+
+/// Merges a copy with this version, whose sender knew all writes below `current_until`.
+fn merge_late(cache: &TestCache, version: u64, current_until: u64) -> MergeOutcome {
+    let body = ReplicatedBody { flags: 0, cas: 1, lease: RecacheState::default(), value: b"old" };
+    let copied =
+        ReplicatedItem { version: Version(version), expiry: Expiry::Never, body: Some(body) };
+    let source = CopySource { current_until: Version(current_until), has_current_expiry: true };
+    cache.store.merge_from(
+        HashedKey::new(SEED, Key::new(b"key").unwrap()),
+        cache.now,
+        &copied,
+        source,
+    )
+}
+
+#[test]
+fn a_late_copy_does_not_replace_a_write_that_has_expired() {
+    let mut cache = TestCache::new(8 << 20);
+    cache.store.keep_tombstones();
+    cache.apply(b"key", &expiring(b"new", Expiry::after(1, NOW)));
+    let version = cache.version(b"key").unwrap();
+    cache.now = NOW.after_ms(2000);
+    cache.crawl_all();
+    assert_eq!(cache.get(b"key"), None);
+    assert_eq!(
+        (forgotten(&cache, b"key"), cache.store.stats().reads_expired),
+        (0, 1),
+        "it is young"
+    );
+    assert_eq!(merge_late(&cache, version - 1, 0), MergeOutcome::Outdated);
+    cache.now = NOW.after_ms(2 * IN_FLIGHT_MS + 1000);
+    cache.crawl_all();
+    assert_eq!((forgotten(&cache, b"key"), cache.store.stats().items), (version, 0));
+    assert_eq!(merge_late(&cache, version - 1, version), MergeOutcome::Outdated);
+    assert_eq!(merge_late(&cache, version - 1, version + 1), MergeOutcome::Stored);
+}
+
+#[test]
+fn a_copy_that_finds_no_room_removes_the_older_one() {
+    let cache = TestCache::with(&StoreConfig { item_bytes_max: 1024, ..config(8 << 20) });
+    cache.set(b"key", b"old");
+    let version = Version(cache.version(b"key").unwrap() + 1);
+    let body =
+        ReplicatedBody { flags: 0, cas: 1, lease: RecacheState::default(), value: &[0; 2000] };
+    let copied = ReplicatedItem { version, expiry: Expiry::Never, body: Some(body) };
+    let key = HashedKey::new(SEED, Key::new(b"key").unwrap());
+    assert_eq!(cache.store.merge(key, NOW, &copied), MergeOutcome::NoRoom);
+    assert_eq!((cache.get(b"key"), forgotten(&cache, b"key")), (None, version.0));
 }

@@ -49,11 +49,11 @@ fn random_operation(cache: &TestCache, random: &mut Random, now: Timestamp) {
         0..5 => drop(cache.store.crawl(now, 1000)),
         5..7 => {
             let mut walk = FullWalk::default();
-            while cache.store.purge(&mut walk, |slot| slot % 8 > 0).more {}
+            while cache.store.purge(&mut walk, |slot, _| slot % 8 > 0).more {}
         }
         7..10 => {
             let mut walk = FullWalk::default();
-            while cache.store.list(&mut walk, now, |slot| slot % 8 == 1, |_, _| {}) {}
+            while cache.store.list(&mut walk, now, |_, _, _| {}) {}
         }
         10 => cache.store.limit_memory(random.within(8..=16) << 20),
         11..100 => merge(cache, &key, now, random),

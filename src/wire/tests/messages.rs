@@ -1,11 +1,11 @@
 //! The encoding of every message, and the handling of invalid bytes.
 
 use crate::{
-    Ack, Announce, ApplyPhase, ClientProtocol, CompareDigests, ComparedDigests, DecodeError,
-    EXECUTE_REQUESTS_MAX, Execute, ExecuteAs, Executed, FRAME_BYTES_MAX, Flush, Frames, Hello,
-    Inspect, Inspected, KeyListState, LeaseRequest, ListKeys, ListedKeys, Message, PhaseApplied,
-    REPLICATE_ITEMS_MAX, RecentReads, RecoverWrites, RecoveryStatus, ReplicaBody, ReplicaItem,
-    Replicate, Reply, Request, StaleCopy, SyncDone, TransferKeys, WallClockNotice, append_frame,
+    Ack, Announce, ApplyPhase, ClientProtocol, Clocks, CompareDigests, CompareItems, Confirm,
+    DecodeError, EXECUTE_REQUESTS_MAX, Execute, ExecuteAs, Executed, FRAME_BYTES_MAX, Flush,
+    Frames, Hello, Inspect, Inspected, LeaseRequest, Message, PhaseApplied, REPLICATE_ITEMS_MAX,
+    RecentReads, ReplicaBody, ReplicaItem, Replicate, Reply, Request, SyncAnswer, SyncDone,
+    append_frame,
 };
 use proptest::prelude::*;
 use ringcached_protocol::item::KEY_BYTES_MAX;
@@ -38,33 +38,38 @@ fn golden() -> Vec<(Message<'static>, &'static str)> {
         Request { protocol: ClientProtocol::Binary, bytes: b"\x80\x00" },
     ];
     let primary = ExecuteAs::Primary;
-    let two_requests = Execute { call: 7, executor: primary, requests };
-    let no_requests = Execute { call: 251, executor: ExecuteAs::HedgedRead, requests: vec![] };
-    let replica_read = Execute { call: 1, executor: ExecuteAs::ReplicaRead, requests: vec![] };
+    let two_requests = Execute { call: 7, deadline_ms: 9, executor: primary, requests };
+    let no_requests =
+        Execute { call: 251, deadline_ms: 9, executor: ExecuteAs::HedgedRead, requests: vec![] };
+    let replica_read =
+        Execute { call: 1, deadline_ms: 9, executor: ExecuteAs::ReplicaRead, requests: vec![] };
     let applied = PhaseApplied { coordinator_epoch: 2, coordinator: 300, ring_epoch: 7 };
-    let versioned = Reply::Versioned { version: 300, owners: 3, bytes: b"EN\r\n" };
     let done = Reply::Done(b"END\r\n");
-    let replies =
-        vec![done, versioned, Reply::NotPrimary, Reply::ReplyLimitReached, Reply::Unacknowledged];
+    let replies = vec![done, Reply::NotPrimary, Reply::ReplyLimitReached, Reply::Unacknowledged];
     vec![
         (
             Message::Execute(two_requests),
-            r"\x11\x00\x00\x00\x00\x07\x00\x02\x00\x07get a\r\n\x01\x02\x80\x00",
+            r"\x12\x00\x00\x00\x00\x07\t\x00\x02\x00\x07get a\r\n\x01\x02\x80\x00",
         ),
-        (Message::Execute(no_requests), r"\x06\x00\x00\x00\x00\xfb\xfb\x00\x01\x00"),
-        (Message::Execute(replica_read), r"\x04\x00\x00\x00\x00\x01\x02\x00"),
+        (Message::Execute(no_requests), r"\x07\x00\x00\x00\x00\xfb\xfb\x00\t\x01\x00"),
+        (Message::Execute(replica_read), r"\x05\x00\x00\x00\x00\x01\t\x02\x00"),
         (
             Message::Executed(Executed { call: 7, replies }),
-            r"\x17\x00\x00\x00\x01\x07\x05\x00\x05END\r\n\x01\xfb,\x01\x03\x04EN\r\n\x02\x03\x04",
+            r"\r\x00\x00\x00\x01\x07\x04\x00\x05END\r\n\x01\x02\x03",
         ),
         (
-            Message::Replicate(Replicate { call: 70_000, floor: 9, items: vec![ITEM, TOMBSTONE] }),
-            r"1\x00\x00\x00\x02\xfcp\x11\x01\x00\t\x02\x06user:1\xfd\x08\x07\x06\x05\x04\x03\x02\x01\xfc\x00\xd2Ik\x01\xfb,\x01\xfcp\x11\x01\x00\x01\x00\x03v\r\n\x01k\x05\x00\x00",
+            Message::Replicate(Replicate {
+                call: 70_000,
+                floor: 9,
+                current_until: 8,
+                items: vec![ITEM, TOMBSTONE],
+            }),
+            r"2\x00\x00\x00\x02\xfcp\x11\x01\x00\t\x08\x02\x06user:1\xfd\x08\x07\x06\x05\x04\x03\x02\x01\xfc\x00\xd2Ik\x01\xfb,\x01\xfcp\x11\x01\x00\x01\x00\x03v\r\n\x01k\x05\x00\x00",
         ),
         (Message::Ack(Ack { call: 1, accepted: true }), r"\x03\x00\x00\x00\x03\x01\x01"),
         (
-            Message::LeaseRequest(LeaseRequest { call: 2, term_ms: 4000, open_since_ms: 300 }),
-            r"\x08\x00\x00\x00\x04\x02\xfb\xa0\x0f\xfb,\x01",
+            Message::LeaseRequest(LeaseRequest { call: 2, term_ms: 4000 }),
+            r"\x05\x00\x00\x00\x04\x02\xfb\xa0\x0f",
         ),
         (
             Message::Announce(Announce { call: 4, info: b"card" }),
@@ -83,79 +88,55 @@ fn golden() -> Vec<(Message<'static>, &'static str)> {
         ),
         (Message::Flush(Flush { call: 3, floor: 300 }), r"\x05\x00\x00\x00\x07\x03\xfb,\x01"),
         (
-            Message::RecoveryStatus(RecoveryStatus {
-                floor: 9,
-                node: 7,
-                generation: 300,
-                is_complete: true,
-            }),
-            r"\x07\x00\x00\x00\x08\t\x07\xfb,\x01\x01",
-        ),
-        (
             Message::ApplyPhase(ApplyPhase { call: Some(7), rings: b"rings" }),
-            r"\t\x00\x00\x00\x0b\x01\x07\x05rings",
+            r"\t\x00\x00\x00\x08\x01\x07\x05rings",
         ),
-        (Message::PhaseApplied(applied), r"\x06\x00\x00\x00\x0c\x02\xfb,\x01\x07"),
+        (Message::PhaseApplied(applied), r"\x06\x00\x00\x00\t\x02\xfb,\x01\x07"),
         (
             Message::ApplyPhase(ApplyPhase { call: None, rings: b"" }),
-            r"\x03\x00\x00\x00\x0b\x00\x00",
+            r"\x03\x00\x00\x00\x08\x00\x00",
         ),
     ]
 }
 
 pub(crate) fn all_golden() -> impl Iterator<Item = (Message<'static>, &'static str)> {
-    golden().into_iter().chain(golden_anti_entropy())
+    golden().into_iter().chain(golden_sync_and_reports())
 }
 
-fn listed(state: KeyListState, items: &'static [u8]) -> Message<'static> {
-    Message::ListedKeys(ListedKeys { number: 7, state, items })
-}
-
-/// The messages by which nodes compare their copies.
-fn golden_anti_entropy() -> Vec<(Message<'static>, &'static str)> {
+/// The messages by which nodes sync slots and report to each other.
+fn golden_sync_and_reports() -> Vec<(Message<'static>, &'static str)> {
     vec![
-        (Message::StaleCopy(StaleCopy { slot: 300, node: 7 }), r"\x05\x00\x00\x00\t\xfb,\x01\x07"),
-        (
-            Message::RecoverWrites(RecoverWrites { node: 7, generation: 300 }),
-            r"\x05\x00\x00\x00\n\x07\xfb,\x01",
-        ),
         (
             Message::CompareDigests(CompareDigests { call: 7, slots: b"slot" }),
-            r"\x07\x00\x00\x00\r\x07\x04slot",
+            r"\x07\x00\x00\x00\n\x07\x04slot",
         ),
         (
-            Message::ComparedDigests(ComparedDigests {
-                call: 7,
-                has_evicted_lately: true,
-                digests: b"a digest",
-            }),
-            r"\x0c\x00\x00\x00\x0e\x07\x01\x08a digest",
+            Message::CompareItems(CompareItems { call: 7, is_periodic: true, items: b"item" }),
+            r"\x08\x00\x00\x00\x0b\x07\x01\x04item",
         ),
         (
-            Message::ListKeys(ListKeys { number: 300, slots: b"slot" }),
-            r"\t\x00\x00\x00\x0f\xfb,\x01\x04slot",
+            Message::Confirm(Confirm { call: 7, is_last: true, slots: b"slot" }),
+            r"\x08\x00\x00\x00\x0c\x07\x01\x04slot",
         ),
-        (listed(KeyListState::TooLarge, b""), r"\x04\x00\x00\x00\x10\x07\x00\x00"),
-        (listed(KeyListState::Complete, b"an item"), r"\x0b\x00\x00\x00\x10\x07\x01\x07an item"),
-        (listed(KeyListState::HasEvictedLately, b""), r"\x04\x00\x00\x00\x10\x07\x02\x00"),
-        (listed(KeyListState::Busy, b""), r"\x04\x00\x00\x00\x10\x07\x03\x00"),
-        (listed(KeyListState::InProgress, b""), r"\x04\x00\x00\x00\x10\x07\x04\x00"),
         (
-            Message::TransferKeys(TransferKeys { node: 7, hashes: b"a hash" }),
-            r"\t\x00\x00\x00\x11\x07\x06a hash",
+            Message::SyncAnswer(SyncAnswer { call: 7, bytes: b"some" }),
+            r"\x07\x00\x00\x00\r\x07\x04some",
         ),
-        (Message::WallClock(WallClockNotice { unix_ms: 300 }), r"\x04\x00\x00\x00\x12\xfb,\x01"),
+        (
+            Message::Clocks(Clocks { wall_ms: 300, version_ms: 7 }),
+            r"\x05\x00\x00\x00\x0e\xfb,\x01\x07",
+        ),
         (
             Message::RecentReads(RecentReads { hashes: b"a hash" }),
-            r"\x08\x00\x00\x00\x13\x06a hash",
+            r"\x08\x00\x00\x00\x0f\x06a hash",
         ),
         (
             Message::Inspect(Inspect { call: 7, key: Some(b"a key") }),
-            r"\t\x00\x00\x00\x14\x07\x01\x05a key",
+            r"\t\x00\x00\x00\x10\x07\x01\x05a key",
         ),
         (
             Message::Inspected(Inspected { call: 7, report: b"a report" }),
-            r"\x0b\x00\x00\x00\x15\x07\x08a report",
+            r"\x0b\x00\x00\x00\x11\x07\x08a report",
         ),
     ]
 }
@@ -195,7 +176,8 @@ fn list_and_key_lengths_are_limited() {
     let request = Request { protocol: ClientProtocol::Text, bytes: b"" };
     let execute = |count| {
         let requests = vec![request; count];
-        let execute = Execute { call: 0, executor: ExecuteAs::HedgedRead, requests };
+        let execute =
+            Execute { call: 0, deadline_ms: 9, executor: ExecuteAs::HedgedRead, requests };
         body(&Message::Execute(execute))
     };
     let executed = |count| {
@@ -205,7 +187,12 @@ fn list_and_key_lengths_are_limited() {
         }))
     };
     let replicate = |count| {
-        body(&Message::Replicate(Replicate { call: 0, floor: 0, items: vec![TOMBSTONE; count] }))
+        body(&Message::Replicate(Replicate {
+            call: 0,
+            floor: 0,
+            current_until: 8,
+            items: vec![TOMBSTONE; count],
+        }))
     };
     let assert_limit = |encode: &dyn Fn(usize) -> Vec<u8>, limit| {
         assert!(Message::decode(&encode(limit)).is_ok());
@@ -217,8 +204,12 @@ fn list_and_key_lengths_are_limited() {
     let error_for_key_len = |bytes: usize| {
         let key = vec![b'k'; bytes];
         let item = ReplicaItem { key: &key, ..ITEM };
-        let replicate =
-            body(&Message::Replicate(Replicate { call: 0, floor: 0, items: vec![item] }));
+        let replicate = body(&Message::Replicate(Replicate {
+            call: 0,
+            floor: 0,
+            current_until: 8,
+            items: vec![item],
+        }));
         Message::decode(&replicate).err()
     };
     assert_eq!(error_for_key_len(KEY_BYTES_MAX), None);
@@ -228,7 +219,8 @@ fn list_and_key_lengths_are_limited() {
 /// A list that claims thousands of elements but has none must take little memory.
 #[test]
 fn claimed_list_length_is_not_trusted() {
-    let mut bytes = body(&Message::Replicate(Replicate { call: 0, floor: 0, items: vec![] }));
+    let mut bytes =
+        body(&Message::Replicate(Replicate { call: 0, floor: 0, current_until: 8, items: vec![] }));
     bytes.pop();
     bytes.extend_from_slice(&[251, 0, 16]);
     assert_eq!(Message::decode(&bytes), Err(DecodeError::Malformed));
@@ -242,8 +234,12 @@ fn frames_hold_the_largest_item() {
     let key = [b'k'; KEY_BYTES_MAX];
     let body = ReplicaBody { cas: u64::MAX, flags: u32::MAX, stale: true, won: true, value: b"" };
     let item = ReplicaItem { key: &key, version: u64::MAX, left_s: u32::MAX, body: Some(body) };
-    let message =
-        Message::Replicate(Replicate { call: u32::MAX, floor: u64::MAX, items: vec![item] });
+    let message = Message::Replicate(Replicate {
+        call: u32::MAX,
+        floor: u64::MAX,
+        current_until: 8,
+        items: vec![item],
+    });
     assert!(encoded(&message).len() + 8 + (1 << 30) <= FRAME_BYTES_MAX);
 }
 
@@ -258,17 +254,13 @@ fn heap_bytes(message: &Message<'_>) -> usize {
         | Message::Announce(_)
         | Message::SyncDone(_)
         | Message::Flush(_)
-        | Message::RecoveryStatus(_)
-        | Message::StaleCopy(_)
-        | Message::RecoverWrites(_)
         | Message::ApplyPhase(_)
         | Message::PhaseApplied(_)
         | Message::CompareDigests(_)
-        | Message::ComparedDigests(_)
-        | Message::ListKeys(_)
-        | Message::ListedKeys(_)
-        | Message::TransferKeys(_)
-        | Message::WallClock(_)
+        | Message::CompareItems(_)
+        | Message::Confirm(_)
+        | Message::SyncAnswer(_)
+        | Message::Clocks(_)
         | Message::RecentReads(_)
         | Message::Inspect(_)
         | Message::Inspected(_) => 0,
@@ -373,10 +365,9 @@ impl Parts {
         Request { protocol, bytes: text }
     }
 
-    fn reply((text, tag, number): &Text) -> Reply<'_> {
-        match tag % 5 {
+    fn reply((text, tag, _): &Text) -> Reply<'_> {
+        match tag % 4 {
             0 => Reply::Done(text),
-            4 => Reply::Versioned { version: *number, owners: *tag, bytes: text },
             1 => Reply::NotPrimary,
             2 => Reply::ReplyLimitReached,
             _ => Reply::Unacknowledged,
@@ -390,43 +381,30 @@ impl Parts {
     fn message(&self) -> Message<'_> {
         let call = self.call;
         let texts = self.texts.iter();
-        match self.kind % 11 {
+        match self.kind % 9 {
             0 => {
                 let executors = [ExecuteAs::Primary, ExecuteAs::HedgedRead, ExecuteAs::ReplicaRead];
                 let executor = executors[self.term_ms as usize % executors.len()];
                 let requests = texts.map(Self::request).collect();
-                Message::Execute(Execute { call, executor, requests })
+                Message::Execute(Execute { call, deadline_ms: 9, executor, requests })
             }
             1 => Message::Executed(Executed { call, replies: texts.map(Self::reply).collect() }),
             2 => Message::Replicate(Replicate {
                 call,
                 floor: 300,
+                current_until: 8,
                 items: texts.map(Self::item).collect(),
             }),
             3 => Message::Ack(Ack { call, accepted: self.flag }),
-            4 => Message::StaleCopy(StaleCopy { slot: call, node: self.term_ms.into() }),
-            7 => Message::ListKeys(ListKeys { number: call.into(), slots: self.first() }),
-            8 => {
-                let state =
-                    if self.flag { KeyListState::Complete } else { KeyListState::InProgress };
-                Message::ListedKeys(ListedKeys { number: call.into(), state, items: self.first() })
-            }
-            9 => Message::TransferKeys(TransferKeys { node: call.into(), hashes: self.first() }),
-            5 => Message::CompareDigests(CompareDigests { call, slots: self.first() }),
-            6 => {
-                let evicts = self.flag;
-                let digests = self.first();
-                Message::ComparedDigests(ComparedDigests {
-                    call,
-                    has_evicted_lately: evicts,
-                    digests,
-                })
-            }
-            _ => Message::LeaseRequest(LeaseRequest {
+            4 => Message::CompareDigests(CompareDigests { call, slots: self.first() }),
+            5 => Message::CompareItems(CompareItems {
                 call,
-                term_ms: self.term_ms,
-                open_since_ms: 7,
+                is_periodic: self.flag,
+                items: self.first(),
             }),
+            6 => Message::Confirm(Confirm { call, is_last: self.flag, slots: self.first() }),
+            7 => Message::SyncAnswer(SyncAnswer { call, bytes: self.first() }),
+            _ => Message::LeaseRequest(LeaseRequest { call, term_ms: self.term_ms }),
         }
     }
 }

@@ -11,37 +11,32 @@ fn stat(node: &Node, topic: &str, name: &str) -> String {
     lines.iter().find_map(|line| line.strip_prefix(&start)).unwrap().to_owned()
 }
 
-/// With `--write-ack all`, every owner has all acknowledged writes.
+/// Every owner has all acknowledged writes.
 #[test]
-fn every_node_follows_its_read_policy() {
-    let counters = [("nearest", "reads_from_copies"), ("quorum", "reads_by_quorum")];
-    for (policy, counter) in counters {
-        let flags = format!("--read-from {policy} --write-ack all --zone east");
-        let nodes = nodes(&format!("read-{policy}"), 3, &flags);
-        let mut writer = nodes[0].connect();
-        let mut line = "get".to_owned();
-        let mut values = String::new();
+fn the_nearest_owner_answers_reads() {
+    let nodes = nodes("read-nearest", 3, "--read-from nearest --zone east");
+    let mut writer = nodes[0].connect();
+    let mut line = "get".to_owned();
+    let mut values = String::new();
+    for number in 0..60 {
+        writer.ask(&format!("set key-{number} 0 0 1\r\nx\r\n"), "STORED\r\n");
+        write!(line, " key-{number}").unwrap();
+        write!(values, "VALUE key-{number} 0 1\r\nx\r\n").unwrap();
+    }
+    for node in &nodes {
+        let mut client = node.connect();
+        client.ask(&format!("{line}\r\n"), &format!("{values}END\r\n"));
         for number in 0..60 {
-            writer.ask(&format!("set key-{number} 0 0 1\r\nx\r\n"), "STORED\r\n");
-            line += &format!(" key-{number}");
-            values += &format!("VALUE key-{number} 0 1\r\nx\r\n");
+            let value = format!("VALUE key-{number} 0 1\r\nx\r\nEND\r\n");
+            client.ask(&format!("get key-{number}\r\n"), &value);
+            client.ask(&format!("mg key-{number} v\r\n"), "VA 1\r\nx\r\n");
         }
-        for node in &nodes {
-            let mut client = node.connect();
-            client.ask(&format!("{line}\r\n"), &format!("{values}END\r\n"));
-            for number in 0..60 {
-                let value = format!("VALUE key-{number} 0 1\r\nx\r\nEND\r\n");
-                client.ask(&format!("get key-{number}\r\n"), &value);
-                client.ask(&format!("mg key-{number} v\r\n"), "VA 1\r\nx\r\n");
-            }
-            client.ask("delete key-7\r\nget key-7\r\n", "DELETED\r\nEND\r\n");
-            client.ask("set key-7 0 0 1\r\nx\r\n", "STORED\r\n");
-            assert_eq!(stat(node, "settings", "read_from"), policy);
-            let counted: u64 = stat(node, "cluster", counter).parse().unwrap();
-            // For a third of the keys this node is an owner, but not the primary.
-            assert!(counted > 20, "{counted} {counter}");
-            assert_eq!(stat(node, "cluster", "read_repairs"), "0");
-        }
+        client.ask("delete key-7\r\nget key-7\r\n", "DELETED\r\nEND\r\n");
+        client.ask("set key-7 0 0 1\r\nx\r\n", "STORED\r\n");
+        assert_eq!(stat(node, "settings", "read_from"), "nearest");
+        let counted: u64 = stat(node, "cluster", "reads_from_copies").parse().unwrap();
+        // For a third of the keys this node is an owner, but not the primary.
+        assert!(counted > 20, "{counted}");
     }
 }
 

@@ -15,6 +15,8 @@ pub(crate) struct Snapshot {
     at: Option<Timestamp>,
     floor: Version,
     items: Vec<Item>,
+    /// The highest forgotten version of each slot.
+    forgotten: Vec<Version>,
 }
 
 struct Item {
@@ -39,7 +41,7 @@ impl World {
         snapshot.at = Some(now);
         snapshot.floor = store.flush_floor(now);
         let mut walk = FullWalk::default();
-        while store.walk_all(&mut walk, now, |key, found| {
+        while store.list(&mut walk, now, |_, key, found| {
             let meta = found.meta();
             let body = (!found.is_tombstone()).then(|| {
                 let mut value = Vec::new();
@@ -50,8 +52,9 @@ impl World {
             let version = meta.version;
             let expiry = meta.expiry;
             snapshot.items.push(Item { key, version, expiry, body });
-            true
         }) {}
+        snapshot.forgotten =
+            (0..store.slots()).map(|slot| store.forgotten().highest(slot)).collect();
         snapshot
     }
 }
@@ -59,6 +62,9 @@ impl World {
 impl Snapshot {
     pub(crate) fn restore_into(&self, store: &Store, seed: u64, now: Timestamp) {
         store.raise_floor(self.floor);
+        for (slot, &version) in (0..).zip(&self.forgotten) {
+            store.forgotten().raise(slot, version);
+        }
         for Item { key, version, expiry, body } in &self.items {
             let body = body.as_ref().map(|(flags, cas, lease, value)| ReplicatedBody {
                 flags: *flags,

@@ -64,6 +64,8 @@ pub(crate) struct World {
     duplicates: u64,
     /// Every delivery takes this much longer.
     latency_ms: u64,
+    /// Whether some deliveries are so late that a read is hedged.
+    pub(crate) has_delay_spikes: bool,
     gossip: GossipConfig,
     log: bool,
     /// Pending deliveries, by time and order.
@@ -232,6 +234,7 @@ impl World {
             loss: plan.faults.loss,
             duplicates: plan.faults.duplicates,
             latency_ms,
+            has_delay_spikes: true,
             gossip,
             log: std::env::var_os("SIMULATION_LOG").is_some(),
             pending: BTreeMap::new(),
@@ -549,7 +552,7 @@ impl World {
 
     fn delay(&mut self) -> u64 {
         let more_ms = match self.random.below(20) {
-            0 => 1 + self.random.below(30) as u64,
+            0 if self.has_delay_spikes => 1 + self.random.below(30) as u64,
             _ => 1 + self.random.below(2) as u64,
         };
         self.latency_ms + more_ms

@@ -72,13 +72,10 @@ fn a_returning_node_receives_only_what_changed() {
             let (mut world, before) = after_return(seed, &plan, is_stalled);
             let items_sent = items_sent(&mut world) - before;
             let changed = 2 * CHANGED as u64 + 1;
-            // Each other owner sends a changed item, with the rest of its slot.
-            let others = u64::from(plan.copies) - 1;
-            let slot = 1 + KEYS as u64 / 256;
-            let most = changed * others;
-            assert!(items_sent > 0, "seed {seed}");
+            // Each other owner may send a changed item.
+            let most = changed * (u64::from(plan.copies) - 1);
             assert!(
-                items_sent <= most * (slot + 1),
+                (1..=most).contains(&items_sent),
                 "seed {seed}: {items_sent} items, {is_stalled}"
             );
             assert_eq!(world.replica_differences(), Vec::<String>::new(), "seed {seed}");

@@ -1,11 +1,10 @@
 //! Large values of other nodes: little of them is held in memory for a slow client.
 
-use crate::THREE;
 use crate::harness::client::Client;
 use crate::harness::run::{Plan, advance, ask, wait_until_settled};
 use crate::harness::world::{World, id};
-use crate::scenarios::FIVE_QUORUM_READS;
 use crate::scenarios::circuit_breaker::key_owned_by;
+use crate::{FIVE, THREE};
 use ringcached_net::{ConnectionHandler, Next, Output};
 use ringcached_node::testing::{BATCH_BYTES_HIGH, REPLY_BYTES_HIGH, Session};
 use ringcached_protocol::item::KEY_BYTES_MAX;
@@ -96,7 +95,7 @@ fn a_slow_client_limits_read_ahead() {
 /// The node has a copy itself, and answers in place of a stalled primary.
 #[test]
 fn backpressure_applies_to_local_reads_when_the_primary_stalls() {
-    for plan in [THREE, FIVE_QUORUM_READS] {
+    for plan in [THREE, FIVE] {
         let (mut world, order) = world(&plan);
         let mut session = world.session(order[1]);
         let mut input = multiget().into_bytes();
@@ -135,6 +134,7 @@ fn large_reads_do_not_see_later_writes_in_the_pipeline() {
 #[test]
 fn reads_after_large_ones_stay_on_the_primary_and_in_order() {
     let (mut world, order) = world(&THREE);
+    world.has_delay_spikes = false;
     let small = key_owned_by(&world, order[0], order[1]);
     let large = format!("VALUE key 0 {VALUE_BYTES}\r\n{}\r\nEND\r\n", "x".repeat(VALUE_BYTES));
     for &node in &order {

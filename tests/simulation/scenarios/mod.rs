@@ -1,6 +1,5 @@
 //! Scripted tests on the simulated cluster, one file per feature.
 
-pub(crate) mod anti_entropy;
 pub(crate) mod catch_up;
 pub(crate) mod circuit_breaker;
 pub(crate) mod clock_skew;
@@ -12,7 +11,9 @@ pub(crate) mod large_values;
 pub(crate) mod latency;
 pub(crate) mod link_failure;
 pub(crate) mod minority_partition;
+pub(crate) mod old_values;
 pub(crate) mod owners_down;
+pub(crate) mod periodic_check;
 pub(crate) mod replica_reads;
 pub(crate) mod slot_transfer;
 pub(crate) mod stall;
@@ -20,11 +21,3 @@ pub(crate) mod startup;
 pub(crate) mod transfer_plan;
 pub(crate) mod unknown_peer;
 pub(crate) mod write_quorum;
-
-use crate::FIVE;
-use crate::harness::run::Plan;
-use ringcached_cluster::ReadFrom;
-use ringcached_node::WriteAck;
-
-const FIVE_QUORUM_READS: Plan =
-    Plan { read_from: ReadFrom::Quorum, write_ack: WriteAck::Quorum, ..FIVE };

@@ -1,17 +1,12 @@
-//! Reads that do not have to go to the primary: which node answers, and how stale copies are
-//! repaired.
+//! Reads that do not have to go to the primary: which node answers.
 
 use crate::harness::client::{BatchResult, Client};
 use crate::harness::run::{Plan, advance, ask, wait_until_settled};
 use crate::harness::world::{World, id};
-use crate::scenarios::FIVE_QUORUM_READS;
 use crate::{FIVE, FIVE_NEAREST_READS};
 use ringcached_net::{ConnectionHandler, Output};
 use ringcached_node::testing::BATCH_BYTES_HIGH;
-use ringcached_protocol::item::{
-    Expiry, HashedKey, Key, RecacheState, ReplicatedBody, ReplicatedItem, Timestamp, Version,
-};
-use ringcached_wire::{ClientProtocol, Execute, ExecuteAs, Message, Reply, Request, StaleCopy};
+use ringcached_wire::{ClientProtocol, Execute, ExecuteAs, Message, Reply, Request};
 use std::sync::Arc;
 
 fn world(plan: &Plan) -> World {
@@ -38,37 +33,6 @@ fn unsent(world: &World, node: usize) -> usize {
 fn sum_counter(world: &World, counter: impl Fn(&ringcached_node::testing::Sums) -> u64) -> u64 {
     let up = world.nodes.iter().filter_map(|node| node.up.as_ref());
     up.map(|up| counter(&up.shared.sums())).sum()
-}
-
-/// Stores a copy written `age_ms` ago on one node only; `None` stores a tombstone.
-fn put(world: &World, node: usize, key: &str, age_ms: u64, value: Option<&str>) {
-    let shared = &world.nodes[node].up.as_ref().unwrap().shared;
-    let version = Version::end_of(Timestamp::from_unix_ms(world.now().unix_ms() - age_ms));
-    let body = value.map(|value| ReplicatedBody {
-        flags: 0,
-        cas: version.0,
-        lease: RecacheState::default(),
-        value: value.as_bytes(),
-    });
-    let hash = shared.view.reader().view().hash(key.as_bytes());
-    let item = ReplicatedItem { version, expiry: Expiry::Never, body };
-    shared.store.merge(
-        HashedKey { hash, key: Key::new(key.as_bytes()).unwrap() },
-        world.now(),
-        &item,
-    );
-}
-
-/// Reads a key several times through each node, so that all nodes can compare copies.
-fn read_everywhere(world: &mut World, key: &str) -> Vec<String> {
-    let mut answers = Vec::new();
-    for _ in 0..3 {
-        for node in 0..world.nodes.len() {
-            answers.push(ask(world, &mut Client::new(node), &format!("get {key}\r\n")));
-        }
-        advance(world, 1500);
-    }
-    answers
 }
 
 #[test]
@@ -132,7 +96,7 @@ fn a_non_owner_reads_from_a_replica_in_its_own_zone() {
 
 #[test]
 fn a_read_sees_earlier_writes_in_its_batch() {
-    for plan in [FIVE_NEAREST_READS, FIVE_QUORUM_READS] {
+    for plan in [FIVE_NEAREST_READS, FIVE] {
         let mut world = world(&plan);
         for node in 0..5 {
             let mut client = Client::new(node);
@@ -148,7 +112,7 @@ fn a_read_sees_earlier_writes_in_its_batch() {
 
 #[test]
 fn only_the_primary_grants_a_recache() {
-    for plan in [FIVE_NEAREST_READS, FIVE_QUORUM_READS] {
+    for plan in [FIVE_NEAREST_READS, FIVE] {
         let mut world = world(&plan);
         for number in 0..6 {
             let key = format!("key-{number}");
@@ -169,55 +133,19 @@ fn only_the_primary_grants_a_recache() {
     }
 }
 
+/// The primary and one replica are stalled. The third owner has every acknowledged write.
 #[test]
-fn quorum_reads_repair_stale_replicas() {
-    for newest in [Some("new"), None] {
-        let mut world = world(&FIVE_QUORUM_READS);
-        let owners = owners(&world, "torn");
-        for &owner in &owners {
-            put(&world, owner, "torn", 40_000, Some("old"));
-        }
-        put(&world, owners[1], "torn", 30_000, newest);
-        advance(&mut world, 5000);
-        assert!(
-            !world.replica_differences().is_empty(),
-            "nothing should be repaired before a read"
-        );
-        let answers = read_everywhere(&mut world, "torn");
-        assert_eq!(world.replica_differences(), Vec::<String>::new());
-        let last = newest.map_or_else(
-            || "END\r\n".to_owned(),
-            |new| format!("VALUE torn 0 3\r\n{new}\r\nEND\r\n"),
-        );
-        assert_eq!(answers[10..], vec![last; 5]);
-        assert!(sum_counter(&world, |sums| sums.read_repairs) >= 2);
-    }
-}
-
-/// The primary is stalled, so the other two owners are asked.
-#[test]
-fn hedged_reads_repair_stale_replicas() {
+fn any_one_owner_answers_a_hedged_read() {
     let mut world = world(&FIVE);
-    let owners = owners(&world, "torn");
+    let owners = owners(&world, "key");
     let non_owner = (0..5).find(|node| !owners.contains(node)).unwrap();
-    for &owner in &owners {
-        put(&world, owner, "torn", 40_000, Some("old"));
-    }
-    put(&world, owners[1], "torn", 30_000, Some("new"));
-    world.stall(owners[0], 500);
-    let answer = ask(&mut world, &mut Client::new(non_owner), "get torn\r\n");
-    assert_eq!(answer, "VALUE torn 0 3\r\nnew\r\nEND\r\n");
-    advance(&mut world, 3000);
-    let has = |node: usize| {
-        let shared = &world.nodes[node].up.as_ref().unwrap().shared;
-        let hash = shared.view.reader().view().hash(b"torn");
-        let key = Key::new(b"torn").unwrap();
-        shared.store.version(HashedKey { key, hash }, world.now())
-    };
-    assert_eq!(has(owners[2]), has(owners[1]));
-    assert!(has(owners[0]) < has(owners[1]), "the stalled primary should not be repaired");
-    assert_eq!(sum_counter(&world, |sums| sums.read_repairs), 1);
-    assert!(sum_counter(&world, |sums| sums.reads_hedged) > 0);
+    ask(&mut world, &mut Client::new(0), "set key 0 0 1\r\nx\r\n");
+    world.stall(owners[0], 900);
+    world.stall(owners[1], 900);
+    let began = world.now_ms();
+    let answer = ask(&mut world, &mut Client::new(non_owner), "get key\r\n");
+    assert_eq!(answer, "VALUE key 0 1\r\nx\r\nEND\r\n");
+    assert!(world.now_ms() < began + 200);
 }
 
 /// A node that catches up takes writes, but answers no reads. The primary is stalled, so one owner
@@ -258,66 +186,6 @@ fn reads_do_not_wait_for_a_replica_that_is_catching_up() {
     assert!(sum_counter(&world, |sums| sums.reads_hedged) > 0);
 }
 
-/// An item that one owner has evicted is not sent there again after each read.
-#[test]
-fn read_repair_does_not_restore_evicted_items() {
-    let mut world = world(&FIVE_QUORUM_READS);
-    let owners = owners(&world, "evicted");
-    for &owner in &owners[..2] {
-        put(&world, owner, "evicted", 30_000, Some("there"));
-    }
-    let answers = read_everywhere(&mut world, "evicted");
-    assert!(answers.iter().all(|answer| answer == "VALUE evicted 0 5\r\nthere\r\nEND\r\n"));
-    assert!(!world.replica_differences().is_empty());
-    assert_eq!(sum_counter(&world, |sums| sums.read_repairs), 0);
-}
-
-/// While a write is in flight, some owners do not have it yet.
-#[test]
-fn read_repair_ignores_recent_writes() {
-    let mut world = world(&FIVE_QUORUM_READS);
-    let owners = owners(&world, "young");
-    for &owner in &owners {
-        put(&world, owner, "young", 30_000, Some("old"));
-    }
-    put(&world, owners[1], "young", 0, Some("new"));
-    read_everywhere(&mut world, "young");
-    assert_eq!(sum_counter(&world, |sums| sums.read_repairs), 0);
-    advance(&mut world, 10_000);
-    read_everywhere(&mut world, "young");
-    assert_eq!(world.replica_differences(), Vec::<String>::new());
-}
-
-#[test]
-fn stale_replica_reports_apply_only_to_owners() {
-    let mut world = world(&FIVE_QUORUM_READS);
-    let owners = owners(&world, "key");
-    let non_owner = (0..5).find(|node| !owners.contains(node)).unwrap();
-    let slot = {
-        let mut reader = world.nodes[0].up.as_ref().unwrap().shared.view.reader();
-        let view = reader.view();
-        view.slot(view.hash(b"key"))
-    };
-    let mut report_stale = |to: usize, slot, node: u64| {
-        let mut frame = Vec::new();
-        Message::StaleCopy(StaleCopy { slot, node }).encode(&mut frame);
-        let now = world.now();
-        let up = world.nodes[to].up.as_mut().unwrap();
-        let link = up.links.values().next().unwrap().link.clone();
-        assert_eq!(up.controller.handle_frame(&link, &frame[4..], now), Ok(true));
-        up.shared.sums().read_repairs
-    };
-    let one = owners[0];
-    let other = id(owners[1]).0;
-    assert_eq!(report_stale(non_owner, slot, other), 0, "it does not own the slot");
-    assert_eq!(report_stale(one, slot, id(non_owner).0), 0, "the stale node does not own the slot");
-    assert_eq!(report_stale(one, slot, id(one).0), 0, "a node cannot be behind itself");
-    assert_eq!(report_stale(one, slot, 7), 0, "there is no such node");
-    assert_eq!(report_stale(one, 256, other), 0, "there is no such slot");
-    assert_eq!(report_stale(one, u32::MAX, other), 0, "there is no such slot");
-    assert_eq!(report_stale(one, slot, other), 1);
-}
-
 /// A read of a replica never changes it, and a node that does not own the key answers nothing.
 #[test]
 fn replica_reads_are_read_only_and_served_only_by_owners() {
@@ -328,7 +196,8 @@ fn replica_reads_are_read_only_and_served_only_by_owners() {
     let mut answer = |to: usize, executor, bytes: &str| {
         let requests = vec![Request { protocol: ClientProtocol::Text, bytes: bytes.as_bytes() }];
         let mut frame = Vec::new();
-        Message::Execute(Execute { call: 1, executor, requests }).encode(&mut frame);
+        Message::Execute(Execute { call: 1, deadline_ms: u64::MAX, executor, requests })
+            .encode(&mut frame);
         let now = world.now();
         let up = world.nodes[to].up.as_mut().unwrap();
         let link = up.links.values().next().unwrap().link.clone();
@@ -336,7 +205,7 @@ fn replica_reads_are_read_only_and_served_only_by_owners() {
         let response = link.take_outgoing();
         match Message::decode(&response[4..]) {
             Ok(Message::Executed(response)) => match response.replies[..] {
-                [Reply::Versioned { bytes, .. }] => Some(bytes.escape_ascii().to_string()),
+                [Reply::Done(bytes)] => Some(bytes.escape_ascii().to_string()),
                 [Reply::NotPrimary] => None,
                 _ => panic!("{response:?}"),
             },
@@ -364,7 +233,7 @@ fn replica_reads_are_read_only_and_served_only_by_owners() {
 /// with the pipeline.
 #[test]
 fn buffered_local_reads_are_bounded() {
-    let mut world = world(&FIVE_QUORUM_READS);
+    let mut world = world(&FIVE_NEAREST_READS);
     let value = "x".repeat(60_000);
     ask(&mut world, &mut Client::new(0), &format!("set key 0 0 60000\r\n{value}\r\n"));
     wait_until_settled(&mut world, 3, "once all owners have it");
@@ -395,7 +264,7 @@ fn a_recache_is_granted_through_every_node() {
 /// primary at once.
 #[test]
 fn the_first_read_of_a_pipeline_gets_the_recache() {
-    let mut world = world(&FIVE_QUORUM_READS);
+    let mut world = world(&FIVE_NEAREST_READS);
     for node in 0..5 {
         let mut client = Client::new(node);
         ask(&mut world, &mut client, "set k 0 0 1\r\nx\r\nmd k I\r\n");

@@ -4,7 +4,6 @@
 use crate::harness::client::Client;
 use crate::harness::run::{Plan, advance, ask, wait_until_settled};
 use crate::harness::world::{Delivery, World, id};
-use crate::scenarios::FIVE_QUORUM_READS;
 use crate::scenarios::circuit_breaker::key_owned_by;
 use crate::{FIVE, FIVE_NEAREST_READS, THREE};
 use ringcached_cluster::{NodeState, ReadFrom};
@@ -56,7 +55,7 @@ fn step_without_gossip(world: &mut World, node: usize) {
 /// client asks, and the nodes that it asks do not answer.
 #[test]
 fn a_node_serves_no_stale_reads_after_a_stall() {
-    for read_from in [ReadFrom::Primary, ReadFrom::Nearest, ReadFrom::Quorum] {
+    for read_from in [ReadFrom::Primary, ReadFrom::Nearest] {
         let mut world = world(&Plan { read_from, ..THREE }, GossipConfig::local());
         let keys: Vec<String> = (0..60)
             .map(|number| format!("key-{number}"))
@@ -268,7 +267,7 @@ fn key_with_nearby_replica(world: &World) -> (String, usize) {
 /// The replica that was asked is stalled, so that the primary gets the read after all.
 #[test]
 fn a_read_does_not_see_later_writes_in_its_batch() {
-    for plan in [FIVE_NEAREST_READS, FIVE_QUORUM_READS] {
+    for plan in [FIVE_NEAREST_READS, FIVE] {
         let mut world = world(&Plan { zones: 2, ..plan }, GossipConfig::lan());
         let (key, entry_node) = key_with_nearby_replica(&world);
         let owners = owners(&world, &key);
@@ -309,7 +308,7 @@ enum Outage {
 #[test]
 fn reads_do_not_wait_for_an_unavailable_node() {
     for gossip in [GossipConfig::local(), GossipConfig::lan(), GossipConfig::wan()] {
-        for plan in [THREE, FIVE, FIVE_QUORUM_READS] {
+        for plan in [THREE, FIVE, FIVE] {
             for outage in [Outage::Stalled, Outage::Killed, Outage::CutFromOne] {
                 let mut world = world(&plan, gossip.clone());
                 let keys: Vec<String> = (0..40).map(|number| format!("key-{number}")).collect();

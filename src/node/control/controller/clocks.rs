@@ -1,5 +1,4 @@
-//! Clocks: the low watermark of versions whose copies may still be in flight, and a warning if this
-//! machine's clock is wrong.
+//! Clocks: tells the other nodes the time, and warns if this machine's clock is wrong.
 
 use super::state::{ControlEffect, Controller};
 use ringcached_protocol::item::Timestamp;
@@ -14,15 +13,12 @@ const CLOCK_SEND_MS: u64 = 10_000;
 const LOG_AT: u8 = 2;
 
 impl Controller {
-    /// Advances the clocks. Returns the low watermark of `OpenSince::step`: no copy with an older
-    /// version is in flight.
-    pub(super) fn advance_clocks(&mut self, others: &[NodeId], now: Timestamp) -> Timestamp {
+    pub(super) fn announce_clocks(&mut self, others: &[NodeId], now: Timestamp) {
         if now >= self.clocks.next_report_at {
             self.clocks.next_report_at = now.after_ms(CLOCK_SEND_MS);
-            self.cluster.announce_clock((self.shared.wall_ms)(), others);
+            self.cluster.announce_clocks(self.shared.clocks(), others);
             self.check_wall_clock();
         }
-        self.clocks.open_since.step(now, self.shared.store.version_time(now))
     }
 
     fn check_wall_clock(&mut self) {

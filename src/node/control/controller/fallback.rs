@@ -2,7 +2,8 @@
 //! returns or the slots get new owners.
 
 use super::state::{Controller, FallbackSlots};
-use ringcached_cluster::ClusterView;
+use ringcached_cluster::{ClusterView, Member};
+use ringcached_protocol::item::Version;
 use ringcached_ring::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
@@ -15,19 +16,40 @@ impl Controller {
     /// or if this node serves more slots than when a running purge began.
     pub(super) fn update_fallback_slots(&mut self, view: &ClusterView) -> bool {
         let (slots, executes) = view.fallback_slots(self.info.node);
+        if !slots.is_empty() {
+            self.cluster.stale.note_served(slots.iter().copied());
+        }
         let slots: BTreeSet<u32> = slots.into_iter().collect();
         let before = mem::take(&mut self.fallback_slots);
         if executes {
             let had = |slot: &&u32| before.executes && before.slots.contains(slot);
             let new: Vec<u32> = slots.iter().filter(|slot| !had(slot)).copied().collect();
-            self.recovery.hold_back(&new);
+            self.failover.hold_back(&new);
         }
         let ended = before.slots.union(&before.unserved).filter(|slot| !slots.contains(slot));
         let (served, unserved): (BTreeSet<u32>, _) =
             ended.partition(|&&slot| view.has_executing_owner(slot));
         let has_more = self.ring.purging.is_some() && !slots.is_subset(&before.slots);
-        self.fallback_slots = FallbackSlots { slots, executes, unserved };
+        let began = if slots.is_subset(&before.slots) {
+            before.began
+        } else {
+            Version::start_of(self.shared.store.version_time(self.shared.now()))
+        };
+        self.fallback_slots = FallbackSlots { slots, executes, unserved, began };
         !served.is_empty() || has_more
+    }
+
+    /// Counts as forgotten whatever the owners that are down had written, before their slots get new
+    /// owners. One of them may have missed writes of another, and return with older values.
+    pub(super) fn forget_lost_writes(&self) {
+        // In a minority, the owners that seem down have lost nothing.
+        if self.router.copies_per_key() < 2 || !self.has_majority(Member::is_live) {
+            return;
+        }
+        let store = &self.shared.store;
+        for &slot in &self.fallback_slots.slots {
+            store.forgotten().inherit(slot, self.fallback_slots.began);
+        }
     }
 
     /// The slots that this node served in place of down owners and must transfer, by next owner.

@@ -149,11 +149,11 @@ impl Controller {
         }
     }
 
-    /// Whether no node of a ring that is down can still execute, and its last writes are recovered.
+    /// Whether no node of a ring that is down can still execute, and its slots are taken over.
     fn has_recovered(&self, rings: &RingState) -> bool {
         self.may_take_over(Some(rings))
             && self.failure_barriers.is_empty()
-            && self.recovery.is_idle()
+            && self.failover.is_idle()
     }
 
     /// Whether all leases of the ring's down nodes have expired. Without a ring, any down node may
@@ -180,6 +180,14 @@ impl Controller {
         self.reset_phase_progress();
         self.transition(LifecycleInput::PhaseApplied { phase, is_owner: self.owns(me) })?;
         self.publish()?;
+        self.note_serving();
+        if let Some(witnesses) = &mut self.witnesses
+            && fingerprint_before == 0
+            && !self.router.has_executor()
+        {
+            witnesses.note_cold_start();
+        }
+        self.check_witnesses(false);
         self.ring.barrier = Some(Barrier::begin(&self.cluster, None));
         self.ring.applied_at = self.shared.now();
         if matches!(phase, RingPhase::Settled | RingPhase::Write | RingPhase::Fill) {
@@ -189,7 +197,10 @@ impl Controller {
             self.forget_marks();
         }
         let fallback = match phase {
-            RingPhase::Fill => self.fallback_transfers(),
+            RingPhase::Fill => {
+                self.forget_lost_writes();
+                self.fallback_transfers()
+            }
             _ => Vec::new(),
         };
         for (node, slots) in transfers.into_iter().chain(fallback) {
@@ -325,8 +336,12 @@ impl Controller {
         let may_have_only_copies = may_have_only_copies
             || self.ring.purging.as_ref().is_some_and(|it| it.may_have_only_copies);
         let slots = self.router.own_slots();
-        self.ring.purging =
-            Some(PurgePass { slots, walk: FullWalk::default(), may_have_only_copies });
+        self.ring.purging = Some(PurgePass {
+            slots,
+            walk: FullWalk::default(),
+            has_begun: false,
+            may_have_only_copies,
+        });
     }
 
     fn advance_purge(&mut self) {
@@ -343,9 +358,15 @@ impl Controller {
         if !rings.new.iter().all(is_synced) {
             return;
         }
-        let Some(PurgePass { slots, walk, .. }) = &mut self.ring.purging else { return };
+        let Some(PurgePass { slots, walk, has_begun, .. }) = &mut self.ring.purging else { return };
+        if !std::mem::replace(has_begun, true) {
+            self.cluster.stale.keep_served(slots);
+        }
+        let store = &self.shared.store;
         for _ in 0..PURGES_MAX {
-            if !self.shared.store.purge(walk, |slot| slots.contains(slot)).more {
+            if !store.purge(walk, |slot, _| slots.contains(slot)).more {
+                let purged = (0..store.slots()).filter(|&slot| !slots.contains(slot));
+                purged.for_each(|slot| store.forgotten().clear(slot));
                 self.ring.purging = None;
                 return;
             }

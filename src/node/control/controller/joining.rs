@@ -45,6 +45,10 @@ impl Controller {
         // In large clusters this takes long, so it is checked last.
         let is_safe =
             (is_accepted.is_some() || goal.is_some() && is_synced) && self.is_safe_to_serve();
+        if is_safe {
+            self.check_witnesses(true);
+        }
+        let is_safe = is_safe && !self.has_unconfirmed_items();
         self.transition(LifecycleInput::Joins { goal, is_synced, is_safe, is_accepted })?;
         if goal.is_some() {
             self.repeat_join_announce(&others, now);

@@ -106,8 +106,8 @@ pub(super) enum LifecycleEffect {
     CallPeers,
     /// Make the info that the calls have announced this node's own, and gossip it.
     Adopt,
-    /// Delete the items that this node does not own.
-    Purge,
+    /// Begin to serve the slots that this node owns, and delete the items of all others.
+    TakeSlots,
 }
 
 impl Lifecycle {
@@ -145,7 +145,7 @@ impl Lifecycle {
             (Self::Announcing(join, goal), Input::Joins { is_accepted: Some(true), .. }) => {
                 let serves = goal == NodeState::Serving;
                 let state = if serves { Self::Serving } else { Self::Synced(join) };
-                (state, &[Effect::Adopt, Effect::Publish, Effect::Purge])
+                (state, &[Effect::Adopt, Effect::Publish, Effect::TakeSlots])
             }
             (
                 Self::Joining(join) | Self::Announcing(join, _),
@@ -308,7 +308,7 @@ mod tests {
             is_safe,
             is_accepted: Some(is_accepted),
         };
-        let enters: &[Effect] = &[Effect::Adopt, Effect::Publish, Effect::Purge];
+        let enters: &[Effect] = &[Effect::Adopt, Effect::Publish, Effect::TakeSlots];
         let phase = Input::PhaseApplied { phase: RingPhase::Settled, is_owner: true };
         check(
             announcing,

@@ -2,10 +2,8 @@
 
 use super::state::{ControlEffect, Controller};
 use crate::peers::barrier::Barrier;
-use crate::replication::failover_recovery::ended_generation;
 use ringcached_cluster::{Capability, Cause, Member, MemberChange, MemberChangeKind, NodeState};
 use ringcached_ring::{NodeId, RingError};
-use ringcached_wire::NodeGeneration;
 use std::sync::atomic::Ordering;
 
 impl Controller {
@@ -18,8 +16,11 @@ impl Controller {
         }
         let lost = changes.iter().filter(|change| change.what == MemberChangeKind::Down);
         let lost: Vec<NodeId> = lost.map(|change| change.node).collect();
-        let ended = changes.iter().filter_map(ended_generation).collect::<Vec<_>>();
-        self.recovery.peers_stopped_executing(&ended, self.shared.now());
+        // A node that returns may have restarted before its failure was noticed.
+        let has_ended = |change: &&MemberChange| {
+            matches!(change.what, MemberChangeKind::Down | MemberChangeKind::Returned)
+        };
+        self.failover.peers_stopped_executing(changes.iter().filter(has_ended).map(|it| it.node));
         for change in changes {
             self.apply_member_change(&change);
             let member = self.members.find(change.node);
@@ -29,6 +30,7 @@ impl Controller {
             self.effects.push_back(ControlEffect::LogMember(change, name));
         }
         self.publish()?;
+        self.check_witnesses(false);
         // The view comes first: a request that learns here that its call is lost is routed by the
         // new view.
         if !lost.is_empty() {
@@ -74,7 +76,6 @@ impl Controller {
                 // unknown ones.
                 self.accepts_unknown_peers = false;
                 self.cluster.forget(node);
-                self.recovery.forget(node);
                 self.sync.forget(node);
                 self.shut_down.remove(&node);
                 self.begun_syncs.remove(&node);
@@ -97,10 +98,7 @@ impl Controller {
                 let generation = change.generation;
                 if self.is_joining(node) {
                     // The node no longer executes: it stalled, or has stepped down.
-                    self.recovery.peers_stopped_executing(
-                        &[NodeGeneration { node, generation }],
-                        self.shared.now(),
-                    );
+                    self.failover.peers_stopped_executing([node]);
                 }
                 let has_begun_sync = self.begun_syncs.get(&node) == Some(&generation);
                 if self.is_joining(node) && has_begun_sync && !self.has_shut_down(node) {

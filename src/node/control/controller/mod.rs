@@ -4,6 +4,7 @@
 //! The controller does no I/O. Its caller takes each [`ControlEffect`] with
 //! [`Controller::poll_effect`] and carries it out.
 
+mod catching_up;
 pub(crate) mod clocks;
 pub(crate) mod coordinating;
 pub(crate) mod coordinator;
@@ -21,6 +22,7 @@ pub(crate) mod state;
 pub(crate) mod status;
 pub(crate) mod transitions;
 pub(crate) mod unknown_peers;
+mod witnesses;
 
 pub use state::{ControlEffect, Controller, ControllerConfig};
 
@@ -29,11 +31,8 @@ use crate::peer_server::executor::{ControlMessage, InvalidMessage, PeerExecutor,
 use crate::peers::barrier::Barrier;
 use crate::peers::leases::PrimaryLeases;
 use crate::peers::overview::InfoVersion;
-use crate::replication::anti_entropy::AntiEntropy;
-use crate::replication::failover_recovery::FailoverRecovery;
-use crate::replication::failover_recovery::is_known_to_have_ended;
+use crate::replication::failover::Failover;
 use crate::replication::recent_reads;
-use crate::replication::stale_notices::StaleNotices;
 use crate::replication::sync::SlotSync;
 use crate::router::Router;
 use crate::session::Session;
@@ -70,12 +69,10 @@ impl Controller {
         let router = Rc::new(Router::new(shared, worker));
         // No waker is needed: the controller polls on every tick and after every batch of frames.
         let executor = PeerExecutor::new(Rc::clone(&router), || {});
-        let sync = SlotSync::new(Rc::clone(&router));
         let shared = Arc::clone(shared);
         let started = shared.now();
-        let stale_notices = StaleNotices::new(Rc::clone(&router), started);
-        let anti_entropy = AntiEntropy::new(Rc::clone(&router), started);
-        let recovery = FailoverRecovery::new(Rc::clone(&router), config.detection_time);
+        let sync = SlotSync::new(Rc::clone(&router), started);
+        let failover = Failover::new(Rc::clone(&router));
         let leases = PrimaryLeases::new(&cluster, config.detection_time);
         let unlinked = UnlinkedPeers::new(config.detection_time);
         let before = InfoVersion { sequence: 0, ..InfoVersion::of(&info) };
@@ -85,9 +82,8 @@ impl Controller {
             router,
             executor,
             sync,
-            stale_notices,
-            anti_entropy,
-            recovery,
+            failover,
+            witnesses: None,
             leases,
             rediscovery: Rediscovery::new(config.rediscovery_period),
             config,
@@ -118,6 +114,8 @@ impl Controller {
             // A node that serves from the start forms a ring of its own.
             controller.lifecycle = Lifecycle::Serving;
             controller.bootstrap_with(vec![controller.info.ring_node()]);
+        } else {
+            controller.begin_catching_up();
         }
         // The ring of this node alone was built before, so this cannot fail.
         let _ = controller.publish();
@@ -165,7 +163,12 @@ impl Controller {
         }
         let changes = self.members.apply(event, now.since(self.started));
         self.apply_member_changes(changes)?;
-        if found_older_cluster { self.transition(LifecycleInput::Rejoin) } else { Ok(()) }
+        if !found_older_cluster {
+            return Ok(());
+        }
+        // Otherwise this node would serve again at once, by the ring of its own cluster.
+        self.ring.may_be_outdated = true;
+        self.transition(LifecycleInput::Rejoin)
     }
 
     /// Whether this node serves alone and has just found an older node that serves. Then it has
@@ -190,8 +193,6 @@ impl Controller {
         self.cluster.linked(link);
         self.unlinked.next_check_at = Timestamp::default();
         self.check_links()?;
-        // Stale notices may have been lost with the previous link.
-        self.stale_notices.repeat();
         self.update_link(link.node())?;
         if self.is_joining(link.node()) && !self.has_shut_down(link.node()) {
             // The previous link may have closed before the message that its sync is done arrived.
@@ -285,6 +286,11 @@ impl Controller {
                 if let Some(join) = self.lifecycle.join_mut()
                     && info_version > join.after
                 {
+                    let has_served =
+                        self.members.current_info(node).is_some_and(|it| it.serves_since > 0);
+                    if has_served && by.ring == self.ring.fingerprint() {
+                        self.witnesses.iter_mut().for_each(|witnesses| witnesses.add(node));
+                    }
                     join.synced_by.insert(node, by);
                 }
             }
@@ -294,22 +300,7 @@ impl Controller {
             Ok(Some(ControlMessage::PhaseApplied(version))) => {
                 self.coordinator.note_applied(node, version);
             }
-            Ok(Some(ControlMessage::RecoverWrites(ended))) => {
-                self.refuse_unknown_peers(ended)?;
-                let is_known = is_known_to_have_ended(ended, &self.members);
-                self.recovery.handle_request(node, ended, is_known, now);
-            }
-            Ok(Some(ControlMessage::AntiEntropy(body))) => {
-                self.anti_entropy.handle_message(node, body, now);
-            }
-            Ok(Some(ControlMessage::RecoveryStatus(ended, is_complete))) => {
-                self.recovery.handle_status(node, ended, is_complete);
-            }
-            Ok(Some(ControlMessage::LeaseRequest(term, open_since_ms))) => {
-                self.leases.grant(node, term, now);
-                let instance = NodeGeneration { node, generation: link.generation() };
-                self.recovery.record_open_since(instance, open_since_ms);
-            }
+            Ok(Some(ControlMessage::LeaseRequest(term))) => self.leases.grant(node, term, now),
             // A node may announce only itself.
             Ok(Some(ControlMessage::Announce(_, info))) if info.node != node => return Ok(false),
             Ok(Some(ControlMessage::Announce(call, info))) => {
@@ -369,6 +360,9 @@ impl Controller {
     pub fn handle_tick(&mut self, now: Timestamp) -> Result<(), RingError> {
         if !self.cluster.has_ticked_lately(now) {
             // This process stalled, and others may have taken over its slots.
+            if !self.cluster.leases.holds_for_all(now) {
+                self.note_own_absence();
+            }
             self.transition(LifecycleInput::StepDown)?;
         }
         self.cluster.check_leases(now);
@@ -381,29 +375,17 @@ impl Controller {
         self.executor.finish_jobs();
         self.acknowledge_announces();
         self.failure_barriers.retain_mut(|barrier| !barrier.is_over(&self.cluster));
-        if self.failure_barriers.is_empty() {
-            self.recovery.step(now, self.may_take_over(self.ring.rings()));
-        }
+        self.advance_failover(now);
         let others = self.live_others();
-        // Stale notices go first, because the lease requests below carry their watermark to the
-        // same peers.
-        let replicated_until = self.advance_clocks(&others, now);
-        self.stale_notices.step(&others, replicated_until);
+        self.announce_clocks(&others, now);
         self.has_many_reads = recent_reads::send_to_owners(&self.shared);
-        let notified_until = self.stale_notices.notified_until();
         self.leases.step(&others, now, |cluster, node, term_ms| {
-            let open_since_ms = notified_until.unix_ms();
             cluster.call_all(&[node], now, |call| {
-                Message::LeaseRequest(LeaseRequest { call, term_ms, open_since_ms })
+                Message::LeaseRequest(LeaseRequest { call, term_ms })
             })
         });
-        self.sync.step(now);
-        // While this node waits for its seeds, it may lack data itself.
-        if !self.awaits_seeds(now) {
-            self.sync.notify_synced(now);
-        }
+        self.advance_syncs(now);
         self.record_in_sync(&others, now);
-        self.anti_entropy.step(self.is_settled(), now);
         let addresses = self.rediscovery.due(self.info.node, others.len(), now);
         self.effects.extend(addresses.into_iter().map(ControlEffect::Greet));
         self.announce_flush_floor(now);
@@ -417,6 +399,31 @@ impl Controller {
         self.advance_ring_follower()?;
         let forgotten = self.members.forget(now.since(self.started), self.config.grace);
         self.apply_member_changes(forgotten)
+    }
+
+    /// Serves the slots of failed nodes, once these can no longer execute.
+    fn advance_failover(&mut self, now: Timestamp) {
+        let may_take_over =
+            self.failure_barriers.is_empty() && self.may_take_over(self.ring.rings());
+        if may_take_over && self.failover.release_slots() && self.router.copies_per_key() > 2 {
+            self.sync.check_soon(now);
+        }
+    }
+
+    fn advance_syncs(&mut self, now: Timestamp) {
+        self.drop_unconfirmed();
+        if self.has_unconfirmed_items() {
+            return;
+        }
+        self.sync.step(now);
+        self.sync.step_check(self.is_settled(), now);
+        // While this node waits for its seeds, it may lack data itself.
+        if !self.awaits_seeds(now) {
+            self.sync.notify_synced(now);
+        }
+        self.cluster
+            .stale
+            .end_absences(|node| self.can_execute(node) && self.router.executes(node));
     }
 
     /// Whether this node serves and no ring change is under way.
@@ -437,15 +444,14 @@ impl Controller {
             && self.is_coordinator_idle()
             && self.may_take_over(self.ring.rings())
             && self.sync.is_idle()
-            && self.anti_entropy.is_idle()
-            && self.recovery.is_idle()
+            && self.failover.is_idle()
             && self.cluster.is_idle_until(until)
     }
 
-    /// Whether requests wait for the next ticks: in a hand-over, or in a failover recovery.
+    /// Whether requests wait for the next ticks, as they do in a hand-over.
     #[must_use]
     pub fn is_urgent(&self) -> bool {
-        self.is_handing_over() || self.recovery.is_scanning()
+        self.is_handing_over()
     }
 
     /// Takes the next action for the caller to carry out.
@@ -517,7 +523,7 @@ impl Controller {
             view = view.with_fallback(&self.info, &self.members);
         }
         let restarts_purge = self.update_fallback_slots(&view);
-        self.shared.store.set_peers_down(view.has_dead());
+        self.note_absences(&view);
         self.cluster.leases.set_required(&view, self.info.node, self.shared.now());
         self.shared.view.publish(self.with_unknown_peers(view));
         // Other nodes may execute for some keys from now on, and announce no changes of what this one
@@ -535,8 +541,6 @@ impl Controller {
         for node in self.live_others() {
             let generation = self.members.find(node).map_or(0, |member| member.generation);
             if self.begun_syncs.insert(node, generation) != Some(generation) {
-                // Every other node syncs the peer too, so earlier stale marks are obsolete.
-                self.cluster.stale.clear_missed_writes(node);
                 self.sync_peer(node);
             }
         }

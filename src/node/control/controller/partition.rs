@@ -54,6 +54,7 @@ impl Controller {
     /// Joins again, because others have continued without this node. It serves again once the nodes
     /// that it considered down answer, or are found to be down once more.
     pub(super) fn rejoin_after_partition(&mut self, generation: u64) -> Result<(), RingError> {
+        self.note_own_absence();
         self.info.generation = generation;
         self.members.make_down_refutable();
         // The nodes that continued must receive the writes that this node accepted.

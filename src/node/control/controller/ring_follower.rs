@@ -71,6 +71,7 @@ impl BackgroundBuild {
 pub(super) struct PurgePass {
     pub(super) slots: SlotSet,
     pub(super) walk: FullWalk,
+    pub(super) has_begun: bool,
     /// This node may have the only copy of some items, so owners that are down must receive them
     /// first too.
     pub(super) may_have_only_copies: bool,

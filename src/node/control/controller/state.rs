@@ -4,23 +4,21 @@ use super::coordinator::{Coordinator, PhaseWait};
 use super::lifecycle::Lifecycle;
 use super::reachability::UnlinkedPeers;
 use super::ring_follower::RingFollower;
+use super::witnesses::Witnesses;
 use crate::control::rediscovery::Rediscovery;
 use crate::peer_server::executor::PeerExecutor;
 use crate::peers::ClusterPeers;
 use crate::peers::barrier::Barrier;
 use crate::peers::completion::Completion;
 use crate::peers::leases::PrimaryLeases;
-use crate::replication::anti_entropy::AntiEntropy;
-use crate::replication::failover_recovery::FailoverRecovery;
-use crate::replication::open_since::OpenSince;
-use crate::replication::stale_notices::StaleNotices;
+use crate::replication::failover::Failover;
 use crate::replication::sync::SlotSync;
 use crate::router::Router;
 use crate::shared::Shared;
 use ringcached_cluster::{
     MemberChange, Members, NodeInfo, PartitionClaim, PlanFlaw, RingPhase, Seeds,
 };
-use ringcached_protocol::item::Timestamp;
+use ringcached_protocol::item::{Timestamp, Version};
 use ringcached_ring::{Layout, NodeId};
 use ringcached_transport::peers::Link;
 use ringcached_wire::NodeGeneration;
@@ -85,6 +83,9 @@ pub enum ControlEffect {
     LogWritesAccepted(bool, usize),
     /// Log which percentage of the keys has no live copy any more.
     LogLostKeys(usize),
+    /// Log for which percentage of the keys this node drops its old items, because no other owner
+    /// can confirm them.
+    LogUnconfirmed(usize),
     /// Log that gossip reaches another node but calls do not.
     LogUnlinked(NodeId),
     /// Log that this node stepped down because it cannot call most of the serving nodes.
@@ -101,9 +102,9 @@ pub struct Controller {
     pub(super) router: Rc<Router>,
     pub(super) executor: PeerExecutor,
     pub(super) sync: SlotSync,
-    pub(super) stale_notices: StaleNotices,
-    pub(super) anti_entropy: AntiEntropy,
-    pub(super) recovery: FailoverRecovery,
+    pub(super) failover: Failover,
+    /// None while this node executes.
+    pub(super) witnesses: Option<Witnesses>,
     pub(super) leases: PrimaryLeases,
     pub(super) rediscovery: Rediscovery,
     pub(super) config: ControllerConfig,
@@ -145,7 +146,6 @@ pub struct Controller {
 /// The clocks that the controller watches.
 #[derive(Debug)]
 pub(super) struct ClockWatch {
-    pub(super) open_since: OpenSince,
     /// When this node next sends its peers the time of its machine's clock.
     pub(super) next_report_at: Timestamp,
     /// How many checks in a row found this machine's clock wrong.
@@ -154,7 +154,7 @@ pub(super) struct ClockWatch {
 
 impl ClockWatch {
     pub(super) fn new(now: Timestamp) -> Self {
-        Self { open_since: OpenSince::new(now), next_report_at: now, wrong_checks: 0 }
+        Self { next_report_at: now, wrong_checks: 0 }
     }
 }
 
@@ -175,6 +175,8 @@ pub(super) struct FallbackSlots {
     pub(super) executes: bool,
     /// Slots that this node no longer serves, and that no owner serves yet.
     pub(super) unserved: BTreeSet<u32>,
+    /// The time of versions at which the last of the slots lost its owners.
+    pub(super) began: Version,
 }
 
 /// A node info that was announced by calls.

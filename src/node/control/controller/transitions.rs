@@ -35,6 +35,7 @@ impl Controller {
         match effect {
             LifecycleEffect::StopExecuting => {
                 self.cluster.step_down();
+                self.begin_catching_up();
                 self.begun_work = Some(Barrier::begin(&self.cluster, None));
             }
             LifecycleEffect::Resume => self.cluster.resume(),
@@ -51,7 +52,10 @@ impl Controller {
             }
             LifecycleEffect::Publish => return self.publish(),
             LifecycleEffect::SyncPeers => self.sync_all_peers(),
-            LifecycleEffect::Purge => self.purge(false),
+            LifecycleEffect::TakeSlots => {
+                self.note_serving();
+                self.purge(false);
+            }
         }
         Ok(())
     }
@@ -116,6 +120,7 @@ pub(super) mod tests {
     use super::super::state::ControllerConfig;
     use super::*;
     use crate::peers::batch::OutgoingBatch;
+    use crate::peers::cluster_peers::VersionState;
     use crate::router::Router;
     use crate::shared::Shared;
     use crate::test_nodes::{START_MS, node_of};
@@ -278,7 +283,7 @@ pub(super) mod tests {
         let cluster = Arc::clone(&shared.cluster);
         let mut batch = OutgoingBatch::default();
         batch.add_request(OTHER, ExecuteAs::Primary, Protocol::Text, true, &[b"get k\r\n"]);
-        let _waits = cluster.send(0, batch, Version::ZERO, NOW);
+        let _waits = cluster.send(0, batch, VersionState::default(), NOW);
         let [call] = sent(&link).executes[..] else { panic!("one call must be sent") };
         let info = NodeInfo { sequence: 9, state: NodeState::Joining, ..info(OTHER) };
         let bytes = ringcached_wire::encode_info(&info).unwrap();

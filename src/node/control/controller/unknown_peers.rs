@@ -4,10 +4,7 @@
 //! both are linked, and sends it copies.
 
 use super::state::Controller;
-use crate::peers::barrier::Barrier;
 use ringcached_cluster::{ClusterView, NodeState};
-use ringcached_ring::RingError;
-use ringcached_wire::NodeGeneration;
 
 impl Controller {
     /// Extends the view of a joining node, so that it accepts copies from all nodes not known to be
@@ -24,26 +21,6 @@ impl Controller {
             view
         }
     }
-
-    /// Stops accepting copies from unknown nodes, because another node is about to take over from
-    /// one that has ended. It relies on its peers to pass on all copies that they took from the
-    /// ended node, so none may be accepted later.
-    pub(super) fn refuse_unknown_peers(&mut self, ended: NodeGeneration) -> Result<(), RingError> {
-        if self.ring.rings().is_none() {
-            // Only copies that arrived since this process started can be last writes of the ended
-            // node. The owners of older data are unknown here.
-            self.recovery.assume_open_since(ended);
-        }
-        // An earlier process of this very node sends no copies any more.
-        let is_unknown = ended.node != self.info.node && self.members.find(ended.node).is_none();
-        if self.accepts_unknown_peers && is_unknown {
-            self.accepts_unknown_peers = false;
-            self.publish()?;
-            // A worker may be accepting a copy by the previous view.
-            self.failure_barriers.push(Barrier::begin(&self.cluster, Some(ended.node)));
-        }
-        Ok(())
-    }
 }
 
 #[cfg(test)]
@@ -58,15 +35,12 @@ mod tests {
     use ringcached_protocol::item::Timestamp;
     use ringcached_ring::NodeId;
     use ringcached_transport::peers::Link;
-    use ringcached_wire::{
-        Ack, Frames, Message, RecoverWrites, ReplicaBody, ReplicaItem, Replicate,
-    };
+    use ringcached_wire::{Ack, Frames, Message, ReplicaBody, ReplicaItem, Replicate};
     use std::sync::Arc;
     use std::sync::atomic::AtomicU64;
 
     const ME: NodeId = NodeId(1);
     const OTHER: NodeId = NodeId(2);
-    const THIRD: NodeId = NodeId(3);
     const NOW: Timestamp = Timestamp::from_unix_ms(START_MS);
 
     fn shared() -> Arc<Shared> {
@@ -91,7 +65,12 @@ mod tests {
         let body = ReplicaBody { cas: 9, flags: 0, stale: false, won: false, value: b"v" };
         let version = START_MS << 21;
         let item = ReplicaItem { key: b"k", version, left_s: 0, body: Some(body) };
-        let copy = message(&Message::Replicate(Replicate { call: 7, floor: 0, items: vec![item] }));
+        let copy = message(&Message::Replicate(Replicate {
+            call: 7,
+            floor: 0,
+            current_until: 0,
+            items: vec![item],
+        }));
         assert!(controller.handle_frame(link, &copy, NOW).unwrap());
         let mut frames = Frames::new(1 << 20);
         frames.push(&link.take_outgoing());
@@ -150,60 +129,6 @@ mod tests {
         let (mut controller, _) = joining();
         let link = relinked_after_death(&mut controller);
         assert!(!accepts_copy(&mut controller, &link));
-    }
-
-    /// A joining node has accepted a copy from a node that another one is about to replace.
-    fn before_a_takeover() -> (Controller, Arc<Link>, Arc<Link>) {
-        let (mut controller, link) = joining();
-        controller.handle_event(&MemberEvent::NodeInfo(info(THIRD)), NOW).unwrap();
-        let third = linked(&mut controller, THIRD);
-        assert!(accepts_copy(&mut controller, &link));
-        let request =
-            message(&Message::RecoverWrites(RecoverWrites { node: OTHER.0, generation: 1 }));
-        assert!(controller.handle_frame(&third, &request, NOW).unwrap());
-        (controller, link, third)
-    }
-
-    #[test]
-    fn copies_are_refused_once_another_node_takes_over() {
-        let (mut controller, link, third) = before_a_takeover();
-        assert!(!accepts_copy(&mut controller, &link));
-        assert!(accepts_copy(&mut controller, &third), "it is live");
-    }
-
-    /// A crashed node may be back before the others have taken over from it.
-    #[test]
-    fn a_node_that_is_back_at_once_accepts_copies_while_others_take_over() {
-        let (mut controller, link) = joining();
-        let request = message(&Message::RecoverWrites(RecoverWrites { node: ME.0, generation: 0 }));
-        assert!(controller.handle_frame(&link, &request, NOW).unwrap());
-        assert!(accepts_copy(&mut controller, &link));
-    }
-
-    /// The new owner may lack the copy, and this node does not know the owners.
-    #[test]
-    fn without_a_ring_accepted_copies_are_passed_on_to_all() {
-        let (mut controller, _, third) = before_a_takeover();
-        let mut copies_sent = 0;
-        let mut is_done = false;
-        for _ in 0..10 {
-            controller.handle_tick(NOW).unwrap();
-            let mut frames = Frames::new(1 << 20);
-            frames.push(&third.take_outgoing());
-            while let Some(frame) = frames.next_frame().unwrap() {
-                match Message::decode(frame).unwrap() {
-                    Message::Replicate(Replicate { call, items, .. }) => {
-                        copies_sent += usize::from(items.iter().any(|item| item.key == b"k"));
-                        assert!(!is_done, "the recovery is done before the copy arrived");
-                        let ack = message(&Message::Ack(Ack { call, accepted: true }));
-                        assert!(controller.handle_frame(&third, &ack, NOW).unwrap());
-                    }
-                    Message::RecoveryStatus(done) => is_done |= done.is_complete,
-                    _ => {}
-                }
-            }
-        }
-        assert!(copies_sent > 0 && is_done, "{copies_sent}");
     }
 
     #[test]

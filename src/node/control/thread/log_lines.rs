@@ -181,6 +181,13 @@ pub(super) fn log_lost_keys(percent: usize) {
     );
 }
 
+pub(super) fn log_unconfirmed(percent: usize) {
+    warn!(
+        "this node drops its old items for {percent} % of the keys: they may have been overwritten \
+         while it was away, and all their other owners are down or have restarted. Reads of them miss"
+    );
+}
+
 pub(super) fn log_clock(ahead_ms: Option<i64>) {
     let Some(ahead_ms) = ahead_ms else {
         return info!("this machine's clock agrees with those of the other nodes again");

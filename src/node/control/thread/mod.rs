@@ -17,7 +17,7 @@ use crate::router::LATE_CHECK_MS;
 use crate::settings::{BUILD, random_id};
 use crate::shared::{Shared, ShutdownMode, StopOnPanic};
 use lanes::{BoundLanes, bind_lanes};
-use log_lines::{NodeLog, log_clock, log_lost_keys, log_unlinked, waits_line};
+use log_lines::{NodeLog, log_clock, log_lost_keys, log_unconfirmed, log_unlinked, waits_line};
 use ringcached_cluster::{Incompatibility, NodeInfo, NodeState};
 use ringcached_protocol::item::Version;
 use ringcached_ring::Node;
@@ -568,6 +568,7 @@ impl ControlLoop {
                     error!(epoch, "ring change refused, so keys keep their owners: {flaw}");
                 }
                 ControlEffect::LogLostKeys(percent) => log_lost_keys(percent),
+                ControlEffect::LogUnconfirmed(percent) => log_unconfirmed(percent),
                 ControlEffect::LogUnlinked(node) => log_unlinked(node, self.controller.members()),
                 ControlEffect::LogSteppedDown => warn!("{STEPPED_DOWN}"),
                 ControlEffect::LogClock(ahead_ms) => log_clock(ahead_ms),

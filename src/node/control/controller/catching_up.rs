@@ -1,0 +1,98 @@
+//! Keeps track of who may have missed which writes: this node while it catches up, and other nodes
+//! while they do not serve.
+
+use super::state::{ControlEffect, Controller};
+use super::witnesses::{OwnerMemory, Witnesses};
+use ringcached_cluster::{ClusterView, Member};
+use ringcached_protocol::item::{Timestamp, Version};
+use ringcached_ring::NodeId;
+use std::sync::atomic::Ordering;
+
+impl Controller {
+    /// Notes what this node has when it starts to join, or stops executing.
+    pub(super) fn begin_catching_up(&mut self) {
+        if self.witnesses.is_some() {
+            return;
+        }
+        let store = &self.shared.store;
+        let newest = store.last_version();
+        store.forgotten().freeze(newest);
+        self.witnesses = Some(if self.has_served() {
+            // In a minority, the nodes that seem down are those that have continued.
+            let has_majority = self.has_majority(Member::is_live);
+            let down = self.members.iter().filter(|(_, member)| has_majority && !member.is_live());
+            Witnesses::at_step_down(newest, down.map(|(node, _)| node).collect())
+        } else {
+            // A warm file says what was forgotten in the slots that its node served.
+            let has_forgotten = |&slot: &u32| store.forgotten().highest(slot) > Version::ZERO;
+            self.cluster.stale.note_served((0..store.slots()).filter(has_forgotten));
+            Witnesses::at_start(newest)
+        });
+    }
+
+    /// Notes that other nodes may have continued without this one.
+    pub(super) fn note_own_absence(&mut self) {
+        self.begin_catching_up();
+        self.witnesses.iter_mut().for_each(Witnesses::note_absence);
+    }
+
+    /// Notes that this node executes for the slots of the present view.
+    pub(super) fn note_serving(&mut self) {
+        if self.lifecycle.executes() {
+            if self.witnesses.take().is_some() {
+                self.shared.store.forgotten().thaw();
+            }
+            self.cluster.stale.note_served(self.router.slots_of(self.info.node));
+        }
+    }
+
+    /// Notes the absence of each node that does not execute in the view that is about to be published.
+    pub(super) fn note_absences(&self, view: &ClusterView) {
+        let in_sync_until_ms = self.cluster.in_sync_until_ms.load(Ordering::Relaxed);
+        let in_sync_until = Version::start_of(Timestamp::from_unix_ms(in_sync_until_ms));
+        for (index, &node) in (0..).zip(view.nodes()) {
+            if node != self.info.node && !view.executes(index) {
+                // A node that this one has not seen serving may have been away for any time.
+                let since = if self.router.executes(node) { in_sync_until } else { Version::ZERO };
+                self.cluster.stale.begin_absence(node, since);
+            }
+        }
+    }
+
+    /// Looks for slots without a witness. Nodes that seem down may still answer, unless this node is
+    /// about to serve (`is_final`).
+    pub(super) fn check_witnesses(&mut self, is_final: bool) {
+        let (Some(witnesses), Some(join)) = (&mut self.witnesses, self.lifecycle.join()) else {
+            return;
+        };
+        let memory = |node: NodeId| {
+            let member = self.members.find(node).filter(|member| member.is_live());
+            match member.map(Member::current_info) {
+                Some(Some(info)) if info.serves_since > 0 => OwnerMemory::Kept,
+                Some(Some(_)) => OwnerMemory::Gone,
+                None if is_final => OwnerMemory::Gone,
+                Some(None) | None => OwnerMemory::Unknown,
+            }
+        };
+        let store = &self.shared.store;
+        let missed_until = Version::start_of(store.version_time(join.since));
+        let mut reader = self.shared.view.reader();
+        let slots =
+            witnesses.find_lost_slots(reader.view(), self.info.node, memory, store, missed_until);
+        if slots > 0 {
+            let percent = (slots as usize * 100).div_ceil(store.slots() as usize);
+            self.effects.push_back(ControlEffect::LogUnconfirmed(percent));
+        }
+    }
+
+    /// Continues to drop the items that no witness can confirm.
+    pub(super) fn drop_unconfirmed(&mut self) {
+        if let Some(witnesses) = &mut self.witnesses {
+            self.cluster.sync_counters.count_dropped(witnesses.step(&self.shared.store));
+        }
+    }
+
+    pub(super) fn has_unconfirmed_items(&self) -> bool {
+        self.witnesses.as_ref().is_some_and(Witnesses::is_dropping)
+    }
+}

@@ -1,0 +1,138 @@
+//! Slots for which a node that catches up has no witness: no other owner that knows what was written
+//! while this node was away.
+//!
+//! Normally the other owners confirm a returning node's items in a slot sync. But they may have died
+//! since, or have lost their memory. Any old item may then have been overwritten, so the node drops
+//! them. It also counts the past of such a slot as forgotten, so that no third copy brings it back.
+
+use crate::peers::slots::SlotSet;
+use ringcached_cluster::ClusterView;
+use ringcached_protocol::item::Version;
+use ringcached_ring::NodeId;
+use ringcached_store::{FullWalk, Store};
+use std::collections::BTreeSet;
+
+/// Maximum store regions that one step scans: about a millisecond.
+const SCANS_MAX: usize = 16;
+
+/// What a node may have missed before it serves again.
+#[derive(Debug)]
+pub(super) struct Witnesses {
+    /// The newest version that the node had when it left.
+    newest: Version,
+    /// Whether other nodes may have acknowledged writes without this one.
+    was_away: bool,
+    /// Owners that need no witness, because they were down before this node left, and owners that
+    /// have synced it since.
+    cleared: BTreeSet<NodeId>,
+    witnesses: BTreeSet<NodeId>,
+    /// The slots that were found to have no witness.
+    lost: SlotSet,
+    /// The pass that drops their old items.
+    walk: Option<FullWalk>,
+}
+
+/// What a node knows of another owner.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum OwnerMemory {
+    /// It is live and has served, so it knows the writes of its slots.
+    Kept,
+    /// It has restarted without them, or is down for certain.
+    Gone,
+    /// It may still answer.
+    Unknown,
+}
+
+impl Witnesses {
+    /// For a process that starts, with or without a warm file.
+    pub(super) fn at_start(newest: Version) -> Self {
+        Self { was_away: true, ..Self::at_step_down(newest, BTreeSet::new()) }
+    }
+
+    /// For a node that stops executing while these other nodes are down.
+    pub(super) fn at_step_down(newest: Version, down: BTreeSet<NodeId>) -> Self {
+        let witnesses = BTreeSet::new();
+        Self {
+            newest,
+            was_away: false,
+            cleared: down,
+            witnesses,
+            lost: SlotSet::default(),
+            walk: None,
+        }
+    }
+
+    /// Notes that other nodes may have continued without this one, also after any sync so far.
+    pub(super) fn note_absence(&mut self) {
+        self.was_away = true;
+        self.witnesses.clear();
+    }
+
+    /// Keeps all items, because no node has served since this one wrote its warm file.
+    pub(super) fn note_cold_start(&mut self) {
+        self.newest = Version::ZERO;
+    }
+
+    /// Notes that a node which has kept its memory has synced this one.
+    pub(super) fn add(&mut self, node: NodeId) {
+        self.witnesses.insert(node);
+    }
+
+    /// Finds the slots of `me` without a witness, and begins to drop their old items. Everything up
+    /// to `missed_until` counts as forgotten in them. Returns how many there are.
+    pub(super) fn find_lost_slots(
+        &mut self,
+        view: &ClusterView,
+        me: NodeId,
+        memory: impl Fn(NodeId) -> OwnerMemory,
+        store: &Store,
+        missed_until: Version,
+    ) -> u32 {
+        let Some(me) = view.index_of(me).filter(|_| self.was_away) else { return 0 };
+        let judge = |&node: &NodeId| {
+            if self.witnesses.contains(&node) { OwnerMemory::Kept } else { memory(node) }
+        };
+        let is_gone: Vec<bool> =
+            view.nodes().iter().map(|node| judge(node) == OwnerMemory::Gone).collect();
+        if !is_gone.iter().zip(0..).any(|(&is_gone, index)| is_gone && index != me) {
+            return 0;
+        }
+        let mut found = 0;
+        for (slot, owners) in (0..).zip(view.read_table().slots()) {
+            let others = || owners.iter().filter(|&owner| owner != me);
+            let is_lost = owners.contains(me)
+                && others().all(|owner| is_gone[usize::from(owner)])
+                && others().any(|owner| !self.cleared.contains(&view.node(owner)));
+            if is_lost && !self.lost.contains(slot) {
+                self.lost.insert(slot);
+                store.forgotten().inherit(slot, missed_until);
+                found += 1;
+            }
+        }
+        if found == 0 || self.newest == Version::ZERO {
+            return 0;
+        }
+        self.walk = Some(FullWalk::default());
+        found
+    }
+
+    /// Continues to drop old items, and returns how many it has dropped.
+    pub(super) fn step(&mut self, store: &Store) -> u64 {
+        let mut dropped = 0;
+        for _ in 0..SCANS_MAX {
+            let Some(walk) = &mut self.walk else { break };
+            let is_kept = |slot, version| version > self.newest || !self.lost.contains(slot);
+            let purged = store.purge(walk, is_kept);
+            dropped += purged.items as u64;
+            if !purged.more {
+                self.walk = None;
+            }
+        }
+        dropped
+    }
+
+    /// Whether the node still has items that it must neither serve nor send.
+    pub(super) fn is_dropping(&self) -> bool {
+        self.walk.is_some()
+    }
+}

@@ -1,0 +1,298 @@
+//! One pass over this node's memory, for the slot syncs of one or more other nodes.
+//!
+//! The pass lists items by hash and version, and each node answers with a verdict for each item. So
+//! a node that returns with its memory is sent only the values that have changed. The same lists
+//! serve the other way round: if another node doubts some items here, this node drops those that the
+//! other one lacks.
+
+use super::in_flight::InFlight;
+use super::verdict::listed;
+use crate::peers::batch::OutgoingBatch;
+use crate::peers::completion::Completion;
+use crate::peers::transfers::{SyncReason, SyncScope, TransferOutcome};
+use crate::peers::unconfirmed::DoubtedVersions;
+use crate::router::Router;
+use ringcached_protocol::item::{Timestamp, Version};
+use ringcached_protocol::memcache::ChangeNotice;
+use ringcached_ring::{KeyHash, NodeId};
+use ringcached_store::{FullWalk, PREFETCH_MAX, StoredItem};
+use ringcached_wire::{CompareItems, ListedItem, Message, SYNC_ENTRIES_MAX, Verdict};
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::task::Waker;
+use std::time::Duration;
+
+/// Maximum store regions that one step scans: about a millisecond.
+const SCANS_MAX: usize = 32;
+
+/// A step stops scanning at this many entries. One more region must still fit into the list.
+const ENTRIES_HIGH: usize = SYNC_ENTRIES_MAX / 2;
+
+/// Maximum lists that wait for their answers.
+const LISTS_MAX: usize = 64;
+
+/// Maximum bytes of items that are listed, and neither declined nor sent yet. That keeps a link of
+/// ten gigabits busy over 5 ms, and a verdict from getting old.
+const AHEAD_BYTES_MAX: usize = 8 << 20;
+
+/// What an item counts beside its value.
+const ITEM_BYTES_MIN: usize = 64;
+
+/// What a pass does for one node.
+#[derive(Debug)]
+pub(super) enum Task {
+    /// Send the node the items that it wants.
+    Send(SyncScope),
+    /// Drop the items that the node doubts and lacks.
+    Confirm(DoubtedVersions),
+}
+
+impl Task {
+    fn lists(&self, slot: u32, item: &StoredItem<'_>) -> bool {
+        match self {
+            // Tombstones are in no digest.
+            Self::Send(scope) if item.is_tombstone() => scope.slots.contains(slot),
+            Self::Send(scope) => scope.differing.contains(slot),
+            Self::Confirm(doubted) => {
+                !item.is_tombstone() && item.meta().version <= doubted.of_slot(slot)
+            }
+        }
+    }
+
+    pub(super) fn is_periodic(&self) -> bool {
+        matches!(self, Self::Send(scope) if scope.reason == SyncReason::Periodic)
+    }
+}
+
+/// A node's task, and how it has gone so far.
+#[derive(Debug)]
+pub(super) struct Part {
+    pub(super) node: NodeId,
+    pub(super) task: Task,
+    pub(super) outcome: TransferOutcome,
+}
+
+/// One pass over this node's memory.
+pub(super) struct Pass {
+    parts: BTreeMap<NodeId, Part>,
+    walk: FullWalk,
+    /// The walk has covered the whole memory.
+    is_scanned: bool,
+    lists: VecDeque<SentList>,
+    wanted: VecDeque<WantedItem>,
+    sent: InFlight,
+    /// The bytes of all items that were listed, and of those in `lists` and `wanted`.
+    listed_bytes: u64,
+    ahead_bytes: usize,
+    began: Duration,
+}
+
+/// A list that waits for its answer.
+struct SentList {
+    to: NodeId,
+    entries: Vec<Entry>,
+    listed_at: Timestamp,
+    answer: Arc<Completion>,
+}
+
+#[derive(Clone, Copy)]
+struct Entry {
+    hash: KeyHash,
+    version: Version,
+    bytes: usize,
+}
+
+struct WantedItem {
+    by: NodeId,
+    entry: Entry,
+    listed_at: Timestamp,
+}
+
+impl Pass {
+    pub(super) fn new(tasks: impl IntoIterator<Item = (NodeId, Task)>, began: Duration) -> Self {
+        let part = |(node, task)| (node, Part { node, task, outcome: TransferOutcome::Done });
+        Self {
+            parts: tasks.into_iter().map(part).collect(),
+            walk: FullWalk::default(),
+            is_scanned: false,
+            lists: VecDeque::new(),
+            wanted: VecDeque::new(),
+            sent: InFlight::default(),
+            listed_bytes: 0,
+            ahead_bytes: 0,
+            began,
+        }
+    }
+
+    pub(super) fn parts(&self) -> impl Iterator<Item = &Part> {
+        self.parts.values()
+    }
+
+    pub(super) fn began(&self) -> Duration {
+        self.began
+    }
+
+    /// How far the pass has come, from 0 to 1.
+    pub(super) fn share_done(&self, router: &Router) -> f64 {
+        let walked = if self.is_scanned { 1.0 } else { router.shared().store.walked(&self.walk) };
+        walked * (1.0 - self.ahead_bytes as f64 / self.listed_bytes.max(1) as f64)
+    }
+
+    /// Whether the pass has no parts left.
+    pub(super) fn is_over(&self) -> bool {
+        self.parts.is_empty()
+    }
+
+    /// Handles the answers that have arrived. Returns the parts that have ended.
+    pub(super) fn reap(&mut self, router: &Router, waker: &Waker) -> Vec<Part> {
+        while let Some(list) = self.lists.pop_front_if(|list| list.answer.is_over(waker)) {
+            self.take_verdicts(router, &list);
+        }
+        for (node, outcome) in self.sent.reap(waker) {
+            self.note_outcome(node, outcome);
+        }
+        let is_complete = self.is_scanned
+            && self.lists.is_empty()
+            && self.wanted.is_empty()
+            && self.sent.is_empty();
+        for part in self.parts.values_mut().filter(|part| !router.is_live(part.node)) {
+            part.outcome = TransferOutcome::Lost;
+        }
+        let has_ended =
+            |_: &NodeId, part: &mut Part| is_complete || part.outcome == TransferOutcome::Lost;
+        self.parts.extract_if(.., has_ended).map(|(_, part)| part).collect()
+    }
+
+    fn note_outcome(&mut self, node: NodeId, outcome: TransferOutcome) {
+        self.parts.entry(node).and_modify(|part| part.outcome = outcome.max(part.outcome));
+    }
+
+    fn take_verdicts(&mut self, router: &Router, list: &SentList) {
+        self.ahead_bytes -= list.entries.iter().map(|entry| entry.bytes).sum::<usize>();
+        let answer = list.answer.take_answer().filter(|answer| answer.len() == list.entries.len());
+        let verdicts: Option<Vec<Verdict>> =
+            answer.and_then(|answer| answer.iter().copied().map(Verdict::from_byte).collect());
+        let (Some(verdicts), Some(part)) = (verdicts, self.parts.get(&list.to)) else {
+            return self.note_outcome(list.to, TransferOutcome::Lost);
+        };
+        let shared = router.shared();
+        let mut dropped = 0;
+        for (&entry, verdict) in list.entries.iter().zip(verdicts) {
+            match (&part.task, verdict) {
+                (Task::Send(_), Verdict::Older | Verdict::Missing) => {
+                    self.ahead_bytes += entry.bytes;
+                    let listed_at = list.listed_at;
+                    self.wanted.push_back(WantedItem { by: list.to, entry, listed_at });
+                }
+                (Task::Confirm(_), Verdict::Missing | Verdict::Forgotten) => {
+                    dropped += u64::from(shared.store.discard(entry.hash, entry.version));
+                }
+                _ => {}
+            }
+        }
+        if dropped > 0 {
+            shared.cluster.sync_counters.count_dropped(dropped);
+            shared.watch.announce(ChangeNotice::All, shared.now());
+        }
+    }
+
+    /// Whether there is a message to send, and room for it.
+    pub(super) fn can_send(&self) -> bool {
+        self.can_list() || !self.wanted.is_empty() && !self.sent.are_full()
+    }
+
+    fn can_list(&self) -> bool {
+        !self.is_scanned && self.lists.len() < LISTS_MAX && self.ahead_bytes < AHEAD_BYTES_MAX
+    }
+
+    /// Sends the next items or the next list to each node. Returns the bytes that it sent.
+    pub(super) fn send(&mut self, router: &Router, now: Timestamp, waker: &Waker) -> usize {
+        let mut bytes = 0;
+        if self.can_list() {
+            bytes += self.send_lists(router, now, waker);
+        }
+        if !self.sent.are_full() {
+            bytes += self.send_wanted(router, now, waker);
+        }
+        bytes
+    }
+
+    fn send_lists(&mut self, router: &Router, now: Timestamp, waker: &Waker) -> usize {
+        let mut bytes = 0;
+        for (to, (entries, items)) in self.scan(router, now) {
+            let is_periodic = self.parts[&to].task.is_periodic();
+            let message =
+                |call| Message::CompareItems(CompareItems { call, is_periodic, items: &items });
+            let answer = router.call(to, now, message);
+            // This registers the waker. A call that could not be sent is found by the next step.
+            answer.is_over(waker);
+            self.lists.push_back(SentList { to, entries, listed_at: now, answer });
+            bytes += items.len();
+        }
+        bytes
+    }
+
+    /// Scans the next part of the memory. Returns a list for each node, and its encoding.
+    fn scan(&mut self, router: &Router, now: Timestamp) -> BTreeMap<NodeId, (Vec<Entry>, Vec<u8>)> {
+        let store = &router.shared().store;
+        let mut lists: BTreeMap<NodeId, (Vec<Entry>, Vec<u8>)> = BTreeMap::new();
+        let mut count = 0;
+        for _ in 0..SCANS_MAX {
+            let has_more = store.list(&mut self.walk, now, |hash, _, item| {
+                let slot = store.slot(hash);
+                for part in self.parts.values().filter(|part| part.task.lists(slot, item)) {
+                    let listed = listed(hash, item, now);
+                    let bytes = ITEM_BYTES_MIN + item.value_len();
+                    let (entries, encoded) = lists.entry(part.node).or_default();
+                    entries.push(Entry { hash, version: listed.version, bytes });
+                    ListedItem::append_to(listed, encoded);
+                    self.listed_bytes += bytes as u64;
+                    self.ahead_bytes += bytes;
+                    count += 1;
+                }
+            });
+            self.is_scanned = !has_more;
+            if count >= ENTRIES_HIGH || !self.can_list() {
+                break;
+            }
+        }
+        lists
+    }
+
+    /// Sends one batch of the wanted items, as they are now.
+    fn send_wanted(&mut self, router: &Router, now: Timestamp, waker: &Waker) -> usize {
+        let Some(first) = self.wanted.front() else { return 0 };
+        // A node that does not serve may lack newer writes, and relies on the receiver's verdict.
+        let known_at = if router.is_up_to_date(now) { now } else { first.listed_at };
+        let store = &router.shared().store;
+        let mut batch = OutgoingBatch::for_transfer(store.version_time(known_at));
+        let mut repaired = 0;
+        for number in 0.. {
+            if number % PREFETCH_MAX == 0 {
+                let next = self.wanted.iter().take(PREFETCH_MAX);
+                store.prefetch(&next.map(|wanted| wanted.entry.hash).collect::<Vec<_>>());
+            }
+            let Some(WantedItem { by, entry, .. }) = self.wanted.pop_front_if(|_| !batch.is_full())
+            else {
+                break;
+            };
+            self.ahead_bytes -= entry.bytes;
+            if let Some(part) = self.parts.get(&by) {
+                let add = store.find(entry.hash, now, |key, item| {
+                    batch.add_transferred(by, key.bytes(), item);
+                });
+                repaired += u64::from(add.is_some() && part.task.is_periodic());
+            }
+        }
+        let bytes = batch.bytes;
+        if !batch.is_empty() {
+            router.cluster().sync_counters.count_repaired(repaired);
+            router.cluster().transfers.count(&batch.calls);
+            let sent = router.send(batch, now);
+            // This registers the waker. If the call is already over, it could not be sent.
+            let is_over = sent.completion.is_over(waker);
+            self.sent.push(sent, if is_over { 0 } else { bytes });
+        }
+        bytes
+    }
+}

@@ -1,0 +1,214 @@
+//! The receiver's part in a slot sync: it says which of the listed items it wants, and takes note of
+//! what the sender has forgotten.
+
+use crate::peers::stale_slots::Doubts;
+use crate::router::Router;
+use ringcached_protocol::item::{Timestamp, VERSION_UNIX_MS_MAX, Version};
+use ringcached_ring::{KeyHash, NodeId};
+use ringcached_store::{PREFETCH_MAX, Store, StoredItem};
+use ringcached_wire::{CompareItems, Confirm, DecodeError, ForgottenSlot, ListedItem, Verdict};
+
+/// Seconds by which the expiries of two copies may differ although no `touch` was missed. Each node
+/// rounds the remaining time to its own seconds, and a message takes time.
+const EXPIRY_SLACK_S: u32 = 2;
+
+/// The entry for an item or a tombstone of this node.
+pub(super) fn listed(hash: KeyHash, item: &StoredItem<'_>, now: Timestamp) -> ListedItem {
+    let meta = item.meta();
+    ListedItem {
+        hash,
+        version: meta.version,
+        left_s: meta.expiry.to_left(now),
+        is_tombstone: item.is_tombstone(),
+        is_won: meta.recache.won,
+    }
+}
+
+/// Answers a list of items with one [`Verdict`] for each.
+///
+/// # Errors
+/// If the list is invalid.
+pub(crate) fn judge_list(
+    router: &Router,
+    from: NodeId,
+    message: &CompareItems<'_>,
+    now: Timestamp,
+) -> Result<Vec<u8>, DecodeError> {
+    let items: Vec<ListedItem> = ListedItem::read_list(message.items)?.collect();
+    let store = &router.shared().store;
+    let judge = Judge {
+        store,
+        doubts: router.cluster().stale.doubts(from),
+        is_periodic: message.is_periodic,
+        is_nearly_full: store.is_nearly_full(),
+        is_sender_current: !router.is_syncing(from),
+        floor: store.flush_floor(now),
+        now,
+    };
+    let mut verdicts = Vec::with_capacity(items.len());
+    for items in items.chunks(PREFETCH_MAX) {
+        let hashes: Vec<KeyHash> = items.iter().map(|item| item.hash).collect();
+        store.prefetch(&hashes);
+        verdicts.extend(items.iter().map(|item| judge.verdict(item) as u8));
+    }
+    Ok(verdicts)
+}
+
+/// Takes note of what another node has forgotten. Returns whether this node has confirmed or dropped
+/// all items that the other one doubts.
+///
+/// # Errors
+/// If the list is invalid.
+pub(crate) fn note_forgotten(
+    router: &Router,
+    from: NodeId,
+    message: &Confirm<'_>,
+    now: Timestamp,
+) -> Result<bool, DecodeError> {
+    let store = &router.shared().store;
+    let slots: Vec<ForgottenSlot> = ForgottenSlot::read_list(message.slots)?.collect();
+    let is_valid = |slot: &ForgottenSlot| {
+        slot.slot < store.slots() && slot.forgotten.unix_ms() <= VERSION_UNIX_MS_MAX
+    };
+    if !slots.iter().all(is_valid) {
+        return Err(DecodeError::LimitExceeded);
+    }
+    for slot in &slots {
+        store.forgotten().inherit(slot.slot, slot.forgotten);
+    }
+    let cluster = router.cluster();
+    cluster.unconfirmed.add(from, slots.iter().map(|slot| (slot.slot, slot.doubted)));
+    let is_settled = message.is_last && cluster.unconfirmed.complete(from, now);
+    if !is_settled {
+        cluster.transfers.wake();
+    }
+    Ok(is_settled)
+}
+
+/// What this node knows when it judges one list.
+struct Judge<'a> {
+    store: &'a Store,
+    doubts: Doubts,
+    is_periodic: bool,
+    is_nearly_full: bool,
+    /// Whether the sender has seen all changes of expiry.
+    is_sender_current: bool,
+    floor: Version,
+    now: Timestamp,
+}
+
+impl Judge<'_> {
+    fn verdict(&self, theirs: &ListedItem) -> Verdict {
+        if theirs.version <= self.floor {
+            return Verdict::Held;
+        }
+        let hash = theirs.hash;
+        match self.store.find(hash, self.now, |_, item| listed(hash, item, self.now)) {
+            Some(mine) if self.is_older(&mine, theirs) => Verdict::Older,
+            Some(_) => Verdict::Held,
+            None if theirs.version <= self.declined_up_to(theirs) => Verdict::Forgotten,
+            None => Verdict::Missing,
+        }
+    }
+
+    fn is_older(&self, mine: &ListedItem, theirs: &ListedItem) -> bool {
+        if mine.version != theirs.version || mine.is_tombstone || theirs.is_tombstone {
+            // Of equal versions the delete wins, as it does when copies are merged.
+            return (mine.version, mine.is_tombstone) < (theirs.version, theirs.is_tombstone);
+        }
+        let has_other_expiry = (mine.left_s == 0) != (theirs.left_s == 0)
+            || mine.left_s.abs_diff(theirs.left_s) > EXPIRY_SLACK_S;
+        // A periodic check runs both ways, and neither node knows which expiry is the newer one.
+        let takes_expiry = has_other_expiry && !self.is_periodic;
+        self.is_sender_current && (takes_expiry || theirs.is_won && !mine.is_won)
+    }
+
+    /// The version up to which this node does not want an item for whose key it has nothing.
+    fn declined_up_to(&self, theirs: &ListedItem) -> Version {
+        let slot = self.store.slot(theirs.hash);
+        let forgotten = self.store.forgotten();
+        if self.is_periodic || theirs.is_tombstone && self.doubts.has_served(slot) {
+            forgotten.highest(slot)
+        } else if self.is_nearly_full && self.doubts.has_served(slot) {
+            // This node has probably evicted the item, and would evict others to take it back.
+            forgotten.highest_served(slot)
+        } else {
+            self.doubts.up_to(slot, forgotten)
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::shared::Shared;
+    use crate::test_nodes::{START_MS, node_of};
+    use ringcached_protocol::item::{Expiry, Key, RecacheState, ReplicatedBody, ReplicatedItem};
+    use std::sync::Arc;
+    use std::sync::atomic::AtomicU64;
+
+    const OTHER: NodeId = NodeId(2);
+    const NOW: Timestamp = Timestamp::from_unix_ms(START_MS);
+
+    /// A node that serves all slots, and its only item, which has version 20 and 100 s to live.
+    fn node_with_item() -> (Arc<Shared>, Router, ListedItem) {
+        let shared = node_of(&[NodeId(1), OTHER], &Arc::new(AtomicU64::new(START_MS)));
+        shared.cluster.stale.note_served(0..shared.store.slots());
+        let router = Router::new(&shared, 0);
+        let key = router.hashed(Key::new(b"key").unwrap());
+        let body = ReplicatedBody { flags: 0, cas: 1, lease: RecacheState::default(), value: b"v" };
+        let expiry = Expiry::after(100, NOW);
+        let copied = ReplicatedItem { version: Version(20), expiry, body: Some(body) };
+        shared.store.merge(key, NOW, &copied);
+        let item = shared.store.find(key.hash, NOW, |_, item| listed(key.hash, item, NOW));
+        (shared, router, item.unwrap())
+    }
+
+    fn verdict(router: &Router, item: ListedItem, is_periodic: bool) -> Verdict {
+        let mut items = Vec::new();
+        item.append_to(&mut items);
+        let message = CompareItems { call: 0, is_periodic, items: &items };
+        Verdict::from_byte(judge_list(router, OTHER, &message, NOW).unwrap()[0]).unwrap()
+    }
+
+    #[test]
+    fn a_node_wants_only_what_is_newer_than_its_copy() {
+        let (_, router, item) = node_with_item();
+        let cases = [
+            (item, Verdict::Held),
+            (ListedItem { version: Version(19), ..item }, Verdict::Held),
+            (ListedItem { version: Version(21), ..item }, Verdict::Older),
+            (ListedItem { is_tombstone: true, ..item }, Verdict::Older),
+            (ListedItem { is_won: true, ..item }, Verdict::Older),
+            (ListedItem { left_s: item.left_s - 1, ..item }, Verdict::Held),
+            (ListedItem { left_s: 10, ..item }, Verdict::Older),
+            (ListedItem { left_s: 0, ..item }, Verdict::Older),
+        ];
+        for (theirs, expected) in cases {
+            assert_eq!(verdict(&router, theirs, false), expected, "{theirs:?}");
+        }
+    }
+
+    #[test]
+    fn a_node_declines_what_a_forgotten_write_may_have_replaced() {
+        let (shared, router, item) = node_with_item();
+        assert!(shared.store.discard(item.hash, item.version));
+        shared.store.forgotten().raise(shared.store.slot(item.hash), Version(30));
+        assert_eq!(verdict(&router, item, false), Verdict::Missing, "the sender missed nothing");
+        assert_eq!(verdict(&router, item, true), Verdict::Forgotten, "a check pushes nothing back");
+        shared.cluster.stale.begin_absence(OTHER, Version(25));
+        assert_eq!(verdict(&router, item, false), Verdict::Forgotten);
+        let later = ListedItem { version: Version(31), ..item };
+        assert_eq!(verdict(&router, later, false), Verdict::Missing);
+    }
+
+    #[test]
+    fn a_slot_that_does_not_exist_is_refused() {
+        let (shared, router, _) = node_with_item();
+        let mut slots = Vec::new();
+        let slot = shared.store.slots();
+        ForgottenSlot { slot, forgotten: Version(1), doubted: Version(1) }.append_to(&mut slots);
+        let message = Confirm { call: 0, is_last: true, slots: &slots };
+        assert_eq!(note_forgotten(&router, OTHER, &message, NOW), Err(DecodeError::LimitExceeded));
+    }
+}

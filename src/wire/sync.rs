@@ -1,0 +1,159 @@
+//! The lists in the messages of a slot sync. Their entries have a fixed length, so a list is read in
+//! place and needs no memory.
+
+use crate::DecodeError;
+use ringcached_protocol::item::Version;
+use ringcached_ring::KeyHash;
+
+/// Maximum entries in one list of a slot sync.
+pub const SYNC_ENTRIES_MAX: usize = 4096;
+
+/// An item or a tombstone in a [`CompareItems`](crate::CompareItems).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ListedItem {
+    /// The hash of its key.
+    pub hash: KeyHash,
+    /// The version of its write.
+    pub version: Version,
+    /// As in [`ReplicaItem`](crate::ReplicaItem).
+    pub left_s: u32,
+    /// Whether it is a tombstone.
+    pub is_tombstone: bool,
+    /// Whether a client has won the right to recache it.
+    pub is_won: bool,
+}
+
+impl ListedItem {
+    /// The length of an entry.
+    pub const BYTES: usize = 21;
+
+    const TOMBSTONE: u8 = 1;
+    const WON: u8 = 2;
+
+    /// Appends the entry to a list.
+    pub fn append_to(self, list: &mut Vec<u8>) {
+        list.extend(self.hash.0.to_le_bytes());
+        list.extend(self.version.0.to_le_bytes());
+        list.extend(self.left_s.to_le_bytes());
+        let tombstone = if self.is_tombstone { Self::TOMBSTONE } else { 0 };
+        list.push(if self.is_won { tombstone | Self::WON } else { tombstone });
+    }
+
+    /// Reads a list.
+    ///
+    /// # Errors
+    /// Refuses a list that is too long, or ends within an entry.
+    pub fn read_list(list: &[u8]) -> Result<impl Iterator<Item = Self>, DecodeError> {
+        Ok(entries::<{ Self::BYTES }>(list)?.iter().map(|entry| Self {
+            hash: KeyHash(u64::from_le_bytes(field(entry, 0))),
+            version: Version(u64::from_le_bytes(field(entry, 8))),
+            left_s: u32::from_le_bytes(field(entry, 16)),
+            is_tombstone: entry[20] & Self::TOMBSTONE != 0,
+            is_won: entry[20] & Self::WON != 0,
+        }))
+    }
+}
+
+/// What a node says about a [`ListedItem`]. It is sent as one byte.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    /// The node has this write, or a newer one.
+    Held = 0,
+    /// The node has an older write or another expiry, and wants the item.
+    Older = 1,
+    /// The node has nothing for the key, and wants the item.
+    Missing = 2,
+    /// The node has nothing for the key, and has forgotten either the item or what replaced it.
+    Forgotten = 3,
+}
+
+impl Verdict {
+    /// The verdict that a byte stands for.
+    #[must_use]
+    pub fn from_byte(byte: u8) -> Option<Self> {
+        [Self::Held, Self::Older, Self::Missing, Self::Forgotten].get(usize::from(byte)).copied()
+    }
+}
+
+/// A slot in a [`Confirm`](crate::Confirm).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ForgottenSlot {
+    /// The slot.
+    pub slot: u32,
+    /// The highest version that the sender has forgotten in it.
+    pub forgotten: Version,
+    /// The receiver keeps items up to this version only if the sender has their keys too.
+    pub doubted: Version,
+}
+
+impl ForgottenSlot {
+    const BYTES: usize = 20;
+
+    /// Appends the entry to a list.
+    pub fn append_to(self, list: &mut Vec<u8>) {
+        list.extend(self.slot.to_le_bytes());
+        list.extend(self.forgotten.0.to_le_bytes());
+        list.extend(self.doubted.0.to_le_bytes());
+    }
+
+    /// Reads a list.
+    ///
+    /// # Errors
+    /// Refuses a list that is too long, or ends within an entry.
+    pub fn read_list(list: &[u8]) -> Result<impl Iterator<Item = Self>, DecodeError> {
+        Ok(entries::<{ Self::BYTES }>(list)?.iter().map(|entry| Self {
+            slot: u32::from_le_bytes(field(entry, 0)),
+            forgotten: Version(u64::from_le_bytes(field(entry, 4))),
+            doubted: Version(u64::from_le_bytes(field(entry, 12))),
+        }))
+    }
+}
+
+fn entries<const BYTES: usize>(list: &[u8]) -> Result<&[[u8; BYTES]], DecodeError> {
+    match list.as_chunks() {
+        (entries, _) if entries.len() > SYNC_ENTRIES_MAX => Err(DecodeError::LimitExceeded),
+        (entries, []) => Ok(entries),
+        _ => Err(DecodeError::Trailing),
+    }
+}
+
+fn field<const BYTES: usize>(entry: &[u8], from: usize) -> [u8; BYTES] {
+    entry[from..].first_chunk().copied().unwrap_or([0; BYTES])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_bytes_of_entries_never_change() {
+        let hash = KeyHash(1);
+        let item =
+            ListedItem { hash, version: Version(2), left_s: 3, is_tombstone: false, is_won: true };
+        let mut list = Vec::new();
+        item.append_to(&mut list);
+        assert_eq!(list, b"\x01\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0\x03\0\0\0\x02");
+        let tombstone = ListedItem { is_tombstone: true, is_won: false, ..item };
+        tombstone.append_to(&mut list);
+        assert!(ListedItem::read_list(&list).unwrap().eq([item, tombstone]));
+
+        let slot = ForgottenSlot { slot: 1, forgotten: Version(3), doubted: Version(2) };
+        list.clear();
+        slot.append_to(&mut list);
+        assert_eq!(list, b"\x01\0\0\0\x03\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0");
+        assert!(ForgottenSlot::read_list(&list).unwrap().eq([slot]));
+
+        for byte in 0..=u8::MAX {
+            assert_eq!(Verdict::from_byte(byte).map(|it| it as u8), (byte < 4).then_some(byte));
+        }
+    }
+
+    #[test]
+    fn a_list_that_is_cut_or_too_long_is_refused() {
+        let error = |bytes: usize| ListedItem::read_list(&vec![0; bytes]).err();
+        let longest = SYNC_ENTRIES_MAX * ListedItem::BYTES;
+        assert_eq!(error(longest), None);
+        assert_eq!(error(longest - 1), Some(DecodeError::Trailing));
+        assert_eq!(error(longest + ListedItem::BYTES), Some(DecodeError::LimitExceeded));
+    }
+}

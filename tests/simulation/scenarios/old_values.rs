@@ -1,0 +1,207 @@
+//! A node is away with its memory while the others overwrite keys and then forget the new values.
+//! The old ones must not come back.
+
+use crate::harness::client::Client;
+use crate::harness::run::{Plan, advance, ask, wait_until_settled};
+use crate::harness::snapshot::Snapshot;
+use crate::harness::world::{World, id};
+use crate::scenarios::catch_up::stat;
+use crate::{FIVE, THREE};
+use std::ops::Range;
+
+/// The node that is away. Clients use the first one.
+const AWAY: usize = 2;
+
+const CHANGED: Range<usize> = 0..60;
+const UNCHANGED: Range<usize> = 60..300;
+
+/// Long enough for a failover, and for an item with a TTL of one second to be removed after it.
+const ABSENCE_MS: u64 = 22_000;
+
+#[derive(Clone, Copy, Debug)]
+enum Absence {
+    Stall,
+    WarmRestart,
+    Partition,
+}
+
+const ABSENCES: [Absence; 3] = [Absence::Stall, Absence::WarmRestart, Absence::Partition];
+
+struct Scene {
+    world: World,
+    absence: Absence,
+    snapshot: Snapshot,
+    back_at_ms: u64,
+}
+
+impl Scene {
+    /// A cluster with old values, whose other nodes have taken over from the one that is away.
+    fn new(plan: &Plan, absence: Absence, absence_ms: u64) -> Self {
+        let mut world = World::new(1, plan);
+        wait_until_settled(&mut world, 1, "at the start");
+        write(&mut world, 0, 0..UNCHANGED.end, |key| format!("set {key} 0 0 3\r\nold\r\n"));
+        let snapshot = world.snapshot_of(AWAY);
+        match absence {
+            Absence::Stall => world.stall(AWAY, absence_ms),
+            Absence::WarmRestart => world.kill(AWAY),
+            Absence::Partition => world.partition(|node| node == AWAY),
+        }
+        let back_at_ms = world.now_ms() + absence_ms;
+        advance(&mut world, 8000);
+        Self { world, absence, snapshot, back_at_ms }
+    }
+
+    /// Ends the absence, and returns the cluster once it has settled.
+    fn after_return(self) -> World {
+        let Self { mut world, absence, snapshot, back_at_ms } = self;
+        let left_ms = back_at_ms - world.now_ms();
+        advance(&mut world, left_ms);
+        match absence {
+            Absence::Stall => {}
+            Absence::WarmRestart => world.start_with(AWAY, true, &snapshot),
+            Absence::Partition => world.heal(),
+        }
+        advance(&mut world, 3000);
+        wait_until_settled(&mut world, 1, "at the end");
+        world
+    }
+}
+
+fn write(world: &mut World, node: usize, keys: Range<usize>, request: impl Fn(&str) -> String) {
+    let requests: Vec<String> = keys.map(|number| request(&format!("key-{number}"))).collect();
+    let replies = ask(world, &mut Client::new(node), &requests.concat());
+    assert!(!replies.contains("ERROR"), "{replies}");
+}
+
+fn short_lived(key: &str) -> String {
+    format!("set {key} 0 1 3\r\nnew\r\n")
+}
+
+/// The old values among these keys, in the memory of any node.
+fn old_copies(world: &World, keys: Range<usize>) -> usize {
+    let nodes =
+        (0..world.nodes.len()).filter_map(|node| Some((node, world.nodes[node].up.as_ref()?)));
+    let mut count = 0;
+    for (node, up) in nodes {
+        for key in keys.clone().map(|number| format!("key-{number}")) {
+            let hash = up.shared.view.reader().view().hash(key.as_bytes());
+            let mut value = Vec::new();
+            let now = world.now_at(node);
+            up.shared.store.find(hash, now, |_, item| {
+                if !item.meta().expiry.has_passed(now) {
+                    item.append_value(&mut value);
+                }
+            });
+            count += usize::from(value == b"old");
+        }
+    }
+    count
+}
+
+#[test]
+fn a_value_does_not_come_back_once_the_newer_one_has_expired() {
+    for plan in [THREE, FIVE] {
+        for absence in ABSENCES {
+            let mut scene = Scene::new(&plan, absence, ABSENCE_MS);
+            write(&mut scene.world, 0, CHANGED, short_lived);
+            let mut world = scene.after_return();
+            let copies = usize::from(plan.copies);
+            assert_eq!(old_copies(&world, CHANGED), 0, "{absence:?}, {copies} copies");
+            assert_eq!(old_copies(&world, UNCHANGED), UNCHANGED.len() * copies, "{absence:?}");
+            assert!(stat(&mut world, AWAY, "items_unconfirmed") > 0);
+        }
+    }
+}
+
+#[test]
+fn a_value_does_not_outlive_a_touch_that_its_node_missed() {
+    for absence in ABSENCES {
+        let mut scene = Scene::new(&THREE, absence, ABSENCE_MS);
+        // The first half expires before the return, and the second after it.
+        write(&mut scene.world, 0, 0..30, |key| format!("touch {key} 1\r\n"));
+        write(&mut scene.world, 0, 30..CHANGED.end, |key| format!("touch {key} 25\r\n"));
+        let mut world = scene.after_return();
+        advance(&mut world, 12_000);
+        assert_eq!(old_copies(&world, CHANGED), 0, "{absence:?}");
+    }
+}
+
+/// The node returns after its slots have got new owners, and after the tombstones have expired.
+#[test]
+fn a_deleted_value_does_not_come_back_after_a_long_absence() {
+    for absence in ABSENCES {
+        let mut scene = Scene::new(&THREE, absence, 75_000);
+        write(&mut scene.world, 0, CHANGED, |key| format!("delete {key}\r\n"));
+        let world = scene.after_return();
+        assert_eq!(old_copies(&world, CHANGED), 0, "{absence:?}");
+        assert_eq!(old_copies(&world, UNCHANGED), 2 * UNCHANGED.len(), "{absence:?}");
+    }
+}
+
+/// Fallback nodes have taken the writes.
+#[test]
+fn a_value_without_a_replica_does_not_come_back() {
+    for absence in ABSENCES {
+        let mut scene = Scene::new(&Plan { copies: 1, ..THREE }, absence, ABSENCE_MS);
+        write(&mut scene.world, 0, CHANGED, short_lived);
+        let world = scene.after_return();
+        assert_eq!(old_copies(&world, CHANGED), 0, "{absence:?}");
+        let kept = old_copies(&world, UNCHANGED);
+        assert!(
+            kept > UNCHANGED.len() * 3 / 4,
+            "only slots with a forgotten write lose items: {kept}"
+        );
+    }
+}
+
+#[test]
+fn the_majority_drops_what_the_minority_has_overwritten() {
+    let mut scene = Scene::new(&THREE, Absence::Partition, ABSENCE_MS);
+    write(&mut scene.world, AWAY, CHANGED, short_lived);
+    let world = scene.after_return();
+    assert_eq!(old_copies(&world, CHANGED), 0);
+    assert!(old_copies(&world, UNCHANGED) > 2 * UNCHANGED.len() * 3 / 4);
+}
+
+/// No node is left that knows of the newer values, so the returning node cannot tell which of its
+/// items they replaced.
+#[test]
+fn a_value_does_not_come_back_when_the_other_owner_has_lost_its_memory() {
+    for absence in ABSENCES {
+        // The other owner stays down, restarts long before the return, or restarts at that moment.
+        for restart_after_ms in [None, Some(100), Some(13_000)] {
+            let mut scene = Scene::new(&Plan { nodes: 4, ..THREE }, absence, ABSENCE_MS);
+            write(&mut scene.world, 0, CHANGED, |key| format!("set {key} 0 0 3\r\nnew\r\n"));
+            scene.world.kill(1);
+            if let Some(ms) = restart_after_ms {
+                advance(&mut scene.world, ms + 800);
+                scene.world.start(1, true);
+            }
+            let world = scene.after_return();
+            assert_eq!(old_copies(&world, CHANGED), 0, "{absence:?}, {restart_after_ms:?}");
+            assert!(old_copies(&world, UNCHANGED) > UNCHANGED.len());
+        }
+    }
+}
+
+#[test]
+fn a_write_is_not_executed_after_its_client_was_told_that_it_failed() {
+    let mut world = World::new(1, &Plan { nodes: 4, ..THREE });
+    wait_until_settled(&mut world, 1, "at the start");
+    let has_owners = |key: &String| {
+        let mut reader = world.nodes[0].up.as_ref().unwrap().shared.view.reader();
+        let view = reader.view();
+        let owners = view.read_owners(view.hash(key.as_bytes())).iter().map(|it| view.node(it));
+        owners.eq([1, 2].map(id))
+    };
+    let key = (0..1000).map(|number| format!("key-{number}")).find(has_owners).unwrap();
+    world.stall_link(0, 1);
+    let failed = ask(&mut world, &mut Client::new(0), &format!("set {key} 0 0 3\r\nold\r\n"));
+    assert_eq!(failed, "SERVER_ERROR node does not answer\r\n");
+    let stored = ask(&mut world, &mut Client::new(3), &format!("set {key} 0 0 3\r\nnew\r\n"));
+    assert_eq!(stored, "STORED\r\n");
+    world.resume_link(0, 1);
+    advance(&mut world, 500);
+    let read = ask(&mut world, &mut Client::new(3), &format!("get {key}\r\n"));
+    assert_eq!(read, format!("VALUE {key} 0 3\r\nnew\r\nEND\r\n"));
+}
