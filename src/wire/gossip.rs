@@ -141,15 +141,39 @@ impl NodeInfoVersion {
     }
 }
 
+/// The process that a message is meant for. Its address does not tell, because addresses are reused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum Recipient {
+    /// Whichever node has the address, because an operator named it.
+    Anyone,
+    /// One generation of a node.
+    Node {
+        /// The node's id.
+        node: u64,
+        /// The generation that the sender knows.
+        generation: u64,
+    },
+}
+
+impl From<Identity> for Recipient {
+    fn from(identity: Identity) -> Self {
+        Self::Node { node: identity.node, generation: identity.generation }
+    }
+}
+
 /// The content of one datagram.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, BorrowDecode)]
 pub enum GossipMessage<'a> {
     /// A message of the SWIM failure detector.
     Swim(&'a [u8]),
-    /// Greets the node at an address, whichever it is, and asks for members.
+    /// Introduces the sender, and asks for members.
     Hello {
         /// The sender.
         from: Identity,
+        /// The receiver.
+        to: Recipient,
+        /// The id of the sender's cluster, as in a dispute. None if it follows no ring yet.
+        founded: Option<(u64, u64)>,
         /// How often the sender has refuted a suspicion.
         incarnation: u16,
     },
@@ -166,6 +190,8 @@ pub enum GossipMessage<'a> {
     InfoSummary {
         /// The sender.
         from: Identity,
+        /// The receiver.
+        to: Recipient,
         /// The number of node infos.
         infos: u32,
         /// A checksum of their versions.
@@ -175,6 +201,8 @@ pub enum GossipMessage<'a> {
     InfoVersions {
         /// The sender.
         from: Identity,
+        /// The receiver.
+        to: Recipient,
         /// The first node of the range.
         first: u64,
         /// The last node of the range.
@@ -186,6 +214,8 @@ pub enum GossipMessage<'a> {
     InfoRequest {
         /// The sender.
         from: Identity,
+        /// The receiver.
+        to: Recipient,
         /// The ids of the nodes.
         nodes: Vec<u64>,
     },
@@ -193,6 +223,8 @@ pub enum GossipMessage<'a> {
     InfoUpdate {
         /// The sender.
         from: Identity,
+        /// The receiver.
+        to: Recipient,
         /// Each encoded node info.
         infos: Vec<&'a [u8]>,
     },
@@ -214,6 +246,27 @@ pub enum GossipMessage<'a> {
         /// The process that has to stop.
         of: Identity,
     },
+    /// Introduces nobody. Like every datagram, it tells the cluster's time by its seal.
+    Time,
+}
+
+impl GossipMessage<'_> {
+    /// The process that the message is meant for. None if a SWIM header is damaged.
+    #[must_use]
+    pub fn recipient(&self) -> Option<Recipient> {
+        Some(match self {
+            Self::Swim(data) => swim_header(data).ok()?.0.to.into(),
+            Self::Hello { to, .. }
+            | Self::InfoSummary { to, .. }
+            | Self::InfoVersions { to, .. }
+            | Self::InfoRequest { to, .. }
+            | Self::InfoUpdate { to, .. } => *to,
+            Self::SuspectNotice { of, .. }
+            | Self::Dispute { of, .. }
+            | Self::IdInUse { of, .. } => (*of).into(),
+            Self::Time => Recipient::Anyone,
+        })
+    }
 }
 
 /// The bytes are not a valid gossip message.
@@ -306,42 +359,54 @@ mod tests {
     #[test]
     fn bytes_of_messages_stay_as_they_are() {
         let of = identity();
-        let cases: [(GossipMessage<'_>, Vec<u8>); 9] = [
+        let to = Recipient::Node { node: 20, generation: 21 };
+        let cases: [(GossipMessage<'_>, Vec<u8>); 11] = [
             (GossipMessage::Swim(b"ab"), vec![0, 2, b'a', b'b']),
             (
-                GossipMessage::Hello { from: of, incarnation: 3 },
-                [&[1], &IDENTITY[..], &[3]].concat(),
+                GossipMessage::Hello {
+                    from: of,
+                    to: Recipient::Anyone,
+                    founded: None,
+                    incarnation: 3,
+                },
+                [&[1], &IDENTITY[..], &[0, 0, 3]].concat(),
+            ),
+            (
+                GossipMessage::Hello { from: of, to, founded: Some((4, 5)), incarnation: 3 },
+                [&[1], &IDENTITY[..], &[1, 20, 21, 1, 4, 5, 3]].concat(),
             ),
             (
                 GossipMessage::SuspectNotice { from: of, of, incarnation: 3 },
                 [&[2], &IDENTITY[..], &IDENTITY, &[3]].concat(),
             ),
             (
-                GossipMessage::InfoSummary { from: of, infos: 4, checksum: 5 },
-                [&[3], &IDENTITY[..], &[4, 5]].concat(),
+                GossipMessage::InfoSummary { from: of, to, infos: 4, checksum: 5 },
+                [&[3], &IDENTITY[..], &[1, 20, 21, 4, 5]].concat(),
             ),
             (
                 GossipMessage::InfoVersions {
                     from: of,
+                    to,
                     first: 1,
                     last: 9,
                     versions: vec![NodeInfoVersion::new(NodeId(5), 6, 7)],
                 },
-                [&[4], &IDENTITY[..], &[1, 9, 1, 5, 6, 7]].concat(),
+                [&[4], &IDENTITY[..], &[1, 20, 21, 1, 9, 1, 5, 6, 7]].concat(),
             ),
             (
-                GossipMessage::InfoRequest { from: of, nodes: vec![8, 9] },
-                [&[5], &IDENTITY[..], &[2, 8, 9]].concat(),
+                GossipMessage::InfoRequest { from: of, to, nodes: vec![8, 9] },
+                [&[5], &IDENTITY[..], &[1, 20, 21, 2, 8, 9]].concat(),
             ),
             (
-                GossipMessage::InfoUpdate { from: of, infos: vec![b"c", b"de"] },
-                [&[6], &IDENTITY[..], &[2, 1, b'c', 2, b'd', b'e']].concat(),
+                GossipMessage::InfoUpdate { from: of, to, infos: vec![b"c", b"de"] },
+                [&[6], &IDENTITY[..], &[1, 20, 21, 2, 1, b'c', 2, b'd', b'e']].concat(),
             ),
             (
                 GossipMessage::Dispute { from: of, of, founded: (4, 5), has_majority: true },
                 [&[7], &IDENTITY[..], &IDENTITY, &[4, 5, 1]].concat(),
             ),
             (GossipMessage::IdInUse { by: of, of }, [&[8], &IDENTITY[..], &IDENTITY].concat()),
+            (GossipMessage::Time, vec![9]),
         ];
         for (message, golden) in cases {
             assert_eq!(encode_gossip(&message), golden);
@@ -351,8 +416,11 @@ mod tests {
 
     #[test]
     fn shorter_and_longer_messages_are_refused() {
-        let bytes =
-            encode_gossip(&GossipMessage::InfoRequest { from: identity(), nodes: vec![1, 2, 3] });
+        let bytes = encode_gossip(&GossipMessage::InfoRequest {
+            from: identity(),
+            to: Recipient::Anyone,
+            nodes: vec![1, 2, 3],
+        });
         for length in 0..bytes.len() {
             assert_eq!(decode_gossip(&bytes[..length]), Err(GossipDecodeError));
         }
@@ -362,7 +430,7 @@ mod tests {
 
     #[test]
     fn a_claimed_length_takes_no_memory() {
-        let claim = [&[5], &IDENTITY[..], &[253], &u64::MAX.to_le_bytes()].concat();
+        let claim = [&[5], &IDENTITY[..], &[0, 253], &u64::MAX.to_le_bytes()].concat();
         assert_eq!(decode_gossip(&claim), Err(GossipDecodeError));
     }
 }

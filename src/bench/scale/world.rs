@@ -11,7 +11,9 @@ use ringcached_protocol::item::Version;
 use ringcached_ring::NodeId;
 use ringcached_transport::gossip::{Agent, GossipConfig};
 use ringcached_wire::encode_info;
-use ringcached_wire::gossip::{GOSSIP_BYTES_MAX, GossipMessage, Identity, encode_gossip};
+use ringcached_wire::gossip::{
+    GOSSIP_BYTES_MAX, GossipMessage, Identity, Recipient, encode_gossip,
+};
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -410,7 +412,11 @@ fn packed(infos: &[NodeInfo]) -> Vec<Vec<u8>> {
         };
         let (packed_infos, others) = rest.split_at(rest.iter().take_while(fits).count().max(1));
         let infos = packed_infos.iter().map(Vec::as_slice).collect();
-        messages.push(encode_gossip(&GossipMessage::InfoUpdate { from, infos }));
+        messages.push(encode_gossip(&GossipMessage::InfoUpdate {
+            from,
+            to: Recipient::Anyone,
+            infos,
+        }));
         rest = others;
     }
     messages

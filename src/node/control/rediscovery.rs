@@ -2,12 +2,13 @@
 //!
 //! A node that restarts at its old address may know no other node: it has no seeds, or they are
 //! gone. It might then bootstrap a cluster of its own. So live nodes announce themselves to it,
-//! much more often than gossip searches for lost nodes.
+//! much more often than gossip searches for lost nodes. Any other node that has the address by now
+//! ignores them.
 
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::NodeId;
+use ringcached_wire::gossip::Identity;
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 use std::time::Duration;
 
 /// Maximum failed nodes that are greeted in case they restart, so that they find the cluster at
@@ -32,8 +33,8 @@ pub(crate) struct Rediscovery {
     next_at: Timestamp,
     /// The number of the current period.
     period: u64,
-    /// The address of each node, and when it went down.
-    down: BTreeMap<NodeId, (SocketAddr, Timestamp)>,
+    /// The last identity of each node, and when it went down.
+    down: BTreeMap<NodeId, (Identity, Timestamp)>,
 }
 
 impl Rediscovery {
@@ -43,8 +44,8 @@ impl Rediscovery {
     }
 
     /// Records that a node went down.
-    pub(crate) fn lost(&mut self, node: NodeId, address: SocketAddr, now: Timestamp) {
-        self.down.insert(node, (address, now));
+    pub(crate) fn lost(&mut self, identity: Identity, now: Timestamp) {
+        self.down.insert(identity.node(), (identity, now));
         if self.down.len() > REDISCOVERY_NODES_MAX {
             let first = self.down.iter().min_by_key(|(_, (_, since))| *since);
             if let Some(node) = first.map(|(&node, _)| node) {
@@ -58,8 +59,8 @@ impl Rediscovery {
         self.down.remove(&node);
     }
 
-    /// The addresses to contact now. `others` is the number of live nodes that share this work.
-    pub(crate) fn due(&mut self, me: NodeId, others: usize, now: Timestamp) -> Vec<SocketAddr> {
+    /// The nodes to contact now. `others` is the number of live nodes that share this work.
+    pub(crate) fn due(&mut self, me: NodeId, others: usize, now: Timestamp) -> Vec<Identity> {
         if now < self.next_at {
             return Vec::new();
         }
@@ -71,7 +72,7 @@ impl Rediscovery {
         if !self.period.wrapping_add(me.0).is_multiple_of(periods) {
             return Vec::new();
         }
-        self.down.values().map(|&(address, _)| address).collect()
+        self.down.values().map(|&(identity, _)| identity).collect()
     }
 }
 
@@ -87,21 +88,21 @@ mod tests {
         Timestamp::default().after_ms(1000 * seconds)
     }
 
-    fn at(port: u16) -> SocketAddr {
-        SocketAddr::from(([127, 0, 0, 1], port))
+    fn at(port: u16) -> Identity {
+        Identity::new(NodeId(port.into()), 1, ([127, 0, 0, 1], port).into())
     }
 
     #[test]
     fn a_down_node_is_contacted_until_it_is_back() {
         let mut rediscovery = Rediscovery::new(S);
         assert!(rediscovery.due(ME, 2, s(1)).is_empty());
-        rediscovery.lost(NodeId(1), at(1), s(1));
+        rediscovery.lost(at(1), s(1));
         assert_eq!(rediscovery.due(ME, 2, s(2)), [at(1)]);
         assert!(rediscovery.due(ME, 2, s(2).after_ms(500)).is_empty());
         assert_eq!(rediscovery.due(ME, 2, s(3)), [at(1)]);
         rediscovery.found(NodeId(1));
         assert!(rediscovery.due(ME, 2, s(4)).is_empty());
-        rediscovery.lost(NodeId(1), at(1), s(5));
+        rediscovery.lost(at(1), s(5));
         assert!(rediscovery.due(ME, 2, s(5) + CONTACT_TIME).is_empty());
     }
 
@@ -109,7 +110,7 @@ mod tests {
     fn many_nodes_share_the_work() {
         let contacts = |node: u64| {
             let mut rediscovery = Rediscovery::new(S);
-            rediscovery.lost(NodeId(1), at(1), s(0));
+            rediscovery.lost(at(1), s(0));
             (1..=100).map(|n| rediscovery.due(NodeId(node), 800, s(n)).len()).sum::<usize>()
         };
         assert!((0..101).all(|node| (0..=1).contains(&contacts(node))));
@@ -120,7 +121,7 @@ mod tests {
     fn only_the_latest_down_nodes_are_remembered() {
         let mut rediscovery = Rediscovery::new(S);
         for number in 0..=REDISCOVERY_NODES_MAX as u16 {
-            rediscovery.lost(NodeId(number.into()), at(number), s(number.into()));
+            rediscovery.lost(at(number), s(number.into()));
         }
         let contacted = rediscovery.due(ME, 1, s(100));
         assert_eq!((contacted.len(), contacted.contains(&at(0))), (REDISCOVERY_NODES_MAX, false));

@@ -1,5 +1,6 @@
 //! One node's part in gossip, as a state machine without sockets and without a clock.
 
+use super::admission::Admission;
 use super::config::GossipConfig;
 use super::duplicate_id::IdInUse;
 use super::effects::{Effects, Task};
@@ -10,9 +11,9 @@ use super::seeds::SEEDS_MAX;
 use foca::{Foca, State, Timer};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
-use ringcached_cluster::{Cause, MemberEvent, NodeInfo, PartitionClaim};
+use ringcached_cluster::{Cause, ClusterId, MemberEvent, NodeInfo, PartitionClaim};
 use ringcached_ring::NodeId;
-use ringcached_wire::gossip::{GOSSIP_BYTES_MAX, GossipMessage, Identity};
+use ringcached_wire::gossip::{GOSSIP_BYTES_MAX, GossipMessage, Identity, Recipient};
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -59,6 +60,7 @@ pub struct Agent {
     /// others may have taken over its slots.
     pub(super) claim_uncertain_until: Duration,
     pub(super) state: AgentState,
+    pub(super) admission: Admission,
     seeds: Vec<SocketAddr>,
     rejoined_at: Duration,
     rejoin_delay: Duration,
@@ -103,6 +105,7 @@ impl Agent {
             partition_claim: PartitionClaim::NEWCOMER,
             claim_uncertain_until: Duration::ZERO,
             state: AgentState::Running,
+            admission: Admission::new(me.node, me.generation),
             seeds: Vec::new(),
             rejoined_at: now,
             rejoin_delay: REJOIN_DELAY_MIN,
@@ -128,10 +131,22 @@ impl Agent {
         self.swim.num_members()
     }
 
-    /// Introduces this node to the node at an address.
-    pub fn greet(&mut self, to: SocketAddr, now: Duration) {
+    /// Introduces this node to another one, which may have restarted since. A node of another cluster
+    /// that has the address now ignores it, unless the address is a seed.
+    pub fn greet(&mut self, to: Identity, now: Duration) {
         self.effects.now = now;
-        self.send_hello(to);
+        self.greet_member(to);
+    }
+
+    /// Sends a packet whose only use is that its seal tells the cluster's time.
+    pub fn send_time(&mut self, to: SocketAddr) {
+        self.effects.send(to, &GossipMessage::Time);
+    }
+
+    /// Notes that this node has seeds, whose addresses may not be known yet. They get a head start
+    /// over nodes that knew an earlier process at this address, which may be of another cluster.
+    pub(super) fn expect_seeds(&mut self, now: Duration) {
+        self.admission.wait_for_seeds(now + self.config.suspicion);
     }
 
     /// Sets the addresses of possible members. Each address is contacted at once, and again until a
@@ -140,9 +155,13 @@ impl Agent {
         self.effects.now = now;
         let me = self.swim.identity().address;
         let others = seeds.iter().copied().filter(|&seed| seed != me);
+        let had_seeds = !self.seeds.is_empty();
         self.seeds = others.take(SEEDS_MAX).collect();
+        if !had_seeds && !self.seeds.is_empty() {
+            self.expect_seeds(now);
+        }
         for seed in self.unknown_seeds() {
-            self.send_hello(seed);
+            self.send_hello(seed, Recipient::Anyone);
         }
     }
 
@@ -179,6 +198,9 @@ impl Agent {
         if self.events.len() < EVENTS_MAX {
             self.handle_message(from, plain);
             self.settle();
+            if self.live() > 0 {
+                self.admission.note_member();
+            }
         }
     }
 
@@ -287,15 +309,16 @@ impl Agent {
         let config = self.config.swim(members, SWIM_BYTES_MAX);
         let _ = self.swim.set_config(config);
         if let Some(with) = self.random_member(|state| state != State::Down) {
-            self.compare_infos(with.address);
+            self.compare_infos(with);
         }
     }
 
     /// Asks another node to compare node infos.
-    pub(super) fn compare_infos(&mut self, with: SocketAddr) {
+    pub(super) fn compare_infos(&mut self, with: Identity) {
         let from = *self.swim.identity();
         let (infos, checksum) = self.ledger.lock().infos.summary();
-        self.effects.send(with, &GossipMessage::InfoSummary { from, infos, checksum });
+        let summary = GossipMessage::InfoSummary { from, to: with.into(), infos, checksum };
+        self.effects.send(with.address, &summary);
     }
 
     /// Looks for members at unanswered seeds and at the addresses of down members, so that both
@@ -312,15 +335,15 @@ impl Agent {
         let seeds = self.unknown_seeds();
         if alone {
             for seed in seeds {
-                self.send_hello(seed);
+                self.send_hello(seed, Recipient::Anyone);
             }
         } else if !seeds.is_empty() {
             let seed = seeds[self.rng.random_range(0..seeds.len())];
-            self.send_hello(seed);
+            self.send_hello(seed, Recipient::Anyone);
         }
         for _ in 0..2 {
             if let Some(down) = self.random_member(|state| state == State::Down) {
-                self.send_hello(down.address);
+                self.greet_member(down);
             }
         }
         if let Some(member) = self.random_member(|state| state != State::Down) {
@@ -328,11 +351,23 @@ impl Agent {
         }
     }
 
-    pub(super) fn send_hello(&mut self, to: SocketAddr) {
+    pub(super) fn greet_member(&mut self, member: Identity) {
+        let is_seed = self.seeds.contains(&member.address);
+        self.send_hello(member.address, if is_seed { Recipient::Anyone } else { member.into() });
+    }
+
+    fn send_hello(&mut self, address: SocketAddr, to: Recipient) {
         let from = *self.swim.identity();
+        let founded = self.cluster().map(|cluster| (cluster.generation, cluster.founder.0));
         // A later incarnation number is not needed here: the first packet of the failure detector
         // carries it.
-        self.effects.send(to, &GossipMessage::Hello { from, incarnation: 0 });
+        self.effects.send(address, &GossipMessage::Hello { from, to, founded, incarnation: 0 });
+    }
+
+    /// The cluster whose ring this node follows, if any.
+    pub(super) fn cluster(&self) -> Option<ClusterId> {
+        let cluster = self.partition_claim.cluster;
+        (cluster != PartitionClaim::NEWCOMER.cluster).then_some(cluster)
     }
 
     /// Seeds at whose address no member is known.
@@ -427,13 +462,14 @@ impl Agent {
         }
     }
 
-    /// Sends node infos to an address, as many as one answer may hold.
-    pub(super) fn send_infos(&mut self, to: SocketAddr, infos: &[&NodeInfo]) {
+    /// Sends node infos to another node, as many as one answer may hold.
+    pub(super) fn send_infos(&mut self, to: Identity, infos: &[&NodeInfo]) {
         let from = *self.swim.identity();
         let start = self.rng.random_range(0..infos.len().max(1));
         for group in packed(infos, start) {
             let infos = group.iter().map(Vec::as_slice).collect();
-            self.effects.send(to, &GossipMessage::InfoUpdate { from, infos });
+            self.effects
+                .send(to.address, &GossipMessage::InfoUpdate { from, to: to.into(), infos });
         }
     }
 

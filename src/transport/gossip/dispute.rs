@@ -99,12 +99,12 @@ impl Agent {
                 let alive = std::iter::once(Member::alive(identity));
                 let _ = self.swim.apply_many(alive, false, &mut self.effects);
             }
-            self.send_hello(identity.address);
+            self.greet_member(identity);
         }
     }
 }
 
-/// The sender of a message. None if the message is itself part of a dispute.
+/// The sender of a message. None if the message is itself part of a dispute, or names no sender.
 fn sender(message: &GossipMessage<'_>) -> Option<Identity> {
     match message {
         GossipMessage::Swim(data) => Some(swim_header(data).ok()?.0.from),
@@ -114,7 +114,7 @@ fn sender(message: &GossipMessage<'_>) -> Option<Identity> {
         | GossipMessage::InfoVersions { from, .. }
         | GossipMessage::InfoRequest { from, .. }
         | GossipMessage::InfoUpdate { from, .. } => Some(*from),
-        GossipMessage::Dispute { .. } | GossipMessage::IdInUse { .. } => None,
+        GossipMessage::Dispute { .. } | GossipMessage::IdInUse { .. } | GossipMessage::Time => None,
     }
 }
 

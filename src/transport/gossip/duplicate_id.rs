@@ -82,8 +82,9 @@ impl Agent {
             self.id_claims.remove(&newcomer.node());
             return false;
         }
-        self.effects
-            .send(holder.identity.address, &GossipMessage::Hello { from: newcomer, incarnation });
+        let to = holder.identity.into();
+        let hello = GossipMessage::Hello { from: newcomer, to, founded: None, incarnation };
+        self.effects.send(holder.identity.address, &hello);
         true
     }
 

@@ -318,20 +318,28 @@ mod tests {
         assert_eq!(groups.len(), INFO_DATAGRAMS_MAX);
         for group in groups {
             let infos = group.iter().map(Vec::as_slice).collect();
-            let bytes = encode_gossip(&GossipMessage::InfoUpdate { from: identity, infos });
+            let bytes = encode_gossip(&GossipMessage::InfoUpdate {
+                from: identity,
+                to: identity.into(),
+                infos,
+            });
             assert!(bytes.len() <= GOSSIP_BYTES_MAX);
         }
         let versions =
             vec![NodeInfoVersion::new(NodeId(u64::MAX), u64::MAX, u64::MAX); VERSIONS_MAX];
         let have = GossipMessage::InfoVersions {
             from: identity,
+            to: identity.into(),
             first: u64::MAX,
             last: u64::MAX,
             versions,
         };
         assert!(encode_gossip(&have).len() <= GOSSIP_BYTES_MAX);
-        let want =
-            GossipMessage::InfoRequest { from: identity, nodes: vec![u64::MAX; REQUESTED_MAX] };
+        let want = GossipMessage::InfoRequest {
+            from: identity,
+            to: identity.into(),
+            nodes: vec![u64::MAX; REQUESTED_MAX],
+        };
         assert!(encode_gossip(&want).len() <= GOSSIP_BYTES_MAX);
     }
 

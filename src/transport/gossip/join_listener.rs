@@ -1,9 +1,10 @@
 //! A node without a cluster that others can join. Until another node contacts it, it runs only a
 //! socket and a task that listens there.
 
+use super::admission::Admission;
 use super::seal::{DATAGRAM_BYTES_MAX, Seal, SealRefusal};
 use super::socket::ClusterTime;
-use ringcached_wire::gossip::{GossipMessage, Identity, decode_gossip, encode_gossip};
+use ringcached_wire::gossip::{GossipMessage, Identity, Recipient, decode_gossip, encode_gossip};
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -38,16 +39,16 @@ impl JoinListener {
         Ok(Self { socket: UdpSocket::from_std(socket)?, seal, time, me })
     }
 
-    /// Waits until another node of the same cluster introduces itself, and returns its address.
+    /// Waits until another node of the same cluster introduces itself, and returns its identity.
     /// Other messages do not count, because a late answer to [`JoinListener::has_neighbour`] may
     /// arrive.
     ///
     /// # Errors
     /// When the socket cannot be used any more.
-    pub async fn wait_for_hello(&mut self) -> io::Result<SocketAddr> {
+    pub async fn wait_for_hello(&mut self) -> io::Result<Identity> {
         loop {
-            if let Some((from, true)) = self.receive().await? {
-                return Ok(from);
+            if let Some((_, Some(newcomer))) = self.receive().await? {
+                return Ok(newcomer);
             }
         }
     }
@@ -55,7 +56,9 @@ impl JoinListener {
     /// Whether a node that this one could join listens at an address. The probe does not introduce
     /// this node.
     pub async fn has_neighbour(&mut self, at: SocketAddr) -> bool {
-        self.send(at, &GossipMessage::InfoSummary { from: self.me, infos: 0, checksum: 0 }).await;
+        let to = Recipient::Anyone;
+        self.send(at, &GossipMessage::InfoSummary { from: self.me, to, infos: 0, checksum: 0 })
+            .await;
         let answer = async {
             while let Ok(received) = self.receive().await {
                 if received.is_some_and(|(from, _)| from == at) {
@@ -75,9 +78,9 @@ impl JoinListener {
         Ok((self.socket.into_std()?, self.seal))
     }
 
-    /// Receives a datagram. Returns its sender and whether the sender introduces itself, or `None`
-    /// for a datagram of another cluster. Answers probes of other nodes.
-    async fn receive(&mut self) -> io::Result<Option<(SocketAddr, bool)>> {
+    /// Receives a datagram. Returns where it came from and the node that it introduces, if any, or
+    /// `None` for a datagram of another cluster. Answers probes of other nodes.
+    async fn receive(&mut self) -> io::Result<Option<(SocketAddr, Option<Identity>)>> {
         let mut buffer = [0; DATAGRAM_BYTES_MAX + 1];
         let (length, from) = match self.socket.recv_from(&mut buffer).await {
             Ok(received) => received,
@@ -88,19 +91,19 @@ impl JoinListener {
         match self.seal.open(&mut buffer[..length], self.time.unix_ms()) {
             Ok((plain, sealed_ms)) => {
                 self.time.observe_time(sealed_ms);
-                let (is_probe, is_hello) = match decode_gossip(plain).ok() {
-                    Some(GossipMessage::InfoSummary { .. }) => (true, false),
-                    Some(GossipMessage::Hello { .. }) => (false, true),
-                    _ => (false, false),
+                let newcomer = match decode_gossip(plain).ok() {
+                    Some(GossipMessage::InfoSummary { to: Recipient::Anyone, .. }) => {
+                        self.send(from, &GossipMessage::Time).await;
+                        None
+                    }
+                    Some(GossipMessage::Hello { from, to, .. }) if self.admits(to) => Some(from),
+                    _ => None,
                 };
-                if is_probe {
-                    self.answer_probe(from).await;
-                }
-                Ok(Some((from, is_hello)))
+                Ok(Some((from, newcomer)))
             }
             Err(SealRefusal::TooOld) => {
                 // The sender's clock is behind. It learns the time from any answer, and asks again.
-                self.answer_probe(from).await;
+                self.send(from, &GossipMessage::Time).await;
                 Ok(None)
             }
             Err(why) => {
@@ -112,10 +115,9 @@ impl JoinListener {
         }
     }
 
-    async fn answer_probe(&self, to: SocketAddr) {
-        let no_infos =
-            GossipMessage::InfoVersions { from: self.me, first: 0, last: 0, versions: Vec::new() };
-        self.send(to, &no_infos).await;
+    fn admits(&self, to: Recipient) -> bool {
+        let generation = self.me.generation;
+        Admission::new(self.me.node(), generation).admits(to, generation, None, Duration::ZERO)
     }
 
     async fn send(&self, to: SocketAddr, message: &GossipMessage<'_>) {
@@ -151,9 +153,12 @@ mod tests {
         let other_node = async {
             assert!(!stranger.has_neighbour(at).await, "the secrets differ");
             assert!(other.has_neighbour(at).await);
-            other.send(at, &GossipMessage::Hello { from: other.me, incarnation: 0 }).await;
+            let hello = |from, to| GossipMessage::Hello { from, to, founded: None, incarnation: 0 };
+            let former_holder = Recipient::Node { node: 9, generation: 1 };
+            other.send(at, &hello(stranger.me, former_holder)).await;
+            other.send(at, &hello(other.me, Recipient::Anyone)).await;
         };
         let (sender, ()) = tokio::join!(one.wait_for_hello(), other_node);
-        assert_eq!(sender.unwrap(), from);
+        assert_eq!(sender.unwrap().address, from);
     }
 }

@@ -22,13 +22,13 @@ const DEATHS_RECENT: Duration = Duration::from_secs(60);
 const DEATHS_MAX: usize = 25;
 
 impl Agent {
-    /// Handles one message. A message that cannot be decoded is dropped, as if the network had lost
-    /// it.
+    /// Handles one message. A message that cannot be decoded, or is meant for another process, is
+    /// dropped as if the network had lost it.
     pub(super) fn handle_message(&mut self, from: SocketAddr, plain: &[u8]) {
         let Ok(message) = decode_gossip(plain) else {
             return;
         };
-        if self.answer_former_member(&message) {
+        if !self.admits(&message) || self.answer_former_member(&message) {
             return;
         }
         match message {
@@ -36,24 +36,39 @@ impl Agent {
                 let _ = self.swim.handle_data(data, &mut self.effects);
                 self.announce_restart();
             }
-            GossipMessage::Hello { from, incarnation } => self.handle_hello(from, incarnation),
+            GossipMessage::Hello { from, incarnation, .. } => self.handle_hello(from, incarnation),
             GossipMessage::SuspectNotice { from, of, incarnation } => {
                 self.refute_suspicion(from, &of, incarnation);
             }
-            GossipMessage::InfoSummary { from, infos, checksum } => {
+            GossipMessage::InfoSummary { from, infos, checksum, .. } => {
                 self.compare(from, (infos, checksum));
             }
-            GossipMessage::InfoVersions { from, first, last, versions } => {
+            GossipMessage::InfoVersions { from, first, last, versions, .. } => {
                 self.handle_versions(from, NodeId(first), NodeId(last), &versions);
             }
-            GossipMessage::InfoRequest { nodes, .. } => self.send_requested_infos(from, &nodes),
+            GossipMessage::InfoRequest { from, nodes, .. } => {
+                self.send_requested_infos(from, &nodes);
+            }
             GossipMessage::InfoUpdate { infos, .. } => self.store_infos(&infos),
             GossipMessage::Dispute { from, of, founded: (generation, by), has_majority } => {
                 let founded = ClusterId { generation, founder: NodeId(by) };
                 self.answer_dispute(from, &of, PartitionClaim { cluster: founded, has_majority });
             }
             GossipMessage::IdInUse { by, of } => self.handle_duplicate_id(by, &of, from),
+            GossipMessage::Time => {}
         }
+    }
+
+    fn admits(&self, message: &GossipMessage<'_>) -> bool {
+        let Some(to) = message.recipient() else { return false };
+        let theirs = match *message {
+            GossipMessage::Hello { founded: Some((generation, by)), .. } => {
+                Some(ClusterId { generation, founder: NodeId(by) })
+            }
+            _ => None,
+        };
+        let clusters = self.cluster().zip(theirs);
+        self.admission.admits(to, self.generation(), clusters, self.effects.now)
     }
 
     /// Handles a node that introduces itself and knew only this address. The failure detector reads
@@ -78,7 +93,7 @@ impl Agent {
     fn send_known_generation(&mut self, node: Identity) {
         let before = self.ledger.lock().infos.of(&[node.node().0]).first().copied().cloned();
         if let Some(before) = before.filter(|info| info.generation > node.generation) {
-            self.send_infos(node.address, &[&before]);
+            self.send_infos(node, &[&before]);
         }
     }
 
@@ -122,8 +137,13 @@ impl Agent {
         for range in ranges {
             let first = range.first.0;
             let last = range.last.0;
-            let message =
-                GossipMessage::InfoVersions { from: me, first, last, versions: range.versions };
+            let message = GossipMessage::InfoVersions {
+                from: me,
+                to: from.into(),
+                first,
+                last,
+                versions: range.versions,
+            };
             self.effects.send(from.address, &message);
         }
     }
@@ -158,15 +178,15 @@ impl Agent {
             // alive.
             self.send_recent_deaths(from);
         }
-        self.send_infos(from.address, &newer.iter().collect::<Vec<_>>());
+        self.send_infos(from, &newer.iter().collect::<Vec<_>>());
         if !wanted.is_empty() {
             let me = *self.swim.identity();
-            self.effects
-                .send(from.address, &GossipMessage::InfoRequest { from: me, nodes: wanted });
+            let request = GossipMessage::InfoRequest { from: me, to: from.into(), nodes: wanted };
+            self.effects.send(from.address, &request);
         }
     }
 
-    fn send_requested_infos(&mut self, to: SocketAddr, nodes: &[u64]) {
+    fn send_requested_infos(&mut self, to: Identity, nodes: &[u64]) {
         let infos: Vec<NodeInfo> =
             self.ledger.lock().infos.of(nodes).into_iter().cloned().collect();
         self.send_infos(to, &infos.iter().collect::<Vec<_>>());
@@ -204,7 +224,7 @@ mod tests {
     use proptest::prelude::*;
     use ringcached_cluster::MemberEvent;
     use ringcached_wire::encode_info;
-    use ringcached_wire::gossip::{GOSSIP_BYTES_MAX, encode_gossip};
+    use ringcached_wire::gossip::{GOSSIP_BYTES_MAX, Recipient, encode_gossip};
 
     fn agent(node: u64) -> Agent {
         Agent::new(GossipConfig::lan(), info(node), node, Duration::ZERO)
@@ -219,7 +239,7 @@ mod tests {
         let mut one = agent(1);
         let mut other = agent(2);
         let mut packets = Vec::new();
-        one.greet(address(2), Duration::ZERO);
+        one.greet(identity(2), Duration::ZERO);
         for _ in 0..10 {
             while let Some((_, bytes)) = one.poll_transmit() {
                 other.handle_packet(address(1), &bytes, Duration::ZERO);
@@ -235,7 +255,11 @@ mod tests {
         let notice = GossipMessage::SuspectNotice { from, of: identity(1), incarnation: 0 };
         packets.push(encode_gossip(&notice));
         let own = encode_info(&NodeInfo { generation: 99, ..info(1) }).unwrap();
-        packets.push(encode_gossip(&GossipMessage::InfoUpdate { from, infos: vec![&own] }));
+        packets.push(encode_gossip(&GossipMessage::InfoUpdate {
+            from,
+            to: Recipient::Anyone,
+            infos: vec![&own],
+        }));
         packets
     }
 
@@ -254,7 +278,7 @@ mod tests {
     fn a_restarted_node_is_found_by_nodes_that_contact_its_earlier_generation() {
         let mut before = agent(1);
         let mut other = agent(2);
-        other.greet(address(1), Duration::ZERO);
+        other.greet(identity(1), Duration::ZERO);
         for _ in 0..10 {
             while let Some((_, bytes)) = other.poll_transmit() {
                 before.handle_packet(address(2), &bytes, Duration::ZERO);
@@ -287,7 +311,12 @@ mod tests {
         let mut other = agent(2);
         let mut agent = agent(1);
         for known in [identity(2), identity(3)] {
-            let hello = GossipMessage::Hello { from: known, incarnation: 0 };
+            let hello = GossipMessage::Hello {
+                from: known,
+                to: Recipient::Anyone,
+                founded: None,
+                incarnation: 0,
+            };
             agent.handle_packet(known.address, &encode_gossip(&hello), Duration::ZERO);
         }
         let down = deaths(identity(2), identity(1), std::iter::once(identity(3)));
@@ -300,7 +329,12 @@ mod tests {
         while agent.poll_transmit().is_some() {}
 
         let late = Duration::from_secs(30);
-        let sum = GossipMessage::InfoSummary { from: identity(2), infos: 0, checksum: 0 };
+        let sum = GossipMessage::InfoSummary {
+            from: identity(2),
+            to: Recipient::Anyone,
+            infos: 0,
+            checksum: 0,
+        };
         agent.handle_packet(address(2), &encode_gossip(&sum), late);
         while let Some((_, bytes)) = agent.poll_transmit() {
             other.handle_packet(address(1), &bytes, late);
@@ -325,7 +359,7 @@ mod tests {
     fn waiting_packets_are_bounded() {
         let mut agent = agent(1);
         for _ in 0..2 * TRANSMITS_MAX {
-            agent.greet(address(2), Duration::ZERO);
+            agent.greet(identity(2), Duration::ZERO);
         }
         assert_eq!(std::iter::from_fn(|| agent.poll_transmit()).count(), TRANSMITS_MAX);
     }

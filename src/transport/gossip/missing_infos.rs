@@ -47,13 +47,14 @@ impl Agent {
         if missing.len() > ASKED_MAX
             && let Some(member) = self.random_member(|state| state != State::Down)
         {
-            self.compare_infos(member.address);
+            self.compare_infos(member);
         }
         for _ in 0..ASKED_MAX.min(missing.len()) {
             let index = self.rng.random_range(0..missing.len());
             let member = missing.swap_remove(index);
             let request = GossipMessage::InfoRequest {
                 from: *self.swim.identity(),
+                to: member.into(),
                 nodes: vec![member.node().0],
             };
             self.effects.send(member.address, &request);

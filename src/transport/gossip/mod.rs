@@ -4,6 +4,7 @@
 //! socket of its own, with datagrams that [`Seal`] encrypts. Changes are reported as
 //! [`MemberEvent`]s, from which [`Members`](ringcached_cluster::Members) builds the member list.
 
+mod admission;
 mod agent;
 mod config;
 mod dispute;

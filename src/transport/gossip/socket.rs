@@ -7,6 +7,7 @@ use super::seal::{DATAGRAM_BYTES_MAX, Rejection, Seal, SealRefusal};
 use super::seeds::{Seed, SeedsFound, look_up};
 use ringcached_cluster::{MemberEvent, NodeInfo, PartitionClaim};
 use ringcached_ring::NodeId;
+use ringcached_wire::gossip::Identity;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -60,7 +61,7 @@ pub enum GossipReport {
 /// A command of the node to the gossip task.
 #[derive(Debug)]
 enum GossipCommand {
-    Greet(SocketAddr),
+    Greet(Identity),
     Ended(NodeId, u64),
     Leave,
 }
@@ -121,9 +122,14 @@ impl Gossip {
         let (info, infos) = watch::channel(start.me.clone());
         let (claim, claims) = watch::channel(PartitionClaim::NEWCOMER);
         let (found, seeds) = watch::channel(SeedsFound::default());
-        tokio::spawn(look_up(start.seeds, start.me.peer, found));
+        let own = start.me.peer;
+        let mut agent = Agent::new(start.config, start.me, start.random, Duration::ZERO);
+        if start.seeds.iter().any(|seed| *seed != Seed::At(own)) {
+            agent.expect_seeds(Duration::ZERO);
+        }
+        tokio::spawn(look_up(start.seeds, own, found));
         let gossip_task = GossipTask {
-            agent: Agent::new(start.config, start.me, start.random, Duration::ZERO),
+            agent,
             started: Instant::now(),
             socket,
             seal: start.seal,
@@ -165,9 +171,9 @@ impl Gossip {
         self.claim.send_replace(claim);
     }
 
-    /// Introduces this node to the node at an address. Like a datagram, the request may get lost
-    /// under load.
-    pub fn greet(&self, to: SocketAddr) {
+    /// Introduces this node to another one: see [`Agent::greet`]. Like a datagram, the request may
+    /// get lost under load.
+    pub fn greet(&self, to: Identity) {
         let _ = self.commands.try_send(GossipCommand::Greet(to));
     }
 
@@ -304,7 +310,7 @@ impl<R: FnMut(GossipReport)> GossipTask<R> {
         let now = Instant::now();
         if self.time_sent_at.is_none_or(|sent_at| now.duration_since(sent_at) >= SEND_TIME_PAUSE) {
             self.time_sent_at = Some(now);
-            self.agent.greet(to, self.started.elapsed());
+            self.agent.send_time(to);
             self.flush();
         }
     }
@@ -463,7 +469,7 @@ mod tests {
     async fn an_announcement_is_enough() {
         let mut first = node(1, 7, &[]);
         let mut second = node(2, 7, &[]);
-        first.gossip.greet(second.gossip.local_addr());
+        first.gossip.greet(Identity::new(NodeId(2), 1, second.gossip.local_addr()));
         becomes(&mut first, |members| live(members) == 1).await;
         becomes(&mut second, |members| live(members) == 1).await;
     }

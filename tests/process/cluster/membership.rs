@@ -1,6 +1,6 @@
 //! How nodes become members of a cluster, link to each other and leave.
 
-use crate::support::cluster::{listed, nodes, nodes_at_once, start_another};
+use crate::support::cluster::{listed, nodes, nodes_at_once, start_another, wait_until_all_serve};
 use crate::support::node::{Node, path, wait_until};
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -79,4 +79,26 @@ fn a_node_with_the_wrong_secret_cannot_join() {
     // The refusal is logged once, however often the node tries.
     let log = inside.stop();
     assert_eq!(log.matches("ignored gossip from").count(), 1, "{log}");
+}
+
+/// The two clusters have the same name, and no secret to tell them apart.
+#[test]
+fn a_node_of_another_cluster_at_a_lost_nodes_address_stays_a_stranger() {
+    let mut ours = nodes("reused-ours", 3, "--profile local");
+    let theirs = nodes("reused-theirs", 1, "--profile local");
+    ours[0].connect().ask("set k 0 0 4\r\nours\r\n", "STORED\r\n");
+    theirs[0].connect().ask("set k 0 0 6\r\ntheirs\r\n", "STORED\r\n");
+    let peer = |node: &Node| node.ready["peer"].as_str().unwrap().to_owned();
+    let reused = peer(&ours.pop().unwrap());
+    let flags = format!(
+        "-t 1 --profile local --peer-listen {reused} --node-id cluster-reused-ours-2 --join {}",
+        peer(&theirs[0])
+    );
+    let stranger = Node::start("cluster-reused-stranger", &flags);
+    // A join takes long enough for our nodes to have greeted the address in the meantime.
+    ours.push(start_another(&ours, "reused-ours", 3, "--profile local"));
+    wait_until_all_serve(&ours);
+    wait_until_all_serve(&[&theirs[0], &stranger]);
+    ours[0].connect().ask("get k\r\n", "VALUE k 0 4\r\nours\r\nEND\r\n");
+    stranger.connect().ask("get k\r\n", "VALUE k 0 6\r\ntheirs\r\nEND\r\n");
 }

@@ -567,7 +567,7 @@ impl World {
         let Some(up) = &mut self.nodes[to].up else { return };
         if unix_ms + PACKET_AGE_MS_MAX < up.shared.unix_ms() {
             // The packet is rejected as too old, and the answer tells its sender the time.
-            up.agent.greet(address(from), since);
+            up.agent.send_time(address(from));
         } else {
             up.shared.observe_time(unix_ms);
             up.agent.handle_packet(address(from), &bytes, since);
@@ -749,7 +749,7 @@ impl World {
                     ControlEffect::Ended(instance) => {
                         up.agent.process_ended(instance.node, instance.generation, since);
                     }
-                    ControlEffect::Greet(address) => up.agent.greet(*address, since),
+                    ControlEffect::Greet(lost) => up.agent.greet(*lost, since),
                     _ => {}
                 }
             }

@@ -4,6 +4,7 @@ use super::state::{ControlEffect, Controller};
 use crate::peers::barrier::Barrier;
 use ringcached_cluster::{Capability, Cause, Member, MemberChange, MemberChangeKind, NodeState};
 use ringcached_ring::{NodeId, RingError};
+use ringcached_wire::gossip::Identity;
 use std::sync::atomic::Ordering;
 
 impl Controller {
@@ -68,7 +69,7 @@ impl Controller {
                 }
                 let info = self.members.find(node).and_then(|member| member.info.as_ref());
                 if let Some(info) = info {
-                    self.rediscovery.lost(node, info.peer, now);
+                    self.rediscovery.lost(Identity::new(node, info.generation, info.peer), now);
                 }
             }
             MemberChangeKind::Forgotten => {

@@ -22,6 +22,7 @@ use ringcached_protocol::item::{Timestamp, Version};
 use ringcached_ring::{Layout, NodeId};
 use ringcached_transport::peers::Link;
 use ringcached_wire::NodeGeneration;
+use ringcached_wire::gossip::Identity;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 use std::net::SocketAddr;
@@ -69,8 +70,8 @@ pub enum ControlEffect {
     Ended(NodeGeneration),
     /// Show this partition claim to nodes that consider this one down.
     Claim(PartitionClaim),
-    /// Send a gossip announce to this address: a node there may know no other node.
-    Greet(SocketAddr),
+    /// Send a gossip announce to this lost node, which may have restarted and know no other node.
+    Greet(Identity),
     /// Log a membership change, with the node's name.
     LogMember(MemberChange, Box<str>),
     /// Log the phase and the ring epoch that this node now applies.

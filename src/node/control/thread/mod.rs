@@ -27,6 +27,7 @@ use ringcached_transport::gossip::{
 use ringcached_transport::peers::{
     Lane, LaneLinks, Link, PEER_CLOSE_MS, PeerCertificates, ProcessWatch,
 };
+use ringcached_wire::gossip::Identity;
 use ringcached_wire::{Hello, LANES_MAX, NodeGeneration, Versions, layout_fingerprint};
 use std::net::{SocketAddr, UdpSocket};
 use std::panic::resume_unwind;
@@ -335,8 +336,8 @@ impl ControlLoop {
         })
     }
 
-    /// Sends a gossip announce to a node at this address.
-    pub(crate) fn greet(&self, to: SocketAddr) {
+    /// Sends a gossip announce to this node.
+    pub(crate) fn greet(&self, to: Identity) {
         self.gossip.greet(to);
     }
 
@@ -537,7 +538,7 @@ impl ControlLoop {
                     self.lanes.iter().for_each(|lane| lane.end_older_links(node, generation));
                     self.bulk.end_older_links(node, generation);
                 }
-                ControlEffect::Greet(address) => self.gossip.greet(address),
+                ControlEffect::Greet(lost) => self.gossip.greet(lost),
                 ControlEffect::Ended(ended) => self.gossip.ended(ended.node, ended.generation),
                 ControlEffect::Claim(claim) => self.gossip.set_claim(claim),
                 ControlEffect::Forget(node) => {
