@@ -52,6 +52,8 @@ pub struct Hello {
     pub lanes: Box<[u16]>,
     /// The port for slot transfers, or zero if there is none. Only sent on the first link.
     pub bulk: u16,
+    /// The process that the node expects at the address it dialled. None in an answer.
+    pub dialled: Option<NodeGeneration>,
 }
 
 /// A node between one start and the next. Not to be confused with the incarnation of SWIM, a
@@ -167,6 +169,7 @@ struct Rest<'a> {
     /// Two bytes for each port. A byte slice needs no memory for a claimed length.
     lanes: &'a [u8],
     bulk: u16,
+    dialled: Option<(u64, u64)>,
 }
 
 impl Hello {
@@ -186,6 +189,7 @@ impl Hello {
             lane: self.lane,
             lanes: &lanes,
             bulk: self.bulk,
+            dialled: self.dialled.map(|dialled| (dialled.node.0, dialled.generation)),
         };
         append(into, &rest);
     }
@@ -216,6 +220,9 @@ impl Hello {
             lane: rest.lane,
             lanes: lanes.iter().map(|port| u16::from_le_bytes(*port)).collect(),
             bulk: rest.bulk,
+            dialled: rest
+                .dialled
+                .map(|(node, generation)| NodeGeneration { node: NodeId(node), generation }),
         };
         if hello.is_short() { Ok(hello) } else { Err(HandshakeError::Malformed) }
     }
@@ -227,6 +234,14 @@ impl Hello {
             && self.name.len() <= NODE_NAME_BYTES_MAX
             && self.lanes.len() <= LANES_MAX
             && (usize::from(self.lane) <= LANES_MAX || self.lane == BULK_LANE)
+    }
+
+    /// Whether this hello is meant for the process that sent `other`. If not, that process has got
+    /// the address of another one, and may belong to another cluster.
+    #[must_use]
+    pub fn is_for(&self, other: &Self) -> bool {
+        let answering = NodeGeneration { node: other.node, generation: other.generation };
+        self.dialled.is_none_or(|dialled| dialled == answering)
     }
 
     /// Chooses the protocol version for a connection to the node that sent `other`.
@@ -302,6 +317,7 @@ mod tests {
             lane: 0,
             lanes: [11213, 11214].into(),
             bulk: 11215,
+            dialled: Some(NodeGeneration { node: NodeId(2), generation: 7 }),
         }
     }
 
@@ -327,6 +343,7 @@ mod tests {
             b"\xfd\x00\x50\x5c\x18\xa3\x01\x00\x00",
             b"\x00\x04\xcd\x2b\xce\x2b",
             b"\xfb\xcf\x2b",
+            b"\x01\x02\x07",
         ];
         assert_eq!(
             bytes(&hello()).escape_ascii().to_string(),
@@ -355,7 +372,7 @@ mod tests {
         let far = Hello { lane: LANES_MAX as u16 + 1, ..hello() };
         assert_eq!(Hello::decode(&bytes(&far)), Err(HandshakeError::Malformed));
         let mut odd = bytes(&hello());
-        let lanes_at = odd.len() - 8;
+        let lanes_at = odd.len() - 11;
         odd[lanes_at] = 3;
         assert_eq!(Hello::decode(&odd), Err(HandshakeError::Malformed));
     }

@@ -33,7 +33,10 @@ pub(super) async fn dialled(
         let (mut send, mut recv) = opened.map_err(|loss| LinkRefusal::from_loss(&loss, proof))?;
         send_hello(&mut send, ours).await.map_err(|error| write_refusal(error, proof))?;
         let (theirs, frames) = receive_hello(&mut recv, proof).await?;
-        let version = ours.negotiate(&theirs).map_err(LinkRefusal::Hello)?;
+        if ours.dialled.is_some_and(|dialled| dialled.node != theirs.node) {
+            return Err(LinkRefusal::OtherNode { name: theirs.name });
+        }
+        let version = if ours.is_for(&theirs) { negotiate(ours, &theirs) } else { misdialled() }?;
         let lane = ours.lane;
         Ok(GreetedPeer {
             connection: connection.clone(),
@@ -60,7 +63,7 @@ pub(super) async fn accepted(
         let (mut send, mut recv) = accepted.map_err(|loss| LinkRefusal::from_loss(&loss, proof))?;
         let (theirs, frames) = receive_hello(&mut recv, proof).await?;
         send_hello(&mut send, ours).await.map_err(|error| write_refusal(error, proof))?;
-        let negotiated = ours.negotiate(&theirs).map_err(LinkRefusal::Hello);
+        let negotiated = if theirs.is_for(ours) { negotiate(ours, &theirs) } else { misdialled() };
         if negotiated.is_err() {
             let _ = timeout(Duration::from_millis(PEER_CLOSE_MS), connection.closed()).await;
         }
@@ -77,6 +80,16 @@ pub(super) async fn accepted(
         })
     };
     greeted.await.inspect_err(|why| end(&connection, why))
+}
+
+fn negotiate(ours: &Hello, theirs: &Hello) -> Result<u16, LinkRefusal> {
+    ours.negotiate(theirs).map_err(LinkRefusal::Hello)
+}
+
+/// The dialled process is gone, which is no fault of the one that has its address now. If that is the
+/// same node after a restart, gossip reports it in a moment.
+fn misdialled() -> Result<u16, LinkRefusal> {
+    Err(LinkRefusal::Unreachable("another process has the address now".into()))
 }
 
 /// Closes a connection whose handshake failed, and tells the peer the reason.

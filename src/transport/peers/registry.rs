@@ -180,13 +180,13 @@ impl PeerRegistry {
         links
     }
 
-    /// The address that the task with this notification has to dial, or `None` if the task has to
-    /// end.
-    pub(super) fn target(&self, node: NodeId, lane: u16, wakeup: &Wakeup) -> Option<Target> {
+    /// The address that the task with this notification has to dial, and the generation to expect
+    /// there. `None` if the task has to end.
+    pub(super) fn target(&self, node: NodeId, lane: u16, wakeup: &Wakeup) -> Option<(Target, u64)> {
         let nodes = self.0.locked();
         let known = nodes.by_lane.get(&(node, lane))?;
         known.dialler.as_ref().filter(|dialler| Arc::ptr_eq(dialler, wakeup))?;
-        known.addr.map(|addr| Target { node, lane, addr })
+        known.addr.map(|addr| (Target { node, lane, addr }, known.generation))
     }
 
     /// Registers a new link. An earlier link of the same lane is ended and returned: a node that

@@ -7,7 +7,7 @@ use super::registry::{RegisteredLink, Target};
 use super::{BULK_IN, Dial, LaneShared, PeerHandler, RunningLane};
 use quinn::{Incoming, ReadError, RecvStream, SendStream, WriteError};
 use ringcached_ring::NodeId;
-use ringcached_wire::{BULK_LANE, Frames};
+use ringcached_wire::{BULK_LANE, Frames, Hello, NodeGeneration};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -129,14 +129,14 @@ pub(super) async fn dial(running: Rc<RunningLane>, dial: Dial) {
     let Dial { node, lane, wakeup } = dial;
     let mut backoff = RedialBackoff::new(running.shared.config.hello.node, node, lane);
     let mut last_failure = None;
-    while let Some(target) = running.shared.registry.target(node, lane, &wakeup) {
+    while let Some((target, generation)) = running.shared.registry.target(node, lane, &wakeup) {
         let dialled = tokio::select! {
             biased;
             () = wakeup.notified() => {
                 backoff.reset();
                 continue;
             }
-            dialled = connect(&running, target) => dialled,
+            dialled = connect(&running, target, generation) => dialled,
         };
         let why = match dialled {
             Ok(greeted) => {
@@ -162,7 +162,11 @@ pub(super) async fn dial(running: Rc<RunningLane>, dial: Dial) {
     }
 }
 
-async fn connect(running: &RunningLane, target: Target) -> Result<GreetedPeer, LinkRefusal> {
+async fn connect(
+    running: &RunningLane,
+    target: Target,
+    generation: u64,
+) -> Result<GreetedPeer, LinkRefusal> {
     let shared = &running.shared;
     let proof = shared.proof();
     let greeted = timeout(HELLO, async {
@@ -170,16 +174,11 @@ async fn connect(running: &RunningLane, target: Target) -> Result<GreetedPeer, L
         let connecting = running.endpoint.connect_with(shared.client(), target.addr, SERVER_NAME);
         let connecting = connecting.map_err(|why| unreachable(&why))?;
         let connection = connecting.await.map_err(|loss| LinkRefusal::from_loss(&loss, proof))?;
-        handshake::dialled(connection, &shared.hello(target.lane), proof).await
+        let dialled = Some(NodeGeneration { node: target.node, generation });
+        handshake::dialled(connection, &Hello { dialled, ..shared.hello(target.lane) }, proof).await
     });
     let no_answer = || Err(LinkRefusal::Unreachable("no answer".into()));
-    let greeted = greeted.await.unwrap_or_else(|_| no_answer())?;
-    if greeted.theirs.node != target.node {
-        let why = LinkRefusal::OtherNode { name: greeted.theirs.name.clone() };
-        handshake::end(&greeted.connection, &why);
-        return Err(why);
-    }
-    Ok(greeted)
+    greeted.await.unwrap_or_else(|_| no_answer())
 }
 
 /// Registers a link and transfers frames in both directions until it ends.

@@ -194,6 +194,7 @@ mod tests {
             lane,
             lanes: Box::default(),
             bulk: 0,
+            dialled: None,
         };
         let secret = Secret::of_machine();
         let certificate = NodeCertificate::from_secret(&secret, cluster, hello.node).unwrap();

@@ -285,6 +285,7 @@ impl ControlLoop {
             lane: 0,
             lanes: Box::default(),
             bulk: 0,
+            dialled: None,
         };
         let BoundLanes { control_links, control_lane, watch_listener, bulk, lanes, workers } =
             bind_lanes(&config, hello, socket.local_addr()?, &shared.settings)?;

@@ -71,7 +71,19 @@ fn an_unexpected_node_at_the_dialled_address_is_refused() {
     one.events.wait_until("not refused", |seen| {
         seen.refused.iter().any(|why| why == r#"another node answered: "node-2""#)
     });
-    assert!(one.log().is_empty());
+    assert!(one.log().is_empty() && two.log().is_empty());
+}
+
+/// It may be a node of another cluster that has the same id.
+#[test]
+fn another_process_with_the_dialled_id_is_refused() {
+    let one = NodeSpec::of(1).start();
+    let two = NodeSpec { generation: 9, ..NodeSpec::of(2) }.start();
+    one.peers.add_peer(NodeId(2), 0, two.addr, 1);
+    one.events.wait_until("not refused", |seen| {
+        seen.refused.iter().any(|why| why.contains("another process has the address"))
+    });
+    assert!(one.log().is_empty() && two.log().is_empty());
 }
 
 #[test]

@@ -66,15 +66,13 @@ fn simultaneous_dials_leave_one_link() {
 }
 
 /// Kills and restarts one node, and measures how long the two take to link again.
-fn restart_and_reconnect(survivor: &Node, victim: Node, notify_survivor: bool) -> (Node, Duration) {
+fn restart_and_reconnect(survivor: &Node, victim: Node) -> (Node, Duration) {
     let mut spec = victim.kill();
     spec.generation += 1;
     let restarted = spec.start();
     let began = Instant::now();
     restarted.meet(survivor);
-    if notify_survivor {
-        survivor.meet(&restarted);
-    }
+    survivor.meet(&restarted);
     survivor.link(&restarted);
     restarted.link(survivor);
     (restarted, began.elapsed())
@@ -84,9 +82,9 @@ fn restart_and_reconnect(survivor: &Node, victim: Node, notify_survivor: bool) -
 fn a_restarted_node_reconnects_immediately() {
     let (one, two) = pair();
     one.talk_to(&two, b"a");
-    let (two, took) = restart_and_reconnect(&one, two, true);
+    let (two, took) = restart_and_reconnect(&one, two);
     assert!(took < Duration::from_secs(1), "the listening node restarted: {took:?}");
-    let (one, took) = restart_and_reconnect(&two, one, true);
+    let (one, took) = restart_and_reconnect(&two, one);
     assert!(took < Duration::from_secs(1), "the dialling node restarted: {took:?}");
     one.talk_to(&two, b"a");
     two.talk_to(&one, b"b");
@@ -102,8 +100,11 @@ fn a_restart_is_noticed_without_gossip() {
     let two = long_timeout(2).start();
     one.meet(&two);
     one.talk_to(&two, b"a");
-    let (two, took) = restart_and_reconnect(&one, two, false);
-    assert!(took < DEADLINE / 2, "{took:?}");
+    let two = NodeSpec { generation: 2, ..two.kill() }.start();
+    let began = Instant::now();
+    one.events.wait_until("still linked", |seen| seen.links.is_empty());
+    assert!(began.elapsed() < DEADLINE / 2, "{:?}", began.elapsed());
+    one.meet(&two);
     one.talk_to(&two, b"b");
 }
 

@@ -151,6 +151,7 @@ impl NodeSpec {
             lane: self.lane,
             lanes: self.lanes.into(),
             bulk: 0,
+            dialled: None,
         }
     }
 
