@@ -74,7 +74,7 @@ struct Node {
 }
 
 fn node(id: u64, segmentation_offload: bool) -> Node {
-    let secret = Secret::new("bench").unwrap();
+    let secret = Secret::new("correct horse battery staple").unwrap();
     let identity = NodeCertificate::from_secret(&secret, "bench", NodeId(id)).unwrap();
     let hello = Hello {
         versions: Versions::OURS,

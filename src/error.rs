@@ -42,7 +42,7 @@ pub enum NodeOptionError {
     UnspecifiedPeerAddress,
     /// Other machines can reach `peer_listen`, but there is no secret.
     SecretRequired,
-    /// The secret is empty or too long.
+    /// The secret has fewer than 16 bytes, or more than 4096.
     SecretLength,
     /// The number of copies is not from 1 to 4.
     Copies,
@@ -83,7 +83,7 @@ impl fmt::Display for NodeOptionError {
                 "peer_listen: other nodes need the address of one interface"
             }
             Self::SecretRequired => "peer_listen: other machines can reach it, so set a secret",
-            Self::SecretLength => "secret: it is empty or too long",
+            Self::SecretLength => "secret: from 16 to 4096 bytes",
             Self::Copies => "copies: from 1 to 4",
             Self::Memory => "memory: at least 2 MiB, and no more than any machine has",
             Self::NameLength => "a name is empty or too long",

@@ -111,7 +111,7 @@ impl LocalNodeBuilder {
         self
     }
 
-    /// The secret that all nodes of the cluster share.
+    /// The secret that all nodes of the cluster share: at least 16 bytes that nobody can guess.
     #[must_use]
     pub fn secret(mut self, secret: impl Into<String>) -> Self {
         self.secret = Some(Redacted(secret.into()));

@@ -71,7 +71,7 @@ mod tests {
 
     #[test]
     fn whoever_has_the_secret_needs_nothing_else() {
-        let secret = Secret::new("correct horse").unwrap();
+        let secret = Secret::new("correct horse battery staple").unwrap();
         assert!(Token::of_secret(&secret).is(Token::of_secret(&secret).text().as_bytes()));
         assert_ne!(Token::of_secret(&secret).text(), Token::of_name("").text());
     }

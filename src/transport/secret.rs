@@ -15,6 +15,10 @@ use std::path::{Path, PathBuf};
 /// Maximum bytes of a file with certificates, a key or passwords.
 pub const SECRETS_FILE_BYTES_MAX: u64 = 4 << 20;
 
+/// Minimum bytes of a cluster secret. Every client can read the ring's seed, which is derived from
+/// the secret, and can try guesses against it without asking a node.
+const SECRET_BYTES_MIN: usize = 16;
+
 /// Maximum bytes of a cluster secret. A key fits in any encoding.
 const SECRET_BYTES_MAX: usize = 4 << 10;
 
@@ -41,6 +45,8 @@ pub struct Secret {
 pub enum SecretError {
     /// The secret is empty.
     Empty,
+    /// The secret is shorter than `SECRET_BYTES_MIN`.
+    TooShort,
     /// The secret is longer than `SECRET_BYTES_MAX`.
     TooLong,
     /// The file cannot be read.
@@ -53,6 +59,11 @@ impl fmt::Display for SecretError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Empty => f.write_str("the cluster's secret is empty"),
+            Self::TooShort => write!(
+                f,
+                "the cluster's secret has fewer than {SECRET_BYTES_MIN} bytes, so clients could \
+                 guess it: make one with `openssl rand -base64 32`"
+            ),
             Self::TooLong => {
                 write!(f, "the cluster's secret has more than {SECRET_BYTES_MAX} bytes")
             }
@@ -78,12 +89,13 @@ impl Secret {
     /// Creates the secret from its text, without surrounding white space.
     ///
     /// # Errors
-    /// When the text is empty or too long.
+    /// When the text has fewer than 16 bytes, or is too long.
     pub fn new(text: &str) -> Result<Self, SecretError> {
         let text = text.trim();
         match text.len() {
             0 => Err(SecretError::Empty),
-            1..=SECRET_BYTES_MAX => Ok(Self::of_text(text.as_bytes())),
+            1..SECRET_BYTES_MIN => Err(SecretError::TooShort),
+            SECRET_BYTES_MIN..=SECRET_BYTES_MAX => Ok(Self::of_text(text.as_bytes())),
             _ => Err(SecretError::TooLong),
         }
     }
@@ -257,8 +269,8 @@ mod tests {
 
     #[test]
     fn clusters_and_secrets_have_keys_of_their_own() {
-        let one = Secret::new("one").unwrap();
-        let other = Secret::new("other").unwrap();
+        let one = Secret::new("the secret of one cluster").unwrap();
+        let other = Secret::new("the secret of another").unwrap();
         assert_ne!(one.ring_seed("shop"), one.ring_seed("shop2"));
         assert_ne!(one.gossip_key("shop"), one.gossip_key("shop2"));
         assert_ne!(one.gossip_key("shop"), other.gossip_key("shop"));
@@ -268,7 +280,7 @@ mod tests {
 
     #[test]
     fn debug_output_hides_the_text() {
-        let secret = Secret::new("hunter2").unwrap();
+        let secret = Secret::new("correct horse battery staple").unwrap();
         assert_eq!(format!("{secret:?}"), "Secret(not shown)");
     }
 
@@ -276,6 +288,9 @@ mod tests {
     fn invalid_secrets_are_refused() {
         let refusal = |text: &str| Secret::new(text).unwrap_err().to_string();
         assert_eq!(refusal(" \n"), "the cluster's secret is empty");
+        let shortest = "x".repeat(SECRET_BYTES_MIN);
+        assert!(Secret::new(&shortest).is_ok());
+        assert!(refusal(&format!("{}\n", &shortest[1..])).contains("fewer than 16 bytes"));
         assert!(refusal(&"x".repeat(SECRET_BYTES_MAX + 1)).contains("more than"));
     }
 
@@ -285,7 +300,7 @@ mod tests {
         let folder = std::env::temp_dir().join(format!("ringcached-mount-{}", std::process::id()));
         fs::create_dir_all(folder.join("..2026_12_24")).unwrap();
         let mounted = folder.join("..2026_12_24/secret");
-        write(&mounted, "correct horse").unwrap();
+        write(&mounted, "correct horse battery staple").unwrap();
         set_permissions(&mounted, Permissions::from_mode(0o644)).unwrap();
         let path = folder.join("secret");
         symlink("..data/secret", &path).unwrap();
@@ -294,11 +309,14 @@ mod tests {
         let direct = Secret::from_file(&mounted);
         // A file beside the mounted ones is an ordinary file.
         let beside = folder.join("beside");
-        write(&beside, "correct horse").unwrap();
+        write(&beside, "correct horse battery staple").unwrap();
         set_permissions(&beside, Permissions::from_mode(0o644)).unwrap();
         let beside = Secret::from_file(&beside);
         fs::remove_dir_all(&folder).unwrap();
-        assert_eq!(secret.unwrap().ca_key(), Secret::new("correct horse").unwrap().ca_key());
+        assert_eq!(
+            secret.unwrap().ca_key(),
+            Secret::new("correct horse battery staple").unwrap().ca_key()
+        );
         assert!(matches!(direct, Err(SecretError::Public(_))));
         assert!(matches!(beside, Err(SecretError::Public(_))));
     }
@@ -310,8 +328,8 @@ mod tests {
         let root = fs::canonicalize(root).unwrap();
         let mounted = root.join("run/secrets/ringcached");
         let other = root.join("run/other");
-        write(&mounted, "correct horse").unwrap();
-        write(&other, "correct horse").unwrap();
+        write(&mounted, "correct horse battery staple").unwrap();
+        write(&other, "correct horse battery staple").unwrap();
         let on_host = is_container_secret(&mounted, &root);
         write(root.join(".dockerenv"), "").unwrap();
         let in_container = [&mounted, &other].map(|file| is_container_secret(file, &root));
@@ -323,7 +341,7 @@ mod tests {
     #[test]
     fn a_file_is_read_if_it_is_secret() {
         let path = std::env::temp_dir().join(format!("ringcached-secret-{}", std::process::id()));
-        write(&path, " correct horse\n").unwrap();
+        write(&path, " correct horse battery staple\n").unwrap();
         set_permissions(&path, Permissions::from_mode(0o644)).unwrap();
         let public = Secret::from_file(&path).unwrap_err().to_string();
         set_permissions(&path, Permissions::from_mode(0o600)).unwrap();
@@ -335,7 +353,7 @@ mod tests {
         remove_file(&path).unwrap();
         let missing = Secret::from_file(&path).unwrap_err();
         assert!(public.ends_with("can read the cluster's secret: chmod o-r it"), "{public}");
-        assert_eq!(secret.ca_key(), Secret::new("correct horse").unwrap().ca_key());
+        assert_eq!(secret.ca_key(), Secret::new("correct horse battery staple").unwrap().ca_key());
         assert!(matches!(empty, SecretError::Empty));
         assert!(matches!(long, SecretError::TooLong));
         assert!(matches!(missing, SecretError::Unreadable(..)));

@@ -277,7 +277,7 @@ pub(crate) fn path(name: &str) -> PathBuf {
 /// on all machines.
 pub(crate) fn secret_file(name: &str) -> PathBuf {
     let file = path(&format!("{name}-secret"));
-    fs::write(&file, "correct horse\n").unwrap();
+    fs::write(&file, "correct horse battery staple\n").unwrap();
     fs::set_permissions(&file, Permissions::from_mode(0o600)).unwrap();
     file
 }

@@ -58,7 +58,7 @@ fn remote_requests_need_the_token_except_for_probes() {
     let flags = format!("--admin-listen 0.0.0.0:0 --secret-file {}", file.display());
     let node = Node::start("admin-elsewhere", &flags);
     let port = address(&node).port();
-    let token = bearer(&Token::of_secret(&Secret::new("correct horse").unwrap()));
+    let token = bearer(&Token::of_secret(&Secret::new("correct horse battery staple").unwrap()));
     let outside = SocketAddr::new(own.ip(), port);
     let open = ["/livez", "/readyz", "/safe-to-stop", "/metrics"];
     for (path, host) in open.iter().flat_map(|path| [(path, "cache-0.cache"), (path, "10.0.0.1")]) {

@@ -43,7 +43,8 @@ pod:
   volumes: [{ name: data }]
 ";
     fs::write(&values, text).unwrap();
-    let chart = ["template", "ringcached", "docs/deploy/helm", "--set", "secret=x", "--values"];
+    let secret = "secret=correct horse battery staple";
+    let chart = ["template", "ringcached", "docs/deploy/helm", "--set", secret, "--values"];
     let render = |more: &[&str]| {
         let values = [values.to_str().unwrap()];
         let made = output("helm", &[&chart, &values[..], more].concat());

@@ -11,8 +11,8 @@ memory: 1024
 cpu: 500m
 
 # The secret that all pods share: the name of a Secret with the key `secret`, or the text itself.
-# It must never change while the cluster runs. Other keys of the Secret are files in
-# /etc/ringcached, for the options `auth-file`, `tls-cert` and `tls-key`.
+# It has at least 16 bytes, and must never change while the cluster runs. Other keys of the Secret are
+# files in /etc/ringcached, for the options `auth-file`, `tls-cert` and `tls-key`.
 existingSecret: ""
 secret: ""
 

@@ -45,7 +45,7 @@ fn assert_output(result: &(i32, String), code: i32, text: &str) {
 fn the_cli_logs_in_over_tls() {
     let (cert, key) = certificate("node");
     let users = secret("users", "ann:secret word\n", 0o600);
-    let shared = secret("cluster-1", "shared", 0o600);
+    let shared = secret("cluster-1", "shared by all nodes", 0o600);
     let flags = format!("-Z --tls-cert {cert} --tls-key {key} -Y {users} --secret-file {shared}");
     let node = start_another(&[], "access", 0, &flags);
     let tls = format!("--tls --ca {cert}");
@@ -78,7 +78,7 @@ fn the_cli_logs_in_over_tls() {
 fn the_cli_presents_a_client_certificate() {
     let (cert, key) = certificate("asks");
     let (mine, my_key) = certificate("shows");
-    let shared = secret("cluster-2", "shared", 0o600);
+    let shared = secret("cluster-2", "shared by all nodes", 0o600);
     let flags =
         format!("-Z --tls-cert {cert} --tls-key {key} --tls-ca {mine} --secret-file {shared}");
     let node = start_another(&[], "shows", 0, &flags);

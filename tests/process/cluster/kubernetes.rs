@@ -185,7 +185,7 @@ fn mounted_secret() -> PathBuf {
     let _ = fs::remove_dir_all(&folder);
     fs::create_dir_all(folder.join("..2026_12_24")).unwrap();
     // Every user can read it: the usual mode is 0644.
-    fs::write(folder.join("..2026_12_24/secret"), "correct horse\n").unwrap();
+    fs::write(folder.join("..2026_12_24/secret"), "correct horse battery staple\n").unwrap();
     symlink("..2026_12_24", folder.join("..data")).unwrap();
     symlink("..data/secret", folder.join("secret")).unwrap();
     folder

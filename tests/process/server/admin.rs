@@ -206,7 +206,7 @@ fn run(line: &str) -> (i32, String, String) {
 #[test]
 fn the_token_is_printed_alone() {
     let file = secret_file("admin-printed").display().to_string();
-    let of_secret = Token::of_secret(&Secret::new("correct horse").unwrap());
+    let of_secret = Token::of_secret(&Secret::new("correct horse battery staple").unwrap());
     let of_name = Token::of_name("name");
     for (flags, token) in [
         (format!("--secret-file {file}"), &of_secret),

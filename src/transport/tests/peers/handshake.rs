@@ -22,7 +22,7 @@ fn assert_both_refuse(one: &NodeSpec, two: &NodeSpec, by_one: &str, by_two: &str
 
 #[test]
 fn a_different_secret_is_refused() {
-    let other = NodeSpec { secret: "battery staple", ..NodeSpec::of(2) };
+    let other = NodeSpec { secret: "another secret altogether", ..NodeSpec::of(2) };
     assert_both_refuse(&NodeSpec::of(1), &other, "the secret differs", "the secret differs");
 }
 

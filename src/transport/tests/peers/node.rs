@@ -125,7 +125,7 @@ impl NodeSpec {
         Self {
             id,
             generation: 1,
-            secret: "correct horse",
+            secret: "correct horse battery staple",
             cluster: "shop",
             versions: Versions::OURS,
             listen: "127.0.0.1:0".parse().unwrap(),
