@@ -1,7 +1,7 @@
 # Three nodes for `kubectl apply -f`, without Helm. Set `image` to where your registry has it. First, make the secret:
 #   kubectl create secret generic ringcached --from-literal=secret="$(openssl rand -base64 32)"
 # This file comes from the chart:
-#   helm template ringcached docs/deploy/helm --set existingSecret=ringcached
+#   helm template ringcached docs/deploy/helm --namespace default --set existingSecret=ringcached
 ---
 # When machines are emptied, one pod after the other moves.
 apiVersion: policy/v1
@@ -134,6 +134,9 @@ spec:
               value: 0.0.0.0:7946
             - name: RINGCACHED_ADMIN_LISTEN
               value: 0.0.0.0:12211
+            # Pods of other releases get this one's old addresses, and may have the same secret.
+            - name: RINGCACHED_CLUSTER
+              value: "ringcached.default"
             - name: RINGCACHED_JOIN
               value: dns://ringcached-peers:7946
             - name: RINGCACHED_SECRET_FILE

@@ -77,3 +77,18 @@ pod:
     }
     assert_eq!(pod["terminationGracePeriodSeconds"].as_i64(), Some(5420));
 }
+
+#[test]
+#[ignore = "needs helm"]
+fn each_release_has_its_own_cluster_name() {
+    require("helm");
+    let name = |release: &str, namespace: &str| {
+        let chart = ["template", release, "docs/deploy/helm", "--set", "existingSecret=shared"];
+        let made = output("helm", &[&chart[..], &["--namespace", namespace]].concat());
+        let mut lines = made.lines().skip_while(|line| !line.ends_with("RINGCACHED_CLUSTER"));
+        lines.nth(1).unwrap().split('"').nth(1).unwrap().to_owned()
+    };
+    assert_eq!(name("cache", "staging"), "cache.staging");
+    let long = ["a", "b"].map(|end| name("cache", &("n".repeat(62) + end)));
+    assert!(long[0] != long[1] && long[0].len() == 63, "{long:?}");
+}

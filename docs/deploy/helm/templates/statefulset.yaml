@@ -57,6 +57,9 @@ spec:
               value: 0.0.0.0:7946
             - name: RINGCACHED_ADMIN_LISTEN
               value: 0.0.0.0:12211
+            # Pods of other releases get this one's old addresses, and may have the same secret.
+            - name: RINGCACHED_CLUSTER
+              value: {{ include "cluster" . | quote }}
             - name: RINGCACHED_JOIN
               value: dns://{{ .Release.Name }}-peers:7946
             - name: RINGCACHED_SECRET_FILE
