@@ -5,6 +5,7 @@
 use super::AdminState;
 use super::answer;
 use super::console::is_console;
+use super::token::{CHALLENGE_HEADER, Challenge};
 use axum::Extension;
 use axum::body::HttpBody;
 use axum::extract::{Request, State};
@@ -13,6 +14,7 @@ use axum::http::{HeaderMap, HeaderValue, Method, StatusCode};
 use axum::middleware::Next;
 use axum::response::Response;
 use std::net::IpAddr;
+use subtle::ConstantTimeEq;
 
 /// The address that a request comes from.
 #[derive(Clone, Copy, Debug)]
@@ -65,7 +67,33 @@ fn refusal(state: &AdminState, caller: Caller, request: &Request) -> Option<Resp
         return Some(answer::refusal(StatusCode::FORBIDDEN, NOT_LOCAL));
     }
     let is_open = reads && (caller.is_local() || is_console(path));
-    (!is_open && !has_token(state, headers)).then(|| answer::unauthorized(NO_TOKEN))
+    let is_allowed = is_open || has_token(state, headers) || is_signed(state, request);
+    (!is_allowed).then(|| unauthorized(request))
+}
+
+/// Refuses a request without the token, and adds the challenge if the client asks for it.
+fn unauthorized(request: &Request) -> Response {
+    let mut response = answer::unauthorized(NO_TOKEN);
+    if request.headers().contains_key(CHALLENGE_HEADER)
+        && let Some(challenge) = challenge(request)
+        && let Ok(challenge) = HeaderValue::from_str(challenge)
+    {
+        response.headers_mut().insert(CHALLENGE_HEADER, challenge);
+    }
+    response
+}
+
+fn challenge(request: &Request) -> Option<&str> {
+    request.extensions().get::<Option<Challenge>>()?.as_ref().map(Challenge::text)
+}
+
+fn is_signed(state: &AdminState, request: &Request) -> bool {
+    let Some(challenge) = challenge(request) else { return false };
+    let Some(target) = request.uri().path_and_query() else { return false };
+    request.headers().get(AUTHORIZATION).is_some_and(|authorization| {
+        let expected = state.token.sign(request.method().as_str(), target.as_str(), challenge);
+        expected.as_bytes().ct_eq(authorization.as_bytes()).into()
+    })
 }
 
 fn has_token(state: &AdminState, headers: &HeaderMap) -> bool {

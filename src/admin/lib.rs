@@ -21,7 +21,7 @@ mod token;
 pub use listener::{ADMIN_PORT, AdminListener};
 pub use reload::Reload;
 pub use serve::{ADMIN_CONNECTIONS_MAX, ADMIN_HEAD_BYTES_MAX, ADMIN_REQUEST_MS, ADMIN_WAIT_MS};
-pub use token::Token;
+pub use token::{CHALLENGE_HEADER, Token};
 
 use cluster::LastReport;
 

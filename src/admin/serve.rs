@@ -1,5 +1,6 @@
-//! Accepts admin connections. Their number and duration are limited, and each serves one request.
-//! Clients that send or read slowly can therefore hold only limited resources.
+//! Accepts admin connections. Their number and duration are limited, and each serves one request,
+//! not counting those that ask for a challenge. Clients that send or read slowly can therefore hold
+//! only limited resources.
 //!
 //! A new connection always gets a place; if all are taken, an old connection is closed. Refusing new
 //! connections instead would let a few silent clients block the health probes that keep the node
@@ -8,7 +9,10 @@
 //! it.
 
 use super::guard::Caller;
+use super::token::{CHALLENGE_HEADER, Challenge};
 use super::{CLOSE_TIMEOUT, DrainReport};
+use axum::http::HeaderValue;
+use axum::http::header::CONNECTION;
 use axum::{Extension, Router};
 use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
@@ -92,13 +96,20 @@ async fn accept(
 }
 
 async fn connection(stream: TcpStream, routes: Router, request_received: RequestReceived) {
-    let service = TowerToHyperService::new(routes);
+    let service = TowerToHyperService::new(routes.layer(Extension(Challenge::random())));
     let service = service_fn(move |request| {
         request_received.set();
-        service.call(request)
+        let response = service.call(request);
+        async move {
+            response.await.map(|mut response| {
+                if !response.headers().contains_key(CHALLENGE_HEADER) {
+                    response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+                }
+                response
+            })
+        }
     });
     let connection = http1::Builder::new()
-        .keep_alive(false)
         .max_buf_size(ADMIN_HEAD_BYTES_MAX)
         .serve_connection(TokioIo::new(stream), service);
     // An error concerns only this client, which has received a response or is gone.

@@ -1,11 +1,21 @@
-//! The token that authorizes admin requests.
+//! The token that authorizes admin requests, and signatures that do so without revealing it.
+//!
+//! The program that listens at an admin address need not be a node, so the command line never sends
+//! the token. It asks for a challenge, and signs its request together with that. Each connection has
+//! its own challenge and ends after the signed request, so a signature works once.
 
+use ring::hmac;
+use ring::rand::{SecureRandom, SystemRandom};
 use ringcached_transport::Secret;
 use std::fmt;
 use subtle::ConstantTimeEq;
 
 /// Length of a token in text form: 32 bytes in hexadecimal.
 const TEXT_BYTES: usize = 64;
+
+/// The header by which a request asks for a challenge, and in which a refusal has it. The connection
+/// then stays open for the signed request.
+pub const CHALLENGE_HEADER: &str = "ringcached-challenge";
 
 /// The token that authorizes admin requests. It is derived from the cluster's secret, so operators
 /// who have the secret need nothing else.
@@ -37,10 +47,7 @@ impl Token {
     }
 
     fn written(bytes: [u8; TEXT_BYTES / 2]) -> Self {
-        let digit = |digit: u8| char::from(b"0123456789abcdef"[usize::from(digit)]);
-        let text: String =
-            bytes.iter().flat_map(|byte| [digit(byte >> 4), digit(byte & 15)]).collect();
-        Self(text.into())
+        Self(hex(&bytes).into())
     }
 
     /// The token in text form, as clients send it.
@@ -49,10 +56,41 @@ impl Token {
         &self.0
     }
 
+    /// The value of `Authorization` for this one request, on the connection with this challenge.
+    /// `target` is the path with its query.
+    #[must_use]
+    pub fn sign(&self, method: &str, target: &str, challenge: &str) -> String {
+        let key = hmac::Key::new(hmac::HMAC_SHA256, self.0.as_bytes());
+        let signature = hmac::sign(&key, format!("{method} {target} {challenge}").as_bytes());
+        format!("Signature {}", hex(signature.as_ref()))
+    }
+
     /// Compares in constant time, so the duration reveals nothing about the token.
     pub(super) fn is(&self, token: &[u8]) -> bool {
         self.0.as_bytes().ct_eq(token).into()
     }
+}
+
+/// The random text that a signed request on one connection has to include.
+#[derive(Clone, Debug)]
+pub(super) struct Challenge(String);
+
+impl Challenge {
+    /// `None` if the machine has no random numbers.
+    pub(super) fn random() -> Option<Self> {
+        let mut bytes = [0; 16];
+        SystemRandom::new().fill(&mut bytes).ok()?;
+        Some(Self(hex(&bytes)))
+    }
+
+    pub(super) fn text(&self) -> &str {
+        &self.0
+    }
+}
+
+fn hex(bytes: &[u8]) -> String {
+    let digit = |digit: u8| char::from(b"0123456789abcdef"[usize::from(digit)]);
+    bytes.iter().flat_map(|byte| [digit(byte >> 4), digit(byte & 15)]).collect()
 }
 
 #[cfg(test)]

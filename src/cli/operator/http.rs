@@ -3,9 +3,10 @@
 
 use crate::reach;
 use axum::http::Method;
-use ringcached_admin::ADMIN_REQUEST_MS;
+use ringcached_admin::{ADMIN_REQUEST_MS, CHALLENGE_HEADER, Token};
 use ringcached_terminal::{CliError, Exit};
-use std::io::{self, Read, Write};
+use std::io::{self, BufRead, BufReader, Read, Write};
+use std::net::TcpStream;
 use std::time::Duration;
 
 /// Maximum bytes of an admin reply that a command reads: the node info of `NODES_MAX` nodes in
@@ -20,25 +21,49 @@ const READ_TIMEOUT: Duration = Duration::from_millis(ADMIN_REQUEST_MS + 2000);
 pub(super) struct AdminResponse {
     pub(super) status: u16,
     pub(super) body: Vec<u8>,
+    /// What to sign, if the node wants a signed request.
+    challenge: Option<String>,
 }
 
-/// Sends a request to the node at this address.
+/// Sends a request to the node at this address. The token is never sent, because any program may
+/// listen there: if the node wants it, the request is repeated with a signature.
 pub(super) fn send_request(
     address: &str,
     method: &Method,
     path: &str,
-    token: Option<&str>,
+    token: Option<&Token>,
 ) -> Result<AdminResponse, CliError> {
     let mut stream = reach::connect(address, READ_TIMEOUT)?;
-    let failed = |error: io::Error| reach::failed(address, &error);
     // The request names the address, because nodes refuse host names other than `localhost` to
     // prevent DNS rebinding.
-    let host = stream.peer_addr().map_err(failed)?;
-    let token = token.map_or(String::new(), |token| format!("Authorization: Bearer {token}\r\n"));
-    let request = format!("{method} {path} HTTP/1.1\r\nHost: {host}\r\n{token}\r\n");
+    let host = stream.peer_addr().map_err(|error| reach::failed(address, &error))?;
+    let mut ask = |headers: &str| {
+        let request = format!("{method} {path} HTTP/1.1\r\nHost: {host}\r\n{headers}\r\n");
+        exchange(&mut stream, address, &request)
+    };
+    let Some(token) = token else { return ask("") };
+    let response = ask(&format!("{CHALLENGE_HEADER}: wanted\r\n"))?;
+    let Some(challenge) = &response.challenge else { return Ok(response) };
+    ask(&format!("Authorization: {}\r\n", token.sign(method.as_str(), path, challenge)))
+}
+
+/// Sends a request, and reads until its answer is complete.
+fn exchange(
+    stream: &mut TcpStream,
+    address: &str,
+    request: &str,
+) -> Result<AdminResponse, CliError> {
+    let failed = |error: io::Error| reach::failed(address, &error);
     stream.write_all(request.as_bytes()).map_err(failed)?;
+    let mut reader = BufReader::new(stream.take(ADMIN_ANSWER_BYTES_MAX));
     let mut response = Vec::new();
-    stream.take(ADMIN_ANSWER_BYTES_MAX).read_to_end(&mut response).map_err(failed)?;
+    while !response.ends_with(b"\r\n\r\n") {
+        if reader.read_until(b'\n', &mut response).map_err(failed)? == 0 {
+            break;
+        }
+    }
+    let length = str::from_utf8(&response).ok().and_then(body_length).unwrap_or(0);
+    reader.take(length as u64).read_to_end(&mut response).map_err(failed)?;
     parse(&response).ok_or_else(|| {
         CliError::failed(if response.is_empty() {
             format!("{address} closed the connection")
@@ -68,16 +93,22 @@ fn parse(response: &[u8]) -> Option<AdminResponse> {
     let end = response.windows(4).position(|window| window == b"\r\n\r\n")?;
     let head = str::from_utf8(&response[..end]).ok()?;
     let body = &response[end + 4..];
-    let mut lines = head.split("\r\n");
-    let mut words = lines.next()?.split(' ');
+    let mut words = head.lines().next()?.split(' ');
     let status = words.next().filter(|word| word.starts_with("HTTP/1.")).and(words.next())?;
-    let headers = lines.filter_map(|line| line.split_once(':'));
-    let mut lengths = headers.filter(|(name, _)| name.eq_ignore_ascii_case("content-length"));
-    let length: usize = lengths.next()?.1.trim().parse().ok()?;
-    if body.len() != length {
+    if body.len() != body_length(head)? {
         return None;
     }
-    Some(AdminResponse { status: status.parse().ok()?, body: body.to_vec() })
+    let challenge = header(head, CHALLENGE_HEADER).map(str::to_owned);
+    Some(AdminResponse { status: status.parse().ok()?, body: body.to_vec(), challenge })
+}
+
+fn body_length(head: &str) -> Option<usize> {
+    header(head, "content-length")?.parse().ok()
+}
+
+fn header<'a>(head: &'a str, wanted: &str) -> Option<&'a str> {
+    let mut headers = head.lines().skip(1).filter_map(|line| line.split_once(':'));
+    headers.find(|(name, _)| name.eq_ignore_ascii_case(wanted)).map(|(_, value)| value.trim())
 }
 
 #[cfg(test)]

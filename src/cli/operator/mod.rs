@@ -193,8 +193,8 @@ impl Operator {
     /// Sends a request and returns the JSON of the answer.
     fn request(&self, method: &Method, path: &str) -> Result<Vec<u8>, CliError> {
         let address = &self.address;
-        let token = self.token.as_ref().map(Token::text);
-        let AdminResponse { status, body } = http::send_request(address, method, path, token)?;
+        let token = self.token.as_ref();
+        let AdminResponse { status, body, .. } = http::send_request(address, method, path, token)?;
         match status {
             200..=299 => Ok(body),
             401 => Err(CliError::failed(format!(

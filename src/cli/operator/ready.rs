@@ -23,7 +23,7 @@ struct ReadinessFault {
 /// Succeeds if the node serves. Otherwise the error tells why not.
 pub(crate) fn ready(args: &AdminArgs) -> Result<Exit, CliError> {
     let Operator { address, .. } = Operator::new(args)?;
-    let AdminResponse { status, body } =
+    let AdminResponse { status, body, .. } =
         http::send_request(&address, &Method::GET, "/readyz", None)?;
     if status == 200 {
         return Ok(Exit::Ok);

@@ -8,7 +8,7 @@ use crate::support::node::{Node, PATIENCE, program, wait_until};
 use ringcached_admin::Token;
 use serde_json::Value;
 use socket2::{Domain, Socket, Type};
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::process::{Child, Stdio};
 use std::sync::mpsc::{Receiver, channel};
@@ -345,6 +345,15 @@ fn truncating_proxy(node: &Node, mut answers: usize) -> (SocketAddr, Receiver<()
             let mut lines = BufReader::new(&operator);
             while lines.read_line(&mut request).is_ok_and(|bytes| bytes > 2) {}
             if request.is_empty() {
+                continue;
+            }
+            if request.starts_with("POST ") {
+                // The signed request follows on the same connection.
+                node.write_all(request.as_bytes()).unwrap();
+                thread::scope(|scope| {
+                    scope.spawn(|| io::copy(&mut &operator, &mut &node));
+                    let _ = io::copy(&mut &node, &mut &operator);
+                });
                 continue;
             }
             let mut answer = Vec::new();

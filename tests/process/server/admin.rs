@@ -3,12 +3,15 @@
 
 use crate::support::http::{address, ask, bearer, connect, get, parse_reply, raw, reasons, rest};
 use crate::support::node::{Node, program, secret_file};
-use ringcached_admin::{ADMIN_HEAD_BYTES_MAX, ADMIN_REQUEST_MS, ADMIN_WAIT_MS, Token};
+use ringcached_admin::{
+    ADMIN_HEAD_BYTES_MAX, ADMIN_REQUEST_MS, ADMIN_WAIT_MS, CHALLENGE_HEADER, Token,
+};
 use ringcached_transport::Secret;
 use std::fs::{self, Permissions};
-use std::io::Write;
-use std::net::{SocketAddr, TcpStream};
+use std::io::{Read, Write};
+use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::os::unix::fs::PermissionsExt;
+use std::thread;
 use std::time::{Duration, Instant};
 
 #[test]
@@ -232,6 +235,64 @@ fn a_missing_secret_is_asked_for() {
     let (code, _, stderr) = run(&reload);
     assert!(code == 1 && stderr.contains("name its file with --secret-file"), "{stderr}");
     assert_eq!(run(&format!("{reload} --secret-file {file}")).0, 0);
+}
+
+/// Reads the head of a request or a reply.
+fn head(stream: &mut TcpStream) -> String {
+    let mut head = Vec::new();
+    while !head.ends_with(b"\r\n\r\n") {
+        let mut byte = [0];
+        stream.read_exact(&mut byte).unwrap();
+        head.extend(byte);
+    }
+    String::from_utf8(head).unwrap()
+}
+
+#[test]
+fn a_signature_is_good_for_one_request_on_one_connection() {
+    let node = Node::start("admin-signed", "--peer-listen off");
+    let challenged = || {
+        let mut stream = connect(address(&node));
+        write!(stream, "POST /v1/reload HTTP/1.1\r\n{CHALLENGE_HEADER}: wanted\r\n\r\n").unwrap();
+        let head = head(&mut stream);
+        let challenge = head.lines().find_map(|line| line.strip_prefix("ringcached-challenge: "));
+        (stream, Token::of_name("").sign("POST", "/v1/reload", challenge.unwrap()))
+    };
+    let statuses = |mut stream: TcpStream, path: &str, signature: &str| {
+        let request = format!("POST {path} HTTP/1.1\r\nAuthorization: {signature}\r\n\r\n");
+        stream.write_all(request.repeat(2).as_bytes()).unwrap();
+        let replies = rest(&mut stream);
+        replies.split("HTTP/1.1 ").skip(1).map(|reply| reply[..3].to_owned()).collect::<Vec<_>>()
+    };
+    let (stream, signature) = challenged();
+    assert_eq!(statuses(stream, "/v1/reload", &signature), ["200"]);
+    assert_eq!(statuses(challenged().0, "/v1/reload", &signature), ["401"], "it was replayed");
+    let (stream, signature) = challenged();
+    assert_eq!(statuses(stream, "/v1/drain", &signature), ["401"], "it is for another request");
+}
+
+#[test]
+fn a_listener_that_poses_as_a_node_does_not_get_the_token() {
+    let file = secret_file("admin-squatter");
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let at = listener.local_addr().unwrap();
+    let squatter = thread::spawn(move || {
+        let refusal =
+            format!("HTTP/1.1 401 No\r\n{CHALLENGE_HEADER}: 00\r\nContent-Length: 0\r\n\r\n");
+        let mut seen = String::new();
+        for requests in [1, 2] {
+            let (mut stream, _) = listener.accept().unwrap();
+            for _ in 0..requests {
+                seen += &head(&mut stream);
+                stream.write_all(refusal.as_bytes()).unwrap();
+            }
+        }
+        seen
+    });
+    assert_ne!(run(&format!("status --admin {at} --secret-file {}", file.display())).0, 0);
+    let seen = squatter.join().unwrap();
+    let token = Token::of_secret(&Secret::from_file(&file).unwrap());
+    assert!(seen.contains("Authorization: Signature ") && !seen.contains(token.text()), "{seen}");
 }
 
 #[test]
