@@ -22,6 +22,9 @@ impl Controller {
             matches!(change.what, MemberChangeKind::Down | MemberChangeKind::Returned)
         };
         self.failover.peers_stopped_executing(changes.iter().filter(has_ended).map(|it| it.node));
+        let only_suspicions = changes.iter().all(|change| {
+            matches!(change.what, MemberChangeKind::Suspected | MemberChangeKind::Cleared)
+        });
         for change in changes {
             self.apply_member_change(&change);
             let member = self.members.find(change.node);
@@ -29,6 +32,10 @@ impl Controller {
             let name =
                 name.map_or_else(|| change.node.to_string().into(), |info| info.name.clone());
             self.effects.push_back(ControlEffect::LogMember(change, name));
+        }
+        if only_suspicions {
+            self.publish_suspicions();
+            return Ok(());
         }
         self.publish()?;
         self.check_witnesses(false);
@@ -50,6 +57,14 @@ impl Controller {
             self.failure_barriers.push(Barrier::begin(&self.cluster, Some(node)));
         }
         Ok(())
+    }
+
+    /// A suspect keeps its slots, so the view stays. A new one would empty the near caches of all
+    /// clients, and raise the load just when a node is slow.
+    fn publish_suspicions(&mut self) {
+        self.update_partition_claim();
+        self.cluster.timers.end_pauses();
+        self.publish_overview();
     }
 
     fn apply_member_change(&mut self, change: &MemberChange) {
@@ -132,5 +147,42 @@ impl Controller {
         if self.cluster.lacks_write_quorum.swap(is_few, Ordering::Relaxed) != is_few {
             self.effects.push_back(ControlEffect::LogWritesAccepted(!is_few, me + others));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::transitions::tests::{info, serving_controller};
+    use super::*;
+    use crate::observe::watch::Topics;
+    use crate::test_nodes::{START_MS, node_of};
+    use ringcached_cluster::{LivenessNotice, MemberEvent};
+    use ringcached_protocol::item::Timestamp;
+    use std::sync::Arc;
+    use std::sync::atomic::AtomicU64;
+
+    #[test]
+    fn a_death_empties_near_caches_and_a_suspicion_does_not() {
+        let now = Timestamp::from_unix_ms(START_MS);
+        let node = NodeId(2);
+        let shared = node_of(&[NodeId(1), node], &Arc::new(AtomicU64::new(START_MS)));
+        let mut controller = serving_controller(&shared);
+        controller.handle_event(&MemberEvent::NodeInfo(info(node)), now).unwrap();
+        let watcher = shared.watch.join(Topics::default().with(b"changes").unwrap()).unwrap();
+        let mut is_announced = |event| {
+            controller.handle_event(&event, now).unwrap();
+            let mut lines = Vec::new();
+            watcher.take(&mut lines);
+            !lines.is_empty()
+        };
+        let notice = |incarnation| LivenessNotice {
+            node,
+            generation: 1,
+            incarnation,
+            cause: Cause::NoAnswer,
+        };
+        assert!(!is_announced(MemberEvent::Suspect(notice(0))));
+        assert!(!is_announced(MemberEvent::Alive(notice(1))));
+        assert!(is_announced(MemberEvent::Down(notice(1))));
     }
 }
