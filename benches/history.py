@@ -47,7 +47,7 @@ FILLER_DELETES = 16
 LOCKS_PER_S = 4
 SIZES = (0, 50, 900, 9000)
 EXAMPLES_MAX = 5
-NOT_EXECUTED = (b"SERVER_ERROR not enough live nodes",)
+NOT_EXECUTED = (b"SERVER_ERROR not enough live nodes", b"SERVER_ERROR write refused")
 
 
 class Refused(Exception):

@@ -388,7 +388,7 @@ impl Client {
             attempts += 1;
             if nodes.were_all_asked(attempts) {
                 // A read that asks for a lease can do without it.
-                if repeat == Repeat::Hedged && failure.why.is_write_quorum_missing() {
+                if repeat == Repeat::Hedged && failure.why.is_write_refused() {
                     return Err(failure.why);
                 }
                 sleep(ROUND_PAUSE).await;
@@ -412,7 +412,7 @@ async fn attempt(
     let replies = server.request(count, failed > 0, write).await?;
     match replies.iter().find_map(MetaReply::transient_refusal) {
         None => Ok(replies),
-        Some(why) => Err(RequestFailure { was_sent: !why.is_write_quorum_missing(), why }),
+        Some(why) => Err(RequestFailure { was_sent: !why.is_write_refused(), why }),
     }
 }
 

@@ -62,6 +62,8 @@ pub enum ErrorReplyKind {
     RateLimited,
     /// The node sees too few other nodes to accept writes. Nothing was written.
     TooFewNodes,
+    /// The node has stalled, and refuses the writes that waited for it. Nothing was written.
+    Stalled,
     /// The cluster cannot answer right now, for example during a failover.
     Unavailable,
     /// The node requires a login: see [`ClientBuilder::user`](crate::ClientBuilder::user).
@@ -110,15 +112,16 @@ impl ClientError {
             | Self::Disconnected(_)
             | Self::Unconfirmed(_) => false,
             Self::Refused(reply) => {
-                !matches!(reply.kind(), ErrorReplyKind::TooFewNodes | ErrorReplyKind::Unavailable)
+                !self.is_write_refused() && reply.kind() != ErrorReplyKind::Unavailable
             }
             _ => true,
         }
     }
 
-    /// Whether a node did not execute a write because it sees too few other nodes.
-    pub(crate) fn is_write_quorum_missing(&self) -> bool {
-        matches!(self, Self::Refused(reply) if reply.kind() == ErrorReplyKind::TooFewNodes)
+    /// Whether a node did not execute a write because it accepts none at the moment.
+    pub(crate) fn is_write_refused(&self) -> bool {
+        let Self::Refused(reply) = self else { return false };
+        matches!(reply.kind(), ErrorReplyKind::TooFewNodes | ErrorReplyKind::Stalled)
     }
 }
 
@@ -131,6 +134,7 @@ impl ErrorReply {
             Some(why) if why.contains("too large") => ErrorReplyKind::TooLarge,
             Some(why) if why.contains("too many requests") => ErrorReplyKind::RateLimited,
             Some(why) if why.contains("not enough live nodes") => ErrorReplyKind::TooFewNodes,
+            Some(why) if why.contains("the node stalled") => ErrorReplyKind::Stalled,
             Some(_) => ErrorReplyKind::Unavailable,
             None if self.0.ends_with("unauthenticated") => ErrorReplyKind::Unauthenticated,
             None => ErrorReplyKind::InvalidRequest,
@@ -206,6 +210,7 @@ mod tests {
             ("SERVER_ERROR object too large for cache", ErrorReplyKind::TooLarge, true),
             ("SERVER_ERROR too many requests", ErrorReplyKind::RateLimited, true),
             ("SERVER_ERROR not enough live nodes for writes", ErrorReplyKind::TooFewNodes, false),
+            ("SERVER_ERROR write refused because the node stalled", ErrorReplyKind::Stalled, false),
             ("SERVER_ERROR timed out", ErrorReplyKind::Unavailable, false),
             ("CLIENT_ERROR unauthenticated", ErrorReplyKind::Unauthenticated, true),
             ("CLIENT_ERROR bad command line format", ErrorReplyKind::InvalidRequest, true),

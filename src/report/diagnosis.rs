@@ -281,7 +281,10 @@ fn failure_causes(failures: &Failures) -> String {
     let mut causes = [
         (failures.owners_down_per_s, "all nodes that keep their keys are down"),
         (failures.owners_unreachable_per_s, "there is no link to the nodes that keep their keys"),
-        (failures.too_few_nodes_per_s, "too few nodes serve for writes"),
+        (
+            failures.too_few_nodes_per_s,
+            "too few nodes serve for writes, or a node has just stalled",
+        ),
         (failures.timeout_per_s, "other nodes do not answer in time"),
         (failures.unacknowledged_per_s, "too few copies of writes are acknowledged"),
         (failures.no_memory_per_s, "memory is full. Add a node, or memory with -m"),

@@ -8,7 +8,6 @@ use crate::router::Route;
 use ringcached_net::Output;
 use ringcached_protocol::memcache::ItemRequest;
 use ringcached_protocol::memcache::binary::Status;
-use ringcached_protocol::memcache::text::reply;
 use ringcached_store::ReadMode;
 
 /// Maximum bytes of a request body that is collected in the connection's input buffer. A larger one
@@ -27,7 +26,7 @@ impl Executor<'_> {
         if !request.reads() && self.router.refuses_writes() {
             self.accounting.counters.writes_refused.add(1);
             self.accounting.count_errors(CountedRequest::of(&request.command), 1);
-            refuse(request, reply::TOO_FEW_NODES, Status::Temporary, out);
+            refuse(request, self.router.write_refusal(), Status::Temporary, out);
         } else if self.router.route(request.hash, request.never_writes()) != Route::Local {
             return Err(NotPrimary);
         } else if self.is_too_large(request) {

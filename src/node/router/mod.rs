@@ -20,6 +20,7 @@ use crate::shared_view::ViewReader;
 use ringcached_cluster::ClusterView;
 use ringcached_protocol::item::{HashedKey, Op, Outcome, StoreOp, Timestamp};
 use ringcached_protocol::memcache::Protocol;
+use ringcached_protocol::memcache::text::reply;
 use ringcached_ring::{KeyHash, NodeId};
 use ringcached_store::{PREFETCH_MAX, ReadMode, SharedValue, StoredItem};
 use ringcached_wire::{ExecuteAs, Message};
@@ -247,6 +248,16 @@ impl Router {
     #[inline]
     pub(crate) fn refuses_writes(&self) -> bool {
         self.lacks_write_quorum() || self.has_old_requests.get()
+    }
+
+    /// Whether a stall is the only reason why this node refuses writes.
+    pub(crate) fn refuses_writes_after_stall(&self) -> bool {
+        self.has_old_requests.get() && !self.lacks_write_quorum()
+    }
+
+    /// The text reply to a write that this node refuses.
+    pub(crate) fn write_refusal(&self) -> &'static [u8] {
+        if self.refuses_writes_after_stall() { reply::STALLED } else { reply::TOO_FEW_NODES }
     }
 
     fn lacks_write_quorum(&self) -> bool {

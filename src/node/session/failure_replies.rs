@@ -30,6 +30,8 @@ pub(super) enum FailureReason {
     Unreachable,
     /// This node sees too few others, and refuses writes.
     TooFewNodes,
+    /// This node has stalled, and refuses the writes that may have waited for it.
+    Stalled,
     /// No node answered in time.
     TimedOut,
     /// Too few other nodes acknowledged a write or a flush.
@@ -61,6 +63,7 @@ pub(super) fn failure_reply(
     let error = match reason {
         FailureReason::NoMemory => NO_MEMORY,
         FailureReason::TooFewNodes => text::reply::TOO_FEW_NODES,
+        FailureReason::Stalled => text::reply::STALLED,
         FailureReason::Unacknowledged => UNACKNOWLEDGED,
         FailureReason::Unreachable if !kind.miss_on_failure => UNREACHABLE,
         // Only the reply to a write gives this reason.

@@ -32,7 +32,7 @@ impl Session {
         }
         if self.router.refuses_writes() {
             self.counters().writes_refused.add(1);
-            answer(noreply, reply::TOO_FEW_NODES, out);
+            answer(noreply, self.router.write_refusal(), out);
             return RequestStep::Done(used);
         }
         let Some(delay) = delay else {

@@ -185,7 +185,13 @@ impl Session {
         bytes: &[&[u8]],
     ) -> Option<ReplyState> {
         let reason = match route {
-            _ if route == Route::WritesRefused || self.refuses(kind) => FailureReason::TooFewNodes,
+            _ if route == Route::WritesRefused || self.refuses(kind) => {
+                if self.router.refuses_writes_after_stall() {
+                    FailureReason::Stalled
+                } else {
+                    FailureReason::TooFewNodes
+                }
+            }
             Route::OwnersDown => FailureReason::OwnersDown,
             Route::Primary(primary)
                 if self.router.is_key_unreachable(primary, hash, kind.reads) =>

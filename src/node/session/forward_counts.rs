@@ -96,7 +96,7 @@ impl Session {
                 let outcome = ReplyOutcome::of(protocol, reply.text());
                 if is_forwarded && outcome == ReplyOutcome::Failed {
                     // The primary may see fewer nodes than this one.
-                    if reply.text() == reply::TOO_FEW_NODES {
+                    if matches!(reply.text(), reply::TOO_FEW_NODES | reply::STALLED) {
                         self.counters().writes_refused.add(1);
                     } else {
                         self.counters().requests_invalid.add(1);
@@ -134,7 +134,7 @@ impl Session {
         let counter = match reason {
             FailureReason::OwnersDown => &counters.requests_without_owner,
             FailureReason::Unreachable => &counters.requests_unreachable,
-            FailureReason::TooFewNodes => &counters.writes_refused,
+            FailureReason::TooFewNodes | FailureReason::Stalled => &counters.writes_refused,
             FailureReason::TimedOut => &counters.requests_timed_out,
             FailureReason::Unacknowledged => &counters.writes_unacknowledged,
             FailureReason::NoMemory => &counters.requests_without_memory,

@@ -178,7 +178,7 @@ fn writes_that_waited_for_a_stalled_node_replace_no_newer_ones() {
     for client in &mut waiting {
         let mut reply = String::new();
         client.0.read_line(&mut reply).unwrap();
-        assert_eq!(reply, "SERVER_ERROR not enough live nodes for writes\r\n");
+        assert_eq!(reply, "SERVER_ERROR write refused because the node stalled\r\n");
     }
     wait_until_all_serve(&nodes);
     for key in 0..KEYS {

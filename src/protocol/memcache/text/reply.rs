@@ -30,6 +30,8 @@ pub const TOO_LARGE: &[u8] = b"SERVER_ERROR object too large for cache\r\n";
 pub const NO_ROOM: &[u8] = b"SERVER_ERROR out of memory storing object\r\n";
 /// The node sees too few other nodes to accept writes.
 pub const TOO_FEW_NODES: &[u8] = b"SERVER_ERROR not enough live nodes for writes\r\n";
+/// The write may have waited while the node stalled, so its client may have written a newer value.
+pub const STALLED: &[u8] = b"SERVER_ERROR write refused because the node stalled\r\n";
 /// The connection is not authenticated.
 pub const UNAUTHENTICATED: &[u8] = b"CLIENT_ERROR unauthenticated\r\n";
 /// The user name or the password is wrong.
