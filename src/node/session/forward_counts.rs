@@ -305,6 +305,24 @@ mod tests {
     }
 
     #[test]
+    fn a_failed_read_counts_as_what_its_client_gets() {
+        let shared = node_of(&[NodeId(1), NodeId(2)], &Arc::new(AtomicU64::new(START_MS)));
+        let session = Session::new(&shared, 0);
+        let counted = CountedRequest::of_command(&text::parse(b"get k").unwrap());
+        let kind =
+            RequestKind { reads: true, miss_on_failure: true, counted, ..RequestKind::WRITE };
+        let fail = |reason| {
+            let mut out = Output::default();
+            let failed = ReplyState::failed(reason, Protocol::Text, b"get k\r\n", kind);
+            session.answer_failure(failed, counted, &mut out);
+            let sums = shared.sums();
+            (out.take() == reply::END, sums.failures_as_misses, sums.get_errors)
+        };
+        assert_eq!(fail(FailureReason::NoMemory), (false, 0, 1));
+        assert_eq!(fail(FailureReason::TimedOut), (true, 1, 1));
+    }
+
+    #[test]
     fn replies_are_classified() {
         let result = |text: &str| ReplyOutcome::of(Protocol::Text, text.as_bytes());
         for text in ["VALUE k 0 1\r\n1\r\nEND\r\n", "VA 1 s1\r\n1\r\n", "HD\r\n", "12\r\n"] {

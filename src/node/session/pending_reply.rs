@@ -94,7 +94,9 @@ impl ReplyState {
         kind: RequestKind,
     ) -> Self {
         let text = failure_reply(reason, protocol, request, kind);
-        Self::Failed { reason, as_miss: kind.fails_as_miss(), text }
+        // Some reasons are reported even to a reader that would otherwise get a miss.
+        let as_miss = kind.fails_as_miss() && !text.starts_with(b"SERVER_ERROR");
+        Self::Failed { reason, as_miss, text }
     }
 
     /// The end of a write that too few other nodes acknowledged.
