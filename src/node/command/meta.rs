@@ -47,7 +47,8 @@ impl Executor<'_> {
             recache_s: flags.recache.map(i64::from),
             cas: flags.cas,
         };
-        let get = Get { touch, recache: Some(lease), unseen: flags.has(b'u') };
+        let get =
+            Get { touch, recache: (!flags.has(b'Y')).then_some(lease), unseen: flags.has(b'u') };
         let is_tracked = flags.has(b'A')
             && self.role == ExecuteAs::Primary
             && self.accounting.track_read(key.bytes());

@@ -14,8 +14,9 @@ use ringcached_protocol::item::Key;
 use ringcached_protocol::memcache::binary::{
     BinaryRequest, HEADER_BYTES, Status, Verb, reply as binary,
 };
-use ringcached_protocol::memcache::text::{self, AdminCommand, Command};
-use ringcached_protocol::memcache::{ItemCommand, ItemRequest, line_of, meta};
+use ringcached_protocol::memcache::text::{self, AdminCommand, Command, Refusal};
+use ringcached_protocol::memcache::{ItemCommand, ItemRequest, Protocol, line_of, meta};
+use ringcached_wire::ExecuteAs;
 use tracing::warn;
 
 /// The reply to a request beyond the limit.
@@ -40,9 +41,38 @@ impl Session {
             ItemCommand::Text(command) => {
                 let key = Some(request.key().key);
                 self.check_line(Some(command), key, request.input(), request.head_len, out)
+                    .or_else(|| self.must_yield(command).then(|| self.serve_yielding(request, out)))
             }
             ItemCommand::Binary(request) => self.check_binary(request, out),
         }
+    }
+
+    /// Whether a read could win the right to recache an item that its user may not write. Those who
+    /// could refill the item would then wait for it in vain.
+    #[inline]
+    fn must_yield(&self, command: &Command<'_>) -> bool {
+        let Command::Meta(meta::MetaCommand::Get(request)) = command else { return false };
+        let user = self.login().and_then(Login::user);
+        !request.flags.has(b'Y') && user.is_some_and(|it| !permissions::may_write(&it.user.rights))
+    }
+
+    /// Serves an `mg` with the flag `Y` added, because the key's primary does not know the user.
+    #[inline(never)]
+    fn serve_yielding(&mut self, request: &ItemRequest<'_>, out: &mut Output) -> RequestStep {
+        if self.must_wait_for_reads(request.hash) && self.has_pending_write() {
+            return RequestStep::FlushReplies(0);
+        }
+        let line = [line_of(request.head()), b" Y\r\n"].concat();
+        match ItemRequest::parse(Protocol::Text, &line, self.router.seed()) {
+            Some(yielding) if self.is_clustered && self.try_forward(&yielding, b"", out) => {}
+            Some(yielding) => {
+                let executed = self.executor(ExecuteAs::Primary).execute(&yielding, b"", out);
+                debug_assert!(executed.is_ok(), "the primary executes every request");
+            }
+            // The line had no room for another flag.
+            None => answer(false, Refusal::TooManyFlags.reply(), out),
+        }
+        RequestStep::Done(request.head_len)
     }
 
     /// Checks the line in the first `used` bytes of the input, as [`Self::check`] does. A valid line

@@ -32,6 +32,12 @@ pub(super) fn is_admin(rights: &Rights) -> bool {
     rights.commands.first_missing(ADMIN).is_none()
 }
 
+/// Whether the rights allow commands that change items.
+#[inline]
+pub(super) fn may_write(rights: &Rights) -> bool {
+    rights.commands.first_missing(WRITE).is_none()
+}
+
 /// Why the rights do not allow a command; none if they do. A request for one item has a `key`.
 #[inline]
 pub(super) fn denial(

@@ -114,6 +114,19 @@ fn every_key_must_match_an_allowed_prefix() {
 }
 
 #[test]
+fn a_user_who_may_not_write_does_not_win_a_recache() {
+    let reader = restricted("reader", &[CommandGroup::Read], &[""]);
+    let (mut writer, _) = client_of([reader, user("writer", "secret")]);
+    let mut reader = writer.another();
+    log_in(&mut writer, "writer");
+    log_in(&mut reader, "reader");
+    assert_eq!(writer.ask("ms k 1\r\n1\r\nmd k I\r\n"), "HD\r\nHD\r\n");
+    assert_eq!(reader.ask("mg k v\r\nmg k Y\r\nmn\r\n"), "VA 1 X\r\n1\r\nHD X\r\nMN\r\n");
+    assert!(writer.ask("mg k\r\n").contains(" W"));
+    assert!(reader.ask("mg k\r\n").contains(" Z"));
+}
+
+#[test]
 fn denied_values_are_skipped() {
     let (mut client, _) = client_of([restricted("app", &[CommandGroup::Read], &[""])]);
     log_in(&mut client, "app");
