@@ -1,6 +1,7 @@
 //! Reads a file of users: TOML with rights, or memcached's lines of `name:password`.
 //!
 //! In TOML, each user is a table. A line that begins with a bracket shows that a file is TOML.
+//! No right is given by default, so a file that is cut off grants nothing that the whole one does not.
 //! Messages never quote the file, for it contains secrets.
 
 use super::args;
@@ -16,9 +17,6 @@ use toml::de::{DeTable, DeValue};
 
 /// The settings of a user.
 const SETTINGS: [&str; 4] = ["password", "commands", "key-prefixes", "rate-limit"];
-
-/// The commands of a user whose table does not list any.
-const USUAL_COMMANDS: CommandGroups = CommandGroups::of(&[CommandGroup::Read, CommandGroup::Write]);
 
 /// The reason why a file is refused.
 #[derive(Debug, PartialEq, Eq)]
@@ -86,7 +84,7 @@ fn user(
     let mut user = User {
         name: name.as_bytes().into(),
         password: None,
-        rights: Rights { commands: USUAL_COMMANDS, keys: KeyPrefixes::ALL },
+        rights: Rights { commands: CommandGroups::default(), keys: KeyPrefixes::ALL },
         rate_limit: None,
     };
     for (setting, value) in settings {
@@ -95,7 +93,9 @@ fn user(
             "commands" => user.rights.commands = CommandGroups::of(&list(value, group)?),
             "key-prefixes" => {
                 let prefixes = list(value, |prefix| Ok(string(prefix)?.as_bytes()))?;
-                user.rights.keys = KeyPrefixes::of(prefixes);
+                if !prefixes.iter().any(|prefix| prefix.is_empty()) {
+                    user.rights.keys = KeyPrefixes::of(prefixes);
+                }
             }
             "rate-limit" => user.rate_limit = Some(rate_limit(value)?),
             unknown => {
@@ -106,6 +106,13 @@ fn user(
                 return Err((setting.span(), why));
             }
         }
+    }
+    let has = |wanted: &str| settings.keys().any(|setting| setting.get_ref() == wanted);
+    if !has("commands") {
+        return Err((place, format!("`{name}` needs `commands`, such as [\"read\", \"write\"]")));
+    }
+    if !has("key-prefixes") && user.rights.commands != CommandGroups::default() {
+        return Err((place, format!("`{name}` needs `key-prefixes`; [\"\"] means all keys")));
     }
     Ok(user)
 }
@@ -184,10 +191,12 @@ mod tests {
 [app]
 password = "$argon2id$v=19$m=64,t=1,p=1$c2FsdHNhbHQ$8m0KiTVsqPvbOZxZa9PNGw"
 key-prefixes = ["app:", "session:"]
+commands = ["read", "write"]
 rate-limit = "10k"
 
 ["billing.example.com"]
 commands = ["read", "stats"]
+key-prefixes = [""]
 
 [default]
 commands = []
@@ -207,13 +216,27 @@ commands = []
         assert!(app.rights.keys.cover(b"app:1") && !app.rights.keys.cover(b"other"));
         assert_eq!(
             (app.rights.commands, app.rate_limit),
-            (USUAL_COMMANDS, NonZeroU32::new(10_000))
+            (
+                CommandGroups::of(&[CommandGroup::Read, CommandGroup::Write]),
+                NonZeroU32::new(10_000)
+            )
         );
         assert!(matches!(app.password, Some(Password::Hash(_))) && billing.password.is_none());
         let commands = CommandGroups::of(&[CommandGroup::Read, CommandGroup::Stats]);
         assert_eq!(billing.rights, Rights { commands, keys: KeyPrefixes::ALL });
         assert_eq!(find("default").rights.commands, CommandGroups::default());
         assert_eq!(users.len(), 3);
+    }
+
+    #[test]
+    fn a_file_that_is_cut_off_gives_nobody_other_rights() {
+        let whole = parse(FILE.as_bytes()).unwrap();
+        for cut in 0..FILE.len() {
+            for user in parse(&FILE.as_bytes()[..cut]).unwrap_or_default() {
+                let is_same = |it: &User| it.name == user.name && it.rights == user.rights;
+                assert!(whole.iter().any(is_same), "{}", &FILE[..cut]);
+            }
+        }
     }
 
     #[test]
@@ -239,10 +262,12 @@ commands = []
             ("[a]\npassword = \"secret\"\n", 2, "`ringcached hash-password`"),
             ("[default]\npassword = \"secret\"\n", 2, "do not log in"),
             ("[\"a b\"]\npassword = \"secret\"\n", 2, "has a space"),
-            ("rate-limit = 1\n[a]\n", 1, "below the name of a user"),
-            ("[a]\n[b.example.com]\n", 2, "quote a name that has dots"),
+            ("rate-limit = 1\n[a]\ncommands = []\n", 1, "below the name of a user"),
+            ("[a]\ncommands = []\n[b.example.com]\n", 3, "quote a name that has dots"),
             ("[a]\npassword = \"secret\n", 2, ""),
             ("[a]\n[a]\n", 2, ""),
+            ("[a]\nkey-prefixes = []\n", 1, "needs `commands`"),
+            ("[a]\ncommands = [\"read\"]\n", 1, "needs `key-prefixes`"),
         ];
         for (text, line, why) in cases {
             let fault = fault(text);

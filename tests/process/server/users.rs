@@ -28,7 +28,7 @@ const NO_KEY: &str = "CLIENT_ERROR permission denied: no right to this key\r\n";
 #[test]
 fn rights_are_reloaded() {
     let app = format!("[app]\npassword = \"{}\"\n", hash("secret", 64));
-    let users = file("rights", &format!("{app}key-prefixes = [\"a:\"]\n"));
+    let users = file("rights", &format!("{app}key-prefixes = [\"a:\"]\ncommands = [\"read\"]\n"));
     let node = Node::start("rights", &format!("-Y {}", users.display()));
     let mut client = node.connect();
     client.ask("get a:1\r\n", "CLIENT_ERROR unauthenticated\r\n");
@@ -83,7 +83,8 @@ fn certificates_log_in() {
     let known = known.map(|(name, host)| certificate(name, host));
     let all = known.iter().map(|(certificate, _)| fs::read_to_string(certificate).unwrap());
     let authorities = file("clients.pem", &all.collect::<String>());
-    let users = "[billing]\ncommands = [\"write\"]\n[\"web.test\"]\ncommands = [\"read\"]\n";
+    let users = "[billing]\ncommands = [\"write\"]\nkey-prefixes = [\"\"]\n\
+                 [\"web.test\"]\ncommands = [\"read\"]\nkey-prefixes = [\"\"]\n";
     let users = file("certified", users);
     let chain = chain.display();
     let key = key.display();
@@ -117,8 +118,8 @@ fn a_flood_of_logins_delays_nobody_else() {
     const CHECK_KIB: u32 = 16 << 10;
     const FLOOD: usize = 300;
     let users = ["ann", "bob"].map(|name| {
-        let commands = "commands = [\"read\", \"stats\"]";
-        format!("[{name}]\npassword = \"{}\"\n{commands}\n", hash(name, CHECK_KIB))
+        let rights = "commands = [\"read\", \"stats\"]\nkey-prefixes = [\"\"]";
+        format!("[{name}]\npassword = \"{}\"\n{rights}\n", hash(name, CHECK_KIB))
     });
     let users = file("flooded", &users.concat());
     let node = Node::start("flooded", &format!("-t 1 -Y {}", users.display()));
