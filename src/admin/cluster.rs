@@ -1,10 +1,10 @@
 //! Endpoints that show the whole cluster, and parts of it.
 
-use super::{AdminState, answer};
-use axum::extract::State;
+use super::{AdminState, answer, guard};
+use axum::extract::{Request, State};
 use axum::http::{StatusCode, Uri};
 use axum::response::Response;
-use ringcached_protocol::item::{Key, uri_decoded};
+use ringcached_protocol::item::{Key, readable_key, uri_decoded};
 use ringcached_report::ClusterReport;
 use std::sync::Arc;
 use tokio::sync::Mutex;
@@ -34,8 +34,35 @@ impl AdminState {
 
 /// The cluster: health, problems, members, traffic, hot keys, slow requests and events.
 #[cfg_attr(test, utoipa::path(get, path = "/v1/cluster", responses((status = 200, body = ClusterReport))))]
-pub(super) async fn cluster(State(state): State<AdminState>) -> Response {
-    answer::json(StatusCode::OK, &*state.cluster_report().await)
+pub(super) async fn cluster(State(state): State<AdminState>, request: Request) -> Response {
+    let may_see_keys = guard::may_see_keys(&state, &request);
+    let report = state.cluster_report().await;
+    if may_see_keys {
+        answer::json(StatusCode::OK, &*report)
+    } else {
+        answer::json(StatusCode::OK, &without_keys(ClusterReport::clone(&report)))
+    }
+}
+
+/// Stands for a key or a prefix in a report for a reader who may not see them.
+const HIDDEN_KEY: &str = "needs-the-secret";
+
+fn without_keys(mut report: ClusterReport) -> ClusterReport {
+    let lists = &mut report.lists;
+    if let Some(hottest) = lists.hot_keys.first() {
+        let named = format!("the key {} gets", readable_key(&hottest.key));
+        for problem in &mut report.problems {
+            problem.message = problem.message.replace(&named, "one key gets");
+        }
+    }
+    let hot = lists.hot_keys.iter_mut().map(|hot| &mut hot.key);
+    let large = lists.large_keys.iter_mut().map(|large| &mut large.key);
+    let prefixes = lists.prefixes.iter_mut().map(|busy| &mut busy.prefix);
+    let slow = lists.slow_requests.iter_mut().map(|slow| &mut slow.key);
+    for key in hot.chain(large).chain(prefixes).chain(slow) {
+        HIDDEN_KEY.clone_into(key);
+    }
+    report
 }
 
 /// The owners of evenly spaced slots, to draw the ring.
@@ -62,4 +89,26 @@ pub(super) async fn key(State(state): State<AdminState>, uri: Uri) -> Response {
 }
 
 /// The path of a key begins with this.
-const KEYS_PATH: &str = "/v1/keys/";
+pub(super) const KEYS_PATH: &str = "/v1/keys/";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_report_without_keys_names_none() {
+        let report = serde_json::json!({
+            "members": [{ "health": "alive", "report": { "executed_per_s": 9000.0 } }],
+            "hot_keys": [{ "key": "ann%3A1", "requests_per_s": 9000.0 }],
+            "large_keys": [{ "key": "ann%3A2" }],
+            "prefixes": [{ "prefix": "ann%3A" }],
+            "slow_requests": [{ "key": "ann%3A3" }],
+        });
+        let mut report: ClusterReport = serde_json::from_value(report).unwrap();
+        report.diagnose(0);
+        let text = |report: &ClusterReport| serde_json::to_string(report).unwrap();
+        assert!(text(&report).contains("the key ann:1 "));
+        let hidden = text(&without_keys(report));
+        assert!(!hidden.contains("ann:") && !hidden.contains("ann%"), "{hidden}");
+    }
+}

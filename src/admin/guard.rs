@@ -4,6 +4,7 @@
 
 use super::AdminState;
 use super::answer;
+use super::cluster::KEYS_PATH;
 use super::console::is_console;
 use super::token::{CHALLENGE_HEADER, Challenge};
 use axum::Extension;
@@ -15,6 +16,15 @@ use axum::middleware::Next;
 use axum::response::Response;
 use std::net::IpAddr;
 use subtle::ConstantTimeEq;
+
+/// How much the users of the node's own machine may read without the token.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LocalAccess {
+    /// Everything, because they could as well read the items at the client port.
+    Open,
+    /// Nothing about single keys, because clients need a login for them.
+    WithoutKeys,
+}
 
 /// The address that a request comes from.
 #[derive(Clone, Copy, Debug)]
@@ -29,8 +39,9 @@ impl Caller {
 const NOT_LOCAL: &str = "the Host header must be an IP address or localhost, as a protection \
                          against DNS rebinding";
 
-const NO_TOKEN: &str = "changes, and reads from another machine, require the header \
-                        `Authorization: Bearer TOKEN`; `ringcached admin-token` prints the token";
+const NO_TOKEN: &str = "changes, reads from another machine, and the keys of a node with users \
+                        require the header `Authorization: Bearer TOKEN`; \
+                        `ringcached admin-token` prints the token";
 
 const NO_BODY: &str = "the request must not have a body";
 
@@ -66,9 +77,21 @@ fn refusal(state: &AdminState, caller: Caller, request: &Request) -> Option<Resp
     if caller.is_local() && !is_for_this_machine(headers) {
         return Some(answer::refusal(StatusCode::FORBIDDEN, NOT_LOCAL));
     }
-    let is_open = reads && (caller.is_local() || is_console(path));
-    let is_allowed = is_open || has_token(state, headers) || is_signed(state, request);
+    // A client that asks for a challenge has the token, and should get the whole answer with it.
+    let wants_keys = path.starts_with(KEYS_PATH) || headers.contains_key(CHALLENGE_HEADER);
+    let may_read = caller.is_local() && (state.local_access == LocalAccess::Open || !wants_keys);
+    let is_open = reads && (may_read || is_console(path));
+    let is_allowed = is_open || is_authorized(state, request);
     (!is_allowed).then(|| unauthorized(request))
+}
+
+/// Whether the answer to a request that the guard has passed on may name keys.
+pub(super) fn may_see_keys(state: &AdminState, request: &Request) -> bool {
+    state.local_access == LocalAccess::Open || is_authorized(state, request)
+}
+
+fn is_authorized(state: &AdminState, request: &Request) -> bool {
+    has_token(state, request.headers()) || is_signed(state, request)
 }
 
 /// Refuses a request without the token, and adds the challenge if the client asks for it.

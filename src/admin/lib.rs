@@ -18,6 +18,7 @@ mod reload;
 mod serve;
 mod token;
 
+pub use guard::LocalAccess;
 pub use listener::{ADMIN_PORT, AdminListener};
 pub use reload::Reload;
 pub use serve::{ADMIN_CONNECTIONS_MAX, ADMIN_HEAD_BYTES_MAX, ADMIN_REQUEST_MS, ADMIN_WAIT_MS};
@@ -46,6 +47,7 @@ const ADMIN_CLOSE_MS: u64 = 250;
 struct AdminState {
     status: Arc<NodeStatus>,
     token: Token,
+    local_access: LocalAccess,
     drain_report: watch::Sender<DrainReport>,
     last_report: Arc<LastReport>,
     reload: Reload,
@@ -78,6 +80,7 @@ impl Admin {
         listener: AdminListener,
         status: NodeStatus,
         token: Token,
+        local_access: LocalAccess,
         reload: Reload,
     ) -> io::Result<Self> {
         let AdminListener { listener, address, moved_from } = listener;
@@ -90,7 +93,7 @@ impl Admin {
         let drain_reports = drain_report.subscribe();
         let status = Arc::new(status);
         let last_report = Arc::default();
-        let state = AdminState { status, token, drain_report, last_report, reload };
+        let state = AdminState { status, token, local_access, drain_report, last_report, reload };
         let routes = routes(state);
         let run = move || runtime.block_on(serve::serve(listener, routes, stopped, drain_reports));
         let thread = thread::Builder::new().name("admin".to_owned()).spawn(run)?;

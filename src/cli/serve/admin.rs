@@ -2,7 +2,7 @@
 
 use super::args::{ListenOrOff, ServeArgs};
 use super::cluster::SECRET_VARIABLE;
-use ringcached_admin::{ADMIN_PORT, AdminListener, Token};
+use ringcached_admin::{ADMIN_PORT, AdminListener, LocalAccess, Token};
 use ringcached_node::{ServerConfig, TakenPort};
 use ringcached_terminal::CliError;
 use ringcached_transport::Secret;
@@ -15,6 +15,7 @@ pub(super) struct AdminPlan {
     address: SocketAddr,
     if_taken: TakenPort,
     token: Token,
+    local_access: LocalAccess,
 }
 
 impl AdminPlan {
@@ -37,7 +38,10 @@ impl AdminPlan {
         }
         let name = config.cluster.as_ref().map_or("", |cluster| &cluster.name);
         let token = secret.map_or_else(|| Token::of_name(name), Token::of_secret);
-        Ok(Some(Self { address, if_taken, token }))
+        // Without a secret, everybody can make the token.
+        let is_protected = args.auth_file.is_some() && secret.is_some();
+        let local_access = if is_protected { LocalAccess::WithoutKeys } else { LocalAccess::Open };
+        Ok(Some(Self { address, if_taken, token, local_access }))
     }
 
     /// Opens the admin port and adds its address to the node info. Requests are answered only
@@ -45,14 +49,14 @@ impl AdminPlan {
     pub(super) fn open(
         self,
         config: &mut ServerConfig,
-    ) -> Result<(AdminListener, Token), CliError> {
+    ) -> Result<(AdminListener, Token, LocalAccess), CliError> {
         let promised: Vec<u16> = config.listen.iter().map(|at| at.address.port()).collect();
         let door = AdminListener::open(self.address, self.if_taken, &promised)
             .map_err(|why| refused(self.address, &why))?;
         if let Some(cluster) = &mut config.cluster {
             cluster.admin = announced_address(door.address(), cluster.host);
         }
-        Ok((door, self.token))
+        Ok((door, self.token, self.local_access))
     }
 }
 

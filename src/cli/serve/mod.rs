@@ -108,9 +108,9 @@ pub(crate) fn run(
     let options = Mutex::new(options);
     let reloader = Arc::new(Reloader { command_line, options, secrets, node: panel.clone() });
     let reload = Arc::clone(&reloader);
-    let admin = door.map(|(door, token)| {
+    let admin = door.map(|(door, token, local_access)| {
         let reload = move || reload.reload().map_err(|why| why.to_string());
-        Admin::start(door, panel, token, Reload::new(reload))
+        Admin::start(door, panel, token, local_access, Reload::new(reload))
     });
     // The admin port stays open until the node has ended, so that `drain --wait` learns the
     // outcome.

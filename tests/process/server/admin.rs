@@ -2,7 +2,7 @@
 //! load.
 
 use crate::support::http::{address, ask, bearer, connect, get, parse_reply, raw, reasons, rest};
-use crate::support::node::{Node, program, secret_file};
+use crate::support::node::{Node, path, program, secret_file, wait_until};
 use ringcached_admin::{
     ADMIN_HEAD_BYTES_MAX, ADMIN_REQUEST_MS, ADMIN_WAIT_MS, CHALLENGE_HEADER, Token,
 };
@@ -235,6 +235,24 @@ fn a_missing_secret_is_asked_for() {
     let (code, _, stderr) = run(&reload);
     assert!(code == 1 && stderr.contains("name its file with --secret-file"), "{stderr}");
     assert_eq!(run(&format!("{reload} --secret-file {file}")).0, 0);
+}
+
+#[test]
+fn a_node_with_users_shows_key_names_only_for_the_token() {
+    let secret = format!("--secret-file {}", secret_file("admin-users").display());
+    let users = path("admin-users");
+    fs::write(&users, "ann:secret\n").unwrap();
+    let node = Node::start("admin-users", &format!("{secret} -Y {}", users.display()));
+    let mut client = node.connect();
+    client.ask("set auth 0 0 10\r\nann secret\r\n", "STORED\r\n");
+    let hotkeys = |flags: &str| run(&format!("hotkeys --admin {} {flags}", address(&node))).1;
+    wait_until("the key is hot", || {
+        client.ask(&"get private\r\n".repeat(1000), &"END\r\n".repeat(1000));
+        hotkeys(&secret).contains("private")
+    });
+    let shown = hotkeys("");
+    assert!(shown.contains("needs-the-secret") && !shown.contains("private"), "{shown}");
+    assert_eq!(get(&node, "/v1/keys/private").status, 401);
 }
 
 /// Reads the head of a request or a reply.
