@@ -16,6 +16,7 @@ mod metrics;
 mod rebalance;
 mod reload;
 mod serve;
+mod spare;
 mod token;
 
 pub use guard::LocalAccess;

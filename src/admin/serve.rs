@@ -9,6 +9,7 @@
 //! it.
 
 use super::guard::Caller;
+use super::spare::SpareDescriptor;
 use super::token::{CHALLENGE_HEADER, Challenge};
 use super::{CLOSE_TIMEOUT, DrainReport};
 use axum::http::HeaderValue;
@@ -20,9 +21,12 @@ use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
 use ringcached_net::ACCEPT_PAUSE_MS;
 use std::collections::VecDeque;
+use std::future::poll_fn;
+use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::Poll;
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
@@ -75,24 +79,45 @@ async fn accept(
     until: impl Future<Output = ()>,
 ) {
     let mut until = pin!(until);
+    let spare = SpareDescriptor::default();
     loop {
+        spare.refill();
         let accepted = tokio::select! {
             biased;
             () = &mut until => return,
             accepted = listener.accept() => accepted,
         };
+        let accepted = match accepted {
+            Ok(accepted) => Some(accepted),
+            Err(_) => accept_with_spare(listener, &spare).await,
+        };
         match accepted {
-            Ok((stream, from)) => {
+            Some((stream, from)) => {
                 let routes = routes.clone().layer(Extension(Caller(from.ip())));
-                connections.serve(|request_received| connection(stream, routes, request_received));
+                let spare = spare.clone();
+                connections.serve(|request_received| async move {
+                    connection(stream, routes, request_received).await;
+                    spare.refill();
+                });
                 // Lets the new connection's task read a request that has already arrived, before
                 // more connections are accepted and could displace it.
                 yield_now().await;
             }
             // There are too few file descriptors, or the client closed the connection at once.
-            Err(_) => sleep(Duration::from_millis(*ACCEPT_PAUSE_MS.start())).await,
+            None => sleep(Duration::from_millis(*ACCEPT_PAUSE_MS.start())).await,
         }
     }
+}
+
+/// Accepts a connection that already waits, with the spare descriptor.
+async fn accept_with_spare(
+    listener: &TcpListener,
+    spare: &SpareDescriptor,
+) -> Option<(TcpStream, SocketAddr)> {
+    spare.release();
+    let accepted = poll_fn(|context| Poll::Ready(listener.poll_accept(context))).await;
+    spare.refill();
+    if let Poll::Ready(accepted) = accepted { accepted.ok() } else { None }
 }
 
 async fn connection(stream: TcpStream, routes: Router, request_received: RequestReceived) {

@@ -1,6 +1,7 @@
 //! The program when it has run out of file descriptors.
 #![cfg(target_os = "linux")]
 
+use crate::support::http::get;
 use crate::support::node::{Client, Node, wait_until};
 use ringcached_net::ACCEPT_PAUSE_MS;
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
@@ -18,6 +19,7 @@ fn a_node_recovers_from_running_out_of_descriptors() {
     let node = Node::start("descriptors", "-t 2");
     let mut served = node.connect();
     served.ask("set k 0 0 1\r\nv\r\n", "STORED\r\n");
+    assert_eq!(get(&node, "/livez").status, 200);
     let pid = node.child.id();
     let open = fs::read_dir(format!("/proc/{pid}/fd")).unwrap().count() as u64;
     let limit = Rlimit { current: Some(open + 2), maximum: Some(open + 2) };
@@ -43,6 +45,9 @@ fn a_node_recovers_from_running_out_of_descriptors() {
     }
     served.ask("get k\r\n", "VALUE k 0 1\r\nv\r\nEND\r\n");
     assert!(count(&mut served, "curr_connections") < 9, "some clients are not accepted yet");
+    for _ in 0..3 {
+        assert_eq!(get(&node, "/livez").status, 200, "probes have a descriptor in reserve");
+    }
 
     // Each client that leaves makes room for the next.
     for mut client in clients.drain(..) {
