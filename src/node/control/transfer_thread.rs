@@ -1,8 +1,11 @@
 //! The thread for bulk transfers: it sends slots to other nodes and receives theirs. It has a
 //! socket of its own, so that no request waits behind them.
+//!
+//! The thread runs at normal priority, because it locks stripes of the store. At a lower one, a busy
+//! machine would leave it waiting with a stripe locked, and every write to that stripe with it. The
+//! rate limit keeps transfers out of the way of clients instead.
 
 use crate::clock::now;
-use crate::control::BACKGROUND_NICE;
 use crate::peer_server::lane;
 use crate::replication::transfer::{NextStep, SlotTransfer};
 use crate::shared::{Shared, StopOnPanic};
@@ -14,7 +17,7 @@ use std::thread::{self, JoinHandle};
 use tokio::runtime::{Builder, LocalOptions};
 use tokio::task::yield_now;
 use tokio::time::timeout;
-use tracing::{error, warn};
+use tracing::error;
 
 /// Starts the thread, which ends when its lane does.
 pub(crate) fn start(
@@ -23,10 +26,6 @@ pub(crate) fn start(
     shared: Arc<Shared>,
 ) -> io::Result<JoinHandle<()>> {
     let run = move || {
-        // On a busy machine the threads that serve clients come first.
-        if let Err(why) = rustix::process::nice(BACKGROUND_NICE) {
-            warn!("slot transfers get the same priority as clients: {why}");
-        }
         let builder =
             Builder::new_current_thread().enable_all().build_local(LocalOptions::default());
         match builder {

@@ -22,3 +22,18 @@ fn transfers_use_their_own_link() {
     }
     read_all(&nodes[2]);
 }
+
+/// The thread locks stripes of the store, so requests would wait whenever it does.
+#[test]
+fn transfers_run_at_the_priority_of_workers() {
+    let nodes = crate::support::cluster::nodes("transfer-priority", 2, "");
+    let nice_of = |name: &str| {
+        let threads = std::fs::read_dir(format!("/proc/{}/task", nodes[0].ready["pid"])).unwrap();
+        let read = |thread: std::fs::DirEntry| std::fs::read_to_string(thread.path().join("stat"));
+        let mut stats = threads.filter_map(|thread| thread.and_then(read).ok());
+        let stat = stats.find(|stat| stat.contains(&format!("({name})"))).unwrap();
+        // The 19th field, by proc(5).
+        stat.split(' ').nth(18).unwrap().to_owned()
+    };
+    assert_eq!(nice_of("transfer"), nice_of("worker-1"));
+}
