@@ -34,6 +34,8 @@ pub struct NodeReport {
     pub refuses_writes: bool,
     /// Whether transfers to other nodes are paused.
     pub transfers_paused: bool,
+    /// Grows while the node deletes items that it no longer owns, which a ring change waits for.
+    pub purge_steps: u64,
     /// Requests per second that the node executed for clients of any node, on average over the last
     /// minutes. Hot keys are a part of them.
     pub executed_per_s: f64,

@@ -27,10 +27,9 @@ pub(crate) struct DrainArgs {
     wait: bool,
 
     /// Maximum time to wait, such as 90s or 10m; a plain number means seconds. The drain continues
-    /// after that. Wait longer than the node's --drain-timeout (60s) to learn the result
-    #[arg(long, value_name = "TIME", default_value = "90s", requires = "wait",
-          value_parser = units::time)]
-    timeout: Duration,
+    /// after that [default: until the node has finished, or has given up]
+    #[arg(long, value_name = "TIME", requires = "wait", value_parser = units::time)]
+    timeout: Option<Duration>,
 }
 
 /// Interval between two requests for the progress.
@@ -54,7 +53,7 @@ struct DrainProgress {
 
 /// Makes a node leave, and waits for the end of the handover with `--wait`.
 pub(crate) fn drain(args: &DrainArgs) -> Result<Exit, CliError> {
-    let until = Instant::now() + args.timeout;
+    let until = args.timeout.map(|timeout| Instant::now() + timeout);
     let operator = Operator::new(&args.admin)?;
     let report = operator.report()?;
     let operator = operator.with_token_for(&report);
@@ -69,7 +68,7 @@ pub(crate) fn drain(args: &DrainArgs) -> Result<Exit, CliError> {
         return Ok(Exit::Ok);
     }
     let timed_out = || {
-        let timeout = args.timeout;
+        let timeout = args.timeout.unwrap_or_default();
         CliError::timed_out(format!("{address} still runs after {timeout:?}; the drain continues"))
     };
     match wait_for_outcome(&operator, progress, until)?.as_deref() {
@@ -106,7 +105,7 @@ fn find(operator: &Operator, report: &ClusterReport, node: &str) -> Result<Opera
 fn wait_for_outcome(
     operator: &Operator,
     mut latest: DrainProgress,
-    until: Instant,
+    until: Option<Instant>,
 ) -> Result<Option<String>, CliError> {
     let mut progress = ProgressDisplay::new(None);
     progress.start_step("of its keys handed over".to_owned());
@@ -124,7 +123,8 @@ fn wait_for_outcome(
         if let Some(share) = latest.share_done {
             progress.set_done((share * 100.0) as u64);
         }
-        let left_ms = until.saturating_duration_since(Instant::now()).as_millis() as u64;
+        let left = until.map(|until| until.saturating_duration_since(Instant::now()));
+        let left_ms = left.map_or(POLL_MS, |left| left.as_millis() as u64);
         if left_ms == 0 {
             return Ok(None);
         }
@@ -138,7 +138,7 @@ fn wait_for_outcome(
         latest = response.map_err(|error| match error.exit() {
             Exit::TimedOut => error,
             // The node answered before, so it has ended.
-            _ if wait_until_stopped(&operator.address, Instant::now() + STOP_TIMEOUT) => {
+            _ if wait_until_stopped(&operator.address, Some(Instant::now() + STOP_TIMEOUT)) => {
                 CliError::failed(format!(
                     "{} stopped without reporting the result: some keys may not have been \
                      handed over",
@@ -171,13 +171,13 @@ fn watch_paused_nodes(operator: &Operator) -> Receiver<Vec<String>> {
 }
 
 /// Waits until the admin port is closed, which a node does last.
-fn wait_until_stopped(address: &str, until: Instant) -> bool {
+fn wait_until_stopped(address: &str, until: Option<Instant>) -> bool {
     let listens = || {
         let at = address.to_socket_addrs().ok().and_then(|mut all| all.next());
         at.is_some_and(|at| TcpStream::connect_timeout(&at, STOP_POLL_INTERVAL).is_ok())
     };
     while listens() {
-        if Instant::now() >= until {
+        if until.is_some_and(|until| Instant::now() >= until) {
             return false;
         }
         thread::sleep(STOP_POLL_INTERVAL);

@@ -286,7 +286,7 @@ pub(crate) struct ClusterArgs {
     #[arg(long, value_name = "ACTION", default_value = "stop")]
     pub(super) on_sigterm: HandOverScope,
 
-    /// Maximum time to hand over data before the node stops or leaves; 0 skips the handover
+    /// Time without progress after which a stop or a drain gives up its handover; 0 skips it
     #[arg(long, value_name = "TIME", default_value = "60s", value_parser = units::time)]
     pub(super) drain_timeout: Duration,
 

@@ -7,6 +7,7 @@ mod args;
 mod cluster;
 mod config;
 mod extended;
+mod hand_over;
 mod notify;
 mod process;
 mod reload;
@@ -97,14 +98,15 @@ pub(crate) fn run(
     let running = Running::start(config).map_err(|why| refused(&why))?;
     let secrets = Secrets { tls: running.tls(), users, peers };
     let draining = running.draining().filter(|_| !args.cluster.drain_timeout.is_zero());
-    let handing_over = draining.clone().map(|draining| HandingOver {
+    let panel = running.panel(draining.clone());
+    let handing_over = draining.map(|draining| HandingOver {
         draining,
+        node: panel.clone(),
         timeout: args.cluster.drain_timeout,
         on_sigterm: args.cluster.on_sigterm,
         grace: args.cluster.grace,
         keeps_memory: args.warm_file.is_some(),
     });
-    let panel = running.panel(draining);
     let options = Mutex::new(options);
     let reloader = Arc::new(Reloader { command_line, options, secrets, node: panel.clone() });
     let reload = Arc::clone(&reloader);

@@ -29,7 +29,8 @@ const WARM_FILE_BYTES_PER_S: u64 = 20 << 20;
 pub(super) struct ServiceManager {
     /// Maximum time until the node serves or reports again.
     start_time: Duration,
-    /// Maximum time from a signal to the end of the process.
+    /// Maximum time from a signal, or from the last progress of a hand-over, to the end of the
+    /// process.
     stop_time: Duration,
     has_started: AtomicBool,
 }
@@ -68,7 +69,8 @@ impl ServiceManager {
         reloaded
     }
 
-    /// Reports that the node stops, and asks for the time that this may take.
+    /// Reports that the node stops, and asks for the time that this may take. Call it again
+    /// whenever a hand-over makes progress.
     pub(super) fn stopping(&self) {
         send(&format!("STOPPING=1\nSTATUS=stopping\n{}", extension(self.stop_time)));
     }

@@ -1,11 +1,12 @@
 //! Handles signals: they stop a node or make it read its options and secrets again.
 
+use super::hand_over::RunningHandOver;
 use super::notify::ServiceManager;
 use super::reload::Reloader;
 use ringcached_net::{Stop, Stopper};
-use ringcached_node::{DrainHandle, DrainOutcome, HandOverScope};
+use ringcached_node::{DrainHandle, DrainOutcome, HandOverScope, NodeStatus};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use std::{io, thread};
 use tokio::runtime::{Builder, Runtime};
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -27,8 +28,8 @@ fn log_outcome(outcome: Option<DrainOutcome>, grace: Duration, keeps_memory: boo
              restart"
         ),
         Some(DrainOutcome::Incomplete) | None => warn!(
-            "not all data was handed over within --drain-timeout: other nodes restore the missing \
-             copies"
+            "not all data was handed over, because there was no progress for --drain-timeout: \
+             other nodes restore the missing copies"
         ),
     }
 }
@@ -39,13 +40,13 @@ fn received(signal: &str, scope: HandOverScope) -> HandOverScope {
     scope
 }
 
-/// Waits for the outcome of a handover, or until its time is over. Never returns if there is no
-/// handover.
-async fn has_left(leaving: Option<&(DrainHandle, Instant)>) -> Option<DrainOutcome> {
+/// Waits for the outcome of a handover, or until it is stuck. Never returns if there is no handover.
+async fn has_left(
+    leaving: Option<&mut RunningHandOver>,
+    manager: &ServiceManager,
+) -> Option<DrainOutcome> {
     match leaving {
-        Some((draining, until)) => {
-            draining.wait_for_outcome(until.saturating_duration_since(Instant::now())).await
-        }
+        Some(hand_over) => hand_over.outcome(manager).await,
         None => std::future::pending().await,
     }
 }
@@ -62,7 +63,9 @@ async fn leave_requested(handing_over: Option<&HandingOver>) {
 #[derive(Debug)]
 pub(super) struct HandingOver {
     pub(super) draining: DrainHandle,
-    /// Maximum duration of the handover.
+    /// Reports the progress of the handover.
+    pub(super) node: NodeStatus,
+    /// How long the handover may go without progress.
     pub(super) timeout: Duration,
     /// The slots that SIGTERM hands over.
     pub(super) on_sigterm: HandOverScope,
@@ -119,7 +122,7 @@ impl Signals {
                     _ = interrupt.recv() => Some(received("SIGINT", HandOverScope::Stop)),
                     _ = terminate.recv() => Some(received("SIGTERM", on_sigterm)),
                     () = leave_requested(handing_over.as_ref()) => Some(HandOverScope::Drain),
-                    outcome = has_left(leaving.as_ref()) => {
+                    outcome = has_left(leaving.as_mut(), &manager) => {
                         log_outcome(outcome, grace, keeps_memory);
                         None
                     }
@@ -148,11 +151,11 @@ impl Signals {
                                 info!("draining: handing over all keys. Signal again to skip this");
                             }
                         }
-                        leaving = Some((it.draining, Instant::now() + it.timeout));
+                        leaving = Some(RunningHandOver::new(it.draining, it.node, it.timeout));
                         continue;
                     }
                 }
-                if let Some((it, _)) = leaving.take() {
+                if let Some(it) = leaving.take() {
                     it.give_up();
                 }
                 // The line comes first: an idle node may end before this thread runs again.

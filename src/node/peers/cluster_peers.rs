@@ -73,6 +73,8 @@ pub(crate) struct ClusterPeers {
     stepped_down: AtomicBool,
     /// The handover before this node stops or leaves.
     pub(crate) drain: DrainHandle,
+    /// The steps of all purges so far.
+    pub(crate) purge_steps: AtomicU64,
     pub(crate) unreachable_nodes: UnreachableNodes,
     /// This node sees too few serving nodes, and refuses writes.
     pub(crate) lacks_write_quorum: AtomicBool,

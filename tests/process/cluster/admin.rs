@@ -314,8 +314,22 @@ fn drain_reports_that_the_node_timed_out() {
     assert_eq!(code, 1, "{stderr}");
     assert!(stderr.contains("stopped before all keys were handed over"), "{stderr}");
     assert!(nodes.remove(0).end().1.contains("not all data was handed over"));
-    let help = String::from_utf8(program("drain --help").output().unwrap().stdout).unwrap();
-    assert!(help.contains("[default: 90s]"), "longer than --drain-timeout: {help}");
+}
+
+#[test]
+fn a_drain_outlasts_its_timeout_while_it_makes_progress() {
+    let mut nodes = nodes("admin-slow-drain", 2, "--copies 1 --drain-timeout 3s --move-limit 1m");
+    let mut client = nodes[0].connect();
+    let value = "v".repeat(10_000);
+    // Half of them are on the node that leaves, which needs six seconds to send them.
+    for key in 0..1300 {
+        client.ask(&format!("set key-{key} 0 0 10000\r\n{value}\r\n"), "STORED\r\n");
+    }
+    let began = std::time::Instant::now();
+    let (code, _, stderr) = run("drain --wait", &nodes[0]);
+    assert_eq!(code, 0, "{stderr}");
+    assert!(began.elapsed().as_secs() >= 4, "the drain was too quick to show anything");
+    assert!(nodes.remove(0).end().1.contains("drain complete"));
 }
 
 #[test]

@@ -16,6 +16,7 @@ use ringcached_store::FullWalk;
 use ringcached_transport::peers::Link;
 use ringcached_wire::{ApplyPhase, Message, PhaseApplied};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// Maximum store regions that one step scans for items that the node no longer owns.
@@ -363,6 +364,7 @@ impl Controller {
             self.cluster.stale.keep_served(slots);
         }
         let store = &self.shared.store;
+        self.cluster.purge_steps.fetch_add(1, Ordering::Relaxed);
         for _ in 0..PURGES_MAX {
             if !store.purge(walk, |slot, _| slots.contains(slot)).more {
                 let purged = (0..store.slots()).filter(|&slot| !slots.contains(slot));
