@@ -10,8 +10,8 @@ x-node: &node
   networks: { default: { aliases: [cache] } }
   # Also after a reboot, and after a drain: remove a node with `docker compose stop`.
   restart: unless-stopped
-  # 20 s more than `RINGCACHED_DRAIN_TIMEOUT`, in which a node hands over what no other node has.
-  stop_grace_period: 80s
+  # Time to hand over what no other node has: 80 s, and a second for each 5 MiB of memory.
+  stop_grace_period: 284s
 services:
   # Each node has its own port for programs on this machine.
   cache-1:

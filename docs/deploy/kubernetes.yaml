@@ -87,8 +87,8 @@ spec:
         runAsNonRoot: true
         seccompProfile:
           type: RuntimeDefault
-      # 20 s more than `--drain-timeout`.
-      terminationGracePeriodSeconds: 80
+      # `--drain-timeout`, 20 s, and a second for each 5 MiB of memory.
+      terminationGracePeriodSeconds: 284
       topologySpreadConstraints:
       - labelSelector:
           matchLabels:
@@ -158,7 +158,8 @@ spec:
               path: /livez
               port: admin
             periodSeconds: 1
-            failureThreshold: 60
+            # A warm file is read before the port answers, at 20 MiB/s on a slow disk.
+            failureThreshold: 111
           readinessProbe:
             httpGet:
               path: /readyz
@@ -172,6 +173,8 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
+            # A node that hangs hands nothing over.
+            terminationGracePeriodSeconds: 10
           lifecycle:
             preStop:
               # Until then, no new client is sent here any more.

@@ -70,12 +70,16 @@ pod:
     let options: Vec<&str> = shown.lines().filter(|line| line.ends_with("command line")).collect();
     assert_eq!(options.len(), 4, "the program accepts them: {shown}");
 
-    for (timeout, seconds) in [("90s", 110), ("600", 620), ("1_000", 1020), ("0", 80)] {
+    for (timeout, seconds) in [("90s", 314), ("600", 824), ("1_000", 1224), ("0", 284)] {
         let pod = render(&["--set", &format!("options.drain-timeout={timeout}")]);
         let grace = pod["terminationGracePeriodSeconds"].as_i64();
         assert_eq!(grace, Some(seconds), "{timeout}");
     }
-    assert_eq!(pod["terminationGracePeriodSeconds"].as_i64(), Some(5420));
+    assert_eq!(pod["terminationGracePeriodSeconds"].as_i64(), Some(5624));
+
+    let large = render(&["--set", "memory=262144"]);
+    assert_eq!(large["terminationGracePeriodSeconds"].as_i64(), Some(5420 + 52_428));
+    assert_eq!(large["containers"][0]["startupProbe"]["failureThreshold"].as_i64(), Some(13_167));
 }
 
 #[test]

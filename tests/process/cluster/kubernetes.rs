@@ -20,7 +20,7 @@ const MANIFEST: &str = include_str!("../../../docs/deploy/kubernetes.yaml");
 /// Ports of the manifest, for clients, other nodes and operators.
 const PORTS: [&str; 3] = ["11211", "7946", "12211"];
 
-/// The longest hand-over, if the manifest sets no `--drain-timeout`.
+/// How long a hand-over may be stuck, if the manifest sets no `--drain-timeout`.
 const DRAIN_S: i64 = 60;
 
 /// The one-way delay of a request or a reply. Clients that wait leave the processors to the

@@ -6,8 +6,9 @@ securityContext:
   runAsNonRoot: true
   seccompProfile:
     type: RuntimeDefault
-# Beside the hand-over, there are the pause before the stop, and open requests.
-terminationGracePeriodSeconds: {{ include "drain-seconds" . | add 20 }}
+# Enough to hand over all memory at 5 MiB/s and then be stuck for `drain-timeout`, with 20 s for the pause
+# before the stop and for open requests. A node ends as soon as it is done.
+terminationGracePeriodSeconds: {{ include "drain-seconds" . | add 20 (div .Values.memory 5) }}
 topologySpreadConstraints:
   {{- range list "topology.kubernetes.io/zone" "kubernetes.io/hostname" }}
   - topologyKey: {{ . }}

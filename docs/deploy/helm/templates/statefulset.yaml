@@ -81,7 +81,8 @@ spec:
               path: /livez
               port: admin
             periodSeconds: 1
-            failureThreshold: 60
+            # A warm file is read before the port answers, at 20 MiB/s on a slow disk.
+            failureThreshold: {{ add 60 (div .Values.memory 20) }}
           readinessProbe:
             httpGet:
               path: /readyz
@@ -95,6 +96,8 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
+            # A node that hangs hands nothing over.
+            terminationGracePeriodSeconds: 10
           lifecycle:
             preStop:
               # Until then, no new client is sent here any more.
