@@ -10,8 +10,11 @@ use serde::Serialize;
 #[derive(Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(super) struct Live {
-    /// Always true: a dead node does not answer.
+    /// Whether all threads that serve still run. If not, restart the node.
     live: bool,
+    /// The names of the threads that hang.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    hung_threads: Vec<String>,
 }
 
 #[derive(Serialize)]
@@ -26,7 +29,7 @@ pub(super) struct Ready {
 #[derive(Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(super) struct NotReadyReason {
-    /// `joining`, `leaving`, `stepping_back` or `stopping`.
+    /// `joining`, `leaving`, `stepping_back`, `stopping` or `hung`.
     reason: &'static str,
     /// While the node joins: the names of the nodes that it waits for.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -53,10 +56,16 @@ pub(super) struct SafeToStop {
     slots_behind_elsewhere: u32,
 }
 
-/// Any response proves that the node is alive.
-#[cfg_attr(test, utoipa::path(get, path = "/livez", responses((status = 200, body = Live))))]
-pub(super) async fn live() -> Response {
-    answer::json(StatusCode::OK, &Live { live: true })
+/// Whether the workers and the control thread still run.
+#[cfg_attr(test, utoipa::path(
+    get,
+    path = "/livez",
+    responses((status = 200, body = Live), (status = 503, body = Live))
+))]
+pub(super) async fn live(State(state): State<AdminState>) -> Response {
+    let hung_threads = state.status.hung_threads();
+    let live = hung_threads.is_empty();
+    answer::json(status(live), &Live { live, hung_threads })
 }
 
 /// Whether a load balancer should send clients to the node, and why not.
@@ -79,6 +88,7 @@ fn reason(not_ready: NotReady) -> NotReadyReason {
         NotReady::Leaving => "leaving",
         NotReady::SteppingDown => "stepping_back",
         NotReady::Stopping => "stopping",
+        NotReady::Hung => "hung",
     };
     NotReadyReason { reason, waits_for: None, troubles: Vec::new() }
 }

@@ -6,6 +6,7 @@
 mod clock;
 mod command;
 mod control;
+mod heartbeats;
 mod local_reads;
 mod observe;
 mod peer_server;

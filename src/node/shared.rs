@@ -1,6 +1,7 @@
 //! The state that all sessions of a node share.
 
 use super::clock;
+use crate::heartbeats::{HEARTBEAT_PERIOD, Heartbeats};
 use crate::observe::connections::{ConnectionCount, ConnectionLines};
 use crate::observe::counters::{Counters, Sums};
 use crate::observe::hot_keys::HotKeys;
@@ -92,6 +93,8 @@ pub struct Shared {
     pub(crate) connections: Option<ConnectionLines>,
     /// Called when a client sends `shutdown`. It must return at once.
     pub on_shutdown: Box<dyn Fn(ShutdownMode) + Send + Sync>,
+    /// Shows which threads still run.
+    pub heartbeats: Heartbeats,
     /// Whether the node stops because a part of it has panicked.
     pub(crate) has_panicked: AtomicBool,
     /// Reloads the certificates and returns whether they are valid. `None` without TLS.
@@ -159,6 +162,7 @@ impl Shared {
             dump_permits: Arc::new(Semaphore::new(1)),
             connections: None,
             on_shutdown: Box::new(|_| {}),
+            heartbeats: Heartbeats::new(threads),
             has_panicked: AtomicBool::new(false),
             on_refresh_certificates: None,
             address: None,
@@ -300,6 +304,14 @@ impl Shared {
     /// The worker number under which the transfer thread counts.
     pub(crate) fn transfer_worker(&self) -> usize {
         self.settings.threads.max(1) + 1
+    }
+
+    /// Sends the heartbeats of the calling thread. Spawn it on that thread's event loop.
+    pub(crate) async fn keep_beating(self: Arc<Self>, worker: usize) {
+        loop {
+            self.heartbeats.beat(worker, self.now());
+            tokio::time::sleep(HEARTBEAT_PERIOD).await;
+        }
     }
 
     /// The lane number of a worker. The control thread has the first lane, the transfer thread the

@@ -483,6 +483,26 @@ mod tests {
     use std::thread;
 
     #[test]
+    fn a_node_with_a_hung_worker_is_not_ready_until_the_worker_beats_again() {
+        let node = Running::start(ServerConfig::default()).unwrap();
+        let panel = node.panel(None);
+        let until = Instant::now() + Duration::from_secs(60);
+        let wait_until = |holds: &dyn Fn() -> bool| {
+            while !holds() {
+                assert!(Instant::now() < until, "{:?}", panel.hung_threads());
+                thread::yield_now();
+            }
+        };
+        wait_until(&|| {
+            node.shared.heartbeats.beat(0, ringcached_protocol::item::Timestamp::from_unix_ms(1));
+            panel.hung_threads() == ["worker-0"] && panel.not_ready() == [panel::NotReady::Hung]
+        });
+        wait_until(&|| panel.not_ready().is_empty());
+        node.stopper().stop(Stop::Now);
+        node.wait().unwrap();
+    }
+
+    #[test]
     fn a_node_without_one_of_its_parts_stops_with_an_error() {
         let node = Running::start(ServerConfig::default()).unwrap();
         let guard = StopOnPanic(Arc::clone(&node.shared));

@@ -42,6 +42,8 @@ pub enum NotReady {
     SteppingDown,
     /// The node stops.
     Stopping,
+    /// A worker or the control thread hangs.
+    Hung,
 }
 
 /// The node cannot hand over its slots.
@@ -71,9 +73,26 @@ impl NodeStatus {
         self.shared.cluster.me
     }
 
+    /// The names of the threads that hang. It takes no lock, so it answers whatever they hold.
+    #[must_use]
+    pub fn hung_threads(&self) -> Vec<String> {
+        // Threads end during a stop, and writing a warm file may take long after that.
+        if self.stopper.is_requested() {
+            return Vec::new();
+        }
+        let control = self.shared.control_worker();
+        let name = |thread| {
+            if thread == control { "control".to_owned() } else { format!("worker-{thread}") }
+        };
+        self.shared.heartbeats.hung(self.shared.now()).map(name).collect()
+    }
+
     /// Why no clients should be sent to the node. Empty while it serves.
     #[must_use]
     pub fn not_ready(&self) -> Vec<NotReady> {
+        if !self.hung_threads().is_empty() {
+            return vec![NotReady::Hung];
+        }
         let mut reasons = Vec::new();
         if self.stopper.is_requested() {
             reasons.push(NotReady::Stopping);

@@ -17,6 +17,7 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use tokio::sync::oneshot;
+use tokio::task::spawn_local;
 use tracing::warn;
 
 /// Creates the sessions of one worker, and runs the lane of the worker for other nodes.
@@ -50,6 +51,7 @@ impl HandlerFactory for SessionFactory {
         let shared = Arc::clone(&self.shared);
         let worker = self.worker;
         Box::pin(async move {
+            spawn_local(Arc::clone(&shared).keep_beating(worker));
             let Some(lane) = lane else { return };
             // The sender is dropped if the node ends before another node joins it.
             if let Ok(lane) = lane.await {

@@ -353,6 +353,7 @@ impl ControlLoop {
     async fn run(mut self, stop: Arc<Notify>) {
         let mut tick_at = Instant::now();
         let inbox = Arc::clone(&self.inbox);
+        spawn_local(Arc::clone(&inbox.shared).keep_beating(inbox.shared.control_worker()));
         loop {
             tokio::select! {
                 () = inbox.wait() => {
