@@ -1,5 +1,6 @@
 //! Membership events from gossip.
 
+use super::fitness::Impairment;
 use super::info::NodeInfo;
 use ringcached_ring::NodeId;
 
@@ -51,6 +52,8 @@ pub enum Cause {
     ReportedBy(NodeId),
     /// Another process uses the same node name.
     DuplicateName,
+    /// The node has withdrawn. It may not have ended its work, so its leases still count.
+    Withdrew(Impairment),
 }
 
 impl std::fmt::Display for Cause {
@@ -61,6 +64,7 @@ impl std::fmt::Display for Cause {
             Self::ProcessEnded => f.write_str("its process has ended"),
             Self::ReportedBy(node) => write!(f, "reported by node {node}"),
             Self::DuplicateName => f.write_str("another process uses its node name"),
+            Self::Withdrew(why) => write!(f, "it has withdrawn, because {why}"),
         }
     }
 }

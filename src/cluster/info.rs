@@ -1,5 +1,6 @@
 //! Node info: what one node announces about itself.
 
+use super::Fitness;
 use ringcached_protocol::item::Version;
 use ringcached_ring::{Node, NodeId, WEIGHT_MAX, ZoneId};
 use std::fmt;
@@ -48,6 +49,8 @@ pub struct NodeInfo {
     pub flush_floor: Version,
     /// The release that the node runs.
     pub build: Box<str>,
+    /// Whether the node can do its work.
+    pub fitness: Fitness,
     /// Encoded fields of a newer version, which this node passes on.
     pub newer_fields: Box<[u8]>,
 }

@@ -338,6 +338,7 @@ impl Members {
 
 #[cfg(test)]
 pub(super) mod tests {
+    use super::super::fitness::Fitness;
     use super::super::info::NodeState;
     use super::*;
     use ringcached_protocol::item::Version;
@@ -360,6 +361,7 @@ pub(super) mod tests {
             serves_since: 0,
             flush_floor: Version::ZERO,
             build: "".into(),
+            fitness: Fitness::Fit,
             newer_fields: Box::default(),
         }
     }

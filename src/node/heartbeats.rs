@@ -36,6 +36,11 @@ impl Heartbeats {
         self.last().filter(move |&(_, at)| now >= at + HUNG_AFTER).map(|(thread, _)| thread)
     }
 
+    /// The longest time for which any thread has not beaten.
+    pub(crate) fn longest_silence(&self, now: Timestamp) -> Duration {
+        self.last().map(|(_, at)| now.since(at)).max().unwrap_or_default()
+    }
+
     fn last(&self) -> impl Iterator<Item = (usize, Timestamp)> {
         let all = self.last_ms.iter().map(|ms| ms.load(Ordering::Relaxed)).enumerate();
         all.filter(|&(_, ms)| ms != 0).map(|(thread, ms)| (thread, Timestamp::from_unix_ms(ms)))

@@ -110,6 +110,8 @@ pub struct MemberReport {
     pub build: Option<String>,
     /// Why the node and the reporting one cannot be in one cluster, as a sentence.
     pub incompatible: Option<String>,
+    /// Why the node cannot do its work, by its own account. If it is down, it has withdrawn.
+    pub impairment: Option<String>,
     /// Greater with each start.
     pub generation: u64,
     /// The part of the keys whose primary the node is, from 0 to 1.

@@ -257,9 +257,24 @@ fn member_problems(members: &[MemberReport]) -> Vec<Problem> {
             listed(&unreachable)
         )));
     }
+    problems.extend(impaired_members(members));
     problems.extend(silent_peers(members));
     problems.extend(mixed_versions(members));
     problems
+}
+
+/// Nodes that cannot do their work, with one problem for each cause.
+fn impaired_members(members: &[MemberReport]) -> impl Iterator<Item = Problem> {
+    let mut nodes: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for member in members {
+        if let Some(why) = &member.impairment {
+            nodes.entry(why).or_default().push(member.display_name());
+        }
+    }
+    nodes.into_iter().map(|(why, names)| {
+        let each = if names.len() == 1 { "" } else { "each of " };
+        warning(format!("{each}{} cannot do its work: {why}", listed(&names)))
+    })
 }
 
 /// The versions of the live nodes, if they differ.
@@ -492,6 +507,16 @@ mod tests {
         expect(Health::Critical, "a rejects writes", |it| own_report(it).refuses_writes = true);
         expect(Health::Critical, "a cannot join, and does not serve: x; y", |it| {
             own_report(it).join_troubles = vec!["x".to_owned(), "y".to_owned()];
+        });
+    }
+
+    #[test]
+    fn a_node_that_cannot_do_its_work_is_named() {
+        expect(Health::Degraded, "b cannot do its work: it hangs", |it| {
+            it.members[1].impairment = Some("it hangs".to_owned());
+        });
+        expect(Health::Degraded, "each of a, b, c cannot do its work: it starves", |it| {
+            it.members.iter_mut().for_each(|it| it.impairment = Some("it starves".to_owned()));
         });
     }
 

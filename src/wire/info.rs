@@ -3,7 +3,8 @@
 
 use bincode::{BorrowDecode, Decode, Encode, config};
 use ringcached_cluster::{
-    ADDRESS_BYTES_MAX, NODE_NAME_BYTES_MAX, NodeInfo, NodeState, ZONE_NAME_BYTES_MAX,
+    ADDRESS_BYTES_MAX, Fitness, Impairment, NODE_NAME_BYTES_MAX, NodeInfo, NodeState,
+    ZONE_NAME_BYTES_MAX,
 };
 use ringcached_protocol::item::Version;
 use ringcached_ring::{NodeId, WEIGHT_MAX};
@@ -48,6 +49,21 @@ struct EncodedNodeInfo<'a> {
     serves_since: u64,
     flush_floor: u64,
     build: &'a str,
+    fitness: EncodedFitness,
+}
+
+#[derive(Encode, Decode)]
+enum EncodedFitness {
+    Fit,
+    Impaired(EncodedImpairment),
+    Withdrawn(EncodedImpairment),
+}
+
+#[derive(Encode, Decode)]
+enum EncodedImpairment {
+    Starved,
+    HungWorker,
+    BlockedLinks,
 }
 
 #[derive(Encode, Decode)]
@@ -121,6 +137,11 @@ impl<'a> From<&'a NodeInfo> for EncodedNodeInfo<'a> {
             serves_since: info.serves_since,
             flush_floor: info.flush_floor.0,
             build: &info.build,
+            fitness: match info.fitness {
+                Fitness::Fit => EncodedFitness::Fit,
+                Fitness::Impaired(why) => EncodedFitness::Impaired(why.into()),
+                Fitness::Withdrawn(why) => EncodedFitness::Withdrawn(why.into()),
+            },
         }
     }
 }
@@ -148,7 +169,32 @@ impl From<EncodedNodeInfo<'_>> for NodeInfo {
             serves_since: encoded.serves_since,
             flush_floor: Version(encoded.flush_floor),
             build: encoded.build.into(),
+            fitness: match encoded.fitness {
+                EncodedFitness::Fit => Fitness::Fit,
+                EncodedFitness::Impaired(why) => Fitness::Impaired(why.into()),
+                EncodedFitness::Withdrawn(why) => Fitness::Withdrawn(why.into()),
+            },
             newer_fields: Box::default(),
+        }
+    }
+}
+
+impl From<Impairment> for EncodedImpairment {
+    fn from(why: Impairment) -> Self {
+        match why {
+            Impairment::Starved => Self::Starved,
+            Impairment::HungWorker => Self::HungWorker,
+            Impairment::BlockedLinks => Self::BlockedLinks,
+        }
+    }
+}
+
+impl From<EncodedImpairment> for Impairment {
+    fn from(why: EncodedImpairment) -> Self {
+        match why {
+            EncodedImpairment::Starved => Self::Starved,
+            EncodedImpairment::HungWorker => Self::HungWorker,
+            EncodedImpairment::BlockedLinks => Self::BlockedLinks,
         }
     }
 }
@@ -173,6 +219,7 @@ mod tests {
             serves_since: 4,
             flush_floor: Version(9),
             build: "b".into(),
+            fitness: Fitness::Withdrawn(Impairment::HungWorker),
             newer_fields: Box::default(),
         }
     }
@@ -189,6 +236,7 @@ mod tests {
             &[1, 1],                             // admin: an IPv6 address
             &[0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 80],
             &[1, b'z', 2, 2, 4, 9, 1, b'b'], // zone, weight, state, serves since, floor, build
+            &[2, 1],                         // fitness
         ]
         .concat();
         assert_eq!(encode_info(&sample()).unwrap(), golden);
@@ -212,6 +260,7 @@ mod tests {
             serves_since: u64::MAX,
             flush_floor: Version(u64::MAX),
             build: "b".repeat(NODE_NAME_BYTES_MAX).into(),
+            fitness: Fitness::Impaired(Impairment::BlockedLinks),
             newer_fields: [255; NEWER_BYTES_MAX].into(),
         };
         let bytes = encode_info(&longest).unwrap();

@@ -42,6 +42,8 @@ pub enum Message<'a> {
     Inspect(Inspect<'a>),
     /// A report for operators.
     Inspected(Inspected<'a>),
+    /// Tests whether a link carries full-size packets.
+    PathProbe(PathProbe<'a>),
 }
 
 /// Client requests to be executed in order.
@@ -305,6 +307,15 @@ pub struct Inspected<'a> {
     pub call: u32,
     /// The report in JSON, whose fields are optional: nodes of several versions read it.
     pub report: &'a [u8],
+}
+
+/// Tests whether a link carries full-size packets. The answer is an accepting [`Ack`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
+pub struct PathProbe<'a> {
+    /// The call number.
+    pub call: u32,
+    /// Bytes without a meaning.
+    pub padding: &'a [u8],
 }
 
 /// Removes all items up to a version. The answer is an [`Ack`], once the receiver has applied the

@@ -28,7 +28,7 @@ pub const PROTOCOL_VERSION: u16 = 5;
 const PROTOCOL_VERSION_MIN: u16 = 5;
 
 /// Versions that added messages, each with the number of all its messages.
-pub const MESSAGES: [(u16, u8); 1] = [(5, 18)];
+pub const MESSAGES: [(u16, u8); 1] = [(5, 19)];
 
 /// A range of protocol versions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -6,7 +6,7 @@
 use super::seen::{NodeKnowledge, Truth};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
-use ringcached_cluster::{MemberEvent, Members, NodeInfo, NodeState};
+use ringcached_cluster::{Fitness, MemberEvent, Members, NodeInfo, NodeState};
 use ringcached_protocol::item::Version;
 use ringcached_ring::NodeId;
 use ringcached_transport::gossip::{Agent, GossipConfig};
@@ -394,6 +394,7 @@ fn info(node: usize, starts: u64) -> NodeInfo {
         serves_since: 0,
         flush_floor: Version::ZERO,
         build: concat!("ringcached ", env!("CARGO_PKG_VERSION")).into(),
+        fitness: Fitness::Fit,
         newer_fields: Box::default(),
     }
 }

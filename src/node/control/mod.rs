@@ -8,5 +8,6 @@ pub(crate) mod rediscovery;
 pub(crate) mod ring_builder;
 pub(crate) mod seeds;
 pub(crate) mod stop_risk;
+pub(crate) mod symptoms;
 pub(crate) mod thread;
 pub(crate) mod transfer_thread;

@@ -203,6 +203,7 @@ impl PeerExecutor {
                 let hashes = words(hashes, RECENT_READS_MAX)?.into_iter().map(KeyHash);
                 self.router.shared().store.mark_recently_read(&hashes.collect::<Vec<_>>(), now);
             }
+            Message::PathProbe(probe) => acknowledge(link, probe.call, true),
             Message::Inspect(inspect) => self.inspect(link, &inspect, now),
             Message::Inspected(Inspected { call, report }) => {
                 self.router.cluster().answered(

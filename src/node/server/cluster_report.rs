@@ -230,6 +230,7 @@ fn member_info(info: &NodeInfo) -> MemberReport {
         peer: Some(info.peer.to_string()),
         admin: info.admin.map(|admin| admin.to_string()),
         build: Some(info.build.to_string()),
+        impairment: info.fitness.impairment().map(|why| why.to_string()),
         generation: info.generation,
         ..MemberReport::default()
     }

@@ -200,7 +200,7 @@ mod tests {
     use crate::peers::overview::ClusterOverview;
     use crate::peers::transfers::TransferProgress;
     use crate::test_nodes::{START_MS, node_of};
-    use ringcached_cluster::{MemberEvent, NodeState};
+    use ringcached_cluster::{Fitness, MemberEvent, NodeState};
     use ringcached_protocol::item::Version;
     use std::sync::Arc;
     use std::sync::atomic::AtomicU64;
@@ -222,6 +222,7 @@ mod tests {
             serves_since: START_MS,
             flush_floor: Version::ZERO,
             build: "0.1.0".into(),
+            fitness: Fitness::Fit,
             newer_fields: Box::default(),
         }
     }

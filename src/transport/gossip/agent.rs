@@ -166,8 +166,14 @@ impl Agent {
     }
 
     /// Publishes a new node info. The agent sets its generation and sequence.
+    ///
+    /// An info that ends a withdrawal needs a new generation, so it is not published. The agent
+    /// reports [`MemberEvent::Renewed`] instead.
     pub fn set_info(&mut self, info: NodeInfo, now: Duration) {
         self.effects.now = now;
+        if self.has_withdrawn(self.swim.identity()) && !info.fitness.is_withdrawn() {
+            return self.plan_rejoin(Cause::Itself);
+        }
         self.put_info(info);
         let _ = self.swim.broadcast(&mut self.effects);
         self.settle();

@@ -70,6 +70,10 @@ impl NodeInfos {
         self.summary = None;
     }
 
+    pub(super) fn find(&self, node: NodeId) -> Option<&NodeInfo> {
+        self.all.get(&node)
+    }
+
     pub(super) fn own(&self) -> Option<&NodeInfo> {
         self.all.get(&self.me)
     }

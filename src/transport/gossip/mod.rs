@@ -28,6 +28,7 @@ mod simulation;
 mod socket;
 mod tcp_probe;
 mod timers;
+mod withdrawal;
 
 pub use agent::Agent;
 pub use config::GossipConfig;

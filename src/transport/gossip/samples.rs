@@ -1,7 +1,7 @@
 //! Sample data for the tests of gossip.
 
 use super::socket::ClusterTime;
-use ringcached_cluster::{NodeInfo, NodeState};
+use ringcached_cluster::{Fitness, NodeInfo, NodeState};
 use ringcached_protocol::item::Version;
 use ringcached_ring::NodeId;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -31,6 +31,7 @@ pub(super) fn info(node: u64) -> NodeInfo {
         serves_since: 0,
         flush_floor: Version::ZERO,
         build: "ringcached 0.1.0".into(),
+        fitness: Fitness::Fit,
         newer_fields: Box::default(),
     }
 }

@@ -1,6 +1,7 @@
 //! Turns the results of the failure detector into membership events.
 
 use super::agent::Agent;
+use super::withdrawal::withdrawal_in;
 use foca::{Member, State};
 use ringcached_cluster::{Cause, LivenessNotice, MemberEvent, NodeInfo};
 use ringcached_ring::NodeId;
@@ -49,7 +50,9 @@ impl Agent {
     /// themselves.
     fn report_info(&mut self, info: NodeInfo) {
         let identity = Identity::new(info.node, info.generation, info.peer);
+        let withdrawal = withdrawal_in(&info);
         self.events.push_back(MemberEvent::NodeInfo(info));
+        self.events.extend(withdrawal);
         let alive = std::iter::once(Member::alive(identity));
         let _ = self.swim.apply_many(alive, false, &mut self.effects);
     }
@@ -74,11 +77,14 @@ impl Agent {
             incarnation: member.incarnation,
             cause,
         };
-        self.events.push_back(match member.state {
-            SwimState::Alive => MemberEvent::Alive(notice),
-            SwimState::Suspect => MemberEvent::Suspect(notice),
-            SwimState::Down => MemberEvent::Down(notice),
-        });
+        // A node that has withdrawn was reported as down, and may have been removed since.
+        if !self.has_withdrawn(&member.identity) {
+            self.events.push_back(match member.state {
+                SwimState::Alive => MemberEvent::Alive(notice),
+                SwimState::Suspect => MemberEvent::Suspect(notice),
+                SwimState::Down => MemberEvent::Down(notice),
+            });
+        }
         if member.state == SwimState::Down {
             // A newcomer that received only the node info of a dead node would take that node for
             // alive.

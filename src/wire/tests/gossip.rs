@@ -3,7 +3,9 @@
 use crate::gossip::{decode_gossip, swim_header, swim_member};
 use crate::{decode_info, encode_info};
 use proptest::prelude::*;
-use ringcached_cluster::{Cause, LivenessNotice, MemberEvent, Members, NodeInfo, NodeState};
+use ringcached_cluster::{
+    Cause, Fitness, LivenessNotice, MemberEvent, Members, NodeInfo, NodeState,
+};
 use ringcached_protocol::item::Version;
 use ringcached_ring::NodeId;
 use std::time::Duration;
@@ -26,6 +28,7 @@ fn sample(node: u64, generation: u64, sequence: u64) -> NodeInfo {
         serves_since: 0,
         flush_floor: Version::ZERO,
         build: "b".into(),
+        fitness: Fitness::Fit,
         newer_fields: Box::default(),
     }
 }

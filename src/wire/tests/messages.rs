@@ -3,9 +3,9 @@
 use crate::{
     Ack, Announce, ApplyPhase, ClientProtocol, Clocks, CompareDigests, CompareItems, Confirm,
     DecodeError, EXECUTE_REQUESTS_MAX, Execute, ExecuteAs, Executed, FRAME_BYTES_MAX, Flush,
-    Frames, Hello, Inspect, Inspected, LeaseRequest, Message, PhaseApplied, REPLICATE_ITEMS_MAX,
-    RecentReads, ReplicaBody, ReplicaItem, Replicate, Reply, Request, SyncAnswer, SyncDone,
-    append_frame,
+    Frames, Hello, Inspect, Inspected, LeaseRequest, Message, PathProbe, PhaseApplied,
+    REPLICATE_ITEMS_MAX, RecentReads, ReplicaBody, ReplicaItem, Replicate, Reply, Request,
+    SyncAnswer, SyncDone, append_frame,
 };
 use proptest::prelude::*;
 use ringcached_protocol::item::KEY_BYTES_MAX;
@@ -138,6 +138,10 @@ fn golden_sync_and_reports() -> Vec<(Message<'static>, &'static str)> {
             Message::Inspected(Inspected { call: 7, report: b"a report" }),
             r"\x0b\x00\x00\x00\x11\x07\x08a report",
         ),
+        (
+            Message::PathProbe(PathProbe { call: 7, padding: b"pad" }),
+            r"\x06\x00\x00\x00\x12\x07\x03pad",
+        ),
     ]
 }
 
@@ -262,6 +266,7 @@ fn heap_bytes(message: &Message<'_>) -> usize {
         | Message::SyncAnswer(_)
         | Message::Clocks(_)
         | Message::RecentReads(_)
+        | Message::PathProbe(_)
         | Message::Inspect(_)
         | Message::Inspected(_) => 0,
     }

@@ -8,7 +8,7 @@ use crate::harness::shutdown::Leaving;
 use crate::harness::snapshot::Snapshot;
 use crate::scenarios::transfer_plan::corrupt_plan;
 use ringcached_cluster::{
-    BuiltRings, ClusterView, NodeInfo, NodeState, ReadFrom, RingPhase, Seeds,
+    BuiltRings, ClusterView, Fitness, NodeInfo, NodeState, ReadFrom, RingPhase, Seeds,
 };
 use ringcached_node::testing::{
     ControlEffect, Controller, ControllerConfig, Session, Shared, SharedView, SlotTransfer,
@@ -389,6 +389,7 @@ impl World {
             serves_since: 0,
             flush_floor: Version::ZERO,
             build: "".into(),
+            fitness: Fitness::Fit,
             newer_fields: Box::default(),
         }
     }

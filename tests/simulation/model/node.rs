@@ -2,9 +2,9 @@
 //! are made by the production code, in `ringcached_cluster`.
 
 use ringcached_cluster::{
-    Cause, CoordinatorInput, EpochOrder, FollowerInput, LivenessNotice, MemberEvent, Members,
-    NodeInfo, NodeState, OwnerInput, PartitionClaim, PendingStep, RingAnswer, RingPhase, RingState,
-    choose_coordinator,
+    Cause, CoordinatorInput, EpochOrder, Fitness, FollowerInput, LivenessNotice, MemberEvent,
+    Members, NodeInfo, NodeState, OwnerInput, PartitionClaim, PendingStep, RingAnswer, RingPhase,
+    RingState, choose_coordinator,
 };
 use ringcached_protocol::item::Version;
 use ringcached_ring::{Node, NodeId};
@@ -447,6 +447,7 @@ impl Peer {
             serves_since,
             flush_floor: Version::ZERO,
             build: "".into(),
+            fitness: Fitness::Fit,
             newer_fields: Box::default(),
         }
     }

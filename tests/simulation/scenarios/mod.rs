@@ -20,4 +20,5 @@ pub(crate) mod stall;
 pub(crate) mod startup;
 pub(crate) mod transfer_plan;
 pub(crate) mod unknown_peer;
+pub(crate) mod withdrawal;
 pub(crate) mod write_quorum;

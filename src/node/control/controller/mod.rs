@@ -22,6 +22,7 @@ pub(crate) mod state;
 pub(crate) mod status;
 pub(crate) mod transitions;
 pub(crate) mod unknown_peers;
+pub(crate) mod withdrawal;
 mod witnesses;
 
 pub use state::{ControlEffect, Controller, ControllerConfig};
@@ -54,6 +55,7 @@ use state::{ClockWatch, FallbackSlots};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
+use withdrawal::SelfCheck;
 
 impl Controller {
     /// Creates the controller of the node that `info` describes. `worker` is the number of a worker
@@ -86,6 +88,7 @@ impl Controller {
             witnesses: None,
             leases,
             rediscovery: Rediscovery::new(config.rediscovery_period),
+            self_check: SelfCheck::new(config.detection_time),
             config,
             lifecycle: Lifecycle::Joining(Join::begin(started, before)),
             begun_work: None,
@@ -211,6 +214,11 @@ impl Controller {
         let others = self.live_others();
         let unlinked = others.iter().copied().filter(|&node| !self.cluster.is_linked(node));
         self.unlinked.update(&unlinked.collect(), now);
+        if self.self_check.is_out() {
+            // The others refuse its requests, so its clients get an error at once.
+            self.cluster.unreachable_nodes.set(others.into_iter().collect());
+            return Ok(());
+        }
         let out_of_reach = self.unlinked.out_of_reach(now);
         let unlogged = self.unlinked.take_unlogged(&out_of_reach, now);
         self.effects.extend(unlogged.into_iter().map(ControlEffect::LogUnlinked));
@@ -374,6 +382,10 @@ impl Controller {
         }
         self.executor.finish_jobs();
         self.acknowledge_announces();
+        self.check_fitness(now)?;
+        if self.self_check.is_out() {
+            return self.tick_while_out();
+        }
         self.failure_barriers.retain_mut(|barrier| !barrier.is_over(&self.cluster));
         self.advance_failover(now);
         let others = self.live_others();

@@ -4,6 +4,7 @@ use super::coordinator::{Coordinator, PhaseWait};
 use super::lifecycle::Lifecycle;
 use super::reachability::UnlinkedPeers;
 use super::ring_follower::RingFollower;
+use super::withdrawal::SelfCheck;
 use super::witnesses::Witnesses;
 use crate::control::rediscovery::Rediscovery;
 use crate::peer_server::executor::PeerExecutor;
@@ -16,7 +17,7 @@ use crate::replication::sync::SlotSync;
 use crate::router::Router;
 use crate::shared::Shared;
 use ringcached_cluster::{
-    MemberChange, Members, NodeInfo, PartitionClaim, PlanFlaw, RingPhase, Seeds,
+    Fitness, MemberChange, Members, NodeInfo, PartitionClaim, PlanFlaw, RingPhase, Seeds,
 };
 use ringcached_protocol::item::{Timestamp, Version};
 use ringcached_ring::{Layout, NodeId};
@@ -91,6 +92,8 @@ pub enum ControlEffect {
     LogUnlinked(NodeId),
     /// Log that this node stepped down because it cannot call most of the serving nodes.
     LogSteppedDown,
+    /// Log that the fitness of this node has changed.
+    LogFitness(Fitness),
     /// Log by how many milliseconds this machine's clock is ahead of most others, or that it agrees
     /// again.
     LogClock(Option<i64>),
@@ -128,6 +131,7 @@ pub struct Controller {
     /// store copies that they sent, although the view already shows them as down.
     pub(super) failure_barriers: Vec<Barrier>,
     pub(super) unlinked: UnlinkedPeers,
+    pub(super) self_check: SelfCheck,
     pub(super) clocks: ClockWatch,
     pub(super) possible_exits: Vec<PossibleExit>,
     /// Whether the last tick reported so many reads to other owners that a long one would lose some.

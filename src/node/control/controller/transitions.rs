@@ -124,7 +124,7 @@ pub(super) mod tests {
     use crate::router::Router;
     use crate::shared::Shared;
     use crate::test_nodes::{START_MS, node_of};
-    use ringcached_cluster::{MemberEvent, Seeds};
+    use ringcached_cluster::{Fitness, MemberEvent, Seeds};
     use ringcached_protocol::item::{Timestamp, Version};
     use ringcached_protocol::memcache::Protocol;
     use ringcached_ring::Layout;
@@ -156,6 +156,7 @@ pub(super) mod tests {
             serves_since: 0,
             flush_floor: Version::ZERO,
             build: "".into(),
+            fitness: Fitness::Fit,
             newer_fields: Box::default(),
         }
     }

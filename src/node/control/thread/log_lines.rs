@@ -2,7 +2,7 @@
 
 use crate::control::controller::coordinator::PhaseWait;
 use ringcached_cluster::{
-    Cause, MemberChange, MemberChangeKind, Members, NodeInfo, NodeState, RingPhase,
+    Cause, Fitness, MemberChange, MemberChangeKind, Members, NodeInfo, NodeState, RingPhase,
 };
 use ringcached_ring::NodeId;
 use std::collections::BTreeMap;
@@ -50,6 +50,8 @@ impl NodeLog {
             return;
         }
         match info.state {
+            // The lines about its fitness say why it has stepped down.
+            NodeState::Joining if info.fitness != Fitness::Fit => {}
             NodeState::Joining if is_back => warn!(
                 "this node was out of contact: it stalled, or was cut off. It serves again when it \
                  has what it missed"
@@ -141,7 +143,8 @@ fn log_down(name: &str, cause: &Cause, before: Option<LoggedNode>, members: &Mem
     let Some(before) = before else {
         return debug!("node {name} was down before this node started");
     };
-    if before.stops {
+    // A node that withdraws steps down first, which looks like a stop.
+    if before.stops && !matches!(cause, Cause::Withdrew(_)) {
         return info!(node = name, "node {name} has stopped");
     }
     if !before.has_served {
@@ -186,6 +189,20 @@ pub(super) fn log_unconfirmed(percent: usize) {
         "this node drops its old items for {percent} % of the keys: they may have been overwritten \
          while it was away, and all their other owners are down or have restarted. Reads of them miss"
     );
+}
+
+pub(super) fn log_fitness(fitness: Fitness) {
+    match fitness {
+        Fitness::Fit => info!("this node sees no more trouble with its work"),
+        Fitness::Impaired(why) => warn!(
+            "this node cannot do its work, because {why}. Writes are slow or fail, so it withdraws \
+             if other nodes can take over"
+        ),
+        Fitness::Withdrawn(why) => warn!(
+            "this node has withdrawn, because {why}. Its clients must use other nodes. It joins \
+             again when it can"
+        ),
+    }
 }
 
 pub(super) fn log_clock(ahead_ms: Option<i64>) {

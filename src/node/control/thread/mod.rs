@@ -17,8 +17,10 @@ use crate::router::LATE_CHECK_MS;
 use crate::settings::{BUILD, random_id};
 use crate::shared::{Shared, ShutdownMode, StopOnPanic};
 use lanes::{BoundLanes, bind_lanes};
-use log_lines::{NodeLog, log_clock, log_lost_keys, log_unconfirmed, log_unlinked, waits_line};
-use ringcached_cluster::{Incompatibility, NodeInfo, NodeState};
+use log_lines::{
+    NodeLog, log_clock, log_fitness, log_lost_keys, log_unconfirmed, log_unlinked, waits_line,
+};
+use ringcached_cluster::{Fitness, Incompatibility, NodeInfo, NodeState};
 use ringcached_protocol::item::Version;
 use ringcached_ring::Node;
 use ringcached_transport::gossip::{
@@ -190,6 +192,7 @@ impl NodeStart {
             serves_since: if state == NodeState::Serving { self.generation } else { 0 },
             flush_floor: Version::ZERO,
             build: BUILD.into(),
+            fitness: Fitness::Fit,
             newer_fields: Box::default(),
         }
     }
@@ -574,6 +577,7 @@ impl ControlLoop {
                 ControlEffect::LogUnconfirmed(percent) => log_unconfirmed(percent),
                 ControlEffect::LogUnlinked(node) => log_unlinked(node, self.controller.members()),
                 ControlEffect::LogSteppedDown => warn!("{STEPPED_DOWN}"),
+                ControlEffect::LogFitness(fitness) => log_fitness(fitness),
                 ControlEffect::LogClock(ahead_ms) => log_clock(ahead_ms),
             }
         }

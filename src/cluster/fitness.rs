@@ -1,0 +1,331 @@
+//! Whether a node can do its work, and when it withdraws from its cluster because it cannot.
+//!
+//! A node only ever judges itself, so a slow one cannot take healthy ones out. It first announces
+//! that it is impaired, and withdraws a little later if fit nodes can take over. Nodes that suffer
+//! alike hear of each other in between, and all of them stay.
+
+use ringcached_protocol::item::Timestamp;
+use std::fmt;
+use std::time::Duration;
+
+/// What a node announces about its ability to work.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Fitness {
+    /// The node knows of no trouble.
+    #[default]
+    Fit,
+    /// The node works badly, so no other node may count on it to take over.
+    Impaired(Impairment),
+    /// The node counts as down for the rest of its generation, although it still gossips.
+    Withdrawn(Impairment),
+}
+
+/// Why a node cannot do its work.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Impairment {
+    /// The process hardly runs.
+    Starved,
+    /// A worker does not run, while the control thread does.
+    HungWorker,
+    /// Gossip gets through, but full-size packets on links do not.
+    BlockedLinks,
+}
+
+impl Fitness {
+    /// Why the node cannot do its work, if it cannot.
+    #[must_use]
+    pub fn impairment(self) -> Option<Impairment> {
+        match self {
+            Self::Fit => None,
+            Self::Impaired(why) | Self::Withdrawn(why) => Some(why),
+        }
+    }
+
+    /// Whether the node has withdrawn.
+    #[must_use]
+    pub fn is_withdrawn(self) -> bool {
+        matches!(self, Self::Withdrawn(_))
+    }
+}
+
+impl fmt::Display for Impairment {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Starved => "it gets too little CPU time",
+            Self::HungWorker => "one of its worker threads hangs",
+            Self::BlockedLinks => "an MTU black hole or a firewall blocks its links",
+        })
+    }
+}
+
+/// What a node knows about itself and its cluster at one check.
+#[derive(Clone, Copy, Debug)]
+pub struct FitnessInput {
+    /// The impairment that the node finds in itself at the moment.
+    pub impairment: Option<Impairment>,
+    /// How well the cluster would do without the node.
+    pub cover: Cover,
+    /// The node executes nothing, and has announced that.
+    pub has_stepped_down: bool,
+}
+
+/// How well a cluster would do without one of its nodes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Cover {
+    /// Fit nodes can take over all its work.
+    Full,
+    /// Other nodes are there, but they are no better off, or are still catching up.
+    Weak,
+    /// Some requests cannot be served without the node.
+    Missing,
+}
+
+/// Decides when a node withdraws, and when it returns.
+#[derive(Debug)]
+pub struct FitnessJudge {
+    stage: WithdrawalStage,
+    notice: Duration,
+    /// How long the next withdrawal lasts at least.
+    pause: Duration,
+    returned_at: Timestamp,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum WithdrawalStage {
+    Fit,
+    Impaired { why: Impairment, since: Timestamp },
+    SteppingDown { why: Impairment, since: Timestamp },
+    Withdrawn { why: Impairment, until: Timestamp },
+}
+
+/// How long a node tries to end its work before it withdraws. If it succeeds, others take over at
+/// once. If not, as with a hung worker, they wait for its leases to expire.
+const STEP_DOWN_TIME: Duration = Duration::from_millis(500);
+
+/// The first pause, which doubles with each further withdrawal. A node without work often looks
+/// fit, and only a return shows whether it is.
+const PAUSE_MIN: Duration = Duration::from_secs(5);
+
+/// The longest pause. A failed return slows writes for some seconds, so this costs about 1 %.
+const PAUSE_MAX: Duration = Duration::from_secs(320);
+
+/// A node that has stayed this long after a return starts with the shortest pause again.
+const FORGIVEN_AFTER: Duration = Duration::from_secs(600);
+
+impl FitnessJudge {
+    /// `notice` is the time in which gossip tells all nodes that this one is impaired.
+    #[must_use]
+    pub fn new(notice: Duration) -> Self {
+        let returned_at = Timestamp::default();
+        Self { stage: WithdrawalStage::Fit, notice, pause: PAUSE_MIN, returned_at }
+    }
+
+    /// What the node has to announce.
+    #[must_use]
+    pub fn fitness(&self) -> Fitness {
+        match self.stage {
+            WithdrawalStage::Fit => Fitness::Fit,
+            WithdrawalStage::Impaired { why, .. } | WithdrawalStage::SteppingDown { why, .. } => {
+                Fitness::Impaired(why)
+            }
+            WithdrawalStage::Withdrawn { why, .. } => Fitness::Withdrawn(why),
+        }
+    }
+
+    /// Whether the node must neither execute nor join.
+    #[must_use]
+    pub fn is_out(&self) -> bool {
+        matches!(
+            self.stage,
+            WithdrawalStage::SteppingDown { .. } | WithdrawalStage::Withdrawn { .. }
+        )
+    }
+
+    /// Judges the node anew. Call it several times a second.
+    pub fn check(&mut self, input: FitnessInput, now: Timestamp) {
+        use WithdrawalStage as Stage;
+        let FitnessInput { impairment, cover, has_stepped_down } = input;
+        let afresh = impairment.map_or(Stage::Fit, |why| Stage::Impaired { why, since: now });
+        self.stage = match (self.stage, impairment) {
+            (Stage::Fit, _) | (Stage::Impaired { .. }, None) => afresh,
+            (Stage::Impaired { since, .. }, Some(why)) => {
+                if cover == Cover::Full && now >= since + self.notice {
+                    Stage::SteppingDown { why, since: now }
+                } else {
+                    Stage::Impaired { why, since }
+                }
+            }
+            (Stage::SteppingDown { why, since }, _)
+                if has_stepped_down || now >= since + STEP_DOWN_TIME =>
+            {
+                Stage::Withdrawn { why, until: now + self.take_pause(now) }
+            }
+            (Stage::Withdrawn { until, .. }, _)
+                if cover == Cover::Missing || impairment.is_none() && now >= until =>
+            {
+                self.returned_at = now;
+                afresh
+            }
+            (stage, _) => stage,
+        };
+    }
+
+    fn take_pause(&mut self, now: Timestamp) -> Duration {
+        let is_forgiven = now >= self.returned_at + FORGIVEN_AFTER;
+        let pause = if is_forgiven { PAUSE_MIN } else { self.pause };
+        self.pause = (2 * pause).min(PAUSE_MAX);
+        pause
+    }
+}
+
+/// Tells from the gaps between the ticks of a node whether it is starved of CPU time.
+///
+/// It is a leaky bucket. Gaps fill it, and time in which the node runs drains it three times as
+/// fast, so it fills only if the node stands still for over three quarters of the time.
+#[derive(Debug, Default)]
+pub struct StarvationMeter {
+    ticked_at: Option<Timestamp>,
+    lost: Duration,
+    is_starved: bool,
+}
+
+/// Ticks that are this far apart have a gap between them. An idle node ticks every 25 ms, and a
+/// container that has used up its CPU quota stands still for up to 100 ms.
+const GAP_MIN: Duration = Duration::from_millis(75);
+
+/// No gap counts for more, because a single stall is a case for the failure detector.
+const GAP_COUNTED_MAX: Duration = Duration::from_millis(600);
+
+/// The size of the bucket. A node is starved from when it is full until it is empty.
+const LOST_MAX: Duration = Duration::from_secs(2);
+
+const DRAIN_FACTOR: u32 = 3;
+
+impl StarvationMeter {
+    /// Notes a tick.
+    pub fn tick(&mut self, now: Timestamp) {
+        let gap = self.ticked_at.replace(now).map_or(Duration::ZERO, |before| now.since(before));
+        self.lost = if gap >= GAP_MIN {
+            (self.lost + gap.min(GAP_COUNTED_MAX)).min(LOST_MAX)
+        } else {
+            self.lost.saturating_sub(DRAIN_FACTOR * gap)
+        };
+        self.is_starved = self.lost == LOST_MAX || self.is_starved && !self.lost.is_zero();
+    }
+
+    /// Whether the node is starved.
+    #[must_use]
+    pub fn is_starved(&self) -> bool {
+        self.is_starved
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const WHY: Impairment = Impairment::Starved;
+
+    /// A judge that is asked ten times a second.
+    struct Trial {
+        judge: FitnessJudge,
+        now: Timestamp,
+        has_stepped_down: bool,
+    }
+
+    impl Trial {
+        fn new() -> Self {
+            let judge = FitnessJudge::new(Duration::from_secs(1));
+            Self { judge, now: Timestamp::default(), has_stepped_down: true }
+        }
+
+        /// The milliseconds until the announced fitness changes. None if it stays for 1,000 s.
+        fn changes_after(&mut self, impairment: Option<Impairment>, cover: Cover) -> Option<u64> {
+            let before = self.judge.fitness();
+            let input = FitnessInput { impairment, cover, has_stepped_down: self.has_stepped_down };
+            (100..1_000_000).step_by(100).find(|_| {
+                self.now = self.now.after_ms(100);
+                self.judge.check(input, self.now);
+                self.judge.fitness() != before
+            })
+        }
+
+        /// Impairs a fit node, and returns the milliseconds from its notice until it withdraws.
+        fn withdraw(&mut self) -> Option<u64> {
+            self.changes_after(Some(WHY), Cover::Full);
+            assert_eq!(self.judge.fitness(), Fitness::Impaired(WHY));
+            assert!(!self.judge.is_out());
+            self.changes_after(Some(WHY), Cover::Full)
+        }
+    }
+
+    #[test]
+    fn a_node_gives_notice_and_steps_down_before_it_withdraws() {
+        assert_eq!(Trial::new().withdraw(), Some(1100));
+        let mut hung = Trial { has_stepped_down: false, ..Trial::new() };
+        assert_eq!(hung.withdraw(), Some(1500), "its work never ends");
+        assert_eq!(hung.judge.fitness(), Fitness::Withdrawn(WHY));
+    }
+
+    #[test]
+    fn a_node_stays_unless_fit_nodes_can_take_over() {
+        for cover in [Cover::Weak, Cover::Missing] {
+            let mut trial = Trial::new();
+            trial.changes_after(Some(WHY), cover);
+            assert_eq!(trial.changes_after(Some(WHY), cover), None);
+            assert!(!trial.judge.is_out());
+            assert_eq!(trial.changes_after(None, cover), Some(100));
+        }
+    }
+
+    #[test]
+    fn an_impaired_node_returns_only_if_it_is_needed() {
+        let mut trial = Trial::new();
+        trial.withdraw();
+        assert_eq!(trial.changes_after(Some(WHY), Cover::Weak), None);
+        assert_eq!(trial.changes_after(Some(WHY), Cover::Missing), Some(100));
+        assert_eq!(trial.judge.fitness(), Fitness::Impaired(WHY));
+    }
+
+    #[test]
+    fn pauses_grow_while_a_node_flaps() {
+        let flap = |trial: &mut Trial| {
+            trial.withdraw();
+            trial.changes_after(None, Cover::Full).unwrap() / 1000
+        };
+        let mut trial = Trial::new();
+        assert_eq!([(); 8].map(|()| flap(&mut trial)), [5, 10, 20, 40, 80, 160, 320, 320]);
+        assert_eq!(trial.changes_after(None, Cover::Full), None);
+        assert_eq!(flap(&mut trial), 5, "it has been fit for long");
+    }
+
+    /// Whether a node that runs and stands still in turns is ever starved within this time.
+    fn starves(runs_ms: u64, stands_ms: u64, within_ms: u64) -> bool {
+        let mut meter = StarvationMeter::default();
+        let mut ticks = (0..within_ms).step_by(5).filter(|ms| ms % (runs_ms + stands_ms) < runs_ms);
+        ticks.any(|ms| {
+            meter.tick(Timestamp::from_unix_ms(ms));
+            meter.is_starved()
+        })
+    }
+
+    #[test]
+    fn only_a_node_that_mostly_stands_still_is_starved() {
+        assert!(starves(20, 380, 3000));
+        assert!(starves(5, 95, 3000), "a CPU quota of 5 %");
+        assert!(!starves(150, 350, 600_000), "a busy machine");
+        assert!(!starves(5, 45, 600_000), "short waits");
+        assert!(!starves(1000, 60_000, 600_000), "single stalls");
+    }
+
+    #[test]
+    fn starvation_ends_when_the_node_has_run_for_a_while() {
+        let mut meter = StarvationMeter::default();
+        let mut is_starved_at = |ms| {
+            meter.tick(Timestamp::from_unix_ms(ms));
+            meter.is_starved()
+        };
+        assert_eq!((0..).step_by(500).find(|&ms| is_starved_at(ms)), Some(2000));
+        assert_eq!((2000..).step_by(25).find(|&ms| !is_starved_at(ms)), Some(2675));
+    }
+}

@@ -1,0 +1,191 @@
+//! Nodes that answer gossip but cannot do their work: starved, with a hung worker, or with blocked
+//! links.
+
+use crate::FIVE;
+use crate::harness::client::{BatchResult, Client};
+use crate::harness::faults::GRACE_MS;
+use crate::harness::run::{Plan, advance, ask, wait_until_settled};
+use crate::harness::world::{World, id};
+use ringcached_cluster::{Fitness, Impairment, Member};
+
+const COUNTERS: usize = 12;
+
+const ALL: [Impairment; 3] =
+    [Impairment::Starved, Impairment::HungWorker, Impairment::BlockedLinks];
+
+/// A cluster with a fault, and one client for each counter, which increments it through nodes 1
+/// and 2.
+struct Scene {
+    world: World,
+    fault: Option<Impairment>,
+    victims: Vec<usize>,
+    clients: Vec<Client>,
+    /// The last acknowledged value of each counter.
+    counts: [u64; COUNTERS],
+}
+
+impl Scene {
+    fn new(seed: u64, plan: &Plan) -> Self {
+        let mut world = World::new(seed, plan);
+        wait_until_settled(&mut world, seed, "at the start");
+        for key in 0..COUNTERS {
+            ask(&mut world, &mut Client::new(1), &format!("set count-{key} 0 0 1\r\n0\r\n"));
+        }
+        let clients = (0..COUNTERS).map(|key| Client::new(1 + key % 2)).collect();
+        Self { world, fault: None, victims: vec![0], clients, counts: [0; COUNTERS] }
+    }
+
+    /// Begins a fault, or ends it.
+    fn set_fault(&mut self, fault: Option<Impairment>) {
+        self.fault = fault;
+        for other in 1..self.world.nodes.len() {
+            for (from, to) in [(0, other), (other, 0)] {
+                if fault == Some(Impairment::BlockedLinks) {
+                    self.world.stall_link(from, to);
+                } else {
+                    self.world.resume_link(from, to);
+                }
+            }
+        }
+    }
+
+    fn step(&mut self) {
+        for node in 0..self.world.nodes.len() {
+            let fault = self.fault.filter(|_| self.victims.contains(&node));
+            if fault == Some(Impairment::Starved) && self.world.now_ms().is_multiple_of(400) {
+                self.world.stall(node, 380);
+            }
+            if let Some(up) = &self.world.nodes[node].up
+                && fault != Some(Impairment::HungWorker)
+            {
+                up.shared.heartbeats.beat(1, self.world.now_at(node));
+            }
+        }
+        self.world.step();
+    }
+
+    /// Lets the clients work for this long, and returns the number of acknowledged writes.
+    fn work(&mut self, ms: u64) -> u64 {
+        let mut acknowledged = 0;
+        for _ in 0..ms {
+            self.step();
+            for (key, client) in self.clients.iter_mut().enumerate() {
+                let result = if client.is_busy() {
+                    client.poll(&self.world)
+                } else if self.world.is_up(1 + key % 2) {
+                    client.begin(&mut self.world, &format!("incr count-{key} 1\r\n"))
+                } else {
+                    None
+                };
+                let Some(BatchResult::Answer(text)) = result else { continue };
+                assert_ne!(text, "NOT_FOUND\r\n", "count-{key} was lost");
+                if let Ok(count) = text.trim_end().parse() {
+                    assert!(count > self.counts[key], "count-{key} went back to {count}");
+                    self.counts[key] = count;
+                    acknowledged += 1;
+                }
+            }
+        }
+        acknowledged
+    }
+
+    fn fitness(&self, node: usize) -> Fitness {
+        self.world.nodes[node].up.as_ref().unwrap().controller.info().fitness
+    }
+
+    /// Whether node 1 considers another node live.
+    fn is_live(&self, node: usize) -> bool {
+        let members = self.world.nodes[1].up.as_ref().unwrap().controller.members();
+        members.find(id(node)).is_some_and(Member::is_live)
+    }
+
+    #[track_caller]
+    fn work_until(&mut self, ms_max: u64, holds: impl Fn(&Self) -> bool) {
+        let until = self.world.now_ms() + ms_max;
+        while !holds(self) {
+            assert!(self.world.now_ms() < until, "{:?}: {}", self.fault, self.world.describe());
+            self.work(10);
+        }
+    }
+}
+
+#[test]
+fn writes_recover_within_ten_seconds_and_the_node_returns_when_it_can() {
+    for (seed, plan) in [(1, Plan::DEFAULT), (2, FIVE)] {
+        for why in ALL {
+            let mut scene = Scene::new(seed, &plan);
+            let before = scene.work(500);
+            scene.set_fault(Some(why));
+            scene.work_until(6000, |scene| !scene.is_live(0));
+            assert_eq!(scene.fitness(0), Fitness::Withdrawn(why));
+            scene.work(3500);
+            let during = scene.work(500);
+            assert!(10 * during >= 8 * before, "{why:?}: {during} writes after {before}");
+            assert!((1..plan.nodes).all(|node| scene.fitness(node) == Fitness::Fit));
+            scene.set_fault(None);
+            scene.work_until(20_000, |scene| scene.is_live(0) && scene.world.is_settled());
+            assert_eq!(scene.fitness(0), Fitness::Fit);
+            assert!(scene.work(500) > 0);
+        }
+    }
+}
+
+#[test]
+fn a_node_returns_after_its_slots_got_new_owners() {
+    let mut scene = Scene::new(3, &Plan::DEFAULT);
+    scene.set_fault(Some(Impairment::Starved));
+    scene.work(GRACE_MS + 10_000);
+    let members = scene.world.nodes[1].up.as_ref().unwrap().controller.members();
+    assert!(members.find(id(0)).is_none(), "{}", scene.world.describe());
+    scene.set_fault(None);
+    scene.work_until(20_000, |scene| scene.is_live(0) && scene.world.is_settled());
+    assert!(scene.work(500) > 0);
+}
+
+#[test]
+fn nodes_that_are_starved_alike_all_stay() {
+    let mut scene = Scene::new(4, &Plan::DEFAULT);
+    scene.victims = vec![0, 1, 2];
+    scene.set_fault(Some(Impairment::Starved));
+    scene.work(4000);
+    for _ in 0..10 {
+        assert!(scene.work(2000) > 0);
+        assert!((0..3).all(|node| scene.fitness(node) == Fitness::Impaired(Impairment::Starved)));
+    }
+}
+
+#[test]
+fn a_node_with_the_only_copy_stays() {
+    let mut scene = Scene::new(5, &Plan { copies: 1, ..Plan::DEFAULT });
+    scene.set_fault(Some(Impairment::Starved));
+    scene.work(10_000);
+    assert_eq!(scene.fitness(0), Fitness::Impaired(Impairment::Starved));
+    assert!(scene.is_live(0));
+}
+
+#[test]
+fn a_starved_node_returns_when_the_others_are_gone() {
+    let mut scene = Scene::new(7, &Plan::DEFAULT);
+    scene.set_fault(Some(Impairment::Starved));
+    scene.work_until(6000, |scene| !scene.is_live(0));
+    scene.clients.clear();
+    scene.world.kill(1);
+    scene.world.kill(2);
+    scene.work_until(60_000, |scene| scene.world.is_settled());
+    assert_eq!(scene.fitness(0), Fitness::Impaired(Impairment::Starved));
+}
+
+#[test]
+fn a_node_that_has_withdrawn_fails_its_clients_and_stops_at_once() {
+    let mut scene = Scene::new(6, &Plan::DEFAULT);
+    scene.work(10);
+    scene.set_fault(Some(Impairment::HungWorker));
+    scene.work_until(6000, |scene| !scene.is_live(0));
+    scene.work(200);
+    let result = Client::new(0).begin(&mut scene.world, "set key 0 0 1\r\nx\r\n");
+    let error = "SERVER_ERROR no link to the node that keeps this key\r\n";
+    assert_eq!(result, Some(BatchResult::Answer(error.to_owned())));
+    scene.world.stop(0);
+    advance(&mut scene.world, 1000);
+    assert!(scene.world.nodes[0].up.is_none());
+}
