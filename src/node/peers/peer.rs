@@ -256,6 +256,15 @@ impl Peer {
         }
     }
 
+    /// Ends the links to generations of the node before this one.
+    pub(crate) fn end_links_before(&self, generation: u64) {
+        for state in self.lock_all() {
+            if let Some(link) = state.link.as_ref().filter(|link| link.generation() < generation) {
+                link.end("the node has a new generation");
+            }
+        }
+    }
+
     /// Ends all calls to a node that is down.
     pub(crate) fn give_up(&self) -> Vec<FailedCall> {
         let calls: Vec<Call> = self.lock_all().flat_map(|mut state| state.calls.all()).collect();
@@ -300,7 +309,7 @@ impl Peer {
     }
 
     pub(crate) fn is_linked(&self) -> bool {
-        self.lock_first().link.is_some()
+        self.lock_first().link.as_ref().is_some_and(|link| !link.is_ended())
     }
 
     /// The number of this node's lanes that have a link of their own.

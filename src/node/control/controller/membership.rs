@@ -101,6 +101,11 @@ impl Controller {
                 // The node may have restarted before its failure was noticed.
                 self.leases.forget_peer(node);
                 self.rediscovery.found(node);
+                // A node that was down may have kept links, which cannot outlive its generation. If
+                // the next view counted on them, the writes with copies on them would fail.
+                if let Some(peer) = self.cluster.peer(node) {
+                    peer.end_links_before(change.generation);
+                }
                 // A node may have synced this one before gossip reported it for the first time.
                 if change.what == MemberChangeKind::Returned
                     && let Some(join) = self.lifecycle.join_mut()
