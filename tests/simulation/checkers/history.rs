@@ -361,7 +361,11 @@ impl History {
 
     /// Checks that all copies agree in the end, that none of them is an old value, and that no
     /// value appears twice or from nowhere. Until then, stale reads and lost writes are allowed.
-    pub(crate) fn check_converged(self) {
+    pub(crate) fn check_converged(mut self) {
+        if self.conditions == Conditions::Expiring {
+            // An owner declines any write of the other side once it has forgotten a later one.
+            self.conditions = Conditions::Full;
+        }
         let findings = self.findings(false);
         let violations =
             [self.impossible.clone(), findings.impossible, self.differences.clone()].concat();

@@ -1,6 +1,7 @@
 //! Compares the copies of all owners.
 
 use crate::harness::conditions::Conditions;
+use crate::harness::faults::Kind;
 use crate::harness::world::{Up, World, id};
 use ringcached_ring::NodeId;
 use ringcached_store::FullWalk;
@@ -39,7 +40,11 @@ impl World {
             let copies: Vec<_> = replicas.iter().map(|&(_, replica)| replica).collect();
             let holders = copies.iter().flatten().filter(|copy| copy.value.is_some()).count();
             let is_lost = (1..copies.len()).contains(&holders);
-            if has_old_copy(&copies) || is_lost && !self.conditions.may_forget(&key) {
+            // An owner declines a write of the other side once it has forgotten a later one.
+            let is_split = matches!(self.fault, Kind::Partition | Kind::LongPartition);
+            let may_decline = is_split && self.conditions != Conditions::Ample;
+            let may_lack = may_decline || self.conditions.may_forget(&key);
+            if has_old_copy(&copies) || is_lost && !may_lack {
                 differences.push(format!("copies of {key} differ: {replicas:?}"));
             }
         }

@@ -207,7 +207,7 @@ impl<'a> Run<'a> {
             before.iter().zip(&after).any(|(before, after)| figure(after) > figure(before))
         };
         let conditions = self.plan.conditions;
-        let has_expired = has_grown(|stats| stats.expired) && self.history.has_seen_expiry();
+        let has_expired = has_grown(|stats| stats.reads_expired) && self.history.has_seen_expiry();
         if conditions != Conditions::Ample && !has_expired {
             self.history.impossible.push("nothing expired".to_owned());
         }

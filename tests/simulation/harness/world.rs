@@ -1,7 +1,7 @@
 //! The nodes, the packets and frames between them, and the clock.
 
 use crate::harness::conditions::Conditions;
-use crate::harness::faults::GRACE_MS;
+use crate::harness::faults::{GRACE_MS, Kind};
 use crate::harness::incompatible_nodes::Incompatibility;
 use crate::harness::run::Plan;
 use crate::harness::shutdown::Leaving;
@@ -66,6 +66,8 @@ pub(crate) struct World {
     latency_ms: u64,
     /// Whether some deliveries are so late that a read is hedged.
     pub(crate) has_delay_spikes: bool,
+    /// The fault of the run.
+    pub(crate) fault: Kind,
     gossip: GossipConfig,
     log: bool,
     /// Pending deliveries, by time and order.
@@ -235,6 +237,7 @@ impl World {
             duplicates: plan.faults.duplicates,
             latency_ms,
             has_delay_spikes: true,
+            fault: plan.faults.kind,
             gossip,
             log: std::env::var_os("SIMULATION_LOG").is_some(),
             pending: BTreeMap::new(),
