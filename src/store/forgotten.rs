@@ -4,8 +4,14 @@
 //! A store that lacks a key cannot tell by itself whether the key was ever written. With this one
 //! word it can: a copy with a higher version cannot have been overwritten by anything that the store
 //! once had. Any other copy may have been.
+//!
+//! That is too coarse for a node that serves in place of owners that it cannot reach. It has none of
+//! their items, so one forgotten write would cast doubt on a whole slot. While it stands in for them,
+//! it also notes the keys that it forgets, in a Bloom filter.
 
 use ringcached_protocol::item::Version;
+use ringcached_ring::KeyHash;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The highest forgotten version of each slot.
@@ -20,16 +26,31 @@ pub struct Forgotten {
     /// Later versions. Its pages stay untouched on a node that never has to catch up.
     later: Box<[AtomicU64]>,
     frozen_at: AtomicU64,
+    /// Versions whose keys are in `keys`. They are not in `served`.
+    with_keys: Box<[AtomicU64]>,
+    keys: OnceLock<Box<[AtomicU64]>>,
+    key_words: usize,
+    /// The lowest version whose key is noted.
+    keys_from: AtomicU64,
 }
 
 const NOT_FROZEN: u64 = u64::MAX;
+const NO_KEYS: u64 = u64::MAX;
+
+/// The filter of keys takes this part of the memory. A node that forgets as many keys as it holds
+/// items of a kilobyte then doubts one other key in twenty.
+const KEYS_PART: u64 = 1024;
 
 impl Forgotten {
-    pub(super) fn new(slot_bits: u8) -> Self {
+    pub(super) fn new(slot_bits: u8, memory_bytes: u64) -> Self {
         Self {
             served: bytemuck::zeroed_slice_box(1 << slot_bits),
             later: bytemuck::zeroed_slice_box(1 << slot_bits),
             frozen_at: AtomicU64::new(NOT_FROZEN),
+            with_keys: bytemuck::zeroed_slice_box(1 << slot_bits),
+            keys: OnceLock::new(),
+            key_words: (memory_bytes / KEYS_PART / 8).max(1) as usize,
+            keys_from: AtomicU64::new(NO_KEYS),
         }
     }
 
@@ -38,17 +59,73 @@ impl Forgotten {
     pub fn highest(&self, slot: u32) -> Version {
         // In this order, because a thaw moves versions from `later` to `served`.
         let later = load(&self.later, slot);
-        later.max(load(&self.served, slot))
+        later.max(self.highest_served(slot))
     }
 
     /// As [`Forgotten::highest`], but without the writes that arrived after a freeze.
     #[must_use]
     pub fn highest_served(&self, slot: u32) -> Version {
-        load(&self.served, slot)
+        load(&self.with_keys, slot).max(load(&self.served, slot))
     }
 
-    /// Records a forgotten version. Call it before the record leaves the index, so that no thread
-    /// sees neither of them.
+    /// Whether the noted keys prove that no forgotten write has replaced an item, although its
+    /// version is not above [`Forgotten::highest_served`].
+    #[must_use]
+    pub fn rules_out(&self, hash: KeyHash, slot: u32, version: Version) -> bool {
+        let is_covered = version <= load(&self.with_keys, slot);
+        let is_unset = |(word, bit): (&AtomicU64, u64)| word.load(Ordering::Acquire) & bit == 0;
+        // `served` is read last, because the versions move there before the filter is emptied.
+        is_covered && self.bits_of(hash).any(is_unset) && version > load(&self.served, slot)
+    }
+
+    /// Begins to note the keys of forgotten writes from this version on. The keys that were noted
+    /// before are dropped.
+    pub fn note_keys_from(&self, version: Version) {
+        self.keys_from.store(NO_KEYS, Ordering::SeqCst);
+        for slot in 0..self.with_keys.len() as u32 {
+            let noted = load(&self.with_keys, slot);
+            if noted > Version::ZERO {
+                raise(&self.served, slot, noted);
+            }
+        }
+        let keys = self.keys.get_or_init(|| bytemuck::zeroed_slice_box(self.key_words));
+        for word in keys.iter().filter(|word| word.load(Ordering::Relaxed) != 0) {
+            word.store(0, Ordering::Release);
+        }
+        self.keys_from.store(version.0, Ordering::SeqCst);
+    }
+
+    /// Records a forgotten write. Call it before the record leaves the index, so that no thread sees
+    /// neither of them.
+    #[inline]
+    pub(super) fn add(&self, hash: KeyHash, slot: u32, version: Version) {
+        if version.0 < self.keys_from.load(Ordering::Relaxed) {
+            self.raise(slot, version);
+        } else {
+            self.add_with_key(hash, slot, version);
+        }
+    }
+
+    #[inline(never)]
+    fn add_with_key(&self, hash: KeyHash, slot: u32, version: Version) {
+        if version.0 > self.frozen_at.load(Ordering::Relaxed) {
+            return self.raise(slot, version);
+        }
+        for (word, bit) in self.bits_of(hash) {
+            word.fetch_or(bit, Ordering::AcqRel);
+        }
+        raise(&self.with_keys, slot, version);
+    }
+
+    /// The two bits of a key in the filter, each with its word.
+    fn bits_of(&self, hash: KeyHash) -> impl Iterator<Item = (&AtomicU64, u64)> {
+        self.keys.get().into_iter().flat_map(move |keys| {
+            let place = |bits: u64| (&keys[(bits >> 6) as usize % keys.len()], 1 << (bits & 63));
+            [hash.0, hash.0.rotate_left(32)].map(place)
+        })
+    }
+
+    /// Records a forgotten version without its key.
     #[inline]
     pub fn raise(&self, slot: u32, version: Version) {
         let is_served = version.0 <= self.frozen_at.load(Ordering::Relaxed);
@@ -79,7 +156,7 @@ impl Forgotten {
 
     /// Starts anew in a slot that this node no longer owns.
     pub fn clear(&self, slot: u32) {
-        for words in [&self.served, &self.later] {
+        for words in [&self.served, &self.later, &self.with_keys] {
             // A store into a word that is zero already would take a page of memory.
             if load(words, slot) != Version::ZERO {
                 words[slot as usize].store(0, Ordering::Release);
@@ -109,7 +186,7 @@ mod tests {
 
     #[test]
     fn each_slot_keeps_its_highest_version() {
-        let forgotten = Forgotten::new(2);
+        let forgotten = Forgotten::new(2, 1 << 20);
         for (slot, version) in [(1, 7), (1, 5), (2, 3), (4, 9)] {
             forgotten.raise(slot, Version(version));
         }
@@ -119,8 +196,23 @@ mod tests {
     }
 
     #[test]
+    fn noted_keys_clear_the_other_items_of_their_slot() {
+        let forgotten = Forgotten::new(2, 1 << 20);
+        let [noted, other] = [b"noted", b"other"].map(|key| KeyHash::new(1, key));
+        let is_cleared = |hash, version| forgotten.rules_out(hash, 0, Version(version));
+        forgotten.note_keys_from(Version(20));
+        forgotten.add(KeyHash(1), 0, Version(10));
+        forgotten.add(noted, 0, Version(30));
+        assert_eq!(both(&forgotten, 0), [30, 30]);
+        assert!(is_cleared(other, 11) && !is_cleared(noted, 11));
+        assert!(!is_cleared(other, 10), "the key of that version was not noted");
+        forgotten.note_keys_from(Version(40));
+        assert!(!is_cleared(other, 11) && !is_cleared(noted, 11));
+    }
+
+    #[test]
     fn what_arrives_after_a_freeze_counts_apart_until_the_thaw() {
-        let forgotten = Forgotten::new(2);
+        let forgotten = Forgotten::new(2, 1 << 20);
         forgotten.freeze(Version(10));
         forgotten.freeze(Version(30));
         forgotten.raise(0, Version(10));

@@ -59,7 +59,7 @@ impl StoreShared {
             large_values: LargeValues::default(),
             pool,
             digests: Digests::new(slot_bits),
-            forgotten: Forgotten::new(slot_bits),
+            forgotten: Forgotten::new(slot_bits, memory),
             evictions: Evictions::default(),
             recent_reads: ReadLog::default(),
             misses,
@@ -180,7 +180,7 @@ impl StoreShared {
     pub(super) fn forget(&self, hash: KeyHash, record: Record<'_>) {
         // The flush floor already keeps out every copy that is as old as a flushed record.
         if !self.is_flushed(record.version()) {
-            self.forgotten.raise(self.digests.slot(hash) as u32, record.version());
+            self.forgotten.add(hash, self.digests.slot(hash) as u32, record.version());
         }
     }
 

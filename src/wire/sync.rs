@@ -59,8 +59,9 @@ impl ListedItem {
 pub enum Verdict {
     /// The node has this write, or a newer one.
     Held = 0,
-    /// The node has an older write or another expiry, and wants the item.
-    Older = 1,
+    /// The node wants the item, and knows that it is not outdated: it has an older write or another
+    /// expiry, or has never had the key.
+    Newer = 1,
     /// The node has nothing for the key, and wants the item.
     Missing = 2,
     /// The node has nothing for the key, and has forgotten either the item or what replaced it.
@@ -71,7 +72,7 @@ impl Verdict {
     /// The verdict that a byte stands for.
     #[must_use]
     pub fn from_byte(byte: u8) -> Option<Self> {
-        [Self::Held, Self::Older, Self::Missing, Self::Forgotten].get(usize::from(byte)).copied()
+        [Self::Held, Self::Newer, Self::Missing, Self::Forgotten].get(usize::from(byte)).copied()
     }
 }
 

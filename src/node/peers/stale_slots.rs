@@ -231,6 +231,10 @@ impl StaleSlots {
     /// Removes the marks of a node whose copies no longer count. A sync in progress still ends by
     /// [`StaleSlots::end_sync`].
     pub(crate) fn forget(&self, node: NodeId) {
+        if self.has_missed(node) {
+            // It may have missed a new expiry for an item of any age.
+            self.absences.locked().entry(node).and_modify(|since| *since = Version::ZERO);
+        }
         self.update(node, |copies| {
             let in_sync = copies.in_sync.take().map(|_| Marks::default());
             *copies = StaleCopies { in_sync, ..StaleCopies::default() };
@@ -325,7 +329,7 @@ mod tests {
         assert_eq!(doubted(), [0, 0, 0, 30, 0], "the node is not synced yet");
         stale.forget(NODE);
         stale.end_absences(|_| false);
-        assert_eq!(doubted(), [0, 0, 0, 30, 0], "the node does not serve yet");
+        assert_eq!(doubted(), [0, 0, 10, 30, 0], "the node does not serve yet");
         stale.end_absences(|_| true);
         assert_eq!(doubted(), [0; 5]);
     }

@@ -40,14 +40,14 @@ const ITEM_BYTES_MIN: usize = 64;
 
 /// What a pass does for one node.
 #[derive(Debug)]
-pub(super) enum Task {
+pub(super) enum PassTask {
     /// Send the node the items that it wants.
     Send(SyncScope),
     /// Drop the items that the node doubts and lacks.
     Confirm(DoubtedVersions),
 }
 
-impl Task {
+impl PassTask {
     fn lists(&self, slot: u32, item: &StoredItem<'_>) -> bool {
         match self {
             // Tombstones are in no digest.
@@ -68,7 +68,7 @@ impl Task {
 #[derive(Debug)]
 pub(super) struct Part {
     pub(super) node: NodeId,
-    pub(super) task: Task,
+    pub(super) task: PassTask,
     pub(super) outcome: TransferOutcome,
 }
 
@@ -109,7 +109,10 @@ struct WantedItem {
 }
 
 impl Pass {
-    pub(super) fn new(tasks: impl IntoIterator<Item = (NodeId, Task)>, began: Duration) -> Self {
+    pub(super) fn new(
+        tasks: impl IntoIterator<Item = (NodeId, PassTask)>,
+        began: Duration,
+    ) -> Self {
         let part = |(node, task)| (node, Part { node, task, outcome: TransferOutcome::Done });
         Self {
             parts: tasks.into_iter().map(part).collect(),
@@ -126,6 +129,11 @@ impl Pass {
 
     pub(super) fn parts(&self) -> impl Iterator<Item = &Part> {
         self.parts.values()
+    }
+
+    /// Whether the pass confirms this node's items, instead of sending them.
+    pub(super) fn confirms(&self) -> bool {
+        self.parts().any(|part| matches!(part.task, PassTask::Confirm(_)))
     }
 
     pub(super) fn began(&self) -> Duration {
@@ -145,7 +153,9 @@ impl Pass {
 
     /// Handles the answers that have arrived. Returns the parts that have ended.
     pub(super) fn reap(&mut self, router: &Router, waker: &Waker) -> Vec<Part> {
-        while let Some(list) = self.lists.pop_front_if(|list| list.answer.is_over(waker)) {
+        while self.lists.front().is_some_and(|list| list.answer.is_over(waker))
+            && let Some(list) = self.lists.pop_front()
+        {
             self.take_verdicts(router, &list);
         }
         for (node, outcome) in self.sent.reap(waker) {
@@ -158,9 +168,10 @@ impl Pass {
         for part in self.parts.values_mut().filter(|part| !router.is_live(part.node)) {
             part.outcome = TransferOutcome::Lost;
         }
-        let has_ended =
-            |_: &NodeId, part: &mut Part| is_complete || part.outcome == TransferOutcome::Lost;
-        self.parts.extract_if(.., has_ended).map(|(_, part)| part).collect()
+        let has_ended = |part: &&Part| is_complete || part.outcome == TransferOutcome::Lost;
+        let ended: Vec<NodeId> =
+            self.parts.values().filter(has_ended).map(|part| part.node).collect();
+        ended.iter().filter_map(|node| self.parts.remove(node)).collect()
     }
 
     fn note_outcome(&mut self, node: NodeId, outcome: TransferOutcome) {
@@ -179,12 +190,12 @@ impl Pass {
         let mut dropped = 0;
         for (&entry, verdict) in list.entries.iter().zip(verdicts) {
             match (&part.task, verdict) {
-                (Task::Send(_), Verdict::Older | Verdict::Missing) => {
+                (PassTask::Send(_), Verdict::Newer | Verdict::Missing) => {
                     self.ahead_bytes += entry.bytes;
                     let listed_at = list.listed_at;
                     self.wanted.push_back(WantedItem { by: list.to, entry, listed_at });
                 }
-                (Task::Confirm(_), Verdict::Missing | Verdict::Forgotten) => {
+                (PassTask::Confirm(_), Verdict::Missing | Verdict::Forgotten) => {
                     dropped += u64::from(shared.store.discard(entry.hash, entry.version));
                 }
                 _ => {}
@@ -267,13 +278,15 @@ impl Pass {
         let store = &router.shared().store;
         let mut batch = OutgoingBatch::for_transfer(store.version_time(known_at));
         let mut repaired = 0;
-        for number in 0.. {
+        for number in 0..self.wanted.len() {
+            if batch.is_full() {
+                break;
+            }
             if number % PREFETCH_MAX == 0 {
                 let next = self.wanted.iter().take(PREFETCH_MAX);
                 store.prefetch(&next.map(|wanted| wanted.entry.hash).collect::<Vec<_>>());
             }
-            let Some(WantedItem { by, entry, .. }) = self.wanted.pop_front_if(|_| !batch.is_full())
-            else {
+            let Some(WantedItem { by, entry, .. }) = self.wanted.pop_front() else {
                 break;
             };
             self.ahead_bytes -= entry.bytes;

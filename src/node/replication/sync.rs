@@ -116,7 +116,13 @@ impl SlotSync {
             if !cluster.is_linked(to) || !router.is_live(to) {
                 continue;
             }
-            let marks = cluster.stale.begin_sync(to);
+            let mut marks = cluster.stale.begin_sync(to);
+            if !router.executes(cluster.me) && !router.executes(to) {
+                // The items here are not confirmed yet, and a node that catches up cannot judge them.
+                // It gets the slot from the owner that serves it.
+                marks.slots = router.slots_without_executing_owner(&marks.slots);
+                marks.missed = router.slots_without_executing_owner(&marks.missed);
+            }
             if router.has_items() {
                 self.comparisons.insert(to, DigestComparison::begin(to, marks, SyncReason::Stale));
             } else {
@@ -145,7 +151,7 @@ impl SlotSync {
                 self.check = PeriodicCheck::Comparing { remaining, running: None, differing };
             }
             PeriodicCheck::Comparing { .. } if !is_settled => {
-                self.check = PeriodicCheck::DueAt(now)
+                self.check = PeriodicCheck::DueAt(now);
             }
             PeriodicCheck::Comparing { running: running @ Some(_), differing, .. } => {
                 running.take_if(|(node, comparison)| match comparison.step(&self.router, now) {

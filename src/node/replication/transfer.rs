@@ -9,7 +9,7 @@
 //! other node has an address for it.
 
 use super::confirmation::{CONFIRM_POLL_MS, Confirmation};
-use super::pass::{Part, Pass, Task};
+use super::pass::{Part, Pass, PassTask};
 use super::transfer_rate::TransferRate;
 use crate::peers::stale_slots::SYNC_PAUSE_MS;
 use crate::peers::transfers::{SyncScope, TransferOutcome, TransferProgress};
@@ -106,25 +106,32 @@ impl SlotTransfer {
             self.open_link(to, now);
             self.waiting.insert(to, (scope, now));
         }
-        if self.passes.len() < PASSES_MAX {
+        if self.passes.iter().filter(|pass| !pass.confirms()).count() < PASSES_MAX {
             let ready = self.take_ready(now);
             let progress =
                 ready.iter().map(|(to, scope)| TransferProgress::new(*to, scope.differing.len()));
             self.router.cluster().transfers.begin(progress);
-            let pass = self.new_pass(ready.into_iter().map(|(to, scope)| (to, Task::Send(scope))));
+            let pass =
+                self.new_pass(ready.into_iter().map(|(to, scope)| (to, PassTask::Send(scope))));
             self.passes.extend(pass);
         }
-        // Other nodes wait for these, and have a link open already.
-        let can_ask = |node| self.router.is_live(node) && self.router.cluster().is_linked(node);
-        let doubted = self.router.cluster().unconfirmed.begin(now, can_ask).into_iter();
-        let pass = self.new_pass(doubted.map(|(node, versions)| (node, Task::Confirm(versions))));
-        self.passes.extend(pass);
+        // One such pass at a time, so that the doubts of many nodes share the next one. These nodes
+        // have a link open already.
+        if !self.passes.iter().any(Pass::confirms) {
+            let can_ask = |node| self.router.is_live(node) && self.router.cluster().is_linked(node);
+            let doubted = self.router.cluster().unconfirmed.begin(now, can_ask).into_iter();
+            let pass =
+                self.new_pass(doubted.map(|(node, versions)| (node, PassTask::Confirm(versions))));
+            self.passes.extend(pass);
+        }
 
         let check = self.router.cluster().transfers.take_check();
         if !check.is_empty() {
-            check.keys().for_each(|&to| self.open_link(to, now));
+            for &to in check.keys() {
+                self.open_link(to, now);
+            }
             self.check =
-                self.new_pass(check.into_iter().map(|(to, scope)| (to, Task::Send(scope))));
+                self.new_pass(check.into_iter().map(|(to, scope)| (to, PassTask::Send(scope))));
         }
         // What the check has compared may be out of date when the other passes are over.
         if self.check.take_if(|_| !self.passes.is_empty()).is_some() {
@@ -132,7 +139,7 @@ impl SlotTransfer {
         }
     }
 
-    fn new_pass(&mut self, tasks: impl Iterator<Item = (NodeId, Task)>) -> Option<Pass> {
+    fn new_pass(&mut self, tasks: impl Iterator<Item = (NodeId, PassTask)>) -> Option<Pass> {
         let mut tasks = tasks.peekable();
         tasks.peek()?;
         let began = self.router.shared().elapsed();
@@ -144,12 +151,14 @@ impl SlotTransfer {
 
     /// Takes the syncs whose link is ready or has timed out.
     fn take_ready(&mut self, now: Timestamp) -> Vec<(NodeId, SyncScope)> {
-        let is_ready = |node: &NodeId, (_, since): &mut (SyncScope, Timestamp)| {
+        let is_ready = |&(node, (_, since)): &(&NodeId, &(SyncScope, Timestamp))| {
             let is_link_pending =
                 self.open_links.contains_key(node) && now < since.after_ms(BULK_LINK_MS);
             !is_link_pending || self.router.cluster().has_bulk_link(*node)
         };
-        self.waiting.extract_if(.., is_ready).map(|(node, (scope, _))| (node, scope)).collect()
+        let ready: Vec<NodeId> =
+            self.waiting.iter().filter(is_ready).map(|(&node, _)| node).collect();
+        ready.into_iter().filter_map(|node| Some((node, self.waiting.remove(&node)?.0))).collect()
     }
 
     fn open_link(&mut self, to: NodeId, now: Timestamp) {
@@ -204,18 +213,19 @@ impl SlotTransfer {
     /// Sends one message to each node of a pass, if the window and the rate allow it.
     fn step_pass(&mut self, pass: &mut Pass, now: Timestamp, waker: &Waker) -> NextStep {
         for part in pass.reap(&self.router, waker) {
-            self.end_part(part, now);
+            self.end_part(&part, now);
         }
         if pass.is_over() {
             return NextStep::AtOnce;
         }
         let transfers = &self.router.cluster().transfers;
         let at = self.router.shared().elapsed();
-        let senders = || pass.parts().filter(|part| matches!(part.task, Task::Send(_)));
-        let took = at.saturating_sub(pass.began());
-        let share_done = pass.share_done(&self.router);
-        transfers.update_progress(senders().map(|part| part.node), share_done, took);
-        if !pass.can_send() || transfers.is_paused() && senders().next().is_some() {
+        if !pass.confirms() {
+            let took = at.saturating_sub(pass.began());
+            let receivers = pass.parts().map(|part| part.node);
+            transfers.update_progress(receivers, pass.share_done(&self.router), took);
+        }
+        if !pass.can_send() || transfers.is_paused() && !pass.confirms() {
             return NextStep::WhenWoken;
         }
         let wait = self.rate.wait(at);
@@ -227,23 +237,23 @@ impl SlotTransfer {
         NextStep::AtOnce
     }
 
-    fn end_part(&mut self, part: Part, now: Timestamp) {
+    fn end_part(&mut self, part: &Part, now: Timestamp) {
         let unconfirmed = &self.router.cluster().unconfirmed;
         let node = part.node;
         match (&part.task, part.outcome) {
             // The next check finds what this one has left.
             (task, _) if task.is_periodic() => {}
-            (Task::Send(_), TransferOutcome::Lost) => {
-                end_sync(&self.router, node, part.outcome, now)
+            (PassTask::Send(_), TransferOutcome::Lost) => {
+                end_sync(&self.router, node, part.outcome, now);
             }
-            (Task::Send(scope), outcome) => {
+            (PassTask::Send(scope), outcome) => {
                 match Confirmation::begin(&self.router, node, scope, outcome) {
                     Some(confirmation) => self.confirmations.push(confirmation),
                     None => end_sync(&self.router, node, outcome, now),
                 }
             }
-            (Task::Confirm(_), TransferOutcome::Done) => unconfirmed.end(node),
-            (Task::Confirm(versions), _) => {
+            (PassTask::Confirm(_), TransferOutcome::Done) => unconfirmed.end(node),
+            (PassTask::Confirm(versions), _) => {
                 unconfirmed.put_back(node, versions, now.after_ms(SYNC_PAUSE_MS));
             }
         }

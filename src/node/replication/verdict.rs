@@ -104,8 +104,9 @@ impl Judge<'_> {
         }
         let hash = theirs.hash;
         match self.store.find(hash, self.now, |_, item| listed(hash, item, self.now)) {
-            Some(mine) if self.is_older(&mine, theirs) => Verdict::Older,
+            Some(mine) if self.is_older(&mine, theirs) => Verdict::Newer,
             Some(_) => Verdict::Held,
+            None if self.has_never_had(theirs) => Verdict::Newer,
             None if theirs.version <= self.declined_up_to(theirs) => Verdict::Forgotten,
             None => Verdict::Missing,
         }
@@ -121,6 +122,11 @@ impl Judge<'_> {
         // A periodic check runs both ways, and neither node knows which expiry is the newer one.
         let takes_expiry = has_other_expiry && !self.is_periodic;
         self.is_sender_current && (takes_expiry || theirs.is_won && !mine.is_won)
+    }
+
+    fn has_never_had(&self, theirs: &ListedItem) -> bool {
+        let slot = self.store.slot(theirs.hash);
+        !self.is_periodic && self.store.forgotten().rules_out(theirs.hash, slot, theirs.version)
     }
 
     /// The version up to which this node does not want an item for whose key it has nothing.
@@ -177,12 +183,12 @@ mod tests {
         let cases = [
             (item, Verdict::Held),
             (ListedItem { version: Version(19), ..item }, Verdict::Held),
-            (ListedItem { version: Version(21), ..item }, Verdict::Older),
-            (ListedItem { is_tombstone: true, ..item }, Verdict::Older),
-            (ListedItem { is_won: true, ..item }, Verdict::Older),
+            (ListedItem { version: Version(21), ..item }, Verdict::Newer),
+            (ListedItem { is_tombstone: true, ..item }, Verdict::Newer),
+            (ListedItem { is_won: true, ..item }, Verdict::Newer),
             (ListedItem { left_s: item.left_s - 1, ..item }, Verdict::Held),
-            (ListedItem { left_s: 10, ..item }, Verdict::Older),
-            (ListedItem { left_s: 0, ..item }, Verdict::Older),
+            (ListedItem { left_s: 10, ..item }, Verdict::Newer),
+            (ListedItem { left_s: 0, ..item }, Verdict::Newer),
         ];
         for (theirs, expected) in cases {
             assert_eq!(verdict(&router, theirs, false), expected, "{theirs:?}");

@@ -36,6 +36,13 @@ impl Router {
         shared
     }
 
+    /// Those of these slots that no owner serves.
+    pub(crate) fn slots_without_executing_owner(&self, slots: &SlotSet) -> SlotSet {
+        let mut reader = self.view.borrow_mut();
+        let view = reader.view();
+        slots.iter().filter(|&slot| !view.has_executing_owner(slot)).collect()
+    }
+
     /// Adds this node's item or tombstone under a hash to the batch, for another node, if it was
     /// written since `since_ms`.
     pub(super) fn offer(

@@ -93,7 +93,8 @@ fn concurrent_operations_keep_stats_and_digests_correct() {
                 });
             }
         });
-        cache.now = NOW.after_ms(OPERATIONS * MS_PER_OPERATION);
+        // By now no expired item is too young to be removed.
+        cache.now = NOW.after_ms(OPERATIONS * MS_PER_OPERATION + 3 * crate::IN_FLIGHT_MS);
         // From here on nothing is evicted.
         cache.store.limit_memory(64 << 20);
         // The first crawl may start partway through the store.

@@ -8,6 +8,7 @@ use crate::harness::world::{World, id};
 use crate::scenarios::catch_up::stat;
 use crate::{FIVE, THREE};
 use std::ops::Range;
+use std::sync::Arc;
 
 /// The node that is away. Clients use the first one.
 const AWAY: usize = 2;
@@ -53,6 +54,12 @@ impl Scene {
 
     /// Ends the absence, and returns the cluster once it has settled.
     fn after_return(self) -> World {
+        let mut world = self.end_absence();
+        wait_until_settled(&mut world, 1, "at the end");
+        world
+    }
+
+    fn end_absence(self) -> World {
         let Self { mut world, absence, snapshot, back_at_ms } = self;
         let left_ms = back_at_ms - world.now_ms();
         advance(&mut world, left_ms);
@@ -62,7 +69,6 @@ impl Scene {
             Absence::Partition => world.heal(),
         }
         advance(&mut world, 3000);
-        wait_until_settled(&mut world, 1, "at the end");
         world
     }
 }
@@ -146,21 +152,19 @@ fn a_value_without_a_replica_does_not_come_back() {
         write(&mut scene.world, 0, CHANGED, short_lived);
         let world = scene.after_return();
         assert_eq!(old_copies(&world, CHANGED), 0, "{absence:?}");
-        let kept = old_copies(&world, UNCHANGED);
-        assert!(
-            kept > UNCHANGED.len() * 3 / 4,
-            "only slots with a forgotten write lose items: {kept}"
-        );
+        assert_eq!(old_copies(&world, UNCHANGED), UNCHANGED.len(), "{absence:?}");
     }
 }
 
 #[test]
 fn the_majority_drops_what_the_minority_has_overwritten() {
-    let mut scene = Scene::new(&THREE, Absence::Partition, ABSENCE_MS);
-    write(&mut scene.world, AWAY, CHANGED, short_lived);
-    let world = scene.after_return();
-    assert_eq!(old_copies(&world, CHANGED), 0);
-    assert!(old_copies(&world, UNCHANGED) > 2 * UNCHANGED.len() * 3 / 4);
+    for absence_ms in [ABSENCE_MS, 45_000] {
+        let mut scene = Scene::new(&THREE, Absence::Partition, absence_ms);
+        write(&mut scene.world, AWAY, CHANGED, short_lived);
+        let world = scene.after_return();
+        assert_eq!(old_copies(&world, CHANGED), 0);
+        assert_eq!(old_copies(&world, UNCHANGED), 2 * UNCHANGED.len(), "and nothing else");
+    }
 }
 
 /// No node is left that knows of the newer values, so the returning node cannot tell which of its
@@ -182,6 +186,67 @@ fn a_value_does_not_come_back_when_the_other_owner_has_lost_its_memory() {
             assert!(old_copies(&world, UNCHANGED) > UNCHANGED.len());
         }
     }
+}
+
+/// The third owner is empty, and would take any item that it is offered.
+#[test]
+fn a_value_does_not_come_back_through_an_owner_that_catches_up() {
+    for absence in ABSENCES {
+        let mut scene = Scene::new(&Plan { copies: 3, ..THREE }, absence, ABSENCE_MS);
+        write(&mut scene.world, 0, CHANGED, short_lived);
+        scene.world.kill(1);
+        let first = Arc::clone(&scene.world.nodes[0].up.as_ref().unwrap().shared);
+        first.transfers().unwrap().pause();
+        scene.world.start(1, true);
+        let mut world = scene.end_absence();
+        first.transfers().unwrap().resume();
+        wait_until_settled(&mut world, 1, "at the end");
+        assert_eq!(old_copies(&world, CHANGED), 0, "{absence:?}");
+        assert_eq!(old_copies(&world, UNCHANGED), 3 * UNCHANGED.len(), "{absence:?}");
+    }
+}
+
+/// The other owner never served meanwhile, so nothing was written that the node could have missed.
+#[test]
+fn the_only_complete_owner_keeps_its_items_over_a_stall() {
+    let mut world = World::new(1, &THREE);
+    wait_until_settled(&mut world, 1, "at the start");
+    write(&mut world, 0, UNCHANGED, |key| format!("set {key} 0 0 3\r\nold\r\n"));
+    let sources = [0, AWAY].map(|node| Arc::clone(&world.nodes[node].up.as_ref().unwrap().shared));
+    let transfers = sources.each_ref().map(|source| source.transfers().unwrap());
+    for transfers in transfers {
+        transfers.pause();
+    }
+    world.kill(1);
+    world.start(1, true);
+    advance(&mut world, 1000);
+    world.stall(AWAY, 8000);
+    advance(&mut world, 9000);
+    for transfers in transfers {
+        transfers.resume();
+    }
+    wait_until_settled(&mut world, 1, "at the end");
+    assert_eq!(old_copies(&world, UNCHANGED), 2 * UNCHANGED.len());
+}
+
+#[test]
+fn the_last_writes_survive_a_restart_of_all_nodes() {
+    let mut world = World::new(1, &THREE);
+    wait_until_settled(&mut world, 1, "at the start");
+    write(&mut world, 0, CHANGED, |key| format!("set {key} 0 0 3\r\nold\r\n"));
+    let first = world.snapshot_of(AWAY);
+    world.kill(AWAY);
+    advance(&mut world, 8000);
+    write(&mut world, 0, UNCHANGED, |key| format!("set {key} 0 0 3\r\nold\r\n"));
+    let snapshots = [world.snapshot_of(0), world.snapshot_of(1), first];
+    world.kill(0);
+    world.kill(1);
+    advance(&mut world, 100);
+    for (node, snapshot) in snapshots.iter().enumerate() {
+        world.start_with(node, true, snapshot);
+    }
+    wait_until_settled(&mut world, 1, "at the end");
+    assert_eq!(old_copies(&world, 0..UNCHANGED.end), 2 * UNCHANGED.end);
 }
 
 #[test]

@@ -199,6 +199,8 @@ fn fallback_nodes_serve_keys_until_an_owner_returns() {
             let answers = ask_both(&mut world, &mut clients, &add);
             assert_eq!(answers, ["NOT_STORED\r\n", "STORED\r\n"], "seed {seed}: one wins");
         }
+        // An old rumour that the other owner is alive would make this one wait for its leases.
+        advance(&mut world, 5000);
         world.start(1, true);
         while !world.is_settled() {
             for key in &keys {

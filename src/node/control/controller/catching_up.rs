@@ -3,7 +3,7 @@
 
 use super::state::{ControlEffect, Controller};
 use super::witnesses::{OwnerMemory, Witnesses};
-use ringcached_cluster::{ClusterView, Member};
+use ringcached_cluster::{ClusterView, Member, Members};
 use ringcached_protocol::item::{Timestamp, Version};
 use ringcached_ring::NodeId;
 use std::sync::atomic::Ordering;
@@ -15,31 +15,32 @@ impl Controller {
             return;
         }
         let store = &self.shared.store;
+        let now = self.shared.now();
         let newest = store.last_version();
         store.forgotten().freeze(newest);
         self.witnesses = Some(if self.has_served() {
-            // In a minority, the nodes that seem down are those that have continued.
-            let has_majority = self.has_majority(Member::is_live);
-            let down = self.members.iter().filter(|(_, member)| has_majority && !member.is_live());
-            Witnesses::at_step_down(newest, down.map(|(node, _)| node).collect())
+            Witnesses::at_step_down(newest, now)
         } else {
             // A warm file says what was forgotten in the slots that its node served.
             let has_forgotten = |&slot: &u32| store.forgotten().highest(slot) > Version::ZERO;
             self.cluster.stale.note_served((0..store.slots()).filter(has_forgotten));
-            Witnesses::at_start(newest)
+            Witnesses::at_start(newest, now)
         });
     }
 
     /// Notes that other nodes may have continued without this one.
     pub(super) fn note_own_absence(&mut self) {
         self.begin_catching_up();
-        self.witnesses.iter_mut().for_each(Witnesses::note_absence);
+        if let Some(witnesses) = &mut self.witnesses {
+            witnesses.note_absence(self.shared.now());
+        }
     }
 
     /// Notes that this node executes for the slots of the present view.
     pub(super) fn note_serving(&mut self) {
         if self.lifecycle.executes() {
-            if self.witnesses.take().is_some() {
+            if let Some(witnesses) = self.witnesses.take() {
+                witnesses.finish(&self.shared.store);
                 self.shared.store.forgotten().thaw();
             }
             self.cluster.stale.note_served(self.router.slots_of(self.info.node));
@@ -47,7 +48,7 @@ impl Controller {
     }
 
     /// Notes the absence of each node that does not execute in the view that is about to be published.
-    pub(super) fn note_absences(&self, view: &ClusterView) {
+    pub(super) fn note_absences(&mut self, view: &ClusterView) {
         let in_sync_until_ms = self.cluster.in_sync_until_ms.load(Ordering::Relaxed);
         let in_sync_until = Version::start_of(Timestamp::from_unix_ms(in_sync_until_ms));
         for (index, &node) in (0..).zip(view.nodes()) {
@@ -57,28 +58,39 @@ impl Controller {
                 self.cluster.stale.begin_absence(node, since);
             }
         }
+        // After a stall, news is about the time in which this node was away.
+        if self.lifecycle.executes() && self.cluster.may_execute(self.shared.now()) {
+            // In a minority, the nodes that seem down are those that have continued.
+            let has_majority = self.has_majority(Member::is_live);
+            let is_idle = |&(index, _): &(u16, &NodeId)| {
+                !view.executes(index) && (has_majority || view.keeps_copies(index))
+            };
+            let idle = (0..).zip(view.nodes()).filter(is_idle);
+            self.idle_peers =
+                idle.map(|(_, &node)| (node, serves_since(&self.members, node))).collect();
+        }
     }
 
     /// Looks for slots without a witness. Nodes that seem down may still answer, unless this node is
     /// about to serve (`is_final`).
     pub(super) fn check_witnesses(&mut self, is_final: bool) {
-        let (Some(witnesses), Some(join)) = (&mut self.witnesses, self.lifecycle.join()) else {
+        let (Some(witnesses), Some(_)) = (&mut self.witnesses, self.lifecycle.join()) else {
             return;
         };
+        let is_idle = |node| self.idle_peers.get(&node) == Some(&serves_since(&self.members, node));
         let memory = |node: NodeId| {
             let member = self.members.find(node).filter(|member| member.is_live());
             match member.map(Member::current_info) {
                 Some(Some(info)) if info.serves_since > 0 => OwnerMemory::Kept,
+                _ if is_idle(node) => OwnerMemory::Idle,
                 Some(Some(_)) => OwnerMemory::Gone,
                 None if is_final => OwnerMemory::Gone,
                 Some(None) | None => OwnerMemory::Unknown,
             }
         };
         let store = &self.shared.store;
-        let missed_until = Version::start_of(store.version_time(join.since));
         let mut reader = self.shared.view.reader();
-        let slots =
-            witnesses.find_lost_slots(reader.view(), self.info.node, memory, store, missed_until);
+        let slots = witnesses.find_lost_slots(reader.view(), self.info.node, memory);
         if slots > 0 {
             let percent = (slots as usize * 100).div_ceil(store.slots() as usize);
             self.effects.push_back(ControlEffect::LogUnconfirmed(percent));
@@ -95,4 +107,10 @@ impl Controller {
     pub(super) fn has_unconfirmed_items(&self) -> bool {
         self.witnesses.as_ref().is_some_and(Witnesses::is_dropping)
     }
+}
+
+/// A node's generation, and when it last began to serve. Neither changes while the node stays idle.
+fn serves_since(members: &Members, node: NodeId) -> (u64, u64) {
+    let since = |member: &Member| member.info.as_ref().map_or(0, |info| info.serves_since);
+    members.find(node).map_or((0, 0), |member| (member.generation, since(member)))
 }

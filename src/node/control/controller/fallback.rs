@@ -3,8 +3,9 @@
 
 use super::state::{Controller, FallbackSlots};
 use ringcached_cluster::{ClusterView, Member};
-use ringcached_protocol::item::Version;
+use ringcached_protocol::item::{Timestamp, Version};
 use ringcached_ring::NodeId;
+use ringcached_store::IN_FLIGHT_MS;
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 
@@ -21,6 +22,12 @@ impl Controller {
         }
         let slots: BTreeSet<u32> = slots.into_iter().collect();
         let before = mem::take(&mut self.fallback_slots);
+        if before.slots.is_empty() && !slots.is_empty() {
+            // Writes in flight may be a little older.
+            let now_ms = self.shared.store.version_time(self.shared.now()).unix_ms();
+            let from = Timestamp::from_unix_ms(now_ms.saturating_sub(IN_FLIGHT_MS));
+            self.shared.store.forgotten().note_keys_from(Version::start_of(from));
+        }
         if executes {
             let had = |slot: &&u32| before.executes && before.slots.contains(slot);
             let new: Vec<u32> = slots.iter().filter(|slot| !had(slot)).copied().collect();

@@ -86,6 +86,7 @@ impl Controller {
             sync,
             failover,
             witnesses: None,
+            idle_peers: BTreeMap::new(),
             leases,
             rediscovery: Rediscovery::new(config.rediscovery_period),
             self_check: SelfCheck::new(config.detection_time),

@@ -109,6 +109,9 @@ pub struct Controller {
     pub(super) failover: Failover,
     /// None while this node executes.
     pub(super) witnesses: Option<Witnesses>,
+    /// The nodes that did not execute when this one last did, each with its generation and the time at
+    /// which it had last begun to serve.
+    pub(super) idle_peers: BTreeMap<NodeId, (u64, u64)>,
     pub(super) leases: PrimaryLeases,
     pub(super) rediscovery: Rediscovery,
     pub(super) config: ControllerConfig,

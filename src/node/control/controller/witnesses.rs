@@ -7,7 +7,7 @@
 
 use crate::peers::slots::SlotSet;
 use ringcached_cluster::ClusterView;
-use ringcached_protocol::item::Version;
+use ringcached_protocol::item::{Timestamp, Version};
 use ringcached_ring::NodeId;
 use ringcached_store::{FullWalk, Store};
 use std::collections::BTreeSet;
@@ -20,12 +20,12 @@ const SCANS_MAX: usize = 16;
 pub(super) struct Witnesses {
     /// The newest version that the node had when it left.
     newest: Version,
+    /// When it last began to catch up.
+    since: Timestamp,
     /// Whether other nodes may have acknowledged writes without this one.
     was_away: bool,
-    /// Owners that need no witness, because they were down before this node left, and owners that
-    /// have synced it since.
-    cleared: BTreeSet<NodeId>,
-    witnesses: BTreeSet<NodeId>,
+    /// Nodes that have kept their memory, and have synced this one since it left.
+    synced_by: BTreeSet<NodeId>,
     /// The slots that were found to have no witness.
     lost: SlotSet,
     /// The pass that drops their old items.
@@ -39,73 +39,72 @@ pub(super) enum OwnerMemory {
     Kept,
     /// It has restarted without them, or is down for certain.
     Gone,
+    /// It has not served since before this node left, so it has written nothing without it.
+    Idle,
     /// It may still answer.
     Unknown,
 }
 
 impl Witnesses {
     /// For a process that starts, with or without a warm file.
-    pub(super) fn at_start(newest: Version) -> Self {
-        Self { was_away: true, ..Self::at_step_down(newest, BTreeSet::new()) }
+    pub(super) fn at_start(newest: Version, now: Timestamp) -> Self {
+        Self { was_away: true, ..Self::at_step_down(newest, now) }
     }
 
-    /// For a node that stops executing while these other nodes are down.
-    pub(super) fn at_step_down(newest: Version, down: BTreeSet<NodeId>) -> Self {
-        let witnesses = BTreeSet::new();
+    /// For a node that stops executing.
+    pub(super) fn at_step_down(newest: Version, now: Timestamp) -> Self {
         Self {
             newest,
+            since: now,
             was_away: false,
-            cleared: down,
-            witnesses,
+            synced_by: BTreeSet::new(),
             lost: SlotSet::default(),
             walk: None,
         }
     }
 
     /// Notes that other nodes may have continued without this one, also after any sync so far.
-    pub(super) fn note_absence(&mut self) {
+    pub(super) fn note_absence(&mut self, now: Timestamp) {
+        self.since = now;
         self.was_away = true;
-        self.witnesses.clear();
+        self.synced_by.clear();
     }
 
     /// Keeps all items, because no node has served since this one wrote its warm file.
     pub(super) fn note_cold_start(&mut self) {
-        self.newest = Version::ZERO;
+        self.was_away = false;
     }
 
     /// Notes that a node which has kept its memory has synced this one.
     pub(super) fn add(&mut self, node: NodeId) {
-        self.witnesses.insert(node);
+        self.synced_by.insert(node);
     }
 
-    /// Finds the slots of `me` without a witness, and begins to drop their old items. Everything up
-    /// to `missed_until` counts as forgotten in them. Returns how many there are.
+    /// Finds the slots of `me` without a witness, and begins to drop their old items. Returns
+    /// how many there are, or zero if the node has no old items.
     pub(super) fn find_lost_slots(
         &mut self,
         view: &ClusterView,
         me: NodeId,
         memory: impl Fn(NodeId) -> OwnerMemory,
-        store: &Store,
-        missed_until: Version,
     ) -> u32 {
         let Some(me) = view.index_of(me).filter(|_| self.was_away) else { return 0 };
         let judge = |&node: &NodeId| {
-            if self.witnesses.contains(&node) { OwnerMemory::Kept } else { memory(node) }
+            if self.synced_by.contains(&node) { OwnerMemory::Kept } else { memory(node) }
         };
-        let is_gone: Vec<bool> =
-            view.nodes().iter().map(|node| judge(node) == OwnerMemory::Gone).collect();
-        if !is_gone.iter().zip(0..).any(|(&is_gone, index)| is_gone && index != me) {
+        let memories: Vec<OwnerMemory> = view.nodes().iter().map(judge).collect();
+        if !memories.iter().zip(0..).any(|(&it, index)| it == OwnerMemory::Gone && index != me) {
             return 0;
         }
         let mut found = 0;
         for (slot, owners) in (0..).zip(view.read_table().slots()) {
-            let others = || owners.iter().filter(|&owner| owner != me);
+            let others =
+                || owners.iter().filter(|&it| it != me).map(|it| memories[usize::from(it)]);
             let is_lost = owners.contains(me)
-                && others().all(|owner| is_gone[usize::from(owner)])
-                && others().any(|owner| !self.cleared.contains(&view.node(owner)));
+                && others().all(|memory| matches!(memory, OwnerMemory::Gone | OwnerMemory::Idle))
+                && others().any(|memory| memory == OwnerMemory::Gone);
             if is_lost && !self.lost.contains(slot) {
                 self.lost.insert(slot);
-                store.forgotten().inherit(slot, missed_until);
                 found += 1;
             }
         }
@@ -129,6 +128,13 @@ impl Witnesses {
             }
         }
         dropped
+    }
+
+    /// Counts everything from before this node began to catch up as forgotten in the slots without
+    /// a witness. That has to wait until it serves, or it would ignore the items of fallback nodes.
+    pub(super) fn finish(self, store: &Store) {
+        let missed_until = Version::start_of(store.version_time(self.since));
+        self.lost.iter().for_each(|slot| store.forgotten().inherit(slot, missed_until));
     }
 
     /// Whether the node still has items that it must neither serve nor send.
