@@ -6,7 +6,7 @@ use std::process::Command;
 use std::{env, fs};
 
 /// The commit of the previous release.
-const PREVIOUS: &str = "3db2e2c711cf0efa98c2011bcc031d1214c1f57a";
+const PREVIOUS: &str = "3de267c453a55071befdb801a42ba57ffeb2b76a";
 
 /// This variable names a program to use instead.
 const READY_PROGRAM: &str = "PREVIOUS_RINGCACHED";
@@ -23,9 +23,8 @@ pub(crate) fn program() -> PathBuf {
     if !source.exists() {
         extract(&source);
     }
-    // Unoptimised, the program builds in a third of the time, and is fast enough.
-    let profile = "--config profile.dev.opt-level=0 --config profile.dev.debug=false";
-    cargo_in(&source, &format!("build --locked --bin {NAME} {profile}"));
+    // The versions in the lock file change, and those of the dependencies stay.
+    cargo_in(&source, &format!("build --offline --bin {NAME}"));
     target_folder().join("debug").join(NAME)
 }
 
@@ -40,15 +39,27 @@ fn extract(source: &Path) {
     run(git.current_dir(env!("CARGO_MANIFEST_DIR")));
     run(Command::new("tar").arg("-xf").arg(&archive).arg("-C").arg(&draft));
     let manifest = draft.join("Cargo.toml");
-    let text = fs::read_to_string(&manifest).unwrap();
-    let mut text =
-        text.replace("[[bin]]\nname = \"ringcached\"", &format!("[[bin]]\nname = \"{NAME}\""));
-    // Otherwise cargo takes it for a part of the workspace above it.
-    if !text.contains("[workspace]") {
-        text += "\n[workspace]\n";
-    }
-    fs::write(&manifest, text).unwrap();
+    fs::write(&manifest, adapted(&fs::read_to_string(&manifest).unwrap())).unwrap();
     fs::rename(&draft, source).unwrap();
+}
+
+/// The manifest of a program that can be built beside this release.
+fn adapted(manifest: &str) -> String {
+    let program = |name: &str| format!("[[bin]]\nname = \"{name}\"");
+    let manifest = manifest.replace(&program("ringcached"), &program(NAME));
+    let adapt = |line: &str| match line.split_once(" = ") {
+        // With equal versions, cargo would take the crates of one release for those of the other.
+        Some(("version", version)) => {
+            format!("version = \"{}+previous\"\n", version.trim_matches('"'))
+        }
+        Some(("default-run", _)) => String::new(),
+        // Unoptimised, the crates build in a third of the time, and are fast enough.
+        Some((name, _)) if name.starts_with("ringcached-") && line.contains("opt-level") => {
+            String::new()
+        }
+        _ => format!("{line}\n"),
+    };
+    manifest.lines().map(adapt).collect()
 }
 
 #[track_caller]
