@@ -267,7 +267,7 @@ impl LaneLinks {
         }
     }
 
-    /// Ends the links to generations of a node before this generation.
+    /// Ends the links and the dials to generations of a node before this generation.
     pub fn end_older_links(&self, node: NodeId, generation: u64) {
         self.shared.registry.end_older_links(node, generation);
     }

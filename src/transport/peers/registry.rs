@@ -124,11 +124,14 @@ impl PeerRegistry {
         dialler
     }
 
-    /// Ends the links to generations of a node before this generation.
+    /// Ends the links and the dials to generations of a node before this generation.
     pub(super) fn end_older_links(&self, node: NodeId, generation: u64) {
         let mut old = Vec::new();
         for lane in self.0.locked().by_lane.range_mut(lanes_of(node)).map(|(_, lane)| lane) {
-            lane.generation = lane.generation.max(generation);
+            if generation > lane.generation {
+                lane.generation = generation;
+                lane.dialler.iter().for_each(|dialler| dialler.notify_one());
+            }
             old.extend(
                 lane.link_entry.clone().filter(|entry| entry.link.generation() < generation),
             );
@@ -249,6 +252,7 @@ impl PeerLane {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::pin::pin;
 
     #[test]
     fn a_node_is_not_dialled_at_an_address_that_another_one_has_taken() {
@@ -265,5 +269,20 @@ mod tests {
         assert!(!is_dialled(1, &before) && is_dialled(2, &beside) && is_dialled(3, &now));
         let returned = registry.add_peer(at(1, 90), 2, true).unwrap();
         assert!(is_dialled(1, &returned) && is_dialled(3, &now));
+    }
+
+    /// The dial in progress names the old process, so the new one would refuse it.
+    #[test]
+    fn a_restart_interrupts_the_dial_to_the_old_process() {
+        let registry = PeerRegistry::default();
+        let node = NodeId(1);
+        let target = Target { node, lane: 1, addr: SocketAddr::from(([127, 0, 0, 1], 70)) };
+        let wakeup = registry.add_peer(target, 1, true).unwrap();
+        let is_interrupted = || pin!(wakeup.notified()).enable();
+        registry.end_older_links(node, 1);
+        assert!(!is_interrupted());
+        registry.end_older_links(node, 2);
+        assert!(is_interrupted());
+        assert_eq!(registry.target(node, 1, &wakeup).map(|(_, generation)| generation), Some(2));
     }
 }
