@@ -109,7 +109,7 @@ fn a_wrong_secret_is_reported_on_both_sides() {
     let mut browser = Browser::open(&nodes[0]);
     let prometheus = Prometheus::start("incident-secret", &nodes);
     let wrong = path("incident-wrong-secret");
-    fs::write(&wrong, "wrong horse\n").unwrap();
+    fs::write(&wrong, "wrong horse, wrong battery\n").unwrap();
     fs::set_permissions(&wrong, fs::Permissions::from_mode(0o600)).unwrap();
     let admin = stable_port();
     let stranger = format!(

@@ -240,26 +240,22 @@ fn a_node_behind_nat_is_reached_at_its_advertised_address() {
 /// A firewall that lets gossip through, but no links.
 #[test]
 #[ignore = "needs root, ip and iptables"]
-fn a_node_reachable_only_by_gossip_stops_serving() {
+fn a_node_reachable_only_by_gossip_withdraws() {
     let net = Net::start("uncalled", 3, "--profile local");
     write_all(&net.nodes[0], "before", "the cut");
     let cut = Instant::now();
     net.block_links(2);
-    let log = net.nodes[2].wait_for_log("WARN this node stopped serving");
-    println!("it stopped serving {} ms after the cut", cut.elapsed().as_millis());
-    assert!(!log.contains(" is down: "), "{log}");
+    let log = net.nodes[2].wait_for_log("WARN this node has withdrawn");
+    println!("it withdrew {} ms after the cut", cut.elapsed().as_millis());
+    assert!(log.contains("a firewall blocks its links"), "{log}");
     for node in &net.nodes[..2] {
-        node.wait_for_log("though gossip reaches it");
-        wait_until("other nodes have taken over its keys", || {
-            let lines = node.connect().lines("stats ring\r\n");
-            lines.iter().any(|line| line.ends_with(":able nothing"))
-        });
+        node.wait_for_log("WARN node net-uncalled-2 is down: it has withdrawn");
         println!("known {} ms after the cut", cut.elapsed().as_millis());
         assert_writes_succeed(node, || true);
         read_all(node, "before", "the cut");
     }
-    let error = "SERVER_ERROR no link to the node that keeps this key\r\n";
-    net.nodes[2].connect().ask("set before-1 0 0 1\r\nx\r\n", error);
+    let reply = net.nodes[2].connect().lines("set before-1 0 0 1\r\nx\r\nget none\r\n");
+    assert!(reply[0].starts_with("SERVER_ERROR "), "{reply:?}");
     net.heal();
     let healed = Instant::now();
     wait_until_all_serve(&net.nodes);
@@ -267,6 +263,6 @@ fn a_node_reachable_only_by_gossip_stops_serving() {
     for node in &net.nodes {
         assert_writes_succeed(node, || true);
         wait_for_values(node, "before", "the cut");
-        assert!(!node.stderr().contains(" is down: "));
     }
+    assert_no_node_marked_down(&net.nodes[2]);
 }
