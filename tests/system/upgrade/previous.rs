@@ -6,7 +6,7 @@ use std::process::Command;
 use std::{env, fs};
 
 /// The commit of the previous release.
-const PREVIOUS: &str = "3de267c453a55071befdb801a42ba57ffeb2b76a";
+const PREVIOUS: &str = "a93aaf64ac37477b0101a24ce13d8a03c2819f83";
 
 /// This variable names a program to use instead.
 const READY_PROGRAM: &str = "PREVIOUS_RINGCACHED";
