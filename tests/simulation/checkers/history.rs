@@ -277,6 +277,10 @@ impl History {
         self.flushes.push(Flush { began: operation.began, latest_end, is_certain });
     }
 
+    pub(crate) fn has_delayed_flushes(&self) -> bool {
+        !self.delayed_flushes.is_empty()
+    }
+
     /// Marks delayed flushes as done once they are due.
     pub(crate) fn complete_due_flushes(&mut self, now_ms: u64) {
         let due = |&(by, _): &(u64, usize)| by <= now_ms;

@@ -72,6 +72,7 @@ pub(crate) fn run(seed: u64, plan: &Plan) -> History {
     wait_until_settled(&mut run.world, seed, "at the end");
     run.world.minority.clear();
     wait_for_convergence(&mut run.world, &mut run.history);
+    run.wait_for_delayed_flushes();
     run.read_all_keys();
     run.check_items_were_forgotten(&before);
     run.history
@@ -182,6 +183,14 @@ impl<'a> Run<'a> {
         let result = client.begin(&mut self.world, &text);
         let result = result.unwrap_or_else(|| wait(&mut self.world, client, &text));
         self.history.end(batch, &result, client.waited_ms(), self.world.now_ms());
+    }
+
+    /// A flush in the middle of the final reads would make the nodes seem to disagree.
+    fn wait_for_delayed_flushes(&mut self) {
+        while self.history.has_delayed_flushes() {
+            self.world.step();
+            self.history.complete_due_flushes(self.world.now_ms());
+        }
     }
 
     /// Reads all keys through every node.
