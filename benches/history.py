@@ -14,8 +14,8 @@ Under real conditions, half of the keys get short TTLs, and one more client keep
 miss, but it must never return an old value. A counter that misses is created again, and must not go back to an
 earlier incarnation. Locks are left out, because an evicted lock has a second winner.
 
-A request that got no reply may have been executed, may be executed later, or may never be. Stale reads caused by
-such a late write are counted separately, because they break no guarantee.
+A request that got no reply may have been executed, or may still be until its deadline. If such a late write replaces
+one that began before that deadline, the stale reads are counted separately, because they break no guarantee.
 """
 
 import contextlib
@@ -28,6 +28,8 @@ from collections import Counter, namedtuple
 
 # Longer than the time after which a node returns an error itself.
 REQUEST_TIMEOUT_S = 6
+# A node executes no request that was forwarded longer ago.
+DEADLINE_S = 5
 STALL_S = 0.1
 THINK_TIME_S = 0.002
 RETRY_S = 0.01
@@ -95,6 +97,9 @@ class Connection:
         return value, token
 
 
+UnansweredWrite = namedtuple("UnansweredWrite", "verb deadline")
+
+
 class Register:
     """A key with one writer."""
 
@@ -107,8 +112,14 @@ class Register:
         # The highest number that a write has attempted, that was acknowledged, and that was read.
         self.attempted = self.acknowledged = self.seen = 0
         self.last_delete = 0
-        self.unanswered = set()
-        self.has_late_delete = False
+        # The verb and the deadline of each write that got no reply and may have landed after the last acknowledged
+        # one, by its number.
+        self.unanswered = {}
+
+    def acknowledge(self, began_at):
+        """Records that the last attempt was acknowledged."""
+        self.acknowledged = self.attempted
+        self.unanswered = {number: write for number, write in self.unanswered.items() if write.deadline > began_at}
 
     def minimum(self):
         return max(self.acknowledged, self.seen)
@@ -119,7 +130,7 @@ class Register:
         if number is None:
             if self.may_miss or self.last_delete >= minimum:
                 return None
-            return "late" if self.has_late_delete else "lost"
+            return "late" if any(write.verb == "delete" for write in list(self.unanswered.values())) else "lost"
         if number > self.attempted:
             return "never written"
         if number < minimum:
@@ -397,15 +408,15 @@ class Client(threading.Thread):
             minimum = register.minimum()
             if verb == "delete":
                 register.last_delete = number
+            began_at = time.monotonic()
             try:
                 reply = self.ask(verb, lambda connection: self.send_write(connection, verb, register, number))
-                self.record_write(register, verb, reply, minimum)
+                self.record_write(register, verb, reply, minimum, began_at)
                 break
             except Refused:
                 pass
             except OutcomeUnknown:
-                register.unanswered.add(number)
-                register.has_late_delete |= verb == "delete"
+                register.unanswered[number] = UnansweredWrite(verb, time.monotonic() + DEADLINE_S)
                 register.is_absent = False
             time.sleep(RETRY_S)
         self.record_stall(started_at, "a write including retries")
@@ -430,7 +441,7 @@ class Client(threading.Thread):
         padding = b"" if verb == "prepend" else b"x" * self.random.choice(SIZES)
         return connection.store(verb.encode(), key, b"%d %b" % (number, padding), token, ttl)
 
-    def record_write(self, register, verb, reply, minimum):
+    def record_write(self, register, verb, reply, minimum, began_at):
         """Checks what an acknowledged write found, and records what it left."""
         if verb == "gat":
             self.history.check_read(register, reply, minimum, self.node)
@@ -445,7 +456,7 @@ class Client(threading.Thread):
         if register.is_absent:
             register.last_delete = register.attempted
         if register.is_absent or reply == b"STORED":
-            register.acknowledged = register.attempted
+            register.acknowledge(began_at)
 
     def read(self):
         register = self.random.choice(self.history.registers)
