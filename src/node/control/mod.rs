@@ -4,6 +4,7 @@ pub(crate) mod alone;
 pub(crate) mod config;
 pub(crate) mod controller;
 pub(crate) mod events;
+mod priority;
 pub(crate) mod rediscovery;
 pub(crate) mod ring_builder;
 pub(crate) mod seeds;

@@ -1,14 +1,11 @@
 //! Builds ring tables on a thread of its own.
 
 use super::events::{ControlEvent, EventQueue};
+use super::priority::lower_priority;
 use crate::shared::StopOnPanic;
 use ringcached_cluster::RingBuild;
 use std::sync::Arc;
 use std::thread;
-
-/// Nice value of the thread, which holds no lock that a request needs. When all threads are busy,
-/// Linux gives it a tenth of the time of a normal thread.
-const BUILDER_NICE: i32 = 10;
 
 /// Builds ring tables on a low-priority thread, and puts them into `events`. In a ring change all
 /// nodes build at once, while clients still send requests.
@@ -18,8 +15,7 @@ pub(crate) fn start_build(build: RingBuild, events: &Arc<EventQueue>) {
     let run = move || {
         // Without the tables, this node would never apply another ring.
         let _guard = StopOnPanic(Arc::clone(&to.shared));
-        // If the priority cannot be lowered, the thread runs at the normal one.
-        let _ = rustix::process::nice(BUILDER_NICE);
+        lower_priority();
         to.put(ControlEvent::RingsBuilt(task.build().into()));
     };
     if thread::Builder::new().name("ring-builder".to_owned()).spawn(run).is_err() {

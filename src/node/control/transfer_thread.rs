@@ -1,10 +1,10 @@
 //! The thread for bulk transfers: it sends slots to other nodes and receives theirs. It has a
 //! socket of its own, so that no request waits behind them.
 //!
-//! The thread runs at normal priority, because it locks stripes of the store. At a lower one, a busy
-//! machine would leave it waiting with a stripe locked, and every write to that stripe with it. The
-//! rate limit keeps transfers out of the way of clients instead.
+//! The thread also purges the slots that the node has given up. It runs at low priority, so it takes
+//! what CPU time the workers leave.
 
+use super::priority::lower_priority;
 use crate::clock::now;
 use crate::peer_server::lane;
 use crate::replication::transfer::{NextStep, SlotTransfer};
@@ -26,6 +26,7 @@ pub(crate) fn start(
     shared: Arc<Shared>,
 ) -> io::Result<JoinHandle<()>> {
     let run = move || {
+        lower_priority();
         let builder =
             Builder::new_current_thread().enable_all().build_local(LocalOptions::default());
         match builder {

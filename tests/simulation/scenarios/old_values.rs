@@ -16,6 +16,9 @@ const AWAY: usize = 2;
 const CHANGED: Range<usize> = 0..60;
 const UNCHANGED: Range<usize> = 60..300;
 
+/// So many that their purge outlasts the detection of an ended process.
+const PURGED_ITEMS: usize = 300_000;
+
 /// Long enough for a failover, and for an item with a TTL of one second to be removed after it.
 const ABSENCE_MS: u64 = 22_000;
 
@@ -203,6 +206,32 @@ fn a_value_does_not_come_back_through_an_owner_that_catches_up() {
         wait_until_settled(&mut world, 1, "at the end");
         assert_eq!(old_copies(&world, CHANGED), 0, "{absence:?}");
         assert_eq!(old_copies(&world, UNCHANGED), 3 * UNCHANGED.len(), "{absence:?}");
+    }
+}
+
+/// The first node still has the items that it handed over, because its purge takes a while. It
+/// neither serves them in place of the new owner, nor sends them to that owner after a restart.
+#[test]
+fn a_value_does_not_come_back_from_a_purge_that_is_under_way() {
+    for restarts in [false, true] {
+        let mut world = World::new(1, &Plan { nodes: 1, copies: 1, ..THREE });
+        wait_until_settled(&mut world, 1, "at the start");
+        for from in (1000..PURGED_ITEMS).step_by(1000) {
+            write(&mut world, 0, from..from + 1000, |key| format!("set {key} 0 0 0\r\n\r\n"));
+        }
+        write(&mut world, 0, CHANGED, |key| format!("set {key} 0 0 3\r\nold\r\n"));
+        world.add_node();
+        let first = Arc::clone(&world.nodes[0].up.as_ref().unwrap().shared);
+        while first.store.stats().items > PURGED_ITEMS as u64 - 1000 {
+            world.step();
+        }
+        write(&mut world, 1, CHANGED, |key| format!("set {key} 0 0 3\r\nnew\r\n"));
+        world.kill(1);
+        if restarts {
+            world.start(1, true);
+        }
+        advance(&mut world, 5000);
+        assert_eq!(old_copies(&world, CHANGED), 0, "restarts: {restarts}");
     }
 }
 
