@@ -71,6 +71,15 @@ impl Controller {
         }
     }
 
+    /// Lets the nodes that are down answer again in their old generation. Those that were idle stay so.
+    pub(super) fn make_down_refutable(&mut self) {
+        self.idle_peers.retain(|&node, since| *since == serves_since(&self.members, node));
+        self.members.make_down_refutable();
+        for (&node, since) in &mut self.idle_peers {
+            *since = serves_since(&self.members, node);
+        }
+    }
+
     /// Looks for slots without a witness. Nodes that seem down may still answer, unless this node is
     /// about to serve (`is_final`).
     pub(super) fn check_witnesses(&mut self, is_final: bool) {
