@@ -14,7 +14,7 @@ pub(crate) const HEARTBEAT_PERIOD: Duration = Duration::from_millis(500);
 /// then.
 const HUNG_AFTER: Duration = Duration::from_secs(6);
 
-/// The last heartbeat of each worker and of the control thread, by worker number.
+/// The last heartbeat of each worker, of the control thread and of the transfer thread, by worker number.
 #[derive(Debug)]
 pub struct Heartbeats {
     /// Unix milliseconds; zero for a thread that has not started.
@@ -36,9 +36,10 @@ impl Heartbeats {
         self.last().filter(move |&(_, at)| now >= at + HUNG_AFTER).map(|(thread, _)| thread)
     }
 
-    /// The longest time for which any thread has not beaten.
-    pub(crate) fn longest_silence(&self, now: Timestamp) -> Duration {
-        self.last().map(|(_, at)| now.since(at)).max().unwrap_or_default()
+    /// The longest time for which one of the first `workers` threads has not beaten.
+    pub(crate) fn longest_silence(&self, workers: usize, now: Timestamp) -> Duration {
+        let last = self.last().filter(|&(thread, _)| thread < workers);
+        last.map(|(_, at)| now.since(at)).max().unwrap_or_default()
     }
 
     fn last(&self) -> impl Iterator<Item = (usize, Timestamp)> {

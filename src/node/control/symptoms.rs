@@ -80,7 +80,9 @@ impl Symptoms {
 
     /// Checks whether the threads of this node run.
     pub(crate) fn check_threads(&mut self, shared: &Shared, now: Timestamp) -> Option<Impairment> {
-        let is_silent = shared.heartbeats.longest_silence(now) >= WORKER_SILENCE;
+        // Clients do not wait for the transfer thread, which has a low priority.
+        let is_silent =
+            shared.heartbeats.longest_silence(shared.control_worker(), now) >= WORKER_SILENCE;
         self.silent_checks = if is_silent { self.silent_checks.saturating_add(1) } else { 0 };
         if self.silent_checks >= WORKER_CHECKS {
             return Some(Impairment::HungWorker);

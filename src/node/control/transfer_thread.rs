@@ -43,6 +43,7 @@ async fn serve(lane: Lane, peers: Arc<LaneLinks>, shared: Arc<Shared>) {
     tokio::select! {
         () = lane::serve(lane, Arc::clone(&shared), worker) => {}
         () = transfer_slots(peers, &shared) => {}
+        () = Arc::clone(&shared).keep_beating(worker) => {}
     }
 }
 

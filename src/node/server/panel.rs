@@ -81,8 +81,10 @@ impl NodeStatus {
             return Vec::new();
         }
         let control = self.shared.control_worker();
-        let name = |thread| {
-            if thread == control { "control".to_owned() } else { format!("worker-{thread}") }
+        let name = |thread| match thread {
+            _ if thread == control => "control".to_owned(),
+            _ if thread == self.shared.transfer_worker() => "transfer".to_owned(),
+            _ => format!("worker-{thread}"),
         };
         self.shared.heartbeats.hung(self.shared.now()).map(name).collect()
     }
