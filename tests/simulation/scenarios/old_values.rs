@@ -7,6 +7,7 @@ use crate::harness::snapshot::Snapshot;
 use crate::harness::world::{World, id};
 use crate::scenarios::catch_up::stat;
 use crate::{FIVE, THREE};
+use ringcached_cluster::NodeState;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -233,6 +234,46 @@ fn a_value_does_not_come_back_from_a_purge_that_is_under_way() {
         advance(&mut world, 5000);
         assert_eq!(old_copies(&world, CHANGED), 0, "restarts: {restarts}");
     }
+}
+
+/// The second owner is still being filled, so the purge of the fallback nodes has to wait. They
+/// must not keep values meanwhile that the first owner can overwrite.
+#[test]
+fn fallback_nodes_give_up_their_items_when_the_first_owner_serves() {
+    let mut world = World::new(1, &Plan { nodes: 5, ..THREE });
+    wait_until_settled(&mut world, 1, "at the start");
+    let large = "x".repeat(10_000);
+    for from in (1000..9000).step_by(100) {
+        write(&mut world, 0, from..from + 100, |key| format!("set {key} 0 0 10000\r\n{large}\r\n"));
+    }
+    world.stall(3, 10_000);
+    world.kill(4);
+    advance(&mut world, 8000);
+    write(&mut world, 0, UNCHANGED, |key| format!("set {key} 0 0 3\r\nold\r\n"));
+    // Node 3 is back by then, and about to serve.
+    advance(&mut world, 5000);
+    world.start(4, true);
+    let state =
+        |world: &World, node: usize| world.nodes[node].up.as_ref().unwrap().controller.info().state;
+    while state(&world, 3) != NodeState::Serving {
+        world.step();
+        assert!(world.now_ms() < 30_000, "{}", world.describe());
+    }
+    advance(&mut world, 30);
+    assert_eq!(state(&world, 4), NodeState::Joining);
+    let mut reader = world.nodes[0].up.as_ref().unwrap().shared.view.reader();
+    let view = reader.view();
+    let hashes = UNCHANGED.map(|number| view.hash(format!("key-{number}").as_bytes()));
+    let stood_in_for = |&hash: &_| {
+        view.read_owners(hash).iter().all(|owner| [id(3), id(4)].contains(&view.node(owner)))
+    };
+    let hashes: Vec<_> = hashes.filter(stood_in_for).collect();
+    let copies = [0, 1, 2, 3].map(|node| {
+        let store = &world.nodes[node].up.as_ref().unwrap().shared.store;
+        hashes.iter().filter_map(|&hash| store.find(hash, world.now_at(node), |_, _| ())).count()
+    });
+    assert!(!hashes.is_empty());
+    assert_eq!(copies, [0, 0, 0, hashes.len()]);
 }
 
 /// The other owner never served meanwhile, so nothing was written that the node could have missed.

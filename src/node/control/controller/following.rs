@@ -14,6 +14,7 @@ use ringcached_cluster::{
 use ringcached_ring::{Node, NodeId, RingError};
 use ringcached_transport::peers::Link;
 use ringcached_wire::{ApplyPhase, Message, PhaseApplied};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -333,10 +334,15 @@ impl Controller {
             || self.ring.purging.as_ref().is_some_and(|it| it.may_have_only_copies);
         self.cluster.purge.cancel();
         let slots = self.router.own_slots();
-        // A sync brings older items into a slot that this node owns again, and confirms what is left.
-        let is_fallback = |slot| self.fallback_slots.slots.contains(&slot);
-        self.shared.store.restore(|slot| slots.contains(slot) && !is_fallback(slot));
-        self.ring.purging = Some(PurgePass { slots, has_begun: false, may_have_only_copies });
+        // `write` waits for the purge, so a slot is empty before it is filled again. Only a node that
+        // has missed that phase still has retired items later, and it catches up like any other.
+        if self.ring.rings().is_none_or(|rings| rings.phase != RingPhase::Write) {
+            let is_fallback = |slot| self.fallback_slots.slots.contains(&slot);
+            self.shared.store.restore(|slot| slots.contains(slot) && !is_fallback(slot));
+        }
+        let synced_owners = BTreeSet::new();
+        self.ring.purging =
+            Some(PurgePass { slots, synced_owners, has_begun: false, may_have_only_copies });
     }
 
     fn advance_purge(&mut self) {
@@ -353,6 +359,29 @@ impl Controller {
             given_up.for_each(|slot| store.forgotten().clear(slot));
             store.restore(|_| true);
             self.ring.purging = None;
+        } else if !has_begun {
+            self.retire_handed_over();
+        }
+    }
+
+    /// Retires the slots that an executing owner has received, while the purge waits for other nodes.
+    /// That owner takes newer writes, of which this node does not hear.
+    fn retire_handed_over(&mut self) {
+        let Some(purging) = &mut self.ring.purging else { return };
+        let mut reader = self.shared.view.reader();
+        let view = reader.view();
+        let has_received = |&index: &u16| {
+            let node = view.node(index);
+            view.executes(index)
+                && self.cluster.stale.is_synced(node)
+                && purging.synced_owners.insert(node)
+        };
+        let synced: BTreeSet<u16> = (0..view.nodes().len() as u16).filter(has_received).collect();
+        if !synced.is_empty() {
+            let handed_over = (0..).zip(view.read_table().slots()).filter(|&(slot, owners)| {
+                !purging.slots.contains(slot) && owners.iter().any(|it| synced.contains(&it))
+            });
+            self.shared.store.retire(handed_over.map(|(slot, _)| slot));
         }
     }
 

@@ -69,6 +69,8 @@ impl BackgroundBuild {
 #[derive(Debug)]
 pub(super) struct PurgePass {
     pub(super) slots: SlotSet,
+    /// The owners whose slots are retired already.
+    pub(super) synced_owners: BTreeSet<NodeId>,
     pub(super) has_begun: bool,
     /// This node may have the only copy of some items, so owners that are down must receive them
     /// first too.
