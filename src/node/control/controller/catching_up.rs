@@ -71,22 +71,17 @@ impl Controller {
         }
     }
 
-    /// Lets the nodes that are down answer again in their old generation. Those that were idle stay so.
-    pub(super) fn make_down_refutable(&mut self) {
-        self.idle_peers.retain(|&node, since| *since == serves_since(&self.members, node));
-        self.members.make_down_refutable();
-        for (&node, since) in &mut self.idle_peers {
-            *since = serves_since(&self.members, node);
-        }
-    }
-
     /// Looks for slots without a witness. Nodes that seem down may still answer, unless this node is
     /// about to serve (`is_final`).
     pub(super) fn check_witnesses(&mut self, is_final: bool) {
         let (Some(witnesses), Some(_)) = (&mut self.witnesses, self.lifecycle.join()) else {
             return;
         };
-        let is_idle = |node| self.idle_peers.get(&node) == Some(&serves_since(&self.members, node));
+        // A rejoin lowers the generations of members that are down, until gossip repeats them.
+        let is_idle = |node| {
+            let (generation, since) = serves_since(&self.members, node);
+            self.idle_peers.get(&node).is_some_and(|idle| generation <= idle.0 && since == idle.1)
+        };
         let memory = |node: NodeId| {
             let member = self.members.find(node).filter(|member| member.is_live());
             match member.map(Member::current_info) {
