@@ -23,9 +23,9 @@ fn transfers_use_their_own_link() {
     read_all(&nodes[2]);
 }
 
-/// The thread locks stripes of the store, so requests would wait whenever it does.
+/// Otherwise requests queue up behind transfers on a busy machine: see decision 15.
 #[test]
-fn transfers_run_at_the_priority_of_workers() {
+fn transfers_run_at_a_lower_priority_than_workers() {
     let nodes = crate::support::cluster::nodes("transfer-priority", 2, "");
     let nice_of = |name: &str| {
         let threads = std::fs::read_dir(format!("/proc/{}/task", nodes[0].ready["pid"])).unwrap();
@@ -33,7 +33,7 @@ fn transfers_run_at_the_priority_of_workers() {
         let mut stats = threads.filter_map(|thread| thread.and_then(read).ok());
         let stat = stats.find(|stat| stat.contains(&format!("({name})"))).unwrap();
         // The 19th field, by proc(5).
-        stat.split(' ').nth(18).unwrap().to_owned()
+        stat.split(' ').nth(18).unwrap().parse::<i32>().unwrap()
     };
-    assert_eq!(nice_of("transfer"), nice_of("worker-1"));
+    assert_eq!(nice_of("transfer"), (nice_of("worker-1") + 10).min(19));
 }
