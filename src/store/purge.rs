@@ -99,7 +99,8 @@ impl Stripe {
             let record = Record::at(segment, place.word);
             if !record.is_dead() {
                 let hash = shared.hash(record);
-                let (slot, version) = (shared.digests.slot(hash), record.version());
+                let slot = shared.digests.slot(hash);
+                let version = record.version();
                 if !is_kept(slot as u32, version) || shared.retired.covers(slot, version) {
                     self.remove(shared, hash, place);
                     removed += 1;
