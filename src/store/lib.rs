@@ -30,7 +30,6 @@ mod queue;
 mod recent_reads;
 mod reclaim;
 mod record;
-mod retired;
 mod shared;
 mod state;
 mod stripe;
@@ -438,7 +437,9 @@ impl Store {
     /// ensure that.
     pub fn advance_versions(&self) {
         let next_ms = Timestamp::from_unix_ms(self.last_version().unix_ms() + 1);
-        self.advance_clocks(Version::end_of(next_ms));
+        for stripe in &self.stripes {
+            lock(stripe).clock.observe(Version::end_of(next_ms));
+        }
     }
 
     /// Learns the time that another node uses for its versions. From now on this node's time is
@@ -516,15 +517,10 @@ impl Store {
         if floor <= self.shared.floor() {
             return;
         }
-        self.advance_clocks(floor);
-        self.shared.raise_floor(floor);
-    }
-
-    /// Gives all later writes greater versions than this one.
-    fn advance_clocks(&self, past: Version) {
         for stripe in &self.stripes {
-            lock(stripe).clock.observe(past);
+            lock(stripe).clock.observe(floor);
         }
+        self.shared.raise_floor(floor);
     }
 
     /// Returns the items evicted since the last call, or the last of them if there were many.

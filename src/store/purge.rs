@@ -27,20 +27,7 @@ pub struct Purged {
 const LARGE_BYTES_PER_STEP: usize = 4 << 20;
 
 impl Store {
-    /// Hides all present items of these slots, from readers and from other nodes, until a purge
-    /// removes them. Only one thread may retire and restore slots.
-    pub fn retire(&self, slots: impl Iterator<Item = u32>) {
-        let last = self.last_version();
-        self.advance_clocks(last);
-        self.shared.retired.add(slots, last);
-    }
-
-    /// Lets some slots hold items of any age again. Retired items that are still there reappear.
-    pub fn restore(&self, is_restored: impl Fn(u32) -> bool) {
-        self.shared.retired.remove(is_restored);
-    }
-
-    /// Removes some items and tombstones that are retired or not kept, continuing
+    /// Removes some items and tombstones that are not kept, by slot and version, continuing
     /// where the last call with this walk stopped. Writes reuse their memory, and
     /// [`Store::crawl`] frees empty segments.
     ///
@@ -99,9 +86,7 @@ impl Stripe {
             let record = Record::at(segment, place.word);
             if !record.is_dead() {
                 let hash = shared.hash(record);
-                let slot = shared.digests.slot(hash);
-                let version = record.version();
-                if !is_kept(slot as u32, version) || shared.retired.covers(slot, version) {
+                if !is_kept(shared.digests.slot(hash) as u32, record.version()) {
                     self.remove(shared, hash, place);
                     removed += 1;
                 }

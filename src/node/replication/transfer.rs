@@ -81,15 +81,12 @@ impl SlotTransfer {
         }
     }
 
-    /// Continues all syncs, and the purge. Returns when to call it again.
+    /// Continues all syncs. Returns when to call it again.
     pub fn step(&mut self, now: Timestamp, waker: &Waker) -> NextStep {
         self.begin_passes(now);
         self.close_idle_links(now);
         let mut next_step = self.step_passes(now, waker);
         let router = &self.router;
-        if router.cluster().purge.step(&router.shared().store) {
-            next_step = NextStep::AtOnce;
-        }
         self.confirmations.retain_mut(|confirmation| {
             let Some(outcome) = confirmation.step(router, now, waker) else { return true };
             end_sync(router, confirmation.receiver(), outcome, now);

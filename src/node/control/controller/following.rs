@@ -12,11 +12,15 @@ use ringcached_cluster::{
     RingBuild, RingPhase, RingState, RingVersion,
 };
 use ringcached_ring::{Node, NodeId, RingError};
+use ringcached_store::FullWalk;
 use ringcached_transport::peers::Link;
 use ringcached_wire::{ApplyPhase, Message, PhaseApplied};
-use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
+
+/// Maximum store regions that one step scans for items that the node no longer owns.
+const PURGES_MAX: usize = 4;
 
 /// How long a coordinator's call stays open before it is answered with "not yet". A call that stays
 /// open longer would count as unanswered.
@@ -332,70 +336,43 @@ impl Controller {
     pub(super) fn purge(&mut self, may_have_only_copies: bool) {
         let may_have_only_copies = may_have_only_copies
             || self.ring.purging.as_ref().is_some_and(|it| it.may_have_only_copies);
-        self.cluster.purge.cancel();
         let slots = self.router.own_slots();
-        // `write` waits for the purge, so a slot is empty before it is filled again. Only a node that
-        // has missed that phase still has retired items later, and it catches up like any other.
-        if self.ring.rings().is_none_or(|rings| rings.phase != RingPhase::Write) {
-            let is_fallback = |slot| self.fallback_slots.slots.contains(&slot);
-            self.shared.store.restore(|slot| slots.contains(slot) && !is_fallback(slot));
-        }
-        let synced_owners = BTreeSet::new();
-        self.ring.purging =
-            Some(PurgePass { slots, synced_owners, has_begun: false, may_have_only_copies });
+        self.ring.purging = Some(PurgePass {
+            slots,
+            walk: FullWalk::default(),
+            has_begun: false,
+            may_have_only_copies,
+        });
     }
 
     fn advance_purge(&mut self) {
-        let Some(PurgePass { slots, has_begun, .. }) = &self.ring.purging else { return };
-        let store = &self.shared.store;
-        let given_up = (0..store.slots()).filter(|&slot| !slots.contains(slot));
-        if !has_begun && self.may_begin_purge() {
-            self.cluster.stale.keep_served(slots);
-            store.retire(given_up);
-            self.cluster.purge.start(slots.clone());
-            self.cluster.transfers.wake();
-            self.ring.purging.iter_mut().for_each(|purging| purging.has_begun = true);
-        } else if *has_begun && !self.cluster.purge.is_running() {
-            given_up.for_each(|slot| store.forgotten().clear(slot));
-            store.restore(|_| true);
-            self.ring.purging = None;
-        } else if !has_begun {
-            self.retire_handed_over();
-        }
-    }
-
-    /// Retires the slots that an executing owner has received, while the purge waits for other nodes.
-    /// That owner takes newer writes, of which this node does not hear.
-    fn retire_handed_over(&mut self) {
-        let Some(purging) = &mut self.ring.purging else { return };
-        let mut reader = self.shared.view.reader();
-        let view = reader.view();
-        let has_received = |&index: &u16| {
-            let node = view.node(index);
-            view.executes(index)
-                && self.cluster.stale.is_synced(node)
-                && purging.synced_owners.insert(node)
-        };
-        let synced: BTreeSet<u16> = (0..view.nodes().len() as u16).filter(has_received).collect();
-        if !synced.is_empty() {
-            let handed_over = (0..).zip(view.read_table().slots()).filter(|&(slot, owners)| {
-                !purging.slots.contains(slot) && owners.iter().any(|it| synced.contains(&it))
-            });
-            self.shared.store.retire(handed_over.map(|(slot, _)| slot));
-        }
-    }
-
-    /// Whether the owners have all that this node is about to delete.
-    fn may_begin_purge(&self) -> bool {
         let (Some(rings), Some(purging)) = (self.ring.rings(), &self.ring.purging) else {
-            return false;
+            return;
         };
-        rings.new.iter().all(|node| {
-            let member = self.members.find(node.id).filter(|member| member.is_compatible());
+        let is_synced = |node: &Node| {
+            let member = self.members.find(node.id);
+            let member = member.filter(|member| member.is_compatible());
             let must_be_synced =
                 member.is_some_and(|member| purging.may_have_only_copies || member.is_live());
             node.id == self.info.node || !must_be_synced || self.cluster.stale.is_synced(node.id)
-        })
+        };
+        if !rings.new.iter().all(is_synced) {
+            return;
+        }
+        let Some(PurgePass { slots, walk, has_begun, .. }) = &mut self.ring.purging else { return };
+        if !std::mem::replace(has_begun, true) {
+            self.cluster.stale.keep_served(slots);
+        }
+        let store = &self.shared.store;
+        self.cluster.purge_steps.fetch_add(1, Ordering::Relaxed);
+        for _ in 0..PURGES_MAX {
+            if !store.purge(walk, |slot, _| slots.contains(slot)).more {
+                let purged = (0..store.slots()).filter(|&slot| !slots.contains(slot));
+                purged.for_each(|slot| store.forgotten().clear(slot));
+                self.ring.purging = None;
+                return;
+            }
+        }
     }
 
     /// The version of a node's latest info. The message that a sync is done carries it, so that the

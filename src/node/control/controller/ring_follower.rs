@@ -8,6 +8,7 @@ use ringcached_cluster::{
 };
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::{Layout, NodeId, RingError};
+use ringcached_store::FullWalk;
 use ringcached_transport::peers::Link;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -69,8 +70,7 @@ impl BackgroundBuild {
 #[derive(Debug)]
 pub(super) struct PurgePass {
     pub(super) slots: SlotSet,
-    /// The owners whose slots are retired already.
-    pub(super) synced_owners: BTreeSet<NodeId>,
+    pub(super) walk: FullWalk,
     pub(super) has_begun: bool,
     /// This node may have the only copy of some items, so owners that are down must receive them
     /// first too.
