@@ -78,20 +78,40 @@ impl ClusterView {
         !owners.iter().any(serves) && owners.iter().any(|owner| self.down[usize::from(owner)])
     }
 
-    /// The slots that a node serves in place of owners that are down, and whether it is their
-    /// primary.
+    /// The slots that fallback owners serve.
+    pub fn slots_with_fallback(&self) -> impl Iterator<Item = u32> {
+        let fallback = self.fallback.iter().filter(|_| self.may_need_fallback);
+        fallback.flat_map(move |fallback| {
+            let slots = (0..).zip(self.read.slots());
+            slots
+                .filter(move |&(_, owners)| self.is_unserved(fallback, owners))
+                .map(|(slot, _)| slot)
+        })
+    }
+
+    /// The slots that a node serves in place of owners that are down.
     #[must_use]
-    pub fn fallback_slots(&self, node: NodeId) -> (Vec<u32>, bool) {
-        let fallback = self.fallback.as_ref().filter(|_| self.may_need_fallback);
-        let Some((index, fallback)) = self.index_of(node).zip(fallback) else {
-            return (Vec::new(), false);
-        };
-        if !fallback.owners.contains(index) {
-            return (Vec::new(), false);
+    pub fn fallback_slots(&self, node: NodeId) -> Vec<u32> {
+        let is_among =
+            |fallback: &FallbackOwners| fallback.owners.iter().any(|it| self.node(it) == node);
+        if self.fallback.as_ref().is_some_and(is_among) {
+            self.slots_with_fallback().collect()
+        } else {
+            Vec::new()
         }
-        let slots =
-            (0..).zip(self.read.slots()).filter(|&(_, owners)| self.is_unserved(fallback, owners));
-        (slots.map(|(slot, _)| slot).collect(), fallback.owners.primary() == index)
+    }
+
+    /// Whether a node is the primary of all slots that fallback owners serve.
+    #[must_use]
+    pub fn is_fallback_primary(&self, node: NodeId) -> bool {
+        self.fallback.as_ref().is_some_and(|fallback| fallback.oldest[0] == node)
+    }
+
+    /// Whether an owner of a slot is not down.
+    #[must_use]
+    pub fn has_live_owner(&self, slot: u32) -> bool {
+        let mut owners = self.read.slot_owners(slot).into_iter().flat_map(Owners::iter);
+        owners.any(|owner| !self.down[usize::from(owner)])
     }
 
     /// The live nodes that own a slot after the ring change.

@@ -385,7 +385,7 @@ impl ClusterView {
     pub fn slots_kept_by(&self, node: NodeId) -> Vec<u32> {
         let tables = std::iter::once(&self.read).chain(&self.write_only);
         let owned = tables.flat_map(|table| self.slots_in(table, node));
-        owned.chain(self.fallback_slots(node).0).collect()
+        owned.chain(self.fallback_slots(node)).collect()
     }
 
     fn slots_in(&self, table: &Table, node: NodeId) -> Vec<u32> {

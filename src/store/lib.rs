@@ -30,6 +30,7 @@ mod queue;
 mod recent_reads;
 mod reclaim;
 mod record;
+mod retired;
 mod shared;
 mod state;
 mod stripe;
@@ -437,9 +438,7 @@ impl Store {
     /// ensure that.
     pub fn advance_versions(&self) {
         let next_ms = Timestamp::from_unix_ms(self.last_version().unix_ms() + 1);
-        for stripe in &self.stripes {
-            lock(stripe).clock.observe(Version::end_of(next_ms));
-        }
+        self.advance_clocks(Version::end_of(next_ms));
     }
 
     /// Learns the time that another node uses for its versions. From now on this node's time is
@@ -517,10 +516,15 @@ impl Store {
         if floor <= self.shared.floor() {
             return;
         }
-        for stripe in &self.stripes {
-            lock(stripe).clock.observe(floor);
-        }
+        self.advance_clocks(floor);
         self.shared.raise_floor(floor);
+    }
+
+    /// Gives all later writes greater versions than this one.
+    fn advance_clocks(&self, past: Version) {
+        for stripe in &self.stripes {
+            lock(stripe).clock.observe(past);
+        }
     }
 
     /// Returns the items evicted since the last call, or the last of them if there were many.

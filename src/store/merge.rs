@@ -57,7 +57,10 @@ impl Stripe {
         source: CopySource,
     ) -> MergeOutcome {
         let version = copied.version;
-        if shared.is_flushed(version) {
+        let slot = shared.digests.slot(request.key.hash) as u32;
+        let is_retired =
+            shared.retired.may_cover(version) && shared.retired.covers(slot as usize, version);
+        if shared.is_flushed(version) || is_retired {
             return MergeOutcome::Outdated;
         }
         // No clock produces such a version, and accepting it would leave no versions for later
@@ -69,7 +72,6 @@ impl Stripe {
         // Later writes on this node get greater versions.
         self.clock.observe(version);
         let (local, tombstone) = shared.version_of(request.key);
-        let slot = shared.digests.slot(request.key.hash) as u32;
         let may_be_replaced =
             || shared.forgotten.highest(slot) >= version.max(source.current_until);
         let outcome = match (version.cmp(&local), copied.body) {

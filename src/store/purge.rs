@@ -1,4 +1,4 @@
-//! Removes all items of slots that this node no longer owns. The caller selects the slots to keep.
+//! Removes the items of retired slots, and others that the caller selects.
 //!
 //! Without the purge, a node that loses a slot and later owns it again would bring deleted items
 //! back. The slot's owners still have the purged items, so a purge leaves no tombstones and counts
@@ -27,7 +27,31 @@ pub struct Purged {
 const LARGE_BYTES_PER_STEP: usize = 4 << 20;
 
 impl Store {
-    /// Removes some items and tombstones that are not kept, by slot and version, continuing
+    /// Hides all present items of these slots, from readers and from other nodes, until a purge
+    /// removes them. The slots start anew: nothing counts as forgotten in them, and they take no
+    /// copies that are as old as the hidden ones.
+    pub fn retire(&self, slots: impl Iterator<Item = u32>) {
+        let last = self.last_version();
+        self.advance_clocks(last);
+        for slot in slots {
+            self.shared.retired.add(slot, last);
+            self.shared.forgotten.clear(slot);
+        }
+    }
+
+    /// Whether a slot may still have retired items.
+    #[must_use]
+    pub fn is_retired(&self, slot: u32) -> bool {
+        self.shared.retired.has_slot(slot)
+    }
+
+    /// Lets all slots take copies of any age again. Call it from the thread that retires slots, after
+    /// a whole purge: retired items that are still there would reappear.
+    pub fn end_retirement(&self) {
+        self.shared.retired.clear();
+    }
+
+    /// Removes some items and tombstones that are retired or not kept, continuing
     /// where the last call with this walk stopped. Writes reuse their memory, and
     /// [`Store::crawl`] frees empty segments.
     ///
@@ -86,7 +110,9 @@ impl Stripe {
             let record = Record::at(segment, place.word);
             if !record.is_dead() {
                 let hash = shared.hash(record);
-                if !is_kept(shared.digests.slot(hash) as u32, record.version()) {
+                let slot = shared.digests.slot(hash);
+                let version = record.version();
+                if !is_kept(slot as u32, version) || shared.retired.covers(slot, version) {
                     self.remove(shared, hash, place);
                     removed += 1;
                 }

@@ -13,6 +13,7 @@ use super::misses::MissTracker;
 use super::pool::Pool;
 use super::recent_reads::ReadLog;
 use super::record::{KeyRoom, Record};
+use super::retired::Retired;
 use ringcached_protocol::item::{COUNTS_GRANTED, HashedKey, Timestamp, VERSION_AHEAD_MS, Version};
 use ringcached_ring::KeyHash;
 use std::sync::Arc;
@@ -27,6 +28,7 @@ pub(super) struct StoreShared {
     pub(super) pool: Arc<Pool>,
     pub(super) digests: Digests,
     pub(super) forgotten: Forgotten,
+    pub(super) retired: Retired,
     pub(super) evictions: Evictions,
     pub(super) recent_reads: ReadLog,
     pub(super) misses: MissTracker,
@@ -60,6 +62,7 @@ impl StoreShared {
             pool,
             digests: Digests::new(slot_bits),
             forgotten: Forgotten::new(slot_bits, memory),
+            retired: Retired::new(slot_bits),
             evictions: Evictions::default(),
             recent_reads: ReadLog::default(),
             misses,
@@ -159,10 +162,28 @@ impl StoreShared {
         version.0 <= self.floor.load(Ordering::Acquire)
     }
 
-    /// Whether the item has expired or was flushed.
+    /// Whether the record only waits for a purge.
+    #[inline]
+    pub(super) fn is_retired(&self, record: Record<'_>) -> bool {
+        self.retired.may_cover(record.version()) && self.is_in_retired_slot(record)
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn is_in_retired_slot(&self, record: Record<'_>) -> bool {
+        self.retired.covers(self.digests.slot(self.hash(record)), record.version())
+    }
+
+    /// Whether the record was flushed or retired, together with all older ones of its slot.
+    #[inline]
+    fn is_dropped(&self, record: Record<'_>) -> bool {
+        self.is_flushed(record.version()) || self.is_retired(record)
+    }
+
+    /// Whether the item has expired, or was flushed or retired.
     #[inline]
     pub(super) fn is_expired(&self, record: Record<'_>, now: Timestamp) -> bool {
-        record.expiry().has_passed(now) || self.is_flushed(record.version())
+        record.expiry().has_passed(now) || self.is_dropped(record)
     }
 
     /// Whether a record has expired and is of no more use. In a cluster, an item that expires soon
@@ -172,14 +193,15 @@ impl StoreShared {
         let is_young =
             || record.version().unix_ms() + 2 * IN_FLIGHT_MS > self.version_time(now).unix_ms();
         record.expiry().has_passed(now) && !(self.keeps_tombstones() && is_young())
-            || self.is_flushed(record.version())
+            || self.is_dropped(record)
     }
 
     /// Notes that a record is about to go without a trace.
     #[inline]
     pub(super) fn forget(&self, hash: KeyHash, record: Record<'_>) {
-        // The flush floor already keeps out every copy that is as old as a flushed record.
-        if !self.is_flushed(record.version()) {
+        // The flush floor already keeps out every copy that is as old as a flushed record, and
+        // the owners of a retired one still have it.
+        if !self.is_dropped(record) {
             self.forgotten.add(hash, self.digests.slot(hash) as u32, record.version());
         }
     }

@@ -448,7 +448,7 @@ impl Stripe {
         record: Record<'_>,
     ) {
         shared.forget(hash, record);
-        if record.is_tombstone() {
+        if record.is_tombstone() || shared.is_retired(record) {
             return self.remove(shared, hash, place);
         }
         let is_flushed = shared.is_flushed(record.version());

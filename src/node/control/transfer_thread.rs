@@ -1,7 +1,8 @@
 //! The thread for bulk transfers: it sends slots to other nodes and receives theirs. It has a
 //! socket of its own, so that no request waits behind them.
 //!
-//! The thread runs at low priority, so it takes what CPU time the workers leave.
+//! The thread also purges the slots that the node has given up. It runs at low priority, so it takes
+//! what CPU time the workers leave.
 
 use super::priority::lower_priority;
 use crate::clock::now;

@@ -413,8 +413,13 @@ impl PeerExecutor {
                 if !rest.is_empty() || slots.len() > SYNC_ENTRIES_MAX {
                     return Err(InvalidMessage);
                 }
-                let digests = router.digests(slots.iter().map(|slot| u32::from_le_bytes(*slot)));
-                (call, digests.into_iter().flat_map(u64::to_le_bytes).collect())
+                let slots = slots.iter().map(|slot| u32::from_le_bytes(*slot));
+                // A retired slot takes no copies. The sender tries again, until the purge is over.
+                if slots.clone().any(|slot| router.shared().store.is_retired(slot)) {
+                    acknowledge(link, call, false);
+                    return Ok(());
+                }
+                (call, router.digests(slots).into_iter().flat_map(u64::to_le_bytes).collect())
             }
             Message::CompareItems(list) if router.accepts_copies_from(from) => {
                 (list.call, judge_list(router, from, list, now).map_err(|_| InvalidMessage)?)

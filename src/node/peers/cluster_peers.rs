@@ -10,6 +10,7 @@ use super::draining::DrainHandle;
 use super::held_leases::HeldLeases;
 use super::overview::{ClientRoster, ClusterOverview, InfoVersion, OverviewCell};
 use super::peer::{FailedCall, Peer, failed};
+use super::purge::Purges;
 use super::reach::UnreachableNodes;
 use super::reply_memory::ReplyMemory;
 use super::slots::SharedSlotSet;
@@ -73,8 +74,7 @@ pub(crate) struct ClusterPeers {
     stepped_down: AtomicBool,
     /// The handover before this node stops or leaves.
     pub(crate) drain: DrainHandle,
-    /// The steps of all purges so far.
-    pub(crate) purge_steps: AtomicU64,
+    pub(crate) purges: Purges,
     pub(crate) unreachable_nodes: UnreachableNodes,
     /// This node sees too few serving nodes, and refuses writes.
     pub(crate) lacks_write_quorum: AtomicBool,

@@ -16,6 +16,7 @@ pub(crate) mod latency;
 pub(crate) mod leases;
 pub(crate) mod overview;
 pub(crate) mod peer;
+pub(crate) mod purge;
 pub(crate) mod reach;
 pub(crate) mod replies;
 pub(crate) mod reply_memory;

@@ -148,10 +148,10 @@ impl StaleSlots {
         Arc::make_mut(&mut self.served.locked()).extend(slots);
     }
 
-    /// Removes all served slots but these, before the others are purged.
-    pub(crate) fn keep_served(&self, kept: &SlotSet) {
+    /// Removes slots that this node has given up from the served ones.
+    pub(crate) fn remove_served(&self, given_up: &SlotSet) {
         let mut served = self.served.locked();
-        *served = Arc::new(served.iter().filter(|&slot| kept.contains(slot)).collect());
+        *served = Arc::new(served.iter().filter(|&slot| !given_up.contains(slot)).collect());
     }
 
     /// What a node may have missed, as far as it is known now.
@@ -325,7 +325,7 @@ mod tests {
         stale.begin_absence(NODE, Version(40));
         assert_eq!(doubted(), [0, 10, 0, 30, 0], "this node has never served the last slot");
         stale.end_absences(|_| true);
-        stale.keep_served(&[2, 3, 4].into_iter().collect());
+        stale.remove_served(&(0..2).collect());
         assert_eq!(doubted(), [0, 0, 0, 30, 0], "the node is not synced yet");
         stale.forget(NODE);
         stale.end_absences(|_| false);

@@ -11,6 +11,7 @@
 use super::confirmation::{CONFIRM_POLL_MS, Confirmation};
 use super::pass::{Part, Pass, PassTask};
 use super::transfer_rate::TransferRate;
+use crate::peers::purge::PurgeWalk;
 use crate::peers::stale_slots::SYNC_PAUSE_MS;
 use crate::peers::transfers::{SyncScope, TransferOutcome, TransferProgress};
 use crate::router::Router;
@@ -60,6 +61,7 @@ pub struct SlotTransfer {
     /// The pass of the periodic check.
     check: Option<Pass>,
     confirmations: Vec<Confirmation>,
+    purge: PurgeWalk,
     /// Nodes with an open link, and the time of its last use.
     open_links: BTreeMap<NodeId, Timestamp>,
 }
@@ -77,16 +79,20 @@ impl SlotTransfer {
             passes: Vec::new(),
             check: None,
             confirmations: Vec::new(),
+            purge: PurgeWalk::default(),
             open_links: BTreeMap::new(),
         }
     }
 
-    /// Continues all syncs. Returns when to call it again.
+    /// Continues all syncs, and the purge. Returns when to call it again.
     pub fn step(&mut self, now: Timestamp, waker: &Waker) -> NextStep {
         self.begin_passes(now);
         self.close_idle_links(now);
         let mut next_step = self.step_passes(now, waker);
         let router = &self.router;
+        if self.purge.step(&router.cluster().purges, &router.shared().store) {
+            next_step = NextStep::AtOnce;
+        }
         self.confirmations.retain_mut(|confirmation| {
             let Some(outcome) = confirmation.step(router, now, waker) else { return true };
             end_sync(router, confirmation.receiver(), outcome, now);

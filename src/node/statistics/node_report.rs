@@ -98,7 +98,7 @@ fn in_cluster(report: NodeReport, cluster: &ClusterPeers) -> NodeReport {
         silent_peers: silent.map(|(node, _)| overview.name(node)).collect(),
         join_troubles: overview.join_troubles.iter().map(ToString::to_string).collect(),
         refuses_writes: cluster.lacks_write_quorum.load(Ordering::Relaxed),
-        purge_steps: cluster.purge_steps.load(Ordering::Relaxed),
+        purge_steps: cluster.purges.steps(),
         transfers_paused: cluster.transfers.is_paused(),
         ..report
     }

@@ -179,6 +179,29 @@ fn purge_removes_tombstones_of_dropped_slots() {
 }
 
 #[test]
+fn retired_items_are_gone_before_the_purge_reaches_them() {
+    let cache = TestCache::new(16 << 20);
+    let [kept, given_up] = [true, false].map(|kept| keys(kept).take(100).collect::<Vec<_>>());
+    for key in kept.iter().chain(&given_up) {
+        cache.set(key, b"old");
+    }
+    cache.store.retire((0..1 << SLOT_BITS).filter(|&slot| !is_kept(slot)));
+    assert!(given_up[..10].iter().all(|key| cache.get(key).is_none()));
+    assert_eq!(cache.walk().len(), kept.len());
+    assert!(cache.store.is_retired(slot_of(&given_up[0])));
+
+    // The node stands in for the new owners, so the purge keeps all slots.
+    cache.set(&given_up[10], b"new");
+    purge(&cache.store, |_| true);
+    cache.store.end_retirement();
+    assert!(!cache.store.is_retired(slot_of(&given_up[0])));
+    assert_eq!(cache.walk().len(), kept.len() + 1);
+    assert_eq!(cache.get(&given_up[10]).unwrap(), b"new");
+    let forgotten = |key: &Vec<u8>| cache.store.forgotten().highest(slot_of(key)).0;
+    assert!(given_up.iter().all(|key| forgotten(key) == 0), "the owners' copies are not in doubt");
+}
+
+#[test]
 fn purge_steps_are_bounded() {
     let cache = TestCache::new(64 << 20);
     for number in 0..40_000 {

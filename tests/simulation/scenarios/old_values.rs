@@ -7,6 +7,7 @@ use crate::harness::snapshot::Snapshot;
 use crate::harness::world::{World, id};
 use crate::scenarios::catch_up::stat;
 use crate::{FIVE, THREE};
+use ringcached_cluster::NodeState;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -15,6 +16,9 @@ const AWAY: usize = 2;
 
 const CHANGED: Range<usize> = 0..60;
 const UNCHANGED: Range<usize> = 60..300;
+
+/// So many that their purge outlasts the detection of an ended process.
+const PURGED_ITEMS: usize = 300_000;
 
 /// Long enough for a failover, and for an item with a TTL of one second to be removed after it.
 const ABSENCE_MS: u64 = 22_000;
@@ -204,6 +208,125 @@ fn a_value_does_not_come_back_through_an_owner_that_catches_up() {
         assert_eq!(old_copies(&world, CHANGED), 0, "{absence:?}");
         assert_eq!(old_copies(&world, UNCHANGED), 3 * UNCHANGED.len(), "{absence:?}");
     }
+}
+
+/// The first node still has the items that it handed over, because its purge takes a while. It
+/// neither serves them in place of the new owner, nor sends them to that owner after a restart.
+#[test]
+fn a_value_does_not_come_back_from_a_purge_that_is_under_way() {
+    for restarts in [false, true] {
+        let mut world = World::new(1, &Plan { nodes: 1, copies: 1, ..THREE });
+        wait_until_settled(&mut world, 1, "at the start");
+        for from in (1000..PURGED_ITEMS).step_by(1000) {
+            write(&mut world, 0, from..from + 1000, |key| format!("set {key} 0 0 0\r\n\r\n"));
+        }
+        write(&mut world, 0, CHANGED, |key| format!("set {key} 0 0 3\r\nold\r\n"));
+        world.add_node();
+        let first = Arc::clone(&world.nodes[0].up.as_ref().unwrap().shared);
+        while first.store.stats().items > PURGED_ITEMS as u64 - 1000 {
+            world.step();
+        }
+        write(&mut world, 1, CHANGED, |key| format!("set {key} 0 0 3\r\nnew\r\n"));
+        world.kill(1);
+        if restarts {
+            world.start(1, true);
+        }
+        advance(&mut world, 5000);
+        assert_eq!(old_copies(&world, CHANGED), 0, "restarts: {restarts}");
+    }
+}
+
+/// The second owner is still being filled, so the purge of the fallback nodes has to wait. They
+/// must not keep values meanwhile that the first owner can overwrite.
+#[test]
+fn fallback_nodes_give_up_their_items_when_the_first_owner_serves() {
+    let mut world = World::new(1, &Plan { nodes: 5, ..THREE });
+    wait_until_settled(&mut world, 1, "at the start");
+    let large = "x".repeat(10_000);
+    for from in (1000..9000).step_by(100) {
+        write(&mut world, 0, from..from + 100, |key| format!("set {key} 0 0 10000\r\n{large}\r\n"));
+    }
+    world.stall(3, 10_000);
+    world.kill(4);
+    advance(&mut world, 8000);
+    write(&mut world, 0, UNCHANGED, |key| format!("set {key} 0 0 3\r\nold\r\n"));
+    // Node 3 is back by then, and about to serve.
+    advance(&mut world, 5000);
+    world.start(4, true);
+    let state =
+        |world: &World, node: usize| world.nodes[node].up.as_ref().unwrap().controller.info().state;
+    while state(&world, 3) != NodeState::Serving {
+        world.step();
+        assert!(world.now_ms() < 30_000, "{}", world.describe());
+    }
+    advance(&mut world, 30);
+    assert_eq!(state(&world, 4), NodeState::Joining);
+    let mut reader = world.nodes[0].up.as_ref().unwrap().shared.view.reader();
+    let view = reader.view();
+    let hashes = UNCHANGED.map(|number| view.hash(format!("key-{number}").as_bytes()));
+    let stood_in_for = |&hash: &_| {
+        view.read_owners(hash).iter().all(|owner| [id(3), id(4)].contains(&view.node(owner)))
+    };
+    let hashes: Vec<_> = hashes.filter(stood_in_for).collect();
+    let copies = [0, 1, 2, 3].map(|node| {
+        let store = &world.nodes[node].up.as_ref().unwrap().shared.store;
+        hashes.iter().filter_map(|&hash| store.find(hash, world.now_at(node), |_, _| ())).count()
+    });
+    assert!(!hashes.is_empty());
+    assert_eq!(copies, [0, 0, 0, hashes.len()]);
+}
+
+/// Each fallback node is away for a while in turn, so that no node has seen all their writes.
+#[test]
+fn a_value_does_not_come_back_when_the_fallback_nodes_have_lost_the_newer_one() {
+    for restarts in [false, true] {
+        let mut world = World::new(1, &Plan { nodes: 7, ..THREE });
+        wait_until_settled(&mut world, 1, "at the start");
+        let all = 0..UNCHANGED.end;
+        write(&mut world, 2, all.clone(), |key| format!("set {key} 0 0 3\r\nold\r\n"));
+        world.stall(5, 27_000);
+        world.stall(6, 27_000);
+        advance(&mut world, 8000);
+        write(&mut world, 2, all.clone(), |key| format!("set {key} 0 0 3\r\nnew\r\n"));
+        for fallback in fallback_nodes(&world) {
+            if restarts {
+                world.kill(fallback);
+                world.start(fallback, true);
+            } else {
+                world.stall(fallback, 5000);
+            }
+            advance(&mut world, 9000);
+        }
+        advance(&mut world, 4000);
+        wait_until_settled(&mut world, 1, "at the end");
+        assert_eq!(old_copies(&world, all), 0, "restarts: {restarts}");
+    }
+}
+
+/// The second fallback node has seen all writes, so the owners need not drop anything.
+#[test]
+fn owners_keep_their_items_while_one_fallback_node_lasts() {
+    let mut world = World::new(1, &Plan { nodes: 7, ..THREE });
+    wait_until_settled(&mut world, 1, "at the start");
+    write(&mut world, 2, 0..UNCHANGED.end, |key| format!("set {key} 0 0 3\r\nold\r\n"));
+    world.stall(5, 20_000);
+    world.stall(6, 20_000);
+    advance(&mut world, 8000);
+    write(&mut world, 2, CHANGED, |key| format!("set {key} 0 0 3\r\nnew\r\n"));
+    world.stall(fallback_nodes(&world)[0], 5000);
+    advance(&mut world, 15_000);
+    wait_until_settled(&mut world, 1, "at the end");
+    assert_eq!(old_copies(&world, CHANGED), 0);
+    assert_eq!(old_copies(&world, UNCHANGED), 2 * UNCHANGED.len());
+}
+
+fn fallback_nodes(world: &World) -> Vec<usize> {
+    let mut reader = world.nodes[2].up.as_ref().unwrap().shared.view.reader();
+    let view = reader.view();
+    let nodes = (0..world.nodes.len()).filter(|&node| !view.fallback_slots(id(node)).is_empty());
+    let nodes: Vec<usize> = nodes.collect();
+    assert_eq!(nodes.len(), 2);
+    nodes
 }
 
 /// The other owner never served meanwhile, so nothing was written that the node could have missed.

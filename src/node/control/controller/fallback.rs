@@ -1,71 +1,144 @@
 //! Slots whose owners are all down. The nodes that have been up longest serve them, until an owner
 //! returns or the slots get new owners.
+//!
+//! The first fallback nodes know every write that the owners miss. A node that replaces one of them
+//! does not. If only such latecomers are left, they count the slot's past as forgotten, and the
+//! owners drop their old items.
 
-use super::state::{Controller, FallbackSlots};
+use super::state::Controller;
+use crate::peers::slots::SlotSet;
 use ringcached_cluster::{ClusterView, Member};
 use ringcached_protocol::item::{Timestamp, Version};
 use ringcached_ring::NodeId;
 use ringcached_store::IN_FLIGHT_MS;
 use std::collections::{BTreeMap, BTreeSet};
-use std::mem;
+
+/// This node's part in the slots that no owner has served since fallback nodes took them over.
+#[derive(Debug, Default)]
+pub(super) struct Fallback {
+    /// The slots that this node serves now.
+    serving: BTreeSet<u32>,
+    /// This node is their primary. Otherwise it only keeps copies.
+    is_primary: bool,
+    /// The time of versions at which the last of them was added.
+    began: Version,
+    /// The slots that this node serves or has served.
+    served: BTreeSet<u32>,
+    /// The slots that other fallback nodes serve, or served last, without this one.
+    missing: BTreeSet<u32>,
+    /// The served slots whose first writes this node has missed.
+    late: BTreeSet<u32>,
+}
+
+/// What a new view changes for a fallback node.
+struct FallbackChange {
+    is_first: bool,
+    /// The slots that it has become the primary of.
+    taken_over: Vec<u32>,
+    /// The slots that it serves from now on, and that others have served without it.
+    outdated: SlotSet,
+    /// Whether owners execute again for some slots that it has served.
+    has_ended: bool,
+}
+
+impl Fallback {
+    /// Whether this node has the latest writes of a slot that no owner serves.
+    pub(super) fn holds(&self, slot: u32) -> bool {
+        self.served.contains(&slot) && !self.missing.contains(&slot)
+    }
+
+    fn update(&mut self, view: &ClusterView, me: NodeId, now: Version) -> FallbackChange {
+        let served_before = self.served.len();
+        for slots in [&mut self.served, &mut self.missing, &mut self.late] {
+            slots.retain(|&slot| !view.has_executing_owner(slot));
+        }
+        let has_ended = self.served.len() < served_before;
+
+        let serving: BTreeSet<u32> = view.fallback_slots(me).into_iter().collect();
+        let is_primary = !serving.is_empty() && view.is_fallback_primary(me);
+        if serving.is_empty() {
+            let is_missed = |&slot: &u32| !view.receives_slot_writes(slot, me);
+            self.missing.extend(view.slots_with_fallback().filter(is_missed));
+        }
+        let outdated: SlotSet =
+            serving.iter().copied().filter(|slot| self.missing.remove(slot)).collect();
+        self.late.extend(outdated.iter());
+        self.served.extend(&serving);
+
+        let had = |slot: &u32| self.is_primary && self.serving.contains(slot);
+        let taken_over = serving.iter().copied().filter(|slot| is_primary && !had(slot)).collect();
+        let is_first = self.serving.is_empty() && !serving.is_empty();
+        if !serving.is_subset(&self.serving) {
+            self.began = now;
+        }
+        self.serving = serving;
+        self.is_primary = is_primary;
+        FallbackChange { is_first, taken_over, outdated, has_ended }
+    }
+
+    /// Takes the slots to which an owner is returning, and whose first writes no node has any more.
+    /// Any node that has them would have served longer than the primary.
+    fn take_lost_slots(&mut self, view: &ClusterView, me: NodeId) -> Vec<u32> {
+        let is_lost = |&slot: &u32| view.is_fallback_primary(me) && view.has_live_owner(slot);
+        self.late.extract_if(.., is_lost).collect()
+    }
+}
 
 impl Controller {
     /// Updates the slots that this node serves in place of down owners. It executes for new ones
     /// only after the leases of their owners have expired.
-    ///
-    /// Returns whether the purge must start again. It must if owners serve some of the slots again,
-    /// or if this node serves more slots than when a running purge began.
-    pub(super) fn update_fallback_slots(&mut self, view: &ClusterView) -> bool {
-        let (slots, executes) = view.fallback_slots(self.info.node);
-        if !slots.is_empty() {
-            self.cluster.stale.note_served(slots.iter().copied());
+    pub(super) fn update_fallback_slots(&mut self, view: &ClusterView) {
+        let me = self.info.node;
+        let now = self.shared.store.version_time(self.shared.now());
+        let change = self.fallback.update(view, me, Version::start_of(now));
+        self.retire(&change.outdated);
+        if !self.fallback.serving.is_empty() {
+            self.cluster.stale.note_served(self.fallback.serving.iter().copied());
         }
-        let slots: BTreeSet<u32> = slots.into_iter().collect();
-        let before = mem::take(&mut self.fallback_slots);
-        if before.slots.is_empty() && !slots.is_empty() {
+        let forgotten = self.shared.store.forgotten();
+        if change.is_first {
             // Writes in flight may be a little older.
-            let now_ms = self.shared.store.version_time(self.shared.now()).unix_ms();
-            let from = Timestamp::from_unix_ms(now_ms.saturating_sub(IN_FLIGHT_MS));
-            self.shared.store.forgotten().note_keys_from(Version::start_of(from));
+            let from = Timestamp::from_unix_ms(now.unix_ms().saturating_sub(IN_FLIGHT_MS));
+            forgotten.note_keys_from(Version::start_of(from));
         }
-        if executes {
-            let had = |slot: &&u32| before.executes && before.slots.contains(slot);
-            let new: Vec<u32> = slots.iter().filter(|slot| !had(slot)).copied().collect();
-            self.failover.hold_back(&new);
+        if self.fallback.is_primary {
+            self.failover.hold_back(&change.taken_over);
         }
-        let ended = before.slots.union(&before.unserved).filter(|slot| !slots.contains(slot));
-        let (served, unserved): (BTreeSet<u32>, _) =
-            ended.partition(|&&slot| view.has_executing_owner(slot));
-        let has_more = self.ring.purging.is_some() && !slots.is_subset(&before.slots);
-        let began = if slots.is_subset(&before.slots) {
-            before.began
-        } else {
-            Version::start_of(self.shared.store.version_time(self.shared.now()))
-        };
-        self.fallback_slots = FallbackSlots { slots, executes, unserved, began };
-        !served.is_empty() || has_more
+        // In a minority, the nodes that seem down have lost nothing.
+        if !self.lifecycle.executes() {
+            self.fallback.late.clear();
+        } else if self.has_majority(Member::is_live) {
+            for slot in self.fallback.take_lost_slots(view, me) {
+                forgotten.inherit(slot, self.fallback.began);
+            }
+        }
+        if change.has_ended {
+            self.purge(false);
+        }
     }
 
     /// Counts as forgotten whatever the owners that are down had written, before their slots get new
-    /// owners. One of them may have missed writes of another, and return with older values.
+    /// owners. One of them may have missed writes of another, or of a fallback node that has failed,
+    /// and return with older values.
     pub(super) fn forget_lost_writes(&self) {
         // In a minority, the owners that seem down have lost nothing.
-        if self.router.copies_per_key() < 2 || !self.has_majority(Member::is_live) {
+        if !self.has_majority(Member::is_live) {
             return;
         }
-        let store = &self.shared.store;
-        for &slot in &self.fallback_slots.slots {
-            store.forgotten().inherit(slot, self.fallback_slots.began);
+        let Fallback { serving, late, is_primary, began, .. } = &self.fallback;
+        let is_replicated = self.router.copies_per_key() > 1;
+        for &slot in serving.iter().filter(|it| is_replicated || *is_primary && late.contains(it)) {
+            self.shared.store.forgotten().inherit(slot, *began);
         }
     }
 
     /// The slots that this node served in place of down owners and must transfer, by next owner.
     pub(super) fn fallback_transfers(&self) -> Vec<(NodeId, Vec<u32>)> {
-        let FallbackSlots { slots, executes, .. } = &self.fallback_slots;
+        let Fallback { serving, is_primary, .. } = &self.fallback;
         let mut transfers: BTreeMap<NodeId, Vec<u32>> = BTreeMap::new();
         let mut reader = self.shared.view.reader();
         let view = reader.view();
-        for &slot in slots.iter().filter(|_| *executes) {
+        for &slot in serving.iter().filter(|_| *is_primary) {
             let owners = view.live_future_owners(slot).into_iter();
             for owner in owners.filter(|&owner| owner != self.info.node) {
                 transfers.entry(owner).or_default().push(slot);

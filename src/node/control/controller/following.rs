@@ -2,7 +2,7 @@
 //! has finished the work of a phase.
 
 use super::lifecycle::LifecycleInput;
-use super::ring_follower::{BackgroundBuild, PendingPhase, PurgePass, WaitingCoordinator};
+use super::ring_follower::{BackgroundBuild, PendingPhase, WaitingCoordinator};
 use super::state::{ControlEffect, Controller};
 use crate::peer_server::executor::{acknowledge, respond};
 use crate::peers::barrier::Barrier;
@@ -12,15 +12,10 @@ use ringcached_cluster::{
     RingBuild, RingPhase, RingState, RingVersion,
 };
 use ringcached_ring::{Node, NodeId, RingError};
-use ringcached_store::FullWalk;
 use ringcached_transport::peers::Link;
 use ringcached_wire::{ApplyPhase, Message, PhaseApplied};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
-
-/// Maximum store regions that one step scans for items that the node no longer owns.
-const PURGES_MAX: usize = 4;
 
 /// How long a coordinator's call stays open before it is answered with "not yet". A call that stays
 /// open longer would count as unanswered.
@@ -220,9 +215,7 @@ impl Controller {
             // This node joined with data that the other owners may lack.
             self.sync_all_peers();
         }
-        // A purge that is under way starts again, so that it keeps the slots that this node owns
-        // from now on.
-        if phase == RingPhase::Settled && fingerprint_before != 0 || self.ring.purging.is_some() {
+        if phase == RingPhase::Settled && fingerprint_before != 0 {
             self.purge(false);
         }
         Ok(())
@@ -262,7 +255,7 @@ impl Controller {
             return false;
         }
         rings.phase.conditions().iter().all(|condition| match condition {
-            PhaseCondition::Purged => follower.purging.is_none(),
+            PhaseCondition::Purged => self.purging.is_idle(),
             PhaseCondition::ParticipantsLive => {
                 rings.are_participants_live(&self.info, &self.members)
             }
@@ -329,50 +322,6 @@ impl Controller {
             }
             is_current && !is_finished
         });
-    }
-
-    /// Starts to delete all items that this node no longer owns. Otherwise deleted keys would
-    /// reappear if it owns their slots again later.
-    pub(super) fn purge(&mut self, may_have_only_copies: bool) {
-        let may_have_only_copies = may_have_only_copies
-            || self.ring.purging.as_ref().is_some_and(|it| it.may_have_only_copies);
-        let slots = self.router.own_slots();
-        self.ring.purging = Some(PurgePass {
-            slots,
-            walk: FullWalk::default(),
-            has_begun: false,
-            may_have_only_copies,
-        });
-    }
-
-    fn advance_purge(&mut self) {
-        let (Some(rings), Some(purging)) = (self.ring.rings(), &self.ring.purging) else {
-            return;
-        };
-        let is_synced = |node: &Node| {
-            let member = self.members.find(node.id);
-            let member = member.filter(|member| member.is_compatible());
-            let must_be_synced =
-                member.is_some_and(|member| purging.may_have_only_copies || member.is_live());
-            node.id == self.info.node || !must_be_synced || self.cluster.stale.is_synced(node.id)
-        };
-        if !rings.new.iter().all(is_synced) {
-            return;
-        }
-        let Some(PurgePass { slots, walk, has_begun, .. }) = &mut self.ring.purging else { return };
-        if !std::mem::replace(has_begun, true) {
-            self.cluster.stale.keep_served(slots);
-        }
-        let store = &self.shared.store;
-        self.cluster.purge_steps.fetch_add(1, Ordering::Relaxed);
-        for _ in 0..PURGES_MAX {
-            if !store.purge(walk, |slot, _| slots.contains(slot)).more {
-                let purged = (0..store.slots()).filter(|&slot| !slots.contains(slot));
-                purged.for_each(|slot| store.forgotten().clear(slot));
-                self.ring.purging = None;
-                return;
-            }
-        }
     }
 
     /// The version of a node's latest info. The message that a sync is done carries it, so that the

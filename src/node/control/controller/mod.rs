@@ -16,6 +16,7 @@ pub(crate) mod lifecycle;
 pub(crate) mod membership;
 pub(crate) mod partition;
 pub(crate) mod possible_exit;
+mod purging;
 pub(crate) mod reachability;
 pub(crate) mod ring_follower;
 pub(crate) mod state;
@@ -39,7 +40,9 @@ use crate::router::Router;
 use crate::session::Session;
 use crate::shared::Shared;
 use coordinator::Coordinator;
+use fallback::Fallback;
 use lifecycle::{Join, Lifecycle, LifecycleInput};
+use purging::Purging;
 use reachability::{CHECK_PERIOD, UnlinkedPeers, must_step_down};
 use ring_follower::RingFollower;
 use ringcached_cluster::{
@@ -51,7 +54,7 @@ use ringcached_protocol::memcache::ChangeNotice;
 use ringcached_ring::{NodeId, RingError};
 use ringcached_transport::peers::Link;
 use ringcached_wire::{LeaseRequest, Message, NodeGeneration};
-use state::{ClockWatch, FallbackSlots};
+use state::ClockWatch;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -108,7 +111,8 @@ impl Controller {
             shut_down: BTreeMap::new(),
             hand_over_since: None,
             accepts_unknown_peers: true,
-            fallback_slots: FallbackSlots::default(),
+            fallback: Fallback::default(),
+            purging: Purging::default(),
             end_reason: None,
             begun_syncs: BTreeMap::new(),
             effects: VecDeque::new(),
@@ -442,7 +446,10 @@ impl Controller {
     /// Whether this node serves and no ring change is under way.
     #[must_use]
     pub fn is_settled(&self) -> bool {
-        self.lifecycle == Lifecycle::Serving && self.ring.is_idle() && self.is_coordinator_idle()
+        self.lifecycle == Lifecycle::Serving
+            && self.ring.is_idle()
+            && self.purging.is_idle()
+            && self.is_coordinator_idle()
     }
 
     /// Whether no work is pending that ticks before this time would advance.
@@ -454,6 +461,7 @@ impl Controller {
             && self.possible_exits.is_empty()
             && !self.has_many_reads
             && self.ring.is_idle()
+            && self.purging.is_idle()
             && self.is_coordinator_idle()
             && self.may_take_over(self.ring.rings())
             && self.sync.is_idle()
@@ -535,7 +543,7 @@ impl Controller {
         if !self.shared.settings.strict_quorum {
             view = view.with_fallback(&self.info, &self.members);
         }
-        let restarts_purge = self.update_fallback_slots(&view);
+        self.update_fallback_slots(&view);
         self.note_absences(&view);
         self.cluster.leases.set_required(&view, self.info.node, self.shared.now());
         self.shared.view.publish(self.with_unknown_peers(view));
@@ -545,11 +553,6 @@ impl Controller {
         self.cluster.timers.end_pauses();
         self.cluster.set_roster(self.roster());
         self.publish_overview();
-        if restarts_purge {
-            // Owners that serve again already have the writes that this node accepted for them, or
-            // receive them before the purge.
-            self.purge(false);
-        }
         // A new or restarted peer is synced in full.
         for node in self.live_others() {
             let generation = self.members.find(node).map_or(0, |member| member.generation);

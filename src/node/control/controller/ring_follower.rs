@@ -1,14 +1,12 @@
 //! The ring that this node follows, and its work for a ring change.
 
 use crate::peers::barrier::Barrier;
-use crate::peers::slots::SlotSet;
 use ringcached_cluster::{
     AppliedRings, BuiltRings, ClusterId, NodeInfo, RingBuild, RingPhase, RingState, RingTables,
     RingVersion,
 };
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::{Layout, NodeId, RingError};
-use ringcached_store::FullWalk;
 use ringcached_transport::peers::Link;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -37,8 +35,6 @@ pub(super) struct RingFollower {
     pub(super) is_refused: bool,
     /// The nodes to which this one must transfer slots in this change.
     pub(super) receivers: BTreeSet<NodeId>,
-    /// Set while this node deletes items that it no longer owns.
-    pub(super) purging: Option<PurgePass>,
 }
 
 /// Builds the tables of the next ring on another thread, one ring at a time.
@@ -65,25 +61,12 @@ impl BackgroundBuild {
     }
 }
 
-/// A pass over the memory that deletes all items outside these slots. It begins once the other
-/// owners have received their items.
-#[derive(Debug)]
-pub(super) struct PurgePass {
-    pub(super) slots: SlotSet,
-    pub(super) walk: FullWalk,
-    pub(super) has_begun: bool,
-    /// This node may have the only copy of some items, so owners that are down must receive them
-    /// first too.
-    pub(super) may_have_only_copies: bool,
-}
-
 impl fmt::Debug for RingFollower {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("RingFollower")
             .field("rings", &self.rings())
             .field("pending", &self.pending)
             .field("barrier", &self.barrier)
-            .field("purging", &self.purging.is_some())
             .finish_non_exhaustive()
     }
 }
@@ -148,7 +131,6 @@ impl RingFollower {
             && self.pending.is_none()
             && self.waiting_coordinators.is_empty()
             && self.barrier.is_none()
-            && self.purging.is_none()
     }
 
     /// Keeps a ring to apply as soon as that is safe.

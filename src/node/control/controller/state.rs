@@ -1,7 +1,9 @@
 //! The state of the controller, and the effects that its caller carries out.
 
 use super::coordinator::{Coordinator, PhaseWait};
+use super::fallback::Fallback;
 use super::lifecycle::Lifecycle;
+use super::purging::Purging;
 use super::reachability::UnlinkedPeers;
 use super::ring_follower::RingFollower;
 use super::withdrawal::SelfCheck;
@@ -19,12 +21,12 @@ use crate::shared::Shared;
 use ringcached_cluster::{
     Fitness, MemberChange, Members, NodeInfo, PartitionClaim, PlanFlaw, RingPhase, Seeds,
 };
-use ringcached_protocol::item::{Timestamp, Version};
+use ringcached_protocol::item::Timestamp;
 use ringcached_ring::{Layout, NodeId};
 use ringcached_transport::peers::Link;
 use ringcached_wire::NodeGeneration;
 use ringcached_wire::gossip::Identity;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -145,7 +147,8 @@ pub struct Controller {
     pub(super) hand_over_since: Option<Timestamp>,
     /// While this node joins, it accepts copies from peers that gossip has not reported yet.
     pub(super) accepts_unknown_peers: bool,
-    pub(super) fallback_slots: FallbackSlots,
+    pub(super) fallback: Fallback,
+    pub(super) purging: Purging,
     /// Peers that this node has begun to sync, with their generations.
     pub(super) begun_syncs: BTreeMap<NodeId, u64>,
     pub(super) effects: VecDeque<ControlEffect>,
@@ -173,18 +176,6 @@ pub(super) struct PossibleExit {
     pub(super) probe: Arc<Completion>,
     /// The probe fails at this time.
     pub(super) until: Timestamp,
-}
-
-/// The slots that this node serves in place of owners that are down.
-#[derive(Debug, Default)]
-pub(super) struct FallbackSlots {
-    pub(super) slots: BTreeSet<u32>,
-    /// This node is the primary of these slots. Otherwise it only keeps copies.
-    pub(super) executes: bool,
-    /// Slots that this node no longer serves, and that no owner serves yet.
-    pub(super) unserved: BTreeSet<u32>,
-    /// The time of versions at which the last of the slots lost its owners.
-    pub(super) began: Version,
 }
 
 /// A node info that was announced by calls.

@@ -1,0 +1,59 @@
+//! The walk that frees the memory of retired items. The controller asks for it, and the transfer
+//! thread carries it out. They share no lock, because that thread runs at low priority.
+
+use ringcached_store::{FullWalk, Store};
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// Maximum store regions that one step scans: about a millisecond.
+const SCANS_MAX: usize = 4;
+
+/// How far the purges of this node have come.
+#[derive(Debug, Default)]
+pub(crate) struct Purges {
+    requested: AtomicU64,
+    /// The last request that was followed by a whole walk.
+    finished: AtomicU64,
+    steps: AtomicU64,
+}
+
+impl Purges {
+    /// Asks for a walk over all items that are retired by now.
+    pub(crate) fn request(&self) {
+        self.requested.fetch_add(1, Ordering::AcqRel);
+    }
+
+    pub(crate) fn are_finished(&self) -> bool {
+        self.finished.load(Ordering::Acquire) == self.requested.load(Ordering::Acquire)
+    }
+
+    /// The steps of all purges so far.
+    pub(crate) fn steps(&self) -> u64 {
+        self.steps.load(Ordering::Relaxed)
+    }
+}
+
+/// The transfer thread's position in the purge.
+#[derive(Debug, Default)]
+pub(crate) struct PurgeWalk {
+    request: u64,
+    walk: FullWalk,
+}
+
+impl PurgeWalk {
+    /// Continues the walk, or starts it again after a new request. Returns whether there is more to
+    /// do.
+    pub(crate) fn step(&mut self, purges: &Purges, store: &Store) -> bool {
+        if purges.are_finished() {
+            return false;
+        }
+        let request = purges.requested.load(Ordering::Acquire);
+        if request != self.request {
+            *self = Self { request, walk: FullWalk::default() };
+        }
+        purges.steps.fetch_add(1, Ordering::Relaxed);
+        if (0..SCANS_MAX).any(|_| !store.purge(&mut self.walk, |_, _| true).more) {
+            purges.finished.store(request, Ordering::Release);
+        }
+        !purges.are_finished()
+    }
+}
