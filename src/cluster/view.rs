@@ -303,6 +303,12 @@ impl ClusterView {
         self.capabilities.contains(&Capability::Executes)
     }
 
+    /// Whether writes go to the owners on two rings.
+    #[must_use]
+    pub fn is_changing(&self) -> bool {
+        self.write_only.is_some()
+    }
+
     /// The primary of a key: the first of its owners that executes.
     ///
     /// `None` while the key is handed over. Also `None` while all its live owners catch up: their

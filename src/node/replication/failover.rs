@@ -6,6 +6,7 @@
 use crate::router::Router;
 use ringcached_ring::NodeId;
 use std::collections::BTreeSet;
+use std::mem;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -13,11 +14,13 @@ use std::time::Duration;
 pub(crate) struct Failover {
     router: Rc<Router>,
     held_back_since: Option<Duration>,
+    /// The last writes of a failed primary may have reached only some of the remaining copies.
+    may_copies_differ: bool,
 }
 
 impl Failover {
     pub(crate) fn new(router: Rc<Router>) -> Self {
-        Self { router, held_back_since: None }
+        Self { router, held_back_since: None, may_copies_differ: false }
     }
 
     /// Holds back the slots of nodes that have failed, restarted or stepped down. Call it before the
@@ -26,6 +29,7 @@ impl Failover {
         let failed: BTreeSet<NodeId> =
             nodes.into_iter().filter(|&node| self.router.executes(node)).collect();
         if !failed.is_empty() {
+            self.may_copies_differ |= self.router.has_several_replicas();
             self.hold_back(&self.router.slots_taken_over(&failed));
         }
     }
@@ -38,16 +42,20 @@ impl Failover {
         }
     }
 
-    /// Serves the slots that were held back. Returns whether there were any.
-    pub(crate) fn release_slots(&mut self) -> bool {
-        let Some(since) = self.held_back_since.take() else { return false };
+    /// Serves the slots that were held back.
+    pub(crate) fn release_slots(&mut self) {
+        let Some(since) = self.held_back_since.take() else { return };
         // Another owner may have a last, unacknowledged write of the failed primary. It must not win
         // over the writes that this node is about to acknowledge.
         self.router.shared().store.advance_versions();
         self.router.cluster().held_back.clear();
         let waited = self.router.shared().elapsed().saturating_sub(since);
         self.router.cluster().failovers.count(waited);
-        true
+    }
+
+    /// Whether the copies should be compared, because a primary has failed since the last call.
+    pub(crate) fn take_need_for_check(&mut self) -> bool {
+        mem::take(&mut self.may_copies_differ)
     }
 
     /// Whether no slot is held back.
@@ -75,13 +83,16 @@ mod tests {
         Arc::get_mut(&mut shared).unwrap().elapsed = Box::new(elapsed);
         let cluster = Arc::clone(&shared.cluster);
         let mut failover = Failover::new(Rc::new(Router::new(&shared, 0)));
-        assert!(!failover.release_slots(), "no node has failed");
+        failover.release_slots();
+        assert_eq!(cluster.failovers.counts().0, 0, "no node has failed");
         failover.peers_stopped_executing([OTHER]);
         let slots = cluster.held_back.len();
         assert!(slots > 0 && slots < shared.store.slots(), "{slots} slots had the other primary");
         clock_ms.fetch_add(120, Ordering::Relaxed);
         let last_version = shared.store.last_version();
-        assert!(failover.release_slots() && failover.is_idle());
+        failover.release_slots();
+        assert!(failover.is_idle());
+        assert!(!failover.take_need_for_check(), "the only other copy is gone");
         assert_eq!(cluster.held_back.len(), 0);
         assert_eq!(cluster.failovers.counts(), (1, Duration::from_millis(120)));
         assert!(shared.store.last_version().unix_ms() > last_version.unix_ms());

@@ -70,6 +70,12 @@ impl Router {
         self.view.borrow_mut().view().read_table().owners(KeyHash(0)).len()
     }
 
+    /// Whether a primary sends some writes to more than one node. During a ring change, the future
+    /// owners get them too.
+    pub(crate) fn has_several_replicas(&self) -> bool {
+        self.copies_per_key() > 2 || self.view.borrow_mut().view().is_changing()
+    }
+
     /// Whether this node is up to date with all others, as far as it knows.
     pub(crate) fn is_up_to_date(&self, now: Timestamp) -> bool {
         self.shared.cluster.may_execute(now) && self.executes(self.me())

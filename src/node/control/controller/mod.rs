@@ -420,10 +420,11 @@ impl Controller {
 
     /// Serves the slots of failed nodes, once these can no longer execute.
     fn advance_failover(&mut self, now: Timestamp) {
-        let may_take_over =
-            self.failure_barriers.is_empty() && self.may_take_over(self.ring.rings());
-        if may_take_over && self.failover.release_slots() && self.router.copies_per_key() > 2 {
-            self.sync.check_soon(now);
+        if self.failure_barriers.is_empty() && self.may_take_over(self.ring.rings()) {
+            self.failover.release_slots();
+            if self.failover.take_need_for_check() {
+                self.sync.check_soon(now);
+            }
         }
     }
 
