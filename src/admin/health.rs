@@ -29,7 +29,7 @@ pub(super) struct Ready {
 #[derive(Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(super) struct NotReadyReason {
-    /// `joining`, `leaving`, `stepping_back`, `stopping` or `hung`.
+    /// `joining`, `leaving`, `stepping_down`, `stopping` or `hung`.
     reason: &'static str,
     /// While the node joins: the names of the nodes that it waits for.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -86,7 +86,7 @@ fn reason(not_ready: NotReady) -> NotReadyReason {
             return NotReadyReason { reason: "joining", waits_for: Some(waits_for), troubles };
         }
         NotReady::Leaving => "leaving",
-        NotReady::SteppingDown => "stepping_back",
+        NotReady::SteppingDown => "stepping_down",
         NotReady::Stopping => "stopping",
         NotReady::Hung => "hung",
     };
