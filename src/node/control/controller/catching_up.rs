@@ -67,7 +67,7 @@ impl Controller {
             };
             let idle = (0..).zip(view.nodes()).filter(is_idle);
             self.idle_peers =
-                idle.map(|(_, &node)| (node, serves_since(&self.members, node))).collect();
+                idle.map(|(_, &node)| (node, LastService::of(&self.members, node))).collect();
         }
     }
 
@@ -77,10 +77,9 @@ impl Controller {
         let (Some(witnesses), Some(_)) = (&mut self.witnesses, self.lifecycle.join()) else {
             return;
         };
-        // A rejoin lowers the generations of members that are down, until gossip repeats them.
         let is_idle = |node| {
-            let (generation, since) = serves_since(&self.members, node);
-            self.idle_peers.get(&node).is_some_and(|idle| generation <= idle.0 && since == idle.1)
+            let present = LastService::of(&self.members, node);
+            self.idle_peers.get(&node).is_some_and(|&idle| present.is_unchanged_since(idle))
         };
         let memory = |node: NodeId| {
             let member = self.members.find(node).filter(|member| member.is_live());
@@ -114,7 +113,36 @@ impl Controller {
 }
 
 /// A node's generation, and when it last began to serve. Neither changes while the node stays idle.
-fn serves_since(members: &Members, node: NodeId) -> (u64, u64) {
-    let since = |member: &Member| member.info.as_ref().map_or(0, |info| info.serves_since);
-    members.find(node).map_or((0, 0), |member| (member.generation, since(member)))
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct LastService {
+    generation: u64,
+    since: u64,
+}
+
+impl LastService {
+    fn of(members: &Members, node: NodeId) -> Self {
+        members.find(node).map_or_else(Self::default, |member| Self {
+            generation: member.generation,
+            since: member.info.as_ref().map_or(0, |info| info.serves_since),
+        })
+    }
+
+    fn is_unchanged_since(self, earlier: Self) -> bool {
+        // A rejoin lowers the generations of members that are down, until gossip repeats them.
+        self.generation <= earlier.generation && self.since == earlier.since
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_is_idle_until_it_serves_again_or_gets_a_newer_generation() {
+        let idle = LastService { generation: 5, since: 100 };
+        assert!(idle.is_unchanged_since(idle));
+        assert!(LastService { generation: 4, ..idle }.is_unchanged_since(idle));
+        assert!(!LastService { generation: 6, ..idle }.is_unchanged_since(idle));
+        assert!(!LastService { since: 200, ..idle }.is_unchanged_since(idle));
+    }
 }
