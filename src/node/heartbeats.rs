@@ -4,6 +4,7 @@
 //! does a busy one, because its loop checks timers between tasks.
 
 use ringcached_protocol::item::Timestamp;
+use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -36,9 +37,9 @@ impl Heartbeats {
         self.last().filter(move |&(_, at)| now >= at + HUNG_AFTER).map(|(thread, _)| thread)
     }
 
-    /// The longest time for which one of the first `workers` threads has not beaten.
-    pub(crate) fn longest_silence(&self, workers: usize, now: Timestamp) -> Duration {
-        let last = self.last().filter(|&(thread, _)| thread < workers);
+    /// The longest time for which one of these threads has not beaten.
+    pub(crate) fn longest_silence(&self, threads: Range<usize>, now: Timestamp) -> Duration {
+        let last = self.last().filter(|(thread, _)| threads.contains(thread));
         last.map(|(_, at)| now.since(at)).max().unwrap_or_default()
     }
 

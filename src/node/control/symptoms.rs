@@ -82,7 +82,7 @@ impl Symptoms {
     pub(crate) fn check_threads(&mut self, shared: &Shared, now: Timestamp) -> Option<Impairment> {
         // Clients do not wait for the transfer thread, which has a low priority.
         let is_silent =
-            shared.heartbeats.longest_silence(shared.control_worker(), now) >= WORKER_SILENCE;
+            shared.heartbeats.longest_silence(0..shared.control_worker(), now) >= WORKER_SILENCE;
         self.silent_checks = if is_silent { self.silent_checks.saturating_add(1) } else { 0 };
         if self.silent_checks >= WORKER_CHECKS {
             return Some(Impairment::HungWorker);

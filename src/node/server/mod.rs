@@ -483,7 +483,7 @@ mod tests {
     use std::thread;
 
     #[test]
-    fn a_node_with_a_hung_worker_is_not_ready_until_the_worker_beats_again() {
+    fn a_node_with_a_hung_thread_is_not_ready_until_the_thread_beats_again() {
         let node = Running::start(ServerConfig::default()).unwrap();
         let panel = node.panel(None);
         let until = Instant::now() + Duration::from_secs(60);
@@ -493,11 +493,20 @@ mod tests {
                 thread::yield_now();
             }
         };
-        wait_until(&|| {
-            node.shared.heartbeats.beat(0, ringcached_protocol::item::Timestamp::from_unix_ms(1));
-            panel.hung_threads() == ["worker-0"] && panel.not_ready() == [panel::NotReady::Hung]
-        });
-        wait_until(&|| panel.not_ready().is_empty());
+        let shared = &node.shared;
+        let long_ago = ringcached_protocol::item::Timestamp::from_unix_ms(1);
+        let threads = [
+            (0, "worker-0"),
+            (shared.control_worker(), "control"),
+            (shared.transfer_worker(), "transfer"),
+        ];
+        for (thread, name) in threads {
+            wait_until(&|| {
+                shared.heartbeats.beat(thread, long_ago);
+                panel.hung_threads() == [name] && panel.not_ready() == [panel::NotReady::Hung]
+            });
+            wait_until(&|| panel.not_ready().is_empty());
+        }
         node.stopper().stop(Stop::Now);
         node.wait().unwrap();
     }

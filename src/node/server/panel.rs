@@ -80,11 +80,14 @@ impl NodeStatus {
         if self.stopper.is_requested() {
             return Vec::new();
         }
-        let control = self.shared.control_worker();
-        let name = |thread| match thread {
-            _ if thread == control => "control".to_owned(),
-            _ if thread == self.shared.transfer_worker() => "transfer".to_owned(),
-            _ => format!("worker-{thread}"),
+        let name = |thread| {
+            if thread == self.shared.control_worker() {
+                "control".to_owned()
+            } else if thread == self.shared.transfer_worker() {
+                "transfer".to_owned()
+            } else {
+                format!("worker-{thread}")
+            }
         };
         self.shared.heartbeats.hung(self.shared.now()).map(name).collect()
     }
