@@ -155,6 +155,17 @@ pub enum Recipient {
     },
 }
 
+impl Recipient {
+    /// The generation that stands for all of them. No process has it.
+    pub const ANY_GENERATION: u64 = 0;
+
+    /// Whichever process has this id, because an operator named its address.
+    #[must_use]
+    pub fn any_process_of(node: NodeId) -> Self {
+        Self::Node { node: node.0, generation: Self::ANY_GENERATION }
+    }
+}
+
 impl From<Identity> for Recipient {
     fn from(identity: Identity) -> Self {
         Self::Node { node: identity.node, generation: identity.generation }

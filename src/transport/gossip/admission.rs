@@ -5,7 +5,8 @@
 //! which a sender can only know if it has met that very process, or a node that has. Node ids alone
 //! would not do: they come from host names or addresses, which both clusters may use.
 //!
-//! Only messages to seeds are meant for anyone, so only `--join` brings two clusters together.
+//! Only messages to seeds are meant for anyone, so only `--join` brings two clusters together. Once a
+//! member has been met at a seed's address, they are meant for any process with that member's id.
 
 use ringcached_cluster::ClusterId;
 use ringcached_ring::NodeId;
@@ -54,7 +55,8 @@ impl Admission {
         if node != self.node.0 {
             return false;
         }
-        if (self.first_generation..=generation).contains(&meant) {
+        let is_this_process = (self.first_generation..=generation).contains(&meant);
+        if is_this_process || meant == Recipient::ANY_GENERATION {
             return true;
         }
         // The sender knew another process with this id at this address. Either the node has
@@ -194,6 +196,32 @@ mod tests {
             network.run(2);
         }
         network.follow(1, OURS.split(NodeId(1)));
+        network.isolated = None;
+        network.run(10);
+        assert_eq!(network.live(), [2, 2, 2, 0]);
+    }
+
+    #[test]
+    fn a_seed_that_was_a_member_introduces_no_stranger() {
+        for pause_s in [0, 10] {
+            let mut network = Network::with_two_clusters();
+            network.agents.remove(&1);
+            network.run(pause_s);
+            network.start(5, 1, &[4]);
+            network.run(20);
+            assert_eq!(network.live(), [1; 4], "after {pause_s} s");
+        }
+    }
+
+    #[test]
+    fn a_restarted_seed_is_found_after_it_has_begun_a_new_cluster() {
+        let mut network = Network::with_two_clusters();
+        network.isolated = Some(3);
+        for (node, seeds) in [(1, &[][..]), (2, &[1])] {
+            network.start(node, node, seeds);
+            network.follow(node, ClusterId { generation: 300, founder: NodeId(1) });
+        }
+        network.run(10);
         network.isolated = None;
         network.run(10);
         assert_eq!(network.live(), [2, 2, 2, 0]);

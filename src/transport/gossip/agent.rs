@@ -61,7 +61,8 @@ pub struct Agent {
     pub(super) claim_uncertain_until: Duration,
     pub(super) state: AgentState,
     pub(super) admission: Admission,
-    seeds: Vec<SocketAddr>,
+    /// The addresses of the seeds, and whom each may introduce.
+    seeds: BTreeMap<SocketAddr, Recipient>,
     rejoined_at: Duration,
     rejoin_delay: Duration,
     rejoin_cause: Cause,
@@ -106,7 +107,7 @@ impl Agent {
             claim_uncertain_until: Duration::ZERO,
             state: AgentState::Running,
             admission: Admission::new(me.node, me.generation),
-            seeds: Vec::new(),
+            seeds: BTreeMap::new(),
             rejoined_at: now,
             rejoin_delay: REJOIN_DELAY_MIN,
             rejoin_cause: Cause::Itself,
@@ -156,12 +157,13 @@ impl Agent {
         let me = self.swim.identity().address;
         let others = seeds.iter().copied().filter(|&seed| seed != me);
         let had_seeds = !self.seeds.is_empty();
-        self.seeds = others.take(SEEDS_MAX).collect();
+        let recipient = |seed| self.seeds.get(&seed).copied().unwrap_or(Recipient::Anyone);
+        self.seeds = others.take(SEEDS_MAX).map(|seed| (seed, recipient(seed))).collect();
         if !had_seeds && !self.seeds.is_empty() {
             self.expect_seeds(now);
         }
-        for seed in self.unknown_seeds() {
-            self.send_hello(seed, Recipient::Anyone);
+        for (seed, to) in self.unknown_seeds() {
+            self.send_hello(seed, to);
         }
     }
 
@@ -310,6 +312,7 @@ impl Agent {
     fn exchange(&mut self) {
         self.effects.plan(self.config.exchange_period, Task::Exchange);
         self.forget_long_down();
+        self.note_members_at_seeds();
         self.check_own_generation();
         let members = self.swim.num_members();
         let config = self.config.swim(members, SWIM_BYTES_MAX);
@@ -340,12 +343,12 @@ impl Agent {
         }
         let seeds = self.unknown_seeds();
         if alone {
-            for seed in seeds {
-                self.send_hello(seed, Recipient::Anyone);
+            for (seed, to) in seeds {
+                self.send_hello(seed, to);
             }
         } else if !seeds.is_empty() {
-            let seed = seeds[self.rng.random_range(0..seeds.len())];
-            self.send_hello(seed, Recipient::Anyone);
+            let (seed, to) = seeds[self.rng.random_range(0..seeds.len())];
+            self.send_hello(seed, to);
         }
         for _ in 0..2 {
             if let Some(down) = self.random_member(|state| state == State::Down) {
@@ -358,8 +361,17 @@ impl Agent {
     }
 
     pub(super) fn greet_member(&mut self, member: Identity) {
-        let is_seed = self.seeds.contains(&member.address);
-        self.send_hello(member.address, if is_seed { Recipient::Anyone } else { member.into() });
+        let to = self.seeds.get(&member.address).copied().unwrap_or_else(|| member.into());
+        self.send_hello(member.address, to);
+    }
+
+    /// Ties the address of each seed to the member that has it, because it may be reused later.
+    fn note_members_at_seeds(&mut self) {
+        for member in self.swim.iter_members().map(foca::Member::id) {
+            if let Some(to) = self.seeds.get_mut(&member.address) {
+                *to = Recipient::any_process_of(member.node());
+            }
+        }
     }
 
     fn send_hello(&mut self, address: SocketAddr, to: Recipient) {
@@ -377,9 +389,9 @@ impl Agent {
     }
 
     /// Seeds at whose address no member is known.
-    fn unknown_seeds(&self) -> Vec<SocketAddr> {
+    fn unknown_seeds(&self) -> Vec<(SocketAddr, Recipient)> {
         let known = |seed| self.swim.iter_members().any(|member| member.id().address == seed);
-        self.seeds.iter().copied().filter(|&seed| !known(seed)).collect()
+        self.seeds.iter().map(|(&seed, &to)| (seed, to)).filter(|&(seed, _)| !known(seed)).collect()
     }
 
     pub(super) fn random_member(&mut self, filter: impl Fn(State) -> bool) -> Option<Identity> {
