@@ -26,6 +26,8 @@ pub enum NodeError {
     },
     /// The node was told to stop before it served.
     Stopped,
+    /// The node has stopped before other nodes had all its items, because the hand-over was stuck.
+    HandOverStuck,
     /// A thread of the node failed.
     Failed(io::Error),
 }
@@ -69,6 +71,9 @@ impl fmt::Display for NodeError {
             }
             Self::JoinRefused { reason } => write!(f, "the node cannot join: {reason}"),
             Self::Stopped => f.write_str("the node was stopped before it served"),
+            Self::HandOverStuck => {
+                f.write_str("the node has stopped before other nodes had all its items")
+            }
             Self::Failed(why) => write!(f, "the node has failed: {why}"),
         }
     }

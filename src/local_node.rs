@@ -7,8 +7,8 @@ use ringcached_cluster::NODE_NAME_BYTES_MAX;
 use ringcached_net::{Stop, Stopper};
 use ringcached_node::LocalReads;
 use ringcached_node::{
-    ClusterConfig, DrainHandle, HandOverScope, ListenAt, ListenerTls, MEMORY_BYTES_MAX, Running,
-    ServerConfig, Serving, WriteAck,
+    ClusterConfig, DrainHandle, HandOverScope, ListenAt, ListenerTls, MEMORY_BYTES_MAX, NodeStatus,
+    Running, RunningHandOver, ServerConfig, Serving, WriteAck,
 };
 use ringcached_protocol::item::Key;
 use ringcached_ring::{COPIES_MAX, Node, NodeId};
@@ -23,8 +23,8 @@ use std::time::{Duration, Instant};
 use std::{io, thread};
 use tokio::sync::oneshot;
 
-/// How long other nodes may take to get the data of a node that stops, as on the command line.
-const HAND_OVER_MAX: Duration = Duration::from_secs(60);
+/// How long a hand-over may go without progress, as on the command line.
+const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How often a node that joins checks whether its program still waits for it.
 const CANCEL_CHECK_PERIOD: Duration = Duration::from_millis(50);
@@ -46,6 +46,7 @@ pub struct LocalNode {
     address: SocketAddr,
     peer_address: SocketAddr,
     hand_over: DrainHandle,
+    status: NodeStatus,
     stopper: Stopper,
     ended: oneshot::Receiver<io::Result<()>>,
 }
@@ -146,7 +147,7 @@ impl LocalNodeBuilder {
         self
     }
 
-    /// How long the node may take to join the cluster: 30 seconds by default.
+    /// How long a join may go on without any new items arriving: 30 seconds by default.
     #[must_use]
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout;
@@ -246,6 +247,7 @@ impl LocalNode {
             address,
             peer_address: running.peer_address().ok_or_else(none)?,
             hand_over: running.draining().ok_or_else(none)?,
+            status: running.panel(None),
             stopper: running.stopper(),
             ended,
         })
@@ -266,7 +268,7 @@ impl LocalNode {
     /// Stops the node for a restart, once other nodes have copies of its items.
     ///
     /// # Errors
-    /// If a part of the node had failed.
+    /// If the hand-over made no progress for a minute, or a part of the node had failed.
     pub async fn stop(self) -> Result<(), NodeError> {
         self.leave(HandOverScope::Stop).await
     }
@@ -274,17 +276,20 @@ impl LocalNode {
     /// Makes the node leave the cluster for good: other nodes become the owners of its keys.
     ///
     /// # Errors
-    /// If a part of the node had failed.
+    /// If the hand-over made no progress for a minute, or a part of the node had failed.
     pub async fn drain(self) -> Result<(), NodeError> {
         self.leave(HandOverScope::Drain).await
     }
 
     async fn leave(mut self, scope: HandOverScope) -> Result<(), NodeError> {
         self.hand_over.begin(scope);
-        self.hand_over.wait_for_outcome(HAND_OVER_MAX).await;
-        self.hand_over.give_up();
+        let mut hand_over =
+            RunningHandOver::new(self.hand_over.clone(), self.status.clone(), HAND_OVER_TIMEOUT);
+        let outcome = hand_over.outcome(|| ()).await;
+        hand_over.give_up();
         self.stopper.stop(Stop::Graceful);
-        (&mut self.ended).await.map_err(panicked)?.map_err(NodeError::Failed)
+        (&mut self.ended).await.map_err(panicked)?.map_err(NodeError::Failed)?;
+        outcome.map(drop).ok_or(NodeError::HandOverStuck)
     }
 }
 
@@ -348,8 +353,14 @@ fn join(
     timeout: Duration,
     started: &oneshot::Sender<Result<LocalNode, NodeError>>,
 ) -> Result<(), NodeError> {
-    let until = Instant::now() + timeout;
+    let mut until = Instant::now() + timeout;
+    let mut most_items = 0;
     loop {
+        let items = running.items();
+        if items > most_items {
+            most_items = items;
+            until = Instant::now() + timeout;
+        }
         match running.wait_until_serving(CANCEL_CHECK_PERIOD) {
             Serving::Yes => return Ok(()),
             Serving::NotYet(_) if Instant::now() < until && !started.is_closed() => {}

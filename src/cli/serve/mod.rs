@@ -7,7 +7,6 @@ mod args;
 mod cluster;
 mod config;
 mod extended;
-mod hand_over;
 mod notify;
 mod process;
 mod reload;

@@ -1,10 +1,9 @@
 //! Handles signals: they stop a node or make it read its options and secrets again.
 
-use super::hand_over::RunningHandOver;
 use super::notify::ServiceManager;
 use super::reload::Reloader;
 use ringcached_net::{Stop, Stopper};
-use ringcached_node::{DrainHandle, DrainOutcome, HandOverScope, NodeStatus};
+use ringcached_node::{DrainHandle, DrainOutcome, HandOverScope, NodeStatus, RunningHandOver};
 use std::sync::Arc;
 use std::time::Duration;
 use std::{io, thread};
@@ -46,7 +45,7 @@ async fn has_left(
     manager: &ServiceManager,
 ) -> Option<DrainOutcome> {
     match leaving {
-        Some(hand_over) => hand_over.outcome(manager).await,
+        Some(hand_over) => hand_over.outcome(|| manager.stopping()).await,
         None => std::future::pending().await,
     }
 }

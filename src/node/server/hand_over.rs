@@ -4,8 +4,8 @@
 //! Progress anywhere in the cluster counts. A hand-over also waits for the transfers of other nodes,
 //! and for the purge that ends an earlier ring change.
 
-use super::notify::ServiceManager;
-use ringcached_node::{DrainHandle, DrainOutcome, NodeStatus};
+use super::panel::NodeStatus;
+use crate::peers::draining::{DrainHandle, DrainOutcome};
 use ringcached_report::ClusterReport;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -16,7 +16,7 @@ const CHECKS_PER_TIMEOUT: u32 = 8;
 
 /// A hand-over that is under way.
 #[derive(Debug)]
-pub(super) struct RunningHandOver {
+pub struct RunningHandOver {
     draining: DrainHandle,
     node: NodeStatus,
     timeout: Duration,
@@ -26,14 +26,15 @@ pub(super) struct RunningHandOver {
 
 impl RunningHandOver {
     /// Watches a hand-over that has just begun, and may go without progress for `timeout`.
-    pub(super) fn new(draining: DrainHandle, node: NodeStatus, timeout: Duration) -> Self {
+    #[must_use]
+    pub fn new(draining: DrainHandle, node: NodeStatus, timeout: Duration) -> Self {
         let progress = HandOverProgress::default();
         Self { draining, node, timeout, progress, progressed_at: Instant::now() }
     }
 
-    /// Waits for the outcome, and keeps asking the service manager for more time. Returns `None` if
-    /// the hand-over is stuck. It is safe to cancel this and to call it again.
-    pub(super) async fn outcome(&mut self, manager: &ServiceManager) -> Option<DrainOutcome> {
+    /// Waits for the outcome, and calls `on_progress` whenever some work has come further. Returns
+    /// `None` if the hand-over is stuck. It is safe to cancel this and to call it again.
+    pub async fn outcome(&mut self, on_progress: impl Fn()) -> Option<DrainOutcome> {
         loop {
             let next_report = async {
                 sleep(self.timeout / CHECKS_PER_TIMEOUT).await;
@@ -46,7 +47,7 @@ impl RunningHandOver {
             };
             if self.progress.advance(&report) {
                 self.progressed_at = Instant::now();
-                manager.stopping();
+                on_progress();
             } else if self.progressed_at.elapsed() >= self.timeout {
                 return None;
             }
@@ -54,7 +55,7 @@ impl RunningHandOver {
     }
 
     /// Ends the hand-over, unless it has an outcome already.
-    pub(super) fn give_up(self) {
+    pub fn give_up(self) {
         self.draining.give_up();
     }
 }

@@ -3,6 +3,7 @@
 pub(crate) mod bind;
 pub(crate) mod cluster_report;
 pub(crate) mod crawler;
+pub(crate) mod hand_over;
 pub(crate) mod panel;
 pub(crate) mod sessions;
 
@@ -360,6 +361,12 @@ impl Running {
                 return Serving::NotYet(overview.waits_for.clone());
             }
         }
+    }
+
+    /// The number of items in this node's memory.
+    #[must_use]
+    pub fn items(&self) -> u64 {
+        self.shared.store.stats().items
     }
 
     /// The number of other nodes with an open link.
