@@ -67,7 +67,9 @@ impl fmt::Display for SecretError {
             Self::TooLong => {
                 write!(f, "the cluster's secret has more than {SECRET_BYTES_MAX} bytes")
             }
-            Self::Unreadable(path, error) => write!(f, "{}: {error}", path.display()),
+            Self::Unreadable(path, error) => {
+                write!(f, "the cluster's secret: {}: {error}", path.display())
+            }
             Self::Public(path) => write!(
                 f,
                 "{}: everyone on this machine can read the cluster's secret: chmod o-r it",

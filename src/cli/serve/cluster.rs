@@ -4,9 +4,9 @@ use super::args::{ClusterArgs, ListenOrOff, ProfileName, ServeArgs};
 use ringcached_node::ClusterConfig;
 use ringcached_ring::{COPIES_MAX, NODES_MAX, Node};
 use ringcached_terminal::CliError;
-use ringcached_transport::Secret;
 use ringcached_transport::gossip::{GossipConfig, Seed};
 use ringcached_transport::peers::{PeerCertificates, PeerFiles};
+use ringcached_transport::{Secret, SecretError};
 use ringcached_wire::CLUSTER_NAME_BYTES_MAX;
 use std::env;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -198,10 +198,10 @@ pub(super) fn min_nodes_for_writes(
 pub(crate) fn secret(file: Option<&Path>) -> Result<Option<Secret>, CliError> {
     let variable = env::var_os(SECRET_FILE_VARIABLE).filter(|path| !path.is_empty());
     if let Some(path) = file.or(variable.as_ref().map(Path::new)) {
-        return Secret::from_file(path).map(Some).map_err(wrong);
+        return Secret::from_file(path).map(Some).map_err(unusable);
     }
     match env::var(SECRET_VARIABLE) {
-        Ok(text) => Secret::new(&text).map(Some).map_err(wrong),
+        Ok(text) => Secret::new(&text).map(Some).map_err(unusable),
         Err(env::VarError::NotPresent) => Ok(None),
         Err(why) => Err(CliError::usage(format!("{SECRET_VARIABLE}: {why}"))),
     }
@@ -223,6 +223,6 @@ fn certificates(told: &ClusterArgs) -> Result<Option<Arc<PeerCertificates>>, Cli
     opened.map(|opened| Some(Arc::new(opened))).map_err(wrong)
 }
 
-fn wrong(why: impl std::fmt::Display) -> CliError {
-    CliError::usage(format!("the cluster's secret: {why}"))
+fn unusable(why: SecretError) -> CliError {
+    CliError::usage(why.to_string())
 }
