@@ -17,7 +17,7 @@ dead        All owners of some keys are killed.
 death       One of three nodes is killed or frozen.
 replace     Nodes leave, and others join a moment later.
 restart     SIGTERM, followed by a restart.
-recovery    SIGTERM with three copies of many items, which the other owners scan for the latest writes.
+failover    SIGTERM with three copies of many items, which the other owners compare afterwards.
 
 Needs root, `unshare`, `iptables` and libfaketime. Linux only.
 """
@@ -301,7 +301,7 @@ def restart(start):
     yield f"SIGTERM: data transferred by the other nodes, out of the {KEYS * 2 // 3 * 0.2:.0f} MB that it held", f"{(moved() - before) / 1e6:.0f} MB"
 
 
-def recovery(start):
+def failover(start):
     cluster = start(nodes=3, copies=3)
     first, *others = cluster.members
     connection = Connection(first.client)
@@ -310,8 +310,6 @@ def recovery(start):
         if connection.ask(writes + b"mn\r\n") != b"MN":
             raise Failed("the healthy cluster rejected a write")
     connection.close()
-    # Wait, because recent writes would all be sent again.
-    time.sleep(12)
     requesters = [Requester(member, cycle_keys(write)) for member in others]
     first.signal(signal.SIGTERM)
     time.sleep(8)
@@ -319,7 +317,7 @@ def recovery(start):
     yield f"SIGTERM, three copies of {MANY:,} items: slowest write, failed writes", f"{slowest(requesters)}, {failure_rate(requesters)}"
 
 
-PARTS = {part.__name__: part for part in (memory, partition, alone, full, clocks, dead, death, replace, restart, recovery)}
+PARTS = {part.__name__: part for part in (memory, partition, alone, full, clocks, dead, death, replace, restart, failover)}
 
 
 def run_part(part, program):
