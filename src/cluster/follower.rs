@@ -72,7 +72,7 @@ impl RingPhase {
         use PhaseCondition as Is;
         match self {
             Self::Settled => &[Is::Purged],
-            Self::Write => &[Is::ParticipantsLive, Is::AllServingKnown, Is::Recovered],
+            Self::Write => &[Is::ParticipantsLive, Is::AllServingKnown, Is::Recovered, Is::Purged],
             Self::Fill => &[
                 Is::ParticipantsLive,
                 Is::AllServingKnown,

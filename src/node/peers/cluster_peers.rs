@@ -8,6 +8,7 @@ use super::completion::{CallOutcome, Completion};
 use super::counters::{FailoverCounters, SyncCounters};
 use super::draining::DrainHandle;
 use super::held_leases::HeldLeases;
+use super::outdated::OutdatedSlots;
 use super::overview::{ClientRoster, ClusterOverview, InfoVersion, OverviewCell};
 use super::peer::{FailedCall, Peer, failed};
 use super::purge::Purges;
@@ -74,6 +75,7 @@ pub(crate) struct ClusterPeers {
     stepped_down: AtomicBool,
     /// The handover before this node stops or leaves.
     pub(crate) drain: DrainHandle,
+    pub(crate) outdated: Mutex<OutdatedSlots>,
     pub(crate) purges: Purges,
     pub(crate) unreachable_nodes: UnreachableNodes,
     /// This node sees too few serving nodes, and refuses writes.

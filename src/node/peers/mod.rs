@@ -14,6 +14,7 @@ pub(crate) mod held_leases;
 pub(crate) mod inspection;
 pub(crate) mod latency;
 pub(crate) mod leases;
+pub(crate) mod outdated;
 pub(crate) mod overview;
 pub(crate) mod peer;
 pub(crate) mod purge;

@@ -16,6 +16,7 @@ use ringcached_protocol::item::{Timestamp, Version};
 use ringcached_protocol::memcache::ChangeNotice;
 use ringcached_ring::{KeyHash, NodeId};
 use ringcached_store::{FullWalk, PREFETCH_MAX, StoredItem};
+use ringcached_sync::Locked;
 use ringcached_wire::{CompareItems, ListedItem, Message, SYNC_ENTRIES_MAX, Verdict};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -270,42 +271,62 @@ impl Pass {
         lists
     }
 
-    /// Sends one batch of the wanted items, as they are now.
+    /// Sends the next of the wanted items, as they are now.
     fn send_wanted(&mut self, router: &Router, now: Timestamp, waker: &Waker) -> usize {
-        let Some(first) = self.wanted.front() else { return 0 };
-        // A node that does not serve may lack newer writes, and relies on the receiver's verdict.
-        let known_at = if router.is_up_to_date(now) { now } else { first.listed_at };
-        let store = &router.shared().store;
-        let mut batch = OutgoingBatch::for_transfer(store.version_time(known_at));
-        let mut repaired = 0;
-        for number in 0..self.wanted.len() {
-            if batch.is_full() {
-                break;
-            }
-            if number % PREFETCH_MAX == 0 {
-                let next = self.wanted.iter().take(PREFETCH_MAX);
-                store.prefetch(&next.map(|wanted| wanted.entry.hash).collect::<Vec<_>>());
-            }
-            let Some(WantedItem { by, entry, .. }) = self.wanted.pop_front() else {
-                break;
-            };
-            self.ahead_bytes -= entry.bytes;
-            if let Some(part) = self.parts.get(&by) {
-                let add = store.find(entry.hash, now, |key, item| {
-                    batch.add_transferred(by, key.bytes(), item);
-                });
-                repaired += u64::from(add.is_some() && part.task.is_periodic());
-            }
-        }
-        let bytes = batch.bytes;
-        if !batch.is_empty() {
-            router.cluster().sync_counters.count_repaired(repaired);
+        let mut total_bytes = 0;
+        for batch in self.take_wanted(router, now).into_values().filter(|it| !it.is_empty()) {
+            let bytes = batch.bytes;
             router.cluster().transfers.count(&batch.calls);
             let sent = router.send(batch, now);
             // This registers the waker. If the call is already over, it could not be sent.
             let is_over = sent.completion.is_over(waker);
             self.sent.push(sent, if is_over { 0 } else { bytes });
+            total_bytes += bytes;
         }
-        bytes
+        total_bytes
+    }
+
+    /// Puts wanted items into batches until one is full. Each batch has those that were current until
+    /// the same time.
+    fn take_wanted(
+        &mut self,
+        router: &Router,
+        now: Timestamp,
+    ) -> BTreeMap<Timestamp, OutgoingBatch> {
+        let mut batches = BTreeMap::new();
+        let Some(first) = self.wanted.front() else { return batches };
+        // A node that does not serve may lack newer writes, and relies on the receiver's verdict.
+        let known_at = if router.is_up_to_date(now) { now } else { first.listed_at };
+        let store = &router.shared().store;
+        let outdated = router.cluster().outdated.locked().clone();
+        let mut repaired = 0;
+        for number in 0..self.wanted.len() {
+            if number % PREFETCH_MAX == 0 {
+                let next = self.wanted.iter().take(PREFETCH_MAX);
+                store.prefetch(&next.map(|wanted| wanted.entry.hash).collect::<Vec<_>>());
+            }
+            let Some(WantedItem { by, entry, .. }) = self.wanted.pop_front() else { break };
+            self.ahead_bytes -= entry.bytes;
+            let Some(part) = self.parts.get(&by) else { continue };
+            let slot = store.slot(entry.hash);
+            let current_until = match outdated.find(slot) {
+                None => known_at,
+                // Such a node gets the slot from the owner that serves it.
+                Some(it) if !it.is_witness(by) && router.catches_up_on(by, slot) => continue,
+                Some(it) => it.since().min(known_at),
+            };
+            let batch = batches
+                .entry(current_until)
+                .or_insert_with(|| OutgoingBatch::for_transfer(store.version_time(current_until)));
+            let added = store.find(entry.hash, now, |key, item| {
+                batch.add_transferred(by, key.bytes(), item);
+            });
+            repaired += u64::from(added.is_some() && part.task.is_periodic());
+            if batch.is_full() {
+                break;
+            }
+        }
+        router.cluster().sync_counters.count_repaired(repaired);
+        batches
     }
 }

@@ -93,6 +93,11 @@ impl Router {
         !self.executes(node) && self.has_executor()
     }
 
+    /// Whether a node does not execute, and an owner of the slot does.
+    pub(crate) fn catches_up_on(&self, node: NodeId, slot: u32) -> bool {
+        !self.executes(node) && self.view.borrow_mut().view().has_executing_owner(slot)
+    }
+
     /// Whether the view lets any node execute.
     pub(crate) fn has_executor(&self) -> bool {
         self.view.borrow_mut().view().has_executor()

@@ -8,6 +8,7 @@ use crate::harness::world::{World, id};
 use crate::scenarios::catch_up::stat;
 use crate::{FIVE, THREE};
 use ringcached_cluster::NodeState;
+use ringcached_node::Transfers;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -236,10 +237,9 @@ fn a_value_does_not_come_back_from_a_purge_that_is_under_way() {
     }
 }
 
-/// The second owner is still being filled, so the purge of the fallback nodes has to wait. They
-/// must not keep values meanwhile that the first owner can overwrite.
-#[test]
-fn fallback_nodes_give_up_their_items_when_the_first_owner_serves() {
+/// Nodes 3 and 4 were away, and fallback nodes took the writes of their keys. Node 3 serves again.
+/// The others have paused their transfers, so node 4 still lacks those writes.
+fn with_one_owner_back() -> World {
     let mut world = World::new(1, &Plan { nodes: 5, ..THREE });
     wait_until_settled(&mut world, 1, "at the start");
     let large = "x".repeat(10_000);
@@ -250,30 +250,54 @@ fn fallback_nodes_give_up_their_items_when_the_first_owner_serves() {
     world.kill(4);
     advance(&mut world, 8000);
     write(&mut world, 0, UNCHANGED, |key| format!("set {key} 0 0 3\r\nold\r\n"));
-    // Node 3 is back by then, and about to serve.
+    control_transfers(&world, Transfers::pause);
     advance(&mut world, 5000);
     world.start(4, true);
+    advance(&mut world, 2000);
+    control_transfers(&world, Transfers::resume);
     let state =
         |world: &World, node: usize| world.nodes[node].up.as_ref().unwrap().controller.info().state;
     while state(&world, 3) != NodeState::Serving {
         world.step();
         assert!(world.now_ms() < 30_000, "{}", world.describe());
     }
-    advance(&mut world, 30);
+    control_transfers(&world, Transfers::pause);
+    advance(&mut world, 100);
     assert_eq!(state(&world, 4), NodeState::Joining);
-    let mut reader = world.nodes[0].up.as_ref().unwrap().shared.view.reader();
-    let view = reader.view();
-    let hashes = UNCHANGED.map(|number| view.hash(format!("key-{number}").as_bytes()));
-    let stood_in_for = |&hash: &_| {
-        view.read_owners(hash).iter().all(|owner| [id(3), id(4)].contains(&view.node(owner)))
-    };
-    let hashes: Vec<_> = hashes.filter(stood_in_for).collect();
-    let copies = [0, 1, 2, 3].map(|node| {
-        let store = &world.nodes[node].up.as_ref().unwrap().shared.store;
-        hashes.iter().filter_map(|&hash| store.find(hash, world.now_at(node), |_, _| ())).count()
-    });
-    assert!(!hashes.is_empty());
-    assert_eq!(copies, [0, 0, 0, hashes.len()]);
+    world
+}
+
+fn control_transfers<R>(world: &World, control: impl Fn(&Transfers) -> R) {
+    for node in &world.nodes[..3] {
+        control(node.up.as_ref().unwrap().shared.transfers().unwrap());
+    }
+}
+
+#[test]
+fn the_second_owner_gets_the_writes_of_fallback_nodes_too() {
+    let mut world = with_one_owner_back();
+    control_transfers(&world, Transfers::resume);
+    wait_until_settled(&mut world, 1, "at the end");
+    assert_eq!(old_copies(&world, UNCHANGED), 2 * UNCHANGED.len());
+}
+
+#[test]
+fn fallback_nodes_send_no_value_that_the_first_owner_has_overwritten() {
+    let mut world = with_one_owner_back();
+    write(&mut world, 0, UNCHANGED, short_lived);
+    advance(&mut world, 14_000);
+    control_transfers(&world, Transfers::resume);
+    wait_until_settled(&mut world, 1, "at the end");
+    assert_eq!(old_copies(&world, UNCHANGED), 0);
+}
+
+#[test]
+fn fallback_nodes_serve_no_old_value_when_the_first_owner_dies_again() {
+    let mut world = with_one_owner_back();
+    write(&mut world, 0, UNCHANGED, |key| format!("set {key} 0 0 3\r\nnew\r\n"));
+    world.kill(3);
+    advance(&mut world, 8000);
+    assert_eq!(old_copies(&world, UNCHANGED), 0);
 }
 
 /// Each fallback node is away for a while in turn, so that no node has seen all their writes.

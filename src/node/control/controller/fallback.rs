@@ -5,6 +5,7 @@
 //! does not. If only such latecomers are left, they count the slot's past as forgotten, and the
 //! owners drop their old items.
 
+use super::purging::Receivers;
 use super::state::Controller;
 use crate::peers::slots::SlotSet;
 use ringcached_cluster::{ClusterView, Member};
@@ -24,7 +25,7 @@ pub(super) struct Fallback {
     began: Version,
     /// The slots that this node serves or has served.
     served: BTreeSet<u32>,
-    /// The slots that other fallback nodes serve, or served last, without this one.
+    /// The slots that other nodes serve, or served last, without this one.
     missing: BTreeSet<u32>,
     /// The served slots whose first writes this node has missed.
     late: BTreeSet<u32>,
@@ -45,6 +46,11 @@ impl Fallback {
     /// Whether this node has the latest writes of a slot that no owner serves.
     pub(super) fn holds(&self, slot: u32) -> bool {
         self.served.contains(&slot) && !self.missing.contains(&slot)
+    }
+
+    /// Whether other fallback nodes have taken writes for a slot without this one.
+    pub(super) fn misses(&self, slot: u32) -> bool {
+        self.missing.contains(&slot)
     }
 
     fn update(&mut self, view: &ClusterView, me: NodeId, now: Version) -> FallbackChange {
@@ -90,6 +96,8 @@ impl Controller {
     pub(super) fn update_fallback_slots(&mut self, view: &ClusterView) {
         let me = self.info.node;
         let now = self.shared.store.version_time(self.shared.now());
+        let reclaimed = self.reclaim_outdated(view);
+        self.fallback.missing.extend(reclaimed.iter());
         let change = self.fallback.update(view, me, Version::start_of(now));
         self.retire(&change.outdated);
         if !self.fallback.serving.is_empty() {
@@ -113,7 +121,7 @@ impl Controller {
             }
         }
         if change.has_ended {
-            self.purge(false);
+            self.purge(Receivers::Live);
         }
     }
 

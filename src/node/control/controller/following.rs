@@ -2,6 +2,7 @@
 //! has finished the work of a phase.
 
 use super::lifecycle::LifecycleInput;
+use super::purging::Receivers;
 use super::ring_follower::{BackgroundBuild, PendingPhase, WaitingCoordinator};
 use super::state::{ControlEffect, Controller};
 use crate::peer_server::executor::{acknowledge, respond};
@@ -85,7 +86,7 @@ impl Controller {
         if has_missed_phases {
             // Other nodes now own the slots that were written here since.
             self.sync_all_peers();
-            self.purge(true);
+            self.purge(Receivers::All);
         }
         Ok(())
     }
@@ -216,7 +217,7 @@ impl Controller {
             self.sync_all_peers();
         }
         if phase == RingPhase::Settled && fingerprint_before != 0 {
-            self.purge(false);
+            self.purge(Receivers::Live);
         }
         Ok(())
     }

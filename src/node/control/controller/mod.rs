@@ -52,6 +52,7 @@ use ringcached_cluster::{
 use ringcached_protocol::item::Timestamp;
 use ringcached_protocol::memcache::ChangeNotice;
 use ringcached_ring::{NodeId, RingError};
+use ringcached_sync::Locked;
 use ringcached_transport::peers::Link;
 use ringcached_wire::{LeaseRequest, Message, NodeGeneration};
 use state::ClockWatch;
@@ -558,6 +559,7 @@ impl Controller {
         for node in self.live_others() {
             let generation = self.members.find(node).map_or(0, |member| member.generation);
             if self.begun_syncs.insert(node, generation) != Some(generation) {
+                self.cluster.outdated.locked().remove_witness(node);
                 self.sync_peer(node);
             }
         }

@@ -1,59 +1,88 @@
 //! Slots that this node has given up, after a ring change or after serving them as a fallback node.
+//! Other nodes write to them, and this one does not hear of it. Each goes through three steps:
 //!
-//! Other nodes write to them, and this one does not hear of it. So a slot is retired as soon as those
-//! nodes have its items: they are hidden at once, and a purge frees their memory. No sync fills the
-//! slot again before the purge has finished.
+//! 1. It is **outdated** until the owners have its items, which are of no other use any more.
+//! 2. It is **retired**: its items are hidden at once, and a purge frees their memory.
+//! 3. It is empty, and a sync may fill it again.
 
 use super::state::Controller;
 use crate::peers::slots::SlotSet;
-use ringcached_cluster::ClusterView;
-use ringcached_ring::NodeId;
-use std::collections::BTreeMap;
+use ringcached_cluster::{ClusterView, Member, RingPhase};
+use ringcached_sync::Locked;
 
 /// What is left to do for the slots that this node has given up.
 #[derive(Debug, Default)]
 pub(super) struct Purging {
-    /// Set until all of them are retired.
-    waiting: Option<WaitingSlots>,
+    /// Some of them may not be marked as outdated yet.
+    is_requested: bool,
+    /// Set until the outdated ones are retired.
+    waits_for: Option<Receivers>,
     has_retired_items: bool,
+}
+
+/// The owners that must have received the outdated slots before they are retired.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Receivers {
+    Live,
+    /// Also those that are down, because this node may have the only copy of some items.
+    All,
 }
 
 impl Purging {
     pub(super) fn is_idle(&self) -> bool {
-        self.waiting.is_none() && !self.has_retired_items
+        self.waits_for.is_none() && !self.has_retired_items
     }
-}
-
-/// Slots whose owners have yet to receive them.
-#[derive(Debug, Default)]
-struct WaitingSlots {
-    /// This node may have the only copy of some items, so owners that are down must receive them
-    /// first too.
-    may_have_only_copies: bool,
-    /// The nodes that executed at the last look, and whether each was synced.
-    executors: BTreeMap<NodeId, bool>,
 }
 
 impl Controller {
     /// Starts to remove all items of the slots that this node no longer keeps.
-    pub(super) fn purge(&mut self, may_have_only_copies: bool) {
-        let waiting = self.purging.waiting.get_or_insert_default();
-        waiting.may_have_only_copies |= may_have_only_copies;
-        waiting.executors.clear();
+    pub(super) fn purge(&mut self, receivers: Receivers) {
+        self.purging.is_requested = true;
+        self.purging.waits_for = self.purging.waits_for.max(Some(receivers));
     }
 
     pub(super) fn advance_purge(&mut self) {
         if self.purging.has_retired_items && self.cluster.purges.are_finished() {
             self.finish_purge();
         }
-        let Some(waiting) = &self.purging.waiting else { return };
-        if self.have_owners_received_all(waiting) {
-            self.purging.waiting = None;
-            self.retire(&self.given_up_slots());
-        } else {
-            let handed_over = self.take_handed_over_slots();
-            self.retire(&handed_over);
+        if std::mem::take(&mut self.purging.is_requested) {
+            self.mark_outdated();
         }
+        if self.purging.waits_for.is_some_and(|receivers| self.have_received_all(receivers)) {
+            self.purging.waits_for = None;
+            let outdated = self.cluster.outdated.locked().slots().collect();
+            self.retire(&outdated);
+        }
+    }
+
+    fn mark_outdated(&mut self) {
+        let given_up = self.given_up_slots();
+        let live = self.live_others().into_iter().collect();
+        self.cluster.outdated.locked().add(&given_up, self.shared.now(), live);
+        if self.lifecycle.executes() {
+            // Other fallback nodes have newer writes for these, so the owners need nothing from here.
+            self.retire(&given_up.iter().filter(|&slot| self.fallback.misses(slot)).collect());
+        }
+    }
+
+    /// Handles the outdated slots that this node keeps again in the next view. Returns those that it
+    /// serves as a fallback node, and whose items it must not use.
+    pub(super) fn reclaim_outdated(&self, view: &ClusterView) -> SlotSet {
+        let me = self.info.node;
+        let mut outdated = self.cluster.outdated.locked();
+        if outdated.is_empty() {
+            return SlotSet::default();
+        }
+        // Phase `write` waits for the purge. A node that has missed it catches up like any other.
+        if self.ring.rings().is_none_or(|rings| rings.phase != RingPhase::Write) {
+            let owned = outdated.slots().filter(|&it| view.receives_slot_writes(it, me)).collect();
+            outdated.remove(&owned);
+        }
+        let served = view.fallback_slots(me).into_iter();
+        let served = served.filter(|&slot| outdated.find(slot).is_some()).collect();
+        outdated.remove(&served);
+        // In a minority, clients continue with what they wrote here.
+        if self.has_majority(Member::is_live) { served } else { SlotSet::default() }
     }
 
     /// Hides the items of these slots, and forgets that this node has served them.
@@ -63,6 +92,7 @@ impl Controller {
         }
         self.cluster.stale.remove_served(slots);
         self.shared.store.retire(slots.iter());
+        self.cluster.outdated.locked().remove(slots);
         self.cluster.purges.request();
         self.cluster.transfers.wake();
         self.purging.has_retired_items = true;
@@ -75,7 +105,7 @@ impl Controller {
         // A worker may have stored a copy by the old view just after its slot was retired.
         let has_items = |slot| store.digest(slot as usize) != Some(0);
         if self.lifecycle.executes() && self.given_up_slots().iter().any(has_items) {
-            self.purge(false);
+            self.purge(Receivers::Live);
         }
     }
 
@@ -85,38 +115,13 @@ impl Controller {
         (0..self.shared.store.slots()).filter(is_given_up).collect()
     }
 
-    fn have_owners_received_all(&self, waiting: &WaitingSlots) -> bool {
+    fn have_received_all(&self, receivers: Receivers) -> bool {
         let Some(rings) = self.ring.rings() else { return false };
         rings.new.iter().all(|node| {
             let member = self.members.find(node.id).filter(|member| member.is_compatible());
             let must_be_synced =
-                member.is_some_and(|member| waiting.may_have_only_copies || member.is_live());
+                member.is_some_and(|member| receivers == Receivers::All || member.is_live());
             node.id == self.info.node || !must_be_synced || self.cluster.stale.is_synced(node.id)
         })
     }
-
-    /// The given-up slots that need not wait for the others. None if no node has begun to execute or
-    /// was synced since the last call, because this looks at every slot.
-    fn take_handed_over_slots(&mut self) -> SlotSet {
-        let mut reader = self.shared.view.reader();
-        let view = reader.view();
-        let stale = &self.cluster.stale;
-        let executing = (0..).zip(view.nodes()).filter(|&(index, _)| view.executes(index));
-        let executors = executing.map(|(_, &node)| (node, stale.is_synced(node))).collect();
-        let Some(waiting) = self.purging.waiting.as_mut().filter(|it| it.executors != executors)
-        else {
-            return SlotSet::default();
-        };
-        waiting.executors = executors;
-        let lacking = stale.lacking();
-        self.given_up_slots().iter().filter(|&slot| is_handed_over(view, slot, &lacking)).collect()
-    }
-}
-
-/// Whether some owners execute for a slot, and all of those have this node's items. They fill the
-/// other owners.
-fn is_handed_over(view: &ClusterView, slot: u32, lacking: &BTreeMap<NodeId, SlotSet>) -> bool {
-    let lacks = |owner| lacking.get(&view.node(owner)).is_some_and(|slots| slots.contains(slot));
-    let mut owners = view.read_table().slot_owners(slot).into_iter().flat_map(|it| it.iter());
-    view.has_executing_owner(slot) && !owners.any(|owner| view.executes(owner) && lacks(owner))
 }

@@ -10,6 +10,7 @@
 //! on the node, and it may stop.
 
 use super::lifecycle::{Join, Lifecycle, LifecycleEffect, LifecycleInput};
+use super::purging::Receivers;
 use super::state::{Announcement, ControlEffect, Controller};
 use crate::peers::barrier::Barrier;
 use crate::peers::overview::InfoVersion;
@@ -54,7 +55,7 @@ impl Controller {
             LifecycleEffect::SyncPeers => self.sync_all_peers(),
             LifecycleEffect::TakeSlots => {
                 self.note_serving();
-                self.purge(false);
+                self.purge(Receivers::Live);
             }
         }
         Ok(())
