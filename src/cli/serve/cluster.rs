@@ -196,6 +196,7 @@ pub(super) fn min_nodes_for_writes(
 
 /// The cluster's secret, from the file or the environment.
 pub(crate) fn secret(file: Option<&Path>) -> Result<Option<Secret>, CliError> {
+    let unusable = |why: SecretError| CliError::usage(why.to_string());
     let variable = env::var_os(SECRET_FILE_VARIABLE).filter(|path| !path.is_empty());
     if let Some(path) = file.or(variable.as_ref().map(Path::new)) {
         return Secret::from_file(path).map(Some).map_err(unusable);
@@ -221,8 +222,4 @@ fn certificates(told: &ClusterArgs) -> Result<Option<Arc<PeerCertificates>>, Cli
     let opened = PeerCertificates::open(PeerFiles { ca, chain, key });
     let wrong = |why| CliError::usage(format!("certificates for other nodes: {why}"));
     opened.map(|opened| Some(Arc::new(opened))).map_err(wrong)
-}
-
-fn unusable(why: SecretError) -> CliError {
-    CliError::usage(why.to_string())
 }

@@ -84,9 +84,11 @@ impl Fallback {
 
     /// Takes the slots to which an owner is returning, and whose first writes no node has any more.
     /// Any node that has them would have served longer than the primary.
-    fn take_lost_slots(&mut self, view: &ClusterView, me: NodeId) -> Vec<u32> {
+    fn take_lost_slots(&mut self, view: &ClusterView, me: NodeId) -> BTreeSet<u32> {
         let is_lost = |&slot: &u32| view.is_fallback_primary(me) && view.has_live_owner(slot);
-        self.late.extract_if(.., is_lost).collect()
+        let (lost, late) = self.late.iter().copied().partition(is_lost);
+        self.late = late;
+        lost
     }
 }
 
