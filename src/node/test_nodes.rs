@@ -4,8 +4,8 @@ use crate::settings::Settings;
 use crate::settings::write_ack::WriteAck;
 use crate::shared::Shared;
 use crate::shared_view::SharedView;
-use ringcached_cluster::ClusterView;
-use ringcached_protocol::item::Timestamp;
+use ringcached_cluster::{ClusterView, Fitness, NodeInfo, NodeState};
+use ringcached_protocol::item::{Timestamp, Version};
 use ringcached_ring::{Layout, Node, NodeId, Ring};
 use ringcached_store::{Store, StoreConfig};
 use std::sync::Arc;
@@ -32,4 +32,27 @@ pub(crate) fn node_of(nodes: &[NodeId], clock_ms: &Arc<AtomicU64>) -> Arc<Shared
     let ticks = Box::new(move || Timestamp::from_unix_ms(clock_ms.load(Ordering::Relaxed)));
     let shared = Shared::new(store, view, Settings::default(), ticks);
     Arc::new(shared.in_cluster(nodes[0], WriteAck::All))
+}
+
+/// The info of a node that serves.
+pub(crate) fn info(node: NodeId) -> NodeInfo {
+    let address = "127.0.0.1:1".parse().unwrap();
+    NodeInfo {
+        node,
+        name: "node".into(),
+        generation: 1,
+        sequence: 1,
+        client: "127.0.0.1:1".into(),
+        peer: address,
+        rpc_port: 1,
+        admin: None,
+        zone: "".into(),
+        weight: 1,
+        state: NodeState::Serving,
+        serves_since: 0,
+        flush_floor: Version::ZERO,
+        build: "".into(),
+        fitness: Fitness::Fit,
+        newer_fields: Box::default(),
+    }
 }

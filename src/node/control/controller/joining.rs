@@ -289,9 +289,9 @@ impl Controller {
 
 #[cfg(test)]
 mod tests {
-    use super::super::transitions::tests::{controller_in, info};
+    use super::super::transitions::tests::controller_in;
     use super::*;
-    use crate::test_nodes::{START_MS, node_of};
+    use crate::test_nodes::{START_MS, info, node_of};
     use ringcached_cluster::{Cause, Incompatibility, LivenessNotice, MemberEvent};
     use ringcached_wire::NodeGeneration;
     use std::sync::Arc;

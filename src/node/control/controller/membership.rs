@@ -157,10 +157,10 @@ impl Controller {
 
 #[cfg(test)]
 mod tests {
-    use super::super::transitions::tests::{info, serving_controller};
+    use super::super::transitions::tests::serving_controller;
     use super::*;
     use crate::observe::watch::Topics;
-    use crate::test_nodes::{START_MS, node_of};
+    use crate::test_nodes::{START_MS, info, node_of};
     use ringcached_cluster::{LivenessNotice, MemberEvent};
     use ringcached_protocol::item::Timestamp;
     use std::sync::Arc;

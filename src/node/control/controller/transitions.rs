@@ -124,9 +124,9 @@ pub(super) mod tests {
     use crate::peers::cluster_peers::VersionState;
     use crate::router::Router;
     use crate::shared::Shared;
-    use crate::test_nodes::{START_MS, node_of};
-    use ringcached_cluster::{Fitness, MemberEvent, Seeds};
-    use ringcached_protocol::item::{Timestamp, Version};
+    use crate::test_nodes::{START_MS, info, node_of};
+    use ringcached_cluster::{MemberEvent, Seeds};
+    use ringcached_protocol::item::Timestamp;
     use ringcached_protocol::memcache::Protocol;
     use ringcached_ring::Layout;
     use ringcached_transport::peers::Link;
@@ -139,28 +139,6 @@ pub(super) mod tests {
     const ME: NodeId = NodeId(1);
     const OTHER: NodeId = NodeId(2);
     const NOW: Timestamp = Timestamp::from_unix_ms(START_MS);
-
-    pub(in crate::control::controller) fn info(node: NodeId) -> NodeInfo {
-        let address = "127.0.0.1:1".parse().unwrap();
-        NodeInfo {
-            node,
-            name: "node".into(),
-            generation: 1,
-            sequence: 1,
-            client: "127.0.0.1:1".into(),
-            peer: address,
-            rpc_port: 1,
-            admin: None,
-            zone: "".into(),
-            weight: 1,
-            state: NodeState::Serving,
-            serves_since: 0,
-            flush_floor: Version::ZERO,
-            build: "".into(),
-            fitness: Fitness::Fit,
-            newer_fields: Box::default(),
-        }
-    }
 
     /// The controller of a node that serves.
     pub(in crate::control::controller) fn serving_controller(shared: &Arc<Shared>) -> Controller {

@@ -27,10 +27,10 @@ impl Controller {
 mod tests {
     use super::*;
     use crate::control::controller::transitions::tests::{
-        controller_in, info, message, serving_controller,
+        controller_in, message, serving_controller,
     };
     use crate::shared::Shared;
-    use crate::test_nodes::{START_MS, node_of};
+    use crate::test_nodes::{START_MS, info, node_of};
     use ringcached_cluster::{Cause, LivenessNotice, MemberEvent};
     use ringcached_protocol::item::Timestamp;
     use ringcached_ring::NodeId;

@@ -129,9 +129,9 @@ impl Controller {
 
 #[cfg(test)]
 mod tests {
-    use super::super::transitions::tests::{info, serving_controller};
+    use super::super::transitions::tests::serving_controller;
     use super::*;
-    use crate::test_nodes::{START_MS, node_of};
+    use crate::test_nodes::{START_MS, info, node_of};
     use ringcached_cluster::{Cause, LivenessNotice, MemberEvent};
     use ringcached_transport::peers::Link;
     use std::sync::Arc;

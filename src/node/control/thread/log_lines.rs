@@ -56,8 +56,7 @@ impl NodeLog {
                 "this node was out of contact: it stalled, or was cut off. It serves again when it \
                  has what it missed"
             ),
-            NodeState::Joining => info!("joining the cluster"),
-            NodeState::Synced => debug!("received all data"),
+            NodeState::Joining | NodeState::Synced => info!("joining the cluster"),
             NodeState::Serving => info!("this node serves"),
             // Whatever stops the node logs this with its reason.
             NodeState::Leaving | NodeState::Stopping => {}
@@ -89,8 +88,7 @@ impl NodeLog {
         match new_state {
             // A node that stops no longer executes, which it announces like a join.
             Some(NodeState::Joining) if stops => {}
-            Some(NodeState::Joining) => info!(node = name, "node {name} joins"),
-            Some(NodeState::Synced) => debug!(node = name, "node {name} has received all data"),
+            Some(NodeState::Joining | NodeState::Synced) => info!(node = name, "node {name} joins"),
             Some(NodeState::Serving) if is_new => info!(node = name, "found node {name}"),
             Some(NodeState::Serving) => info!(node = name, "node {name} serves"),
             Some(NodeState::Leaving) => info!(node = name, "node {name} hands over all keys"),
@@ -121,7 +119,9 @@ impl NodeLog {
     }
 
     fn is_new_state(&mut self, info: &NodeInfo) -> bool {
-        let NodeInfo { generation, state, .. } = *info;
+        let generation = info.generation;
+        // A new node goes back and forth between these two if its hand-over has to be repeated.
+        let state = if info.state == NodeState::Synced { NodeState::Joining } else { info.state };
         let before = self.logged.get(&info.node);
         let is_known = before.is_some_and(|it| (it.generation, it.state) == (generation, state));
         if !is_known {
@@ -233,8 +233,18 @@ pub(super) fn waits_line(waits: &PhaseWait) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::test_nodes::info;
     use ringcached_cluster::RingPhase;
     use std::time::Duration;
+
+    #[test]
+    fn a_repeated_hand_over_is_no_new_event() {
+        let in_state = |state| NodeInfo { state, ..info(NodeId(1)) };
+        let mut log = NodeLog::new(&in_state(NodeState::Joining));
+        let states =
+            [NodeState::Joining, NodeState::Synced, NodeState::Joining, NodeState::Serving];
+        assert_eq!(states.map(|it| log.is_new_state(&in_state(it))), [true, false, false, true]);
+    }
 
     #[test]
     fn the_log_line_names_only_the_first_awaited_nodes() {
