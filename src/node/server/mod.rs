@@ -487,11 +487,37 @@ fn store_config(config: &ServerConfig, layout: &Layout) -> StoreConfig {
 mod tests {
     use super::*;
     use crate::shared::StopOnPanic;
+    use ringcached_transport::Secret;
+    use ringcached_transport::gossip::GossipConfig;
     use std::thread;
+
+    /// A node that others could join, so that it has all its threads.
+    fn joinable() -> ServerConfig {
+        let listen = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
+        let cluster = ClusterConfig {
+            name: "test".to_owned(),
+            secret: Secret::of_machine(),
+            certificates: None,
+            node_name: "a".to_owned(),
+            zone: String::new(),
+            listen,
+            host: listen.ip(),
+            admin: None,
+            takes_next_port: false,
+            starts_alone: true,
+            join: Vec::new(),
+            bootstrap: false,
+            copies: 2,
+            write_ack: crate::WriteAck::default(),
+            grace: Duration::from_secs(30),
+            gossip: GossipConfig::lan(),
+        };
+        ServerConfig { cluster: Some(cluster), ..ServerConfig::default() }
+    }
 
     #[test]
     fn a_node_with_a_hung_thread_is_not_ready_until_the_thread_beats_again() {
-        let node = Running::start(ServerConfig::default()).unwrap();
+        let node = Running::start(joinable()).unwrap();
         let panel = node.panel(None);
         let until = Instant::now() + Duration::from_secs(60);
         let wait_until = |holds: &dyn Fn() -> bool| {
