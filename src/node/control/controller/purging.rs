@@ -10,7 +10,7 @@ use crate::peers::slots::SlotSet;
 use ringcached_cluster::{ClusterView, Member, RingPhase};
 use ringcached_sync::Locked;
 
-/// What is left to do for the slots that this node has given up.
+/// The remaining work for the slots that this node has given up.
 #[derive(Debug, Default)]
 pub(super) struct Purging {
     /// Some of them may not be marked as outdated yet.

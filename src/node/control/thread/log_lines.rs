@@ -56,7 +56,8 @@ impl NodeLog {
                 "this node was out of contact: it stalled, or was cut off. It serves again when it \
                  has what it missed"
             ),
-            NodeState::Joining | NodeState::Synced => info!("joining the cluster"),
+            NodeState::Joining => info!("joining the cluster"),
+            NodeState::Synced => debug!("received all data"),
             NodeState::Serving => info!("this node serves"),
             // Whatever stops the node logs this with its reason.
             NodeState::Leaving | NodeState::Stopping => {}
