@@ -504,7 +504,7 @@ mod tests {
             host: listen.ip(),
             admin: None,
             takes_next_port: false,
-            starts_alone: true,
+            starts_alone: false,
             join: Vec::new(),
             bootstrap: false,
             copies: 2,
@@ -526,6 +526,7 @@ mod tests {
                 thread::yield_now();
             }
         };
+        wait_until(&|| panel.not_ready().is_empty());
         let shared = &node.shared;
         let long_ago = ringcached_protocol::item::Timestamp::from_unix_ms(1);
         let threads = [
