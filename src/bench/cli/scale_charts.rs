@@ -16,7 +16,7 @@ pub(super) fn all(rows: &[ScaleRow]) -> Vec<(String, Chart)> {
     let mut pictures = Vec::new();
     for &nodes in &sizes {
         let of_size: Vec<&ScaleRow> = rows.iter().filter(|row| row.nodes == nodes).collect();
-        pictures.push((format!("scale-news-{nodes}.svg"), convergence(&of_size, nodes)));
+        pictures.push((format!("scale-convergence-{nodes}.svg"), convergence(&of_size, nodes)));
         pictures.push((format!("scale-traffic-{nodes}.svg"), traffic(&of_size, nodes)));
     }
     if sizes.len() > 1 {
@@ -36,7 +36,7 @@ fn convergence(rows: &[&ScaleRow], nodes: usize) -> Chart {
     };
     Chart {
         title: format!("Membership convergence, {} nodes", thousands(nodes as u64)),
-        x: Axis { name: "seconds since it happened", scale: Scale::Linear },
+        x: Axis { name: "seconds since the event", scale: Scale::Linear },
         y: Axis { name: "known changes", scale: Scale::Linear },
         series: lines(rows, series),
         ideal: Some((1.0, "all nodes agree")),
@@ -52,7 +52,7 @@ fn traffic(rows: &[&ScaleRow], nodes: usize) -> Chart {
     };
     Chart {
         title: format!("Gossip traffic per node, {} nodes", thousands(nodes as u64)),
-        x: Axis { name: "seconds since it happened", scale: Scale::Linear },
+        x: Axis { name: "seconds since the event", scale: Scale::Linear },
         y: Axis { name: "kilobytes per second", scale: Scale::Logarithmic },
         series: lines(rows, series),
         ideal: None,

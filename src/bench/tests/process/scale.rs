@@ -48,7 +48,9 @@ fn charts_are_drawn_for_each_size() {
     let options = "--nodes 12,30 --events deaths --repeat 1 --svg";
     let drawn = run(&format!("{options} {}", folder.display()));
     assert!(drawn.status.success(), "{}", String::from_utf8_lossy(&drawn.stderr));
-    for name in ["scale-news-12", "scale-news-30", "scale-traffic-30", "scale-one-view"] {
+    for name in
+        ["scale-convergence-12", "scale-convergence-30", "scale-traffic-30", "scale-one-view"]
+    {
         let text = std::fs::read_to_string(folder.join(format!("{name}.svg"))).expect(name);
         assert!(text.trim_end().ends_with("</svg>") && text.contains("deaths"), "{name}");
         assert!(!text.contains("NaN"), "{name}");
