@@ -8,6 +8,7 @@ mod cluster;
 mod conventions;
 mod docs;
 mod forwarding;
+mod guides;
 mod load_generator;
 mod server;
 #[path = "../support/mod.rs"]

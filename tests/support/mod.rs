@@ -6,6 +6,7 @@
 pub(crate) mod cleanup;
 pub(crate) mod client;
 pub(crate) mod cluster;
+pub(crate) mod guides;
 pub(crate) mod http;
 pub(crate) mod load;
 pub(crate) mod metrics;

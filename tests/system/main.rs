@@ -10,6 +10,7 @@ mod client;
 mod clocks;
 mod console;
 mod differential;
+mod guides;
 mod helm;
 mod incidents;
 mod libraries;

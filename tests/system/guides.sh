@@ -1,0 +1,188 @@
+# The sandbox for a guide: four machines, 10.0.0.1 to 10.0.0.4, that share a file system.
+#
+# guides.rs appends the guide's commands and runs the result in new network, mount and PID
+# namespaces, so nothing outlives the script. $1 is the directory of the programs.
+set -Eeuo pipefail
+exec 2>&1
+PATH=$1:$PATH
+readonly STATE=/run/guide PATIENCE_S=60 SAMPLE_KEYS=200
+
+# Commands of the guides
+
+# A command that a reader would leave running in another terminal goes into the background.
+ringcached() {
+    case ${1-} in
+    -h | --help | -V | --version) run ringcached "$@" ;;
+    '' | -* | serve) start_in_background node "$@" ;;
+    demo | top | watch) wait_for_nodes && start_in_background viewer "$@" ;;
+    # The cluster may still be settling, and a reader would simply ask again.
+    status) eventually exits_with "$expected_status" run ringcached "$@" ;;
+    *) run ringcached "$@" ;;
+    esac
+}
+
+curl() { run curl "$@"; }
+openssl() { run openssl "$@"; }
+sudo() { "$@"; }
+
+# Fails if the node replies with an error, which nc itself would not notice.
+nc() { run nc "$@" | awk '{ print } /ERROR/ { failed = 1 } END { exit failed }'; }
+
+# Helpers for hidden steps
+
+# on ADDRESS: later commands run on that machine.
+on() { current_machine=$1; }
+
+# expect_status CODE: the exit code that `ringcached status` must have from now on.
+expect_status() { expected_status=$1; }
+
+# start_node NUMBER [FLAG...]: one of the three nodes of Getting started.
+start_node() {
+    local current_machine=10.0.0.$1 other joins=()
+    for other in 1 2 3; do
+        ((other == $1)) || joins+=(--join "10.0.0.$other:7946")
+    done
+    [[ -e /etc/ringcached/secret ]] || (umask 077 && command openssl rand -base64 32 >/etc/ringcached/secret)
+    ringcached --node-id "cache-$1" -p 11211 -l "$current_machine,127.0.0.1" --peer-listen "$current_machine:7946" \
+        "${joins[@]}" --secret-file /etc/ringcached/secret --admin-listen 0.0.0.0:12211 "${@:2}"
+}
+
+# start_cluster [FLAG...]
+start_cluster() {
+    start_node 1 "$@"
+    start_node 2 "$@"
+    start_node 3 "$@"
+    wait_for_nodes
+}
+
+# kill_node ADDRESS
+kill_node() {
+    wait_for_nodes
+    signal_all KILL "$1"
+}
+
+stop_nodes() {
+    wait_for_nodes
+    signal_all TERM 10.0.0.{1..4}
+}
+
+# write_keys, and later expect_keys [COUNT]: shows that the steps in between lose no data.
+write_keys() {
+    { printf 'set key-%d 0 0 1\r\nx\r\n' $(seq $SAMPLE_KEYS) && printf 'quit\r\n'; } | nc 127.0.0.1 11211 >/dev/null
+}
+
+expect_keys() {
+    local hits
+    hits=$({ printf 'get key-%d\r\n' $(seq $SAMPLE_KEYS) && printf 'quit\r\n'; } | nc 127.0.0.1 11211 | grep -c ^VALUE || true)
+    ((hits == ${1-$SAMPLE_KEYS})) || fail "$hits of $SAMPLE_KEYS keys are there"
+}
+
+# prints PATTERN COMMAND...: whether the output matches, whatever the exit code.
+prints() { grep -E -- "$1" <<<"$("${@:2}" 2>&1 || true)"; }
+
+# eventually COMMAND...: repeats it until it succeeds.
+eventually() {
+    local output deadline=$((SECONDS + PATIENCE_S))
+    wait_for_nodes
+    until output=$("$@" 2>&1); do
+        ((SECONDS < deadline)) || fail "gave up waiting for: $*"$'\n'"$output"
+        sleep 0.1
+    done
+    printf '%s' "${output:+$output$'\n'}"
+}
+
+# The sandbox itself
+
+run() {
+    wait_for_nodes
+    local code=0
+    ip netns exec "$current_machine" "$@" || code=$?
+    ((code == 0)) || echo "exit code $code on $current_machine from: $*" >&2
+    return $code
+}
+
+# start_in_background node|viewer ARGUMENT...: a node has started when it serves, and a viewer when
+# it has printed something.
+start_in_background() {
+    # Nodes on one machine take the next free port, so they must start in order.
+    wait_for_nodes "$current_machine"
+    local name=$STATE/$current_machine-$BASHPID-$((++processes_started))
+    local command=(ip netns exec "$current_machine" ringcached "${@:2}") sign=$name.log
+    if [[ $1 == node ]]; then
+        sign=$name.ready
+        command=(env "RINGCACHED_READY_FILE=$sign" "${command[@]}")
+    fi
+    # The guide has put it in the background itself, and may want its process ID.
+    ((BASHPID == $$)) || exec "${command[@]}"
+    "${command[@]}" </dev/null &>"$name.log" &
+    starting[$sign]=$!
+}
+
+# wait_for_nodes [ADDRESS]
+wait_for_nodes() {
+    local sign deadline=$((SECONDS + PATIENCE_S))
+    for sign in "${!starting[@]}"; do
+        [[ $sign == "$STATE/${1-}"* ]] || continue
+        while [[ ! -s $sign ]] && kill -0 "${starting[$sign]}" 2>/dev/null; do
+            ((SECONDS < deadline)) || fail "still not started: $sign"
+            sleep 0.05
+        done
+        kill -0 "${starting[$sign]}" 2>/dev/null || wait "${starting[$sign]}" || fail "exited with an error: $sign"
+        unset "starting[$sign]"
+    done
+}
+
+# signal_all SIGNAL ADDRESS...: returns when nothing runs on those machines.
+signal_all() {
+    local address
+    for address in "${@:2}"; do
+        ip netns pids "$address" | xargs -r kill "-$1" || true
+    done
+    for address in "${@:2}"; do
+        eventually is_idle "$address"
+    done
+}
+
+# exits_with CODE COMMAND...
+exits_with() {
+    local code=0
+    "${@:2}" || code=$?
+    ((code == $1))
+}
+
+is_idle() { [[ -z $(ip netns pids "$1") ]]; }
+
+fail() {
+    printf 'FAILED: %s\n' "$1" >&2
+    ((BASHPID != $$)) || tail -v -n 20 "$STATE"/*.log >&2 || true
+    exit 1
+}
+
+build_machines() {
+    local directory number
+    mount -t tmpfs none /run
+    for directory in /etc /var/lib; do
+        mkdir -p "$STATE$directory"/{upper,work}
+        mount -t overlay none -o "lowerdir=$directory,upperdir=$STATE$directory/upper,workdir=$STATE$directory/work" "$directory"
+        mkdir -p "$directory/ringcached"
+        mount -t tmpfs none "$directory/ringcached"
+    done
+    ip link add switch up type bridge
+    for number in 1 2 3 4; do
+        ip netns add "10.0.0.$number"
+        ip link add "port$number" up master switch type veth peer name eth0 netns "10.0.0.$number"
+        ip -n "10.0.0.$number" address add "10.0.0.$number/24" dev eth0
+        ip -n "10.0.0.$number" link set eth0 up
+        ip -n "10.0.0.$number" link set lo up
+    done
+    mkdir "$STATE/home"
+    cd "$STATE/home"
+}
+
+declare -A starting=()
+processes_started=0
+trap 'fail "$BASH_COMMAND"' ERR
+build_machines
+on 10.0.0.1
+expect_status 0
+echo "the sandbox is ready"
