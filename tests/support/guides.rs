@@ -20,7 +20,7 @@ pub(crate) struct Guide {
     pub(crate) delegated: Vec<DelegatedBlock>,
 }
 
-/// A block that needs more than nodes, such as systemd or HAProxy.
+/// A block that needs more than nodes, such as systemd or Docker.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct DelegatedBlock {
     /// The test that runs it, as a path from the root of the repository.
@@ -42,11 +42,11 @@ impl Guide {
             .collect()
     }
 
-    pub(crate) fn parse(name: &str, text: &str) -> Self {
+    pub(crate) fn parse(name: &str, markdown: &str) -> Self {
         let mut script = String::new();
         let mut delegated = Vec::new();
         let mut tested_by = None;
-        let mut lines = text.lines();
+        let mut lines = markdown.lines();
         while let Some(line) = lines.next() {
             if let Some((indent, language)) = fence(line) {
                 let block = lines.by_ref().take_while(|line| fence(line).is_none());
