@@ -8,6 +8,7 @@ use ringcached_protocol::memcache::{ItemRequest, Line, Protocol, meta};
 use ringcached_store::PREFETCH_MAX;
 use ringcached_wire::ExecuteAs;
 use smallvec::SmallVec;
+use tracing::warn;
 
 /// The shortest line that memcached accepts as a command, its end included.
 const LINE_BYTES_MIN: usize = 4;
@@ -142,8 +143,24 @@ impl Session {
             self.executor(ExecuteAs::Primary).delete_outdated(key);
         }
         self.executor(ExecuteAs::Primary).refuse_too_large(request, out);
+        self.log_too_large(request);
         self.skip_bytes = request.body_len();
         RequestStep::Done(request.head_len)
+    }
+
+    /// Clients match on the exact text of memcached's reply, so the advice goes to the log. Some
+    /// applications hit the limit all day, so the lines get rarer over time.
+    fn log_too_large(&self, request: &ItemRequest<'_>) {
+        if self.counters().store_too_large.count().is_power_of_two()
+            && let Some(client) = self.requester("too large")
+        {
+            let bytes = request.value_len.unwrap_or_default();
+            let limit = self.shared().settings.item_bytes_max;
+            warn!(
+                "refused a value of {bytes} bytes from {client}, because items are limited to \
+                 {limit} bytes. To allow it, restart all nodes with a higher -I"
+            );
+        }
     }
 
     /// Handles a line that is no valid request for exactly one item. Its first `searched` bytes
