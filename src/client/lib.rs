@@ -66,5 +66,6 @@ pub use tokio_rustls::rustls;
 pub mod internal {
     pub use crate::embedded::{EmbeddedNode, embedded_client};
     pub use crate::node::Redacted;
-    pub use crate::ring::ClusterRing;
+    pub use crate::ring::{ClusterRing, RingMember, RingStatistics};
+    pub use crate::topology::send_command;
 }

@@ -6,6 +6,63 @@ use ringcached_ring::{Bound, Layout, Node, NodeId, Ring, RingError, ZoneId};
 use std::collections::BTreeMap;
 use std::str::FromStr;
 
+/// A node's reply to `stats ring`.
+#[derive(Debug)]
+pub struct RingStatistics {
+    /// The parameters of the ring.
+    pub layout: Layout,
+    /// The nodes on the ring, starting with the one that replied.
+    pub members: Vec<RingMember>,
+    /// The fingerprint of that node's view of the cluster.
+    pub fingerprint: u64,
+}
+
+/// A node on the ring.
+#[derive(Debug)]
+pub struct RingMember {
+    /// Its ID, zone and weight.
+    pub node: Node,
+    /// Its name.
+    pub name: String,
+    /// The name of its zone, or an empty string.
+    pub zone: String,
+    /// Its address for clients.
+    pub client: String,
+    /// What it can do for its slots at the moment.
+    pub capability: Capability,
+}
+
+impl RingStatistics {
+    /// Parses the reply.
+    ///
+    /// # Errors
+    /// With the reason why the reply contains no ring.
+    pub fn read(answer: &str) -> Result<Self, String> {
+        let (cluster_stats, nodes) = group_by_node(answer);
+        if cluster_stats.get("cluster") != Some(&"yes") {
+            let first = answer.lines().next().unwrap_or_default();
+            return Err(format!("it is not a cluster node; it replied `{first}`"));
+        }
+        let member = |(id, stats): &(NodeId, StatWords<'_>)| {
+            let text = |name| stats.get(name).copied().unwrap_or_default().to_owned();
+            let zone = text("zone");
+            let weight = parsed(stats, "weight")?;
+            Ok(RingMember {
+                node: Node { id: *id, zone: ZoneId::from_name(&zone), weight },
+                name: text("name"),
+                zone,
+                client: text("client"),
+                capability: parsed_capability(stats)?,
+            })
+        };
+        Ok(Self {
+            layout: layout(&cluster_stats)?,
+            members: nodes.iter().map(member).collect::<Result<_, String>>()?,
+            fingerprint: parsed(&cluster_stats, "view")?,
+        })
+    }
+}
+
 /// A ring, and the addresses of its nodes.
 #[derive(Debug)]
 pub struct ClusterRing {
@@ -23,30 +80,20 @@ impl ClusterRing {
     /// # Errors
     /// With the reason why the answer contains no ring.
     pub fn read(answer: &str) -> Result<Self, String> {
-        let (cluster_stats, nodes) = group_by_node(answer);
-        if cluster_stats.get("cluster") != Some(&"yes") {
-            let first = answer.lines().next().unwrap_or_default();
-            return Err(format!("it is not a cluster node; it replied `{first}`"));
-        }
-        let layout = layout(&cluster_stats)?;
-        let fingerprint: u64 = parsed(&cluster_stats, "view")?;
-        let mut capabilities = BTreeMap::new();
-        let mut members = Vec::new();
+        let RingStatistics { layout, members, fingerprint } = RingStatistics::read(answer)?;
+        let capabilities: BTreeMap<_, _> =
+            members.iter().map(|member| (member.node.id, member.capability)).collect();
         let mut executing = Vec::new();
-        for (id, stats) in &nodes {
-            let zone = ZoneId::from_name(stats.get("zone").copied().unwrap_or_default());
-            members.push(Node { id: *id, zone, weight: parsed(stats, "weight")? });
-            capabilities.insert(*id, parsed_capability(stats)?);
-            if capabilities[id] == Capability::Executes {
-                let address: String = parsed(stats, "client")?;
-                let port = address.rsplit_once(':').map(|(_, port)| port.parse::<u16>());
-                if !matches!(port, Some(Ok(_))) {
-                    return Err(format!("`{address}` is no address"));
-                }
-                executing.push((*id, address));
+        for member in members.iter().filter(|member| member.capability == Capability::Executes) {
+            let address = &member.client;
+            let port = address.rsplit_once(':').map(|(_, port)| port.parse::<u16>());
+            if !matches!(port, Some(Ok(_))) {
+                return Err(format!("`{address}` is no address"));
             }
+            executing.push((member.node.id, address.clone()));
         }
-        let ring = Ring::new(&layout, &members).map_err(|error| error.to_string())?;
+        let nodes: Vec<Node> = members.iter().map(|member| member.node).collect();
+        let ring = Ring::new(&layout, &nodes).map_err(|error| error.to_string())?;
         let view = ClusterView::settled(&ring);
         let view = view.with_capabilities(|node| {
             capabilities.get(&node).copied().unwrap_or(Capability::Unavailable)

@@ -3,7 +3,7 @@
 use super::node::{Options, ServerNode};
 use super::reply::{MetaReply, ReplyStatus};
 use super::ring::{ClusterRing, listed_servers};
-use super::{ClientError, ClientOptionError};
+use super::{ClientBuilder, ClientError, ClientOptionError};
 use std::net::IpAddr;
 use std::sync::{Arc, PoisonError, RwLock, Weak};
 use std::time::{Duration, Instant};
@@ -220,6 +220,22 @@ async fn statistics(node: &Arc<ServerNode>, limit: Duration) -> Result<String, C
         ReplyStatus::Refused(why) if why != "ERROR" => Err(ClientError::refused(why)),
         _ => Ok(text(reply)),
     }
+}
+
+/// Sends a command such as `stats` or `flush_all` to one server, on a connection of its own. Returns
+/// the lines of statistics, or nothing if the reply is `OK`.
+///
+/// # Errors
+/// If the server doesn't answer, or refuses the command.
+pub async fn send_command(
+    builder: &ClientBuilder,
+    address: &str,
+    command: &str,
+) -> Result<String, ClientError> {
+    let options = Arc::new(builder.options.clone());
+    let node = ServerNode::new(address.to_owned(), None, &options);
+    let reply = ask(&node, format!("{command}\r\n").as_bytes(), options.timeout).await?;
+    reply.accepted().map(text)
 }
 
 async fn ask(

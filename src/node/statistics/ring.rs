@@ -40,6 +40,7 @@ pub(super) fn report(shared: &Shared, report: &mut StatsWriter<'_>) {
 
 fn node_stats(info: &NodeInfo, capability: &str, report: &mut StatsWriter<'_>) {
     let node = info.node;
+    report.stat(format_args!("{node}:name"), &info.name);
     report.stat(format_args!("{node}:client"), &info.client);
     report.stat(format_args!("{node}:zone"), &info.zone);
     report.stat(format_args!("{node}:weight"), info.ring_node().weight);
