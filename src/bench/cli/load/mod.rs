@@ -25,6 +25,10 @@ pub(crate) fn run(args: &LoadArgs) -> Result<Exit, CliError> {
     output::print_table(&runs, &BTreeMap::from([("runs", &runs)]), args.output)?;
     if args.output.is_for_people() {
         report::explain(&report);
+        let mostly_missed = report.stats.hits < report.stats.keys / 2;
+        if mostly_missed && !load.preload && !load.mix.cache_aside {
+            output::note("most reads missed; add --preload to store every key before the test");
+        }
     }
     let checked = check::judge(&args.check, &runs.figures(0));
     let Some(first) = &report.stats.first_error else { return Ok(checked) };
