@@ -1,7 +1,8 @@
 //! `config`: shows and checks the options of a node.
 
+use super::getopt::CommandLine;
 use super::options::{self, NodeOption};
-use super::{Arguments, node_options, serve};
+use super::{Arguments, help, node_options, serve};
 use clap::{Arg, ArgAction, Command, CommandFactory, Subcommand};
 use ringcached_terminal::output::{self, Format, TableBuilder};
 use ringcached_terminal::{CliError, Exit};
@@ -9,21 +10,24 @@ use std::ffi::OsString;
 use std::fmt::Write;
 use std::path::PathBuf;
 
+/// Keeps the comments in the example file within 100 columns.
+const COMMENT_WIDTH: usize = 97;
+
 /// What to do with the options of a node.
 #[derive(Debug, Subcommand)]
 pub(super) enum ConfigCommand {
-    /// List the options that a node would use here, and where each one is set
+    /// List the options that a node would start with, and where each one is set
     Show {
-        /// The command line of the node
+        /// The node's command line
         #[arg(trailing_var_arg = true, allow_hyphen_values = true, value_name = "OPTIONS")]
         node: Vec<OsString>,
     },
-    /// Check a file for --config, and the files that it names
+    /// Check a config file, and the files that it refers to
     Check {
         /// File to check
         file: PathBuf,
     },
-    /// Print a file for --config with all options and their defaults
+    /// Print a config file with every option and its default
     Example,
 }
 
@@ -34,7 +38,7 @@ pub(super) fn run(command: &ConfigCommand) -> Result<Exit, CliError> {
             let command_line = ["ringcached".into(), "--config".into(), file.into()];
             serve::check(&node_options(&command_line)?.0)
                 .map_err(|error| options::locate(&command_line, error))?;
-            output::note(format_args!("{}: no fault found", file.display()));
+            output::note(format_args!("{} is valid", file.display()));
         }
         ConfigCommand::Example => {
             let text = example(&Arguments::command());
@@ -47,6 +51,8 @@ pub(super) fn run(command: &ConfigCommand) -> Result<Exit, CliError> {
 fn show(node: &[OsString]) -> Result<(), CliError> {
     let command = Arguments::command();
     let arguments = std::iter::once("ringcached".into()).chain(node.iter().cloned());
+    let CommandLine { arguments, warnings } = CommandLine::read(&command, arguments.collect());
+    warnings.iter().for_each(output::note);
     let refused = |error| CliError::usage(options::in_short(&error));
     let matches = command.clone().try_get_matches_from(arguments).map_err(refused)?;
     let options = options::all(&command, &matches)?;
@@ -64,12 +70,13 @@ fn show(node: &[OsString]) -> Result<(), CliError> {
 /// A file in which every option has its description and its default.
 fn example(command: &Command) -> String {
     let mut text =
-        "# Options of a node, for `ringcached --config FILE`. Flags and variables such as\n\
-                    # RINGCACHED_MEMORY override them. A list has brackets: [\"10.0.0.1:7946\"].\n"
+        "# A config file for `ringcached --config FILE`. Flags, and environment variables such as\n\
+                    # RINGCACHED_MEMORY override it. Lists go in brackets: [\"10.0.0.1:7946\"].\n"
             .to_owned();
     for (arg, name) in options::configurable(command).filter(|(arg, _)| !is_inert(arg)) {
         text.push('\n');
-        for line in lines(&arg.get_help().map(ToString::to_string).unwrap_or_default()) {
+        let description = arg.get_help().map(ToString::to_string).unwrap_or_default();
+        for line in help::wrap(&description, COMMENT_WIDTH) {
             let _ = writeln!(text, "# {line}");
         }
         let _ = writeln!(text, "#{name} = {}", value(arg));
@@ -78,7 +85,7 @@ fn example(command: &Command) -> String {
 }
 
 fn is_inert(arg: &Arg) -> bool {
-    arg.get_help_heading().is_some_and(|heading| heading.contains("without effect"))
+    arg.get_help_heading().is_some_and(|heading| heading.contains("no effect"))
 }
 
 /// The default of an option, or what it stands for.
@@ -93,19 +100,4 @@ fn value(arg: &Arg) -> String {
         _ if text.parse::<i64>().is_ok() => text.to_owned(),
         _ => format!("{text:?}"),
     }
-}
-
-/// Breaks a text into lines for a comment.
-fn lines(text: &str) -> Vec<String> {
-    let mut lines = vec![String::new()];
-    for word in text.split_whitespace() {
-        if lines.last().is_some_and(|line| line.len() + word.len() > 96) {
-            lines.push(String::new());
-        }
-        if let Some(line) = lines.last_mut() {
-            line.push_str(if line.is_empty() { "" } else { " " });
-            line.push_str(word);
-        }
-    }
-    lines
 }

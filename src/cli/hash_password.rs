@@ -1,20 +1,21 @@
-//! `hash-password`: makes the hash of a password, for a file of users.
+//! `hash-password`: hashes a password for the users file.
 //!
-//! The password comes from stdin, for other users of the machine can read arguments.
+//! The password comes from stdin, because other users of the machine can see arguments.
 
+use crate::terminal_mode::TerminalMode;
 use ringcached_node::{CREDENTIALS_BYTES_MAX, hash_password};
 use ringcached_terminal::{CliError, Exit, output};
-use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
 use std::io::{self, BufRead, IsTerminal, Read, Stdin, Write};
 
 /// Prints the hash and nothing else.
 pub(super) fn run() -> Result<Exit, CliError> {
     let stdin = io::stdin();
     let password = if stdin.is_terminal() {
-        let _hidden = HiddenInput::begin(&stdin)?;
+        let _hidden = TerminalMode::hidden_input()
+            .map_err(|why| CliError::failed(format_args!("cannot hide the password: {why}")))?;
         let password = ask("Password", &stdin)?;
-        if ask("Repeat it", &stdin)? != password {
-            return Err(CliError::usage("the two passwords differ"));
+        if ask("Repeat password", &stdin)? != password {
+            return Err(CliError::usage("the passwords don't match"));
         }
         password
     } else {
@@ -46,29 +47,4 @@ fn read_line(stdin: &Stdin) -> Result<Vec<u8>, CliError> {
         line.pop();
     }
     Ok(line)
-}
-
-/// A terminal that does not show what is typed, until this is dropped.
-struct HiddenInput<'a> {
-    terminal: &'a Stdin,
-    before: Termios,
-}
-
-impl<'a> HiddenInput<'a> {
-    fn begin(terminal: &'a Stdin) -> Result<Self, CliError> {
-        let failed = |why| CliError::failed(format_args!("cannot hide the password: {why}"));
-        let before = tcgetattr(terminal).map_err(failed)?;
-        let mut hidden = before.clone();
-        hidden.local_modes.remove(LocalModes::ECHO);
-        hidden.local_modes.insert(LocalModes::ECHONL);
-        tcsetattr(terminal, OptionalActions::Flush, &hidden).map_err(failed)?;
-        Ok(Self { terminal, before })
-    }
-}
-
-impl Drop for HiddenInput<'_> {
-    fn drop(&mut self) {
-        // If the terminal is gone, there is nothing to restore.
-        let _ = tcsetattr(self.terminal, OptionalActions::Now, &self.before);
-    }
 }

@@ -5,7 +5,9 @@
 
 mod config;
 mod demo;
+mod getopt;
 mod hash_password;
+mod help;
 mod host_names;
 mod moved;
 mod operator;
@@ -13,47 +15,48 @@ mod options;
 mod reach;
 mod ring;
 mod serve;
+mod terminal_mode;
 mod top;
 
 use clap::{CommandFactory, Parser, Subcommand};
+use getopt::CommandLine;
 use options::OptionValues;
 use ringcached_terminal::{CliError, EXIT_CODES, Exit, output};
 use std::ffi::OsString;
 
-/// A memcached you scale by starting another node. Runs a node if no command is given.
+/// A memcached you scale by starting another node. Without a command, it runs a node.
 #[derive(Debug, Parser)]
-#[command(name = "ringcached", version, after_help = EXIT_CODES)]
-#[command(args_conflicts_with_subcommands = true)]
+#[command(name = "ringcached", version, after_help = format!("{}\n\n{EXIT_CODES}", help::EXAMPLES))]
+// As in memcached, the last value wins if an option is repeated.
+#[command(args_conflicts_with_subcommands = true, args_override_self = true)]
 struct Arguments {
     #[command(subcommand)]
     command: Option<CliCommand>,
+    /// Print the license
+    #[arg(short = 'i', long)]
+    license: bool,
     #[command(flatten)]
     node: serve::ServeArgs,
 }
 
 #[derive(Debug, Subcommand)]
 enum CliCommand {
-    /// Inspect and plan the hash ring of a described cluster, without running nodes
-    Ring(Box<ring::RingArgs>),
-    /// Show or check the options of a node: from its command line, variables and a file
-    #[command(subcommand)]
-    Config(config::ConfigCommand),
-    /// Start a demo cluster on this machine
+    /// Run a cluster with traffic on this machine, kill a node, and watch what happens
     Demo(demo::DemoArgs),
     /// Show the health of a cluster and its nodes
     #[command(after_help = operator::STATUS_EXIT_CODES)]
     Status(operator::ReportArgs),
-    /// List the nodes like `status`, but exit with 0 whatever their health
+    /// List the nodes; unlike `status`, exit with 0 even if some are down
     Members(operator::ReportArgs),
-    /// Succeed if one node serves clients, for health checks
+    /// Exit with 0 if a node is ready for clients; meant for health checks
     Ready(operator::AdminArgs),
     /// Watch the load and the health of a cluster
     Top(top::TopArgs),
-    /// Remove a node from its cluster for good: it hands its keys to the others, and stops. For a
-    /// restart, send it SIGTERM instead
+    /// Remove a node for good: it hands its keys to the others and stops. To restart a node, send
+    /// it SIGTERM instead
     #[command(alias = "decommission")]
     Drain(operator::DrainArgs),
-    /// Read the options and secrets of a node again, as SIGHUP does
+    /// Make a node reload its options, users and certificates, like SIGHUP
     Reload(operator::ReloadArgs),
     /// Show, pause or resume rebalancing
     Rebalance(operator::RebalanceArgs),
@@ -71,18 +74,27 @@ enum CliCommand {
     Set(operator::SetArgs),
     /// Delete an item
     Delete(operator::DeleteArgs),
+    /// Delete every item in the cluster
+    Flush(operator::FlushArgs),
+    /// Print memcached's statistics for one node
+    Stats(operator::StatsArgs),
+    /// See how keys are spread over the nodes, and what a change would move
+    Ring(Box<ring::RingArgs>),
+    /// Show or check a node's options, wherever they are set
+    #[command(subcommand)]
+    Config(config::ConfigCommand),
     /// Run a command while holding a lock, so that it runs on one machine at a time
     Lock(operator::LockArgs),
-    /// Run a command on one machine at a time, and on another one if that fails
+    /// Keep a command running on one machine, and fail over to another if that one dies
     Lead(operator::LockArgs),
     #[command(hide = true)]
     RunLocked(operator::RunLockedArgs),
-    /// Moved to `ringcached-bench load`
+    /// See `ringcached-bench load`
     #[command(hide = true)]
     Bench(moved::MovedArgs),
-    /// Print the access token of the admin port, for use with curl
+    /// Print the token for the admin port, for use with curl
     AdminToken(operator::TokenArgs),
-    /// Print the hash of a password, for a file of users; reads the password from stdin
+    /// Hash a password from stdin, for use in --auth-file
     HashPassword,
     /// Print shell completions
     Completions {
@@ -99,9 +111,12 @@ enum CliCommand {
 /// Runs one command line. The first argument is the program's name.
 pub fn run(arguments: impl IntoIterator<Item = OsString>) -> Exit {
     host_names::load_no_libraries();
-    let command_line: Vec<OsString> = arguments.into_iter().collect();
-    let completed = options::complete(&Arguments::command(), command_line.clone());
-    let (arguments, options) = match completed {
+    let parser = Arguments::command();
+    let command_line = CommandLine::read(&parser, arguments.into_iter().collect());
+    if command_line.asks_for_summary() {
+        return print(&help::summary(&parser));
+    }
+    let (arguments, options) = match options::complete(&parser, command_line.arguments.clone()) {
         Ok(completed) => completed,
         Err(error) => return node_failed(&error),
     };
@@ -109,12 +124,17 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>) -> Exit {
         Ok(Arguments { command: Some(command), .. }) => {
             command.run().unwrap_or_else(|error| error.report())
         }
-        Ok(Arguments { node, .. }) => {
-            let ended = serve::run(&node, command_line.clone(), options);
-            ended.unwrap_or_else(|error| node_failed(&options::locate(&command_line, error)))
+        Ok(Arguments { license: true, .. }) => {
+            print(concat!("ringcached is licensed under ", env!("CARGO_PKG_LICENSE"), "."))
         }
+        Ok(Arguments { node, .. }) => serve::run(&node, &command_line, options)
+            .unwrap_or_else(|error| node_failed(&options::locate(&command_line.arguments, error))),
         Err(error) => output::usage(&error),
     }
+}
+
+fn print(text: &str) -> Exit {
+    output::print(|out| writeln!(out, "{text}")).map_or_else(|error| error.report(), |()| Exit::Ok)
 }
 
 /// Reports the error of a node to systemd too.
@@ -136,7 +156,7 @@ impl CliCommand {
     fn run(&self) -> Result<Exit, CliError> {
         match self {
             Self::Ring(args) => ring::run(args),
-            Self::Bench(_) => Err(moved::to_bench_program("bench", "load")),
+            Self::Bench(_) => Err(moved::to_bench_program("load")),
             Self::Config(command) => config::run(command),
             Self::Demo(args) => demo::run(args),
             Self::Status(args) => operator::status(args),
@@ -152,6 +172,8 @@ impl CliCommand {
             Self::Get(args) => operator::get(args),
             Self::Set(args) => operator::set(args),
             Self::Delete(args) => operator::delete(args),
+            Self::Flush(args) => operator::flush(args),
+            Self::Stats(args) => operator::stats(args),
             Self::Lock(args) => operator::lock(args),
             Self::Lead(args) => operator::lead(args),
             Self::RunLocked(args) => operator::run_locked(args),
@@ -186,8 +208,8 @@ fn man(path: &[String]) -> Result<Exit, CliError> {
 fn no_command(parent: &clap::Command, word: &str) -> CliError {
     let known: Vec<&str> = parent.get_subcommands().map(clap::Command::get_name).collect();
     CliError::usage(match known[..] {
-        [] => format!("`{}` has no subcommands, so no `{word}`", parent.get_name()),
-        _ => format!("no subcommand `{word}`; there are: {}", known.join(", ")),
+        [] => format!("unknown subcommand `{word}`: `{}` has no subcommands", parent.get_name()),
+        _ => format!("unknown subcommand `{word}`; choose from {}", known.join(", ")),
     })
 }
 
@@ -196,7 +218,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clap_finds_no_fault() {
+    fn the_option_definitions_are_consistent() {
         Arguments::command().debug_assert();
     }
 }

@@ -12,10 +12,9 @@ pub(crate) struct MovedArgs {
     _ignored: Vec<OsString>,
 }
 
-/// Says that the subcommand `old` is the subcommand `new` of the other program.
-pub(crate) fn to_bench_program(old: &str, new: &str) -> CliError {
+/// Points the user to a subcommand of the other program.
+pub(crate) fn to_bench_program(subcommand: &str) -> CliError {
     CliError::usage(format_args!(
-        "`ringcached {old}` is now `ringcached-bench {new}`, with the same options; \
-         `cargo build --release --workspace` builds it"
+        "benchmarks are a separate program: run `ringcached-bench {subcommand}`"
     ))
 }

@@ -1,7 +1,7 @@
 //! The options of a node: from its command line, from the environment, or from a file.
 //!
-//! Options from the environment and from the file are added to the command line. So each one is
-//! parsed and checked as if it stood there.
+//! Options from the environment and from the file are added to the command line. That way, each
+//! one is parsed and checked as if the user had typed it.
 
 use super::Arguments;
 use clap::parser::ValueSource;
@@ -76,7 +76,7 @@ pub(super) fn changes<'a>(
 /// The options that a file can set.
 pub(super) fn configurable(command: &Command) -> impl Iterator<Item = (&Arg, &str)> {
     let all = command.get_arguments().filter_map(|arg| Some((arg, arg.get_long()?)));
-    all.filter(|(_, name)| !["help", "version", FILE_OPTION].contains(name))
+    all.filter(|(_, name)| !["help", "version", "license", FILE_OPTION].contains(name))
 }
 
 /// Adds the options that the environment and the file set to the command line of a node, and returns
@@ -210,7 +210,7 @@ pub(super) fn unknown_variables() -> Vec<String> {
             Some(meant) => format!("did you mean {VARIABLE_PREFIX}{meant}?"),
             None => "`ringcached config show` lists all options".to_owned(),
         };
-        Some(format!("warning: {variable} sets no option; {advice}"))
+        Some(format!("warning: {variable} is not an option; {advice}"))
     };
     env::vars_os().filter_map(|(variable, _)| warning(variable)).collect()
 }
@@ -296,9 +296,9 @@ impl OptionsFile {
         let Some(unknown) = unknown.map(Spanned::get_ref) else { return Ok(()) };
         let advice = match nearest(unknown, names) {
             Some(name) => format!("did you mean `{name}`?"),
-            None => "`ringcached config example` lists all".to_owned(),
+            None => "`ringcached config example` lists all options".to_owned(),
         };
-        Err(self.fault(unknown, &format!("no option `{unknown}`; {advice}")))
+        Err(self.fault(unknown, &format!("unknown option `{unknown}`; {advice}")))
     }
 
     fn option<'a>(&self, arg: &'a Arg, name: &str) -> Option<NodeOption<'a>> {

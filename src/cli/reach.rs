@@ -30,7 +30,7 @@ pub(super) fn connect(address: &str, silence: Duration) -> Result<TcpStream, Cli
 pub(super) fn failed(address: &str, why: &io::Error) -> CliError {
     match why.kind() {
         io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => {
-            CliError::timed_out(format!("{address} does not answer"))
+            CliError::timed_out(format!("{address} did not answer in time"))
         }
         _ => CliError::failed(format!("{address}: {why}")),
     }

@@ -5,8 +5,8 @@ use std::process::ExitCode;
 
 /// The exit codes that all commands share, for the end of the help.
 pub const EXIT_CODES: &str = "\
-Exit codes: 0 done, 1 failed or a check is not met, 2 the command line or a file is wrong, \
-3 cannot connect, 4 timed out waiting.";
+Exit codes: 0 success, 1 failure or a failed check, 2 invalid options or files, \
+3 cannot connect, 4 timed out.";
 
 /// The exit code of a command. Scripts rely on the numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -128,8 +128,16 @@ mod program {
     }
 
     #[test]
+    fn short_help_is_a_summary_with_examples() {
+        let help = run("-h").answer();
+        assert!(help.lines().count() < 25 && help.contains("  ringcached demo "), "{help}");
+        assert!(run("stats -h").answer().contains("Usage: ringcached stats"));
+        assert!(run("-i").answer().contains("MIT OR Apache-2.0"));
+    }
+
+    #[test]
     fn help_goes_to_stdout() {
-        assert!(run("--help").answer().contains("Exit codes: 0 done"));
+        assert!(run("--help").answer().contains("Exit codes: 0 success"));
         assert!(run("ring plan --help").answer().contains("--to-copies"));
         assert!(run("--version").answer().starts_with("ringcached "));
     }
@@ -139,7 +147,8 @@ mod program {
         let lines = [
             "rong",
             "ring",
-            "ring show",
+            "ring show --copies 3",
+            "ring show --nodes 3 --admin 127.0.0.1:1",
             "ring show --nodes 0",
             "ring show --nodes 65536",
             "ring show --nodes 3 --nods 4",
@@ -174,7 +183,7 @@ mod program {
         for (line, now) in moved {
             let error_message = run(line).error_message(2);
             assert!(
-                error_message.contains(&format!("is now `ringcached-bench {now}`")),
+                error_message.contains(&format!("run `ringcached-bench {now}`")),
                 "{line}: {error_message}"
             );
         }
@@ -211,7 +220,7 @@ mod program {
 
     #[test]
     fn a_missing_cluster_suggests_both_flags() {
-        let error_message = run("ring show").error_message(2);
+        let error_message = run("ring show --admin 127.0.0.1:1").error_message(3);
         assert!(error_message.contains("--nodes") && error_message.contains("--cluster-file"));
     }
 
@@ -322,12 +331,12 @@ mod show {
             "bound 5%",
         ];
         assert_eq!(parts[1..7], expected);
-        let columns: Vec<&str> = lines[2].split_whitespace().collect();
+        let columns: Vec<&str> = lines[3].split_whitespace().collect();
         let expected = ["NODE", "ZONE", "WEIGHT", "PRIMARIES", "FAIR", "X", "COPIES", "FAIR", "X"];
         assert_eq!(columns, expected);
-        assert!(lines[3].starts_with("node-0  zone-0       1 "), "{answer}");
-        assert!(lines[3].ends_with(['█', '▏', '▎', '▍', '▌', '▋', '▊', '▉']), "{answer}");
-        assert_eq!(lines.len(), 8);
+        assert!(lines[4].starts_with("node-0  zone-0       1 "), "{answer}");
+        assert!(lines[4].ends_with(['█', '▏', '▎', '▍', '▌', '▋', '▊', '▉']), "{answer}");
+        assert_eq!(lines.len(), 9);
     }
 
     #[test]
@@ -391,7 +400,7 @@ mod show {
     #[test]
     fn many_nodes_are_summed_up() {
         let summary = run("ring show --nodes 60 --slots 4096").answer();
-        let buckets: Vec<&str> = summary.lines().skip(3).take(20).collect();
+        let buckets: Vec<&str> = summary.lines().skip(4).take(20).collect();
         let count = |line: &&str| line.split_whitespace().nth(2).unwrap().parse::<u64>().unwrap();
         assert_eq!(buckets.iter().map(count).sum::<u64>(), 60, "{summary}");
         let rows = |text: &str| text.lines().filter(|line| line.starts_with("node-")).count();
@@ -492,7 +501,10 @@ mod owner {
         run_words(&["ring", "owner", &key, "--nodes", "3"]).answer();
         let long = format!("{key}k");
         let error_message = run_words(&["ring", "owner", &long, "--nodes", "3"]).error_message(2);
-        assert_eq!(error_message, "error: a key of 251 bytes: memcached's have 1 to 250\n");
+        assert_eq!(
+            error_message,
+            "error: a key must be 1 to 250 bytes long, but this one has 251\n"
+        );
         run_words(&["ring", "owner", "", "--nodes", "3"]).error_message(2);
     }
 }
@@ -687,9 +699,7 @@ zone = "us"
         };
         assert_eq!(slots(&format!("--cluster-file {path}")), 1 << 16);
         assert_eq!(slots("--nodes 129 --vnodes 8"), 1 << 18);
-        assert!(
-            run("ring show --help").answer().contains("[default: by --nodes; 65536 for a file]")
-        );
+        assert!(run("ring show --help").answer().contains("65536 for a file"));
     }
 
     #[test]
@@ -713,7 +723,7 @@ zone = "us"
         assert!(error_message(&file("cluster.yaml", "")).contains("end in .toml or .json"));
         let path = format!("{}/latin.toml", env!("CARGO_TARGET_TMPDIR"));
         fs::write(&path, b"seed = 1 # \xe9\n").unwrap();
-        assert!(error_message(&path).contains("not UTF-8 from byte 11 on"));
+        assert!(error_message(&path).contains("invalid UTF-8 at byte 11"));
     }
 
     #[test]
@@ -845,9 +855,9 @@ mod plan {
     fn an_empty_plan_says_that_nothing_moves() {
         let answer = run("ring plan --nodes 5 --add zone=b,name=new --zones 2").answer();
         let lines: Vec<&str> = answer.lines().collect();
-        assert!(lines[0].contains("nodes 5 -> 6  copies 2 -> 2  slots 65,536  "), "{answer}");
-        assert!(lines[1].starts_with("dry run"), "{answer}");
-        assert!(lines[3].starts_with("WHAT       SLOTS MOVED  LEAST POSSIBLE"), "{answer}");
+        assert!(lines[0].contains("nodes 5 -> 6  copies 2 -> 2  slots 65,536"), "{answer}");
+        assert!(lines[2].contains("dry run"), "{answer}");
+        assert!(lines[4].starts_with("WHAT       SLOTS MOVED  LEAST POSSIBLE"), "{answer}");
         let new = lines.iter().find(|line| line.starts_with("new ")).unwrap();
         assert!(new.contains(" b ") && new.contains(" joins "), "{answer}");
         assert!(!answer.contains("SOURCE"), "{answer}");
@@ -907,7 +917,7 @@ mod plan {
 
     #[test]
     fn an_unknown_node_lists_the_known_ones() {
-        let expected = "error: no node is called `bob`; there are: node-0, node-1, node-2\n";
+        let expected = "error: unknown node `bob`; choose from node-0, node-1, node-2\n";
         assert_eq!(run("ring plan --nodes 3 --remove bob").error_message(2), expected);
         assert_eq!(run("ring plan --nodes 3 --weight bob=2").error_message(2), expected);
     }
@@ -919,7 +929,7 @@ mod plan {
         assert!(refused("--remove node-0 --remove node-1").contains("at least one node"));
         assert!(refused("--to-copies 5").contains("5 copies"));
         assert!(refused("--weight node-0=0").contains("node `node-0` has weight 0"));
-        assert!(refused("--weight node-0").contains("write NAME=N"));
+        assert!(refused("--weight node-0").contains("expected NAME=N"));
     }
 
     #[test]
@@ -1028,9 +1038,9 @@ fn config_file_errors_are_shown() {
     let cases = [
         (
             "port = 1\nmemroy = 5\n",
-            ":2: no option `memroy`; did you mean `memory`?\n  |\n2 | memroy = 5\n  | ^^^^^^",
+            ":2: unknown option `memroy`; did you mean `memory`?\n  |\n2 | memroy = 5\n  | ^^^^^^",
         ),
-        ("xyz = 1\n", ":1: no option `xyz`; `ringcached config example` lists all\n"),
+        ("xyz = 1\n", ":1: unknown option `xyz`; `ringcached config example` lists all options\n"),
         ("copies = \"x\"\n", ":1: invalid value 'x' for '--copies <COUNT>'"),
         ("tls = 5\n", ":1: expected true or false\n"),
         ("unix-mask = 0o888\n", "TOML parse error"),
@@ -1040,11 +1050,11 @@ fn config_file_errors_are_shown() {
         ("verbose = true\n", ":1: expected a number, such as 1\n"),
         ("log-format = \"JSON\"\n", "[possible values: text, json]\n"),
         // The parser accepts these values.
-        ("port = 1\nthreads = 0\n", ":2: threads: from 1 to 1024 threads\n"),
-        ("copies = 9\n", ":1: copies: from 1 to 4\n"),
+        ("port = 1\nthreads = 0\n", ":2: threads: must be from 1 to 1024\n"),
+        ("copies = 9\n", ":1: copies: must be from 1 to 4\n"),
         ("auth-file = \"/no/such/file\"\n", ":1: auth-file /no/such/file: "),
         // The start would fail. These addresses are for documentation, so no machine has them.
-        ("port = 1\nlisten = [\"192.0.2.1\"]\n", ":2: listen 192.0.2.1: a node could not listen"),
+        ("port = 1\nlisten = [\"192.0.2.1\"]\n", ":2: listen 192.0.2.1: cannot listen"),
         (
             "admin-listen = \"127.0.0.1:1\"\nwarm-file = \"/no/such/file\"\n",
             ":2: warm-file /no/such/file: ",
@@ -1057,7 +1067,7 @@ fn config_file_errors_are_shown() {
         assert_eq!(run.code, 2, "{run:?}");
         assert!(run.stderr.contains(fault), "{}", run.stderr);
     }
-    for (value, fault) in [("x", "invalid value"), ("9", "copies: from 1 to 4")] {
+    for (value, fault) in [("x", "invalid value"), ("9", "copies: must be from 1 to 4")] {
         let run = Run::from(program().env("RINGCACHED_COPIES", value).output().unwrap());
         let fault = format!("error: RINGCACHED_COPIES: {fault}");
         assert!(run.code == 2 && run.stderr.starts_with(&fault), "{run:?}");
@@ -1081,8 +1091,8 @@ fn misspelt_variables_are_named() {
     assert_eq!(
         warnings,
         [
-            "warning: RINGCACHED_MEMROY sets no option; did you mean RINGCACHED_MEMORY?",
-            "warning: RINGCACHED_XYZ sets no option; `ringcached config show` lists all options",
+            "warning: RINGCACHED_MEMROY is not an option; did you mean RINGCACHED_MEMORY?",
+            "warning: RINGCACHED_XYZ is not an option; `ringcached config show` lists all options",
         ]
     );
 }

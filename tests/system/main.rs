@@ -8,6 +8,7 @@ mod browser;
 mod cargo;
 mod client;
 mod clocks;
+mod command_lines;
 mod console;
 mod differential;
 mod guides;

@@ -1,29 +1,38 @@
-//! `demo`: starts a complete cluster on this machine, to try it out.
+//! `demo`: runs a cluster with traffic on this machine, and lets the user kill and add nodes.
 
-use super::options::VARIABLE_PREFIX;
-use super::serve::SECRET_VARIABLE;
-use clap::Args;
-use ringcached_terminal::{CliError, Exit, output};
-use serde_json::Value;
-use std::path::{Path, PathBuf};
-use std::pin::pin;
-use std::process::{self, Child, Command, Stdio};
-use std::time::{Duration, Instant};
-use std::{fs, io};
+mod nodes;
+mod screen;
+mod traffic;
+
+use crate::operator::Operator;
+use crate::operator::status::verdict;
+use clap::{Args, value_parser};
+use nodes::{DemoNodes, NODES_MAX, NodeChange};
+use ringcached_report::{ClusterReport, Health};
+use ringcached_ring::COPIES_MAX;
+use ringcached_terminal::numbers::{counted, thousands};
+use ringcached_terminal::{CliError, Exit};
+use screen::{DemoKeys, DemoScreen};
+use std::io;
+use std::time::Duration;
 use tokio::runtime::Builder;
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::time::sleep;
+use tokio::task::{JoinSet, spawn_blocking};
+use tokio::time::{MissedTickBehavior, interval, sleep};
+use traffic::{DemoTraffic, KEYS, REQUESTS_PER_S};
 
 /// The options of `demo`.
 #[derive(Clone, Debug, Args)]
+#[command(after_help = format!("While the demo runs, press:\n{KEY_HELP}"))]
 pub(crate) struct DemoArgs {
-    /// Number of nodes to start
+    /// Number of nodes to start with
     #[arg(long, value_name = "COUNT", default_value_t = 3,
-          value_parser = clap::value_parser!(u16).range(1..=50))]
-    nodes: u16,
+          value_parser = value_parser!(u8).range(1..=NODES_MAX as i64))]
+    nodes: u8,
 
-    /// Number of nodes that keep each key
-    #[arg(long, value_name = "COUNT", default_value_t = 2)]
+    /// Number of copies of each key; try 1 to see what a crash costs without replication
+    #[arg(long, value_name = "COUNT", default_value_t = 2,
+          value_parser = value_parser!(u8).range(1..=i64::from(COPIES_MAX)))]
     copies: u8,
 
     /// Memory for items on each node, in megabytes
@@ -31,202 +40,173 @@ pub(crate) struct DemoArgs {
     memory: u32,
 }
 
-/// Maximum time for a node to start serving.
-const START_PATIENCE: Duration = Duration::from_secs(60);
+const KEY_HELP: &str = "  k  kill a node (kill -9)    a  add a node      q  quit
+  r  restart a killed node    d  drain a node";
 
-/// Maximum time for a node to stop before it is killed.
-const STOP_PATIENCE: Duration = Duration::from_secs(10);
+/// How often the processes are checked and the counters are redrawn.
+const TICK: Duration = Duration::from_millis(100);
 
-/// Interval between two checks of the nodes.
-const LOOK: Duration = Duration::from_millis(50);
+/// The pause between two health checks.
+const HEALTH_PAUSE: Duration = Duration::from_millis(400);
 
-/// Starts the nodes. Stops them on a signal, or when one of them has ended.
+/// Runs the demo until the user quits or no node is left. No node outlives it.
 pub(crate) fn run(args: &DemoArgs) -> Result<Exit, CliError> {
     let runtime = Builder::new_current_thread().enable_all().build().map_err(CliError::failed)?;
-    runtime.block_on(async {
-        let mut interrupt = signal(SignalKind::interrupt()).map_err(CliError::failed)?;
-        let mut terminate = signal(SignalKind::terminate()).map_err(CliError::failed)?;
-        let mut stop = pin!(async {
-            tokio::select! {
-                _ = interrupt.recv() => {}
-                _ = terminate.recv() => {}
-            }
-        });
-        let folder = DemoFolder::new().map_err(CliError::failed)?;
-        let mut demo = Demo { nodes: Vec::new(), folder: &folder.0 };
-        for number in 1..=args.nodes {
-            tokio::select! {
-                started = demo.start(args, number) => started?,
-                () = &mut stop => return Ok(demo.end().await),
-            }
-        }
-        demo.show()?;
+    let outcome = runtime.block_on(async {
+        let stop = stop_signal().map_err(CliError::failed)?;
         tokio::select! {
-            gone = demo.any_gone() => {
-                demo.end().await;
-                Err(CliError::failed(gone))
-            }
-            () = &mut stop => Ok(demo.end().await),
+            outcome = async { Demo::start(args).await?.run().await } => outcome,
+            () = stop => Ok(()),
+        }
+    });
+    // A health check may still be waiting for a node.
+    runtime.shutdown_background();
+    outcome.map(|()| Exit::Ok)
+}
+
+/// Handles the signals from now on, and completes at the first of them.
+fn stop_signal() -> io::Result<impl Future<Output = ()>> {
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut hangup = signal(SignalKind::hangup())?;
+    Ok(async move {
+        tokio::select! {
+            _ = interrupt.recv() => {}
+            _ = terminate.recv() => {}
+            _ = hangup.recv() => {}
         }
     })
 }
 
-/// A temporary directory, deleted when this value is dropped.
-struct DemoFolder(PathBuf);
-
-impl DemoFolder {
-    fn new() -> io::Result<Self> {
-        let name = format!("ringcached-demo-{}", process::id());
-        let folder = std::env::temp_dir().join(name);
-        // `create_dir` fails if the directory exists: one created by another user cannot be
-        // trusted.
-        fs::create_dir(&folder)?;
-        Ok(Self(folder))
-    }
+struct Demo {
+    nodes: DemoNodes,
+    traffic: DemoTraffic,
+    screen: DemoScreen,
+    health: Health,
+    /// Whether the last report had keys with too few copies.
+    lacks_copies: bool,
 }
 
-impl Drop for DemoFolder {
-    fn drop(&mut self) {
-        // The directory may have been deleted already.
-        let _ = fs::remove_dir_all(&self.0);
-    }
-}
-
-struct Demo<'a> {
-    nodes: Vec<DemoNode>,
-    folder: &'a Path,
-}
-
-struct DemoNode {
-    name: String,
-    child: Child,
-    client: String,
-    peer: String,
-}
-
-impl Drop for DemoNode {
-    fn drop(&mut self) {
-        // The process may have ended already.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-}
-
-/// Keeps the options of other nodes, which the environment may have, from a node of the demo.
-fn forget_options(command: &mut Command) {
-    for (variable, _) in std::env::vars_os() {
-        let name = variable.to_string_lossy();
-        if name.starts_with(VARIABLE_PREFIX) && name != SECRET_VARIABLE {
-            command.env_remove(&variable);
+impl Demo {
+    /// Starts the nodes and the traffic, and tells the user what to do next.
+    async fn start(args: &DemoArgs) -> Result<Self, CliError> {
+        let screen = DemoScreen::new();
+        let mut nodes = DemoNodes::new(args.memory, args.copies).map_err(CliError::failed)?;
+        screen
+            .print(&format!("Starting {} on this machine.\n", counted(args.nodes.into(), "node")));
+        for _ in 0..args.nodes {
+            nodes.add().map_err(CliError::failed)?;
+            screen.print(&format!("  {}", started(&mut nodes).await?));
         }
-    }
-}
-
-impl Demo<'_> {
-    /// Starts a node and waits until it serves.
-    async fn start(&mut self, args: &DemoArgs, number: u16) -> Result<(), CliError> {
-        let failed = |why: io::Error| CliError::failed(format!("cannot start a node: {why}"));
-        let name = format!("node-{number}");
-        let ready = self.folder.join(&name);
-        let said = self.folder.join(format!("{name}.log"));
-        let log = fs::File::create(&said).map_err(failed)?;
-        let mut command = Command::new(std::env::current_exe().map_err(failed)?);
-        forget_options(&mut command);
-        command.args(["-p", "0", "-t", "2", "--peer-listen", "127.0.0.1:0", "--profile", "local"]);
-        command.args(["-m", &args.memory.to_string(), "--copies", &args.copies.to_string()]);
-        // A cluster name of its own keeps the demo apart from other clusters on this machine.
-        command.args(["--cluster", &format!("demo-{}", process::id()), "--node-id", &name]);
-        if let Some(first) = self.nodes.first() {
-            command.args(["--join", &first.peer]);
-        }
-        command.arg("--ready-file").arg(&ready).stdin(Stdio::null()).stderr(log);
-        apart(&mut command);
-        let child = command.spawn().map_err(failed)?;
-        let mut node = DemoNode { name, child, client: String::new(), peer: String::new() };
-        let started = Instant::now();
-        let told = loop {
-            if let Ok(text) = fs::read_to_string(&ready) {
-                break text;
-            }
-            if node.child.try_wait().map_err(failed)?.is_some() {
-                let said = fs::read_to_string(&said).unwrap_or_default();
-                let name = &node.name;
-                let said = said.trim();
-                return Err(CliError::failed(format!("{name} failed to start: {said}")));
-            }
-            if started.elapsed() > START_PATIENCE {
-                return Err(CliError::timed_out(format!("{} did not serve in time", node.name)));
-            }
-            sleep(LOOK).await;
-        };
-        let told: Value = serde_json::from_str(&told).unwrap_or_default();
-        let address = |name: &str| told[name].as_str().unwrap_or_default().to_owned();
-        node.client = address("client");
-        node.peer = address("peer");
-        self.nodes.push(node);
-        Ok(())
+        let traffic = DemoTraffic::start(nodes.serving().map(|node| node.client.clone())).await;
+        let traffic =
+            traffic.map_err(|why| CliError::failed(format!("cannot fill the cache: {why}")))?;
+        let admin = nodes.serving().next().map_or("", |node| &node.admin);
+        screen.print(&introduction(admin, args.copies));
+        Ok(Self { nodes, traffic, screen, health: Health::Healthy, lacks_copies: false })
     }
 
-    /// Prints the addresses of the nodes and some commands to try.
-    fn show(&self) -> Result<(), CliError> {
-        output::print(|out| {
-            for node in &self.nodes {
-                let DemoNode { name, client, peer, child } = node;
-                writeln!(out, "{name}  clients {client}  peers {peer}  pid {}", child.id())?;
-            }
-            Ok(())
-        })?;
-        let ask = |node: &DemoNode, words: &str| {
-            format!("printf '{words}quit\\r\\n' | nc {}", node.client.replace(':', " "))
-        };
-        let (Some(first), Some(last)) = (self.nodes.first(), self.nodes.last()) else {
-            return Ok(());
-        };
-        let set = ask(first, "set k 0 0 5\\r\\nhello\\r\\n");
-        let get = ask(last, "get k\\r\\n");
-        let status = format!("ringcached status --server {}", first.client);
-        output::note(format_args!(
-            "try     {set}\n        {get}\n        {status}\nCtrl-C  stops all nodes"
-        ));
-        Ok(())
-    }
-
-    /// Waits until a node ends unexpectedly, and describes it.
-    async fn any_gone(&mut self) -> String {
+    async fn run(mut self) -> Result<(), CliError> {
+        let mut keys = DemoKeys::listen();
+        let mut health_checks = JoinSet::new();
+        let mut tick = interval(TICK);
+        tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
-            for node in &mut self.nodes {
-                if let Ok(Some(status)) = node.child.try_wait() {
-                    return format!("{} has stopped ({status}); stopping the others", node.name);
-                }
+            tokio::select! {
+                key = keys.next() => match key {
+                    b'q' => return Ok(()),
+                    key => {
+                        self.press(key);
+                        // A report that was under way would describe a half-dead cluster.
+                        health_checks.abort_all();
+                    }
+                },
+                Some(Ok(Some(report))) = health_checks.join_next() => self.show_health(&report),
+                _ = tick.tick() => self.check_nodes()?,
             }
-            sleep(LOOK).await;
+            if let Some(node) = self.nodes.serving().next().filter(|_| health_checks.is_empty()) {
+                health_checks.spawn(check_health(node.admin.clone()));
+            }
+            self.screen.show_status(&self.status());
         }
     }
 
-    /// Stops all nodes.
-    async fn end(&mut self) -> Exit {
-        for node in &self.nodes {
-            let pid = rustix::process::Pid::from_child(&node.child);
-            // The process may have ended already.
-            let _ = rustix::process::kill_process(pid, rustix::process::Signal::TERM);
+    fn press(&mut self, key: u8) {
+        let outcome = match key {
+            b'k' => self.nodes.kill().map(|name| format!("Killing {name} with SIGKILL.")),
+            b'r' => self.nodes.restart().map(|name| format!("Restarting {name}.")),
+            b'a' => self.nodes.add().map(|name| format!("Adding {name}.")),
+            b'd' => self.nodes.drain().map(|name| format!("Draining {name}.")),
+            _ => return,
+        };
+        self.screen.event(&outcome.unwrap_or_else(|why| format!("Can't do that: {why}.")));
+    }
+
+    fn check_nodes(&mut self) -> Result<(), CliError> {
+        while let Some(change) = self.nodes.poll() {
+            self.screen.event(&change.to_string());
         }
-        let asked = Instant::now();
-        while asked.elapsed() < STOP_PATIENCE {
-            let mut nodes = self.nodes.iter_mut();
-            if nodes.all(|node| matches!(node.child.try_wait(), Ok(Some(_)) | Err(_))) {
-                break;
-            }
-            sleep(LOOK).await;
+        if self.nodes.is_empty() { Err(CliError::failed("all nodes have stopped")) } else { Ok(()) }
+    }
+
+    /// Tells the user what has changed since the last report.
+    fn show_health(&mut self, report: &ClusterReport) {
+        let lacks_copies = report.ring.as_ref().is_some_and(|it| it.slots_with_too_few_copies > 0);
+        let has_enough_nodes = self.nodes.serving().count() as u64 >= report.copies;
+        if self.lacks_copies && !lacks_copies && has_enough_nodes && report.copies > 1 {
+            self.screen.event(&format!("Every key has {} copies again.", report.copies));
         }
-        // Dropping a node kills its process if it still runs.
-        self.nodes.clear();
-        Exit::Ok
+        if report.health != self.health {
+            let health = verdict(report.health);
+            let problem = report.problems.first().filter(|_| report.health >= Health::Degraded);
+            let reason = problem.map_or(".".to_owned(), |it| format!(": {}", it.message));
+            self.screen.event(&format!("The cluster is {health}{reason}"));
+        }
+        self.lacks_copies = lacks_copies;
+        self.health = report.health;
+    }
+
+    fn status(&self) -> String {
+        let nodes = counted(self.nodes.serving().count(), "node");
+        format!("{}, {nodes} up | {}", verdict(self.health), self.traffic)
     }
 }
 
-/// Puts a node into its own process group. A terminal sends Ctrl-C to the whole group, but the demo
-/// has to stop the nodes itself.
-fn apart(command: &mut Command) {
-    use std::os::unix::process::CommandExt;
-    command.process_group(0);
+impl Drop for Demo {
+    fn drop(&mut self) {
+        self.screen.print(&format!("In total: {}", self.traffic));
+    }
+}
+
+/// Waits until the node that is starting serves, and returns its addresses.
+async fn started(nodes: &mut DemoNodes) -> Result<String, CliError> {
+    loop {
+        match nodes.poll() {
+            Some(NodeChange::Serving { name, addresses }) => {
+                return Ok(format!("{name}  clients {}  pid {}", addresses.client, addresses.pid));
+            }
+            Some(change) => return Err(CliError::failed(change)),
+            None => sleep(TICK).await,
+        }
+    }
+}
+
+/// The report of the cluster after a pause, or `None` if the node doesn't answer.
+async fn check_health(admin: String) -> Option<ClusterReport> {
+    sleep(HEALTH_PAUSE).await;
+    spawn_blocking(|| Operator::without_secret(admin).report().ok()).await.ok()?
+}
+
+fn introduction(admin: &str, copies: u8) -> String {
+    let keys = thousands(KEYS);
+    let rate = thousands(REQUESTS_PER_S);
+    let promise = if copies > 1 {
+        format!("Each key has {copies} copies, so no read misses if you kill one node at a time.")
+    } else {
+        "Each key has only one copy, so reads will miss when you kill a node.".to_owned()
+    };
+    format!(
+        "\nConsole:  http://{admin}\nTerminal: ringcached top --admin {admin}\n\n\
+         A client is sending {rate} requests a second for {keys} keys.\n{promise}\n\n{KEY_HELP}\n"
+    )
 }

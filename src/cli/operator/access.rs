@@ -29,7 +29,7 @@ pub(super) struct Access {
     #[arg(long)]
     tls: bool,
 
-    /// CA certificates to trust, in PEM [default: those of the system]
+    /// CA certificates to trust, in PEM [default: the system's]
     #[arg(long, value_name = "FILE")]
     ca: Option<PathBuf>,
 
@@ -37,7 +37,7 @@ pub(super) struct Access {
     #[arg(long, value_name = "FILE", requires = "key")]
     cert: Option<PathBuf>,
 
-    /// Private key of --cert
+    /// Private key for --cert
     #[arg(long, value_name = "FILE", requires = "cert")]
     key: Option<PathBuf>,
 
@@ -45,7 +45,7 @@ pub(super) struct Access {
     #[arg(long, value_name = "NAME")]
     user: Option<String>,
 
-    /// File with the password of --user; or set `RINGCACHED_PASSWORD`
+    /// File with the password for --user; or set `RINGCACHED_PASSWORD`
     #[arg(long, value_name = "PATH", requires = "user")]
     password_file: Option<PathBuf>,
 }
@@ -69,15 +69,16 @@ impl Access {
         let password = match &self.password_file {
             Some(path) => password_of(path)?,
             None => env::var(PASSWORD_VARIABLE).map_err(|_| {
-                let where_to = format!("set {PASSWORD_VARIABLE}, or name a file");
-                CliError::usage(format!("--user {user}: {where_to} with --password-file"))
+                CliError::usage(format!(
+                    "--user {user} needs a password; set {PASSWORD_VARIABLE}, or pass --password-file"
+                ))
             })?,
         };
         let length = user.len() + 1 + password.len();
         let is_fit = !user.contains([' ', '\r', '\n']) && length <= CREDENTIALS_BYTES_MAX - 2;
         if !is_fit {
             return Err(CliError::usage(
-                "--user: the name has a space, or name and password are too long",
+                "--user: the name contains a space, or the name and password are too long",
             ));
         }
         Ok(Some((user, password)))
@@ -88,7 +89,7 @@ impl Access {
             return Ok(None);
         }
         let of_system = || SYSTEM_CA.iter().map(PathBuf::from).find(|path| path.exists());
-        let none = || CliError::usage("--tls: found no trusted certificates; add --ca");
+        let none = || CliError::usage("--tls: this system has no trusted certificates; add --ca");
         let ca = self.ca.clone().or_else(of_system).ok_or_else(none)?;
         Ok(Some(ClientFiles { ca, own: self.cert.clone().zip(self.key.clone()) }))
     }
@@ -102,13 +103,15 @@ fn password_of(path: &Path) -> Result<String, CliError> {
         path,
         &file.metadata().map_err(|why| wrong(why.to_string()))?,
     ) {
-        return Err(wrong("everyone on this machine can read it: chmod o-r it".to_owned()));
+        return Err(wrong(
+            "everyone on this machine can read it; run `chmod o-r` on it".to_owned(),
+        ));
     }
     let mut text = String::new();
     let read = file.take(CREDENTIALS_BYTES_MAX as u64).read_to_string(&mut text);
     read.map_err(|why| wrong(why.to_string()))?;
     match text.lines().next() {
         Some(line) if !line.is_empty() => Ok(line.to_owned()),
-        _ => Err(wrong("it is empty".to_owned())),
+        _ => Err(wrong("the file is empty".to_owned())),
     }
 }

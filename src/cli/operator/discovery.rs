@@ -22,13 +22,15 @@ pub(super) fn admin_port(address: String) -> Result<String, CliError> {
     }
     let Some(admin) = reported_admin_port(&address)? else {
         return Err(CliError::failed(format!(
-            "{address} is no admin port, and reports none: use the address that the node printed \
-             as `admin` at its start, usually port {ADMIN_PORT} on its own machine"
+            "{address} is not an admin port and doesn't report one; use the `admin` address that the \
+             node printed at startup, usually port {ADMIN_PORT} on its own machine"
         )));
     };
     match http::answers_at(&admin) {
         Ok(true) => Ok(admin),
-        Ok(false) => Err(CliError::failed(format!("{admin} is no admin port, as {address} says"))),
+        Ok(false) => Err(CliError::failed(format!(
+            "{address} reports {admin} as its admin port, but something else answers there"
+        ))),
         Err(error) => Err(CliError::cannot_connect(format!(
             "the node at {address} has its admin port at {admin}, which cannot be reached from \
              here: {error}"
@@ -43,9 +45,9 @@ pub(super) fn is_admin_port(address: &str) -> Result<bool, CliError> {
         let is_default = address == format!("127.0.0.1:{ADMIN_PORT}");
         let is_down = is_default && error.exit() == Exit::CannotConnect;
         match is_down.then(|| neighbour(ADMIN_PORT)).flatten() {
-            Some(other) => {
-                error.reworded(format_args!("{error}. Another node answers: add --admin {other}"))
-            }
+            Some(other) => error.reworded(format_args!(
+                "{error}. Another node is running on this machine; to ask it, add --admin {other}"
+            )),
             None => error,
         }
     })

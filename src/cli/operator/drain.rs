@@ -26,8 +26,8 @@ pub(crate) struct DrainArgs {
     #[arg(long)]
     wait: bool,
 
-    /// Maximum time to wait, such as 90s or 10m; a plain number means seconds. The drain continues
-    /// after that [default: until the node has finished, or has given up]
+    /// Stop waiting after this long, such as 90s or 10m; a plain number means seconds. The drain
+    /// itself continues [default: wait until the node finishes or gives up]
     #[arg(long, value_name = "TIME", requires = "wait", value_parser = units::time)]
     timeout: Option<Duration>,
 }
@@ -64,16 +64,20 @@ pub(crate) fn drain(args: &DrainArgs) -> Result<Exit, CliError> {
     let progress = operator.post("/v1/drain")?;
     let address = &operator.address;
     if !args.wait {
-        output::note(format_args!("Draining {address}: it stops when others have its keys"));
+        output::note(format_args!(
+            "Draining {address}: it will stop once the other nodes have its keys"
+        ));
         return Ok(Exit::Ok);
     }
     let timed_out = || {
         let timeout = args.timeout.unwrap_or_default();
-        CliError::timed_out(format!("{address} still runs after {timeout:?}; the drain continues"))
+        CliError::timed_out(format!(
+            "{address} is still running after {timeout:?}; the drain continues"
+        ))
     };
     match wait_for_outcome(&operator, progress, until)?.as_deref() {
         Some("handed_over") => {}
-        Some("alone") => output::note("No other node could take the data"),
+        Some("alone") => output::note("There was no other node to take the data"),
         Some(_) => {
             return Err(CliError::failed(format!(
                 "{address} stopped before all keys were handed over"
@@ -94,10 +98,12 @@ fn find(operator: &Operator, report: &ClusterReport, node: &str) -> Result<Opera
     else {
         let known: Vec<String> = report.members.iter().map(name).collect();
         let known = known.join(", ");
-        return Err(CliError::usage(format!("no node is called `{node}`; there are: {known}")));
+        return Err(CliError::usage(format!("unknown node `{node}`; choose from {known}")));
     };
     operator.for_member(member, &report.node_id).map_err(|why| {
-        CliError::failed(format!("cannot drain {node} from here: {why}; run this on its machine"))
+        CliError::failed(format!(
+            "cannot drain {node} from here: {why}; run this command on its machine"
+        ))
     })
 }
 

@@ -68,7 +68,7 @@ fn exchange(
         CliError::failed(if response.is_empty() {
             format!("{address} closed the connection")
         } else {
-            format!("{address} sent an invalid answer")
+            format!("{address} sent an invalid response")
         })
     })
 }

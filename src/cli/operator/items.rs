@@ -3,6 +3,7 @@
 use super::access::Access;
 use super::{AdminArgs, Operator, discovery};
 use clap::Args;
+use ringcached_client::internal::send_command;
 use ringcached_client::{Client, ClientBuilder, ClientError, ErrorReplyKind};
 use ringcached_terminal::{CliError, Exit, output, units};
 use ringcached_wire::FRAME_BYTES_MAX;
@@ -17,9 +18,9 @@ const PATIENCE: Duration = Duration::from_secs(5);
 /// Memory for the state of locks.
 const LOCKS_BYTES: u64 = 1 << 20;
 
-/// The node to ask as its client.
+/// The options of commands that use a node's client port.
 #[derive(Clone, Debug, Args)]
-pub(super) struct ClientArgs {
+pub(crate) struct ClientArgs {
     #[command(flatten)]
     admin: AdminArgs,
 
@@ -117,29 +118,32 @@ impl ClientArgs {
         &self,
         act: impl AsyncFnOnce(Client) -> Result<T, ClientError>,
     ) -> Result<T, CliError> {
+        let ClientPort { address, builder } = self.node()?;
+        block_on(&address, async { act(builder.connect().await?).await })
+    }
+
+    pub(crate) fn admin(&self) -> &AdminArgs {
+        &self.admin
+    }
+
+    /// Finds the client port of the node that the user named.
+    pub(crate) fn node(&self) -> Result<ClientPort, CliError> {
         let address = self.address()?;
-        let runtime = Builder::new_current_thread().enable_all().build();
-        runtime.map_err(CliError::failed)?.block_on(async {
-            let done = act(connect(self.builder(&address)?, &address).await?).await;
-            done.map_err(|why| explained(&address, why))
-        })
+        let builder = self.access.builder()?.nodes([&address]).timeout(PATIENCE);
+        Ok(ClientPort { address, builder })
     }
 
     /// Connects a client that nodes tell when a lock is released.
     pub(super) async fn client_for_locks(&self) -> Result<Client, CliError> {
-        let address = self.address()?;
-        connect(self.builder(&address)?.near_cache(LOCKS_BYTES), &address).await
-    }
-
-    fn builder(&self, address: &str) -> Result<ClientBuilder, CliError> {
-        Ok(self.access.builder()?.nodes([address]).timeout(PATIENCE))
+        let ClientPort { address, builder } = self.node()?;
+        builder.near_cache(LOCKS_BYTES).connect().await.map_err(|why| explained(&address, why))
     }
 
     /// The client port of the first node that answers.
     fn address(&self) -> Result<String, CliError> {
         let named = self.admin.addresses()?;
         let mut answers = named.into_iter().map(|named| self.client_port(named));
-        let first = answers.next().unwrap_or_else(|| Err(CliError::usage("no node is named")));
+        let first = answers.next().unwrap_or_else(|| Err(CliError::usage("no node was given")));
         first.or_else(|why| answers.find_map(Result::ok).ok_or(why))
     }
 
@@ -153,25 +157,51 @@ impl ClientArgs {
         let client = me.and_then(|me| me.client.as_deref()).filter(|client| !client.is_empty());
         let client = client.ok_or_else(|| {
             CliError::failed(format!(
-                "the node at {named} reports no client port: name that port with --server"
+                "the node at {named} doesn't report a client port; pass one with --server"
             ))
         })?;
         Ok(client.to_owned())
     }
 }
 
-async fn connect(builder: ClientBuilder, address: &str) -> Result<Client, CliError> {
-    builder.connect().await.map_err(|why| explained(address, why))
+/// The client port of one node, with the user's TLS and login options.
+pub(crate) struct ClientPort {
+    address: String,
+    builder: ClientBuilder,
+}
+
+impl ClientPort {
+    pub(crate) fn address(&self) -> &str {
+        &self.address
+    }
+
+    /// Sends a command that replies with statistics or with `OK`, and returns the statistics.
+    pub(crate) fn ask(&self, command: &str) -> Result<String, CliError> {
+        block_on(&self.address, send_command(&self.builder, &self.address, command))
+    }
+}
+
+fn block_on<T>(
+    address: &str,
+    request: impl Future<Output = Result<T, ClientError>>,
+) -> Result<T, CliError> {
+    let runtime = Builder::new_current_thread().enable_all().build().map_err(CliError::failed)?;
+    runtime.block_on(request).map_err(|why| explained(address, why))
 }
 
 /// The error of a command, with advice.
 fn explained(address: &str, why: ClientError) -> CliError {
     match why {
         ClientError::InvalidKey => CliError::usage(why),
-        ClientError::TimedOut => CliError::timed_out(format!("{address} does not answer")),
+        ClientError::TimedOut => CliError::timed_out(format!("{address} did not answer in time")),
         ClientError::TlsRequired => CliError::failed(format!("{address} uses TLS: add --tls")),
         ClientError::Refused(reply) if reply.kind() == ErrorReplyKind::Unauthenticated => {
             CliError::failed(format!("{address} requires a login: add --user"))
+        }
+        ClientError::Refused(reply) if reply.kind() == ErrorReplyKind::TooLarge => {
+            CliError::failed(
+                "the value is too large; to allow it, restart all nodes with a higher -I",
+            )
         }
         ClientError::Unreachable { address, cause } => {
             CliError::cannot_connect(format!("{address}: {cause}"))

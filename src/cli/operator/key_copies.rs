@@ -20,7 +20,9 @@ pub(crate) fn show_copies(
     output::print_table(&table(&keys), &json!({ "keys": keys }), format)?;
     for key in keys.iter().filter(|key| differ(&key.copies)) {
         let key = readable_key(&key.key);
-        output::note(format_args!("The copies of {key} differ. A repair follows within minutes"));
+        output::note(format_args!(
+            "The copies of {key} differ. They will be repaired within minutes."
+        ));
     }
     Ok(Exit::Ok)
 }

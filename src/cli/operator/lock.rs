@@ -26,14 +26,14 @@ use tokio::time::{sleep, timeout};
 /// The options of `lock` and `lead`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct LockArgs {
-    /// Name of the lock: the key of an item in the cache
+    /// Name of the lock, which is stored in the cache under this key
     name: String,
 
-    /// Time after which another machine gets the lock if this one fails
+    /// How long it takes until another machine gets the lock if this one dies
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = units::time)]
     ttl: Duration,
 
-    /// Programs that may hold the lock at once; name the same number everywhere
+    /// Number of programs that may hold the lock at once; use the same number everywhere
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..))]
     holders: u16,
 
@@ -49,7 +49,7 @@ pub(crate) struct LockArgs {
     #[command(flatten)]
     client: ClientArgs,
 
-    /// Command to run; `RINGCACHED_LOCK_TOKEN` tells it the fencing token
+    /// Command to run; it finds the fencing token in `RINGCACHED_LOCK_TOKEN`
     #[arg(last = true, required = true, value_name = "COMMAND")]
     command: Vec<OsString>,
 }
@@ -101,7 +101,7 @@ fn run(args: &LockArgs, again: bool) -> Result<Exit, CliError> {
             let stopped = match hold(args, &client, &mut signals).await {
                 Ok(Some(code)) => return Ok(code),
                 Ok(None) => CliError::failed(format!(
-                    "the lock `{}` is lost: the command was stopped",
+                    "lost the lock `{}`, so the command was stopped",
                     args.name
                 )),
                 Err(why) => why,
@@ -246,7 +246,7 @@ async fn supervise(args: &RunLockedArgs) -> Result<i32, CliError> {
     let mut child_ended = signal(SignalKind::child()).map_err(CliError::failed)?;
     // The parent may have died before.
     if getppid() != Pid::from_raw(args.parent) {
-        return Err(CliError::failed("`ringcached lock` has ended"));
+        return Err(CliError::failed("`ringcached lock` has exited"));
     }
     let Some((program, arguments)) = args.command.split_first() else { return Ok(0) };
     let mut command = std::process::Command::new(program);
@@ -289,7 +289,7 @@ async fn supervise(args: &RunLockedArgs) -> Result<i32, CliError> {
             send(Signal::KILL);
             if killed.get_or_insert_with(Instant::now).elapsed() >= KILL_TIMEOUT {
                 output::note(format_args!(
-                    "warning: process {} or its group cannot be killed, and runs on without the lock",
+                    "warning: process {} or its group could not be killed, and is still running without the lock",
                     child.id()
                 ));
                 return Ok(code.unwrap_or(SIGNALLED + Signal::KILL.as_raw()));

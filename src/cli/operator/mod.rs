@@ -4,6 +4,7 @@ mod access;
 mod activity;
 mod discovery;
 mod drain;
+mod flush;
 mod http;
 mod items;
 mod key_copies;
@@ -12,6 +13,7 @@ mod progress;
 mod ready;
 mod rebalance;
 mod reload;
+mod stats;
 pub(super) mod status;
 pub(super) mod tables;
 mod token;
@@ -19,12 +21,14 @@ mod watch;
 
 pub(super) use activity::{HotKeysArgs, SlowLogArgs, hotkeys, slowlog};
 pub(super) use drain::{DrainArgs, drain};
-pub(super) use items::{DeleteArgs, GetArgs, SetArgs, delete, get, set};
+pub(super) use flush::{FlushArgs, flush};
+pub(super) use items::{ClientArgs, DeleteArgs, GetArgs, SetArgs, delete, get, set};
 pub(super) use key_copies::show_copies;
 pub(super) use lock::{LockArgs, RunLockedArgs, lead, lock, run_locked};
 pub(super) use ready::ready;
 pub(super) use rebalance::{RebalanceArgs, rebalance};
 pub(super) use reload::{ReloadArgs, reload};
+pub(super) use stats::{StatsArgs, stats};
 pub(super) use status::{STATUS_EXIT_CODES, members, status};
 pub(super) use token::{TokenArgs, admin_token};
 pub(super) use watch::{WatchArgs, watch};
@@ -139,6 +143,11 @@ impl Operator {
         Self::at(discovery::admin_port(args.address()?)?, args)
     }
 
+    /// A client of the admin port of a node on this machine that has no secret.
+    pub(super) fn without_secret(address: String) -> Self {
+        Self { address, token: None }
+    }
+
     /// Asks the admin port at this address.
     fn at(address: String, args: &AdminArgs) -> Result<Self, CliError> {
         let secret = serve::secret(args.secret_file.as_deref())?;
@@ -159,14 +168,15 @@ impl Operator {
         if member.health == "down" {
             return Err("the node is down".to_owned());
         }
-        let address = member.admin.clone().ok_or("no admin port is reachable from outside")?;
+        let address =
+            member.admin.clone().ok_or("its admin port is not reachable from other machines")?;
         let operator = Self { address, token: self.token.clone() };
         // Another machine's loopback address would lead to this machine.
         let AnsweringNode { node_id } = operator.get("/v1/drain").map_err(|why| why.to_string())?;
         if node_id == member.node_id {
             Ok(operator)
         } else {
-            Err(format!("another node answers at {}", operator.address))
+            Err(format!("a different node answers at {}", operator.address))
         }
     }
 
@@ -186,7 +196,7 @@ impl Operator {
     fn parse<T: DeserializeOwned>(&self, body: &[u8]) -> Result<T, CliError> {
         serde_json::from_slice(body).map_err(|why| {
             let address = &self.address;
-            CliError::failed(format!("{address} sent an invalid answer: {why}"))
+            CliError::failed(format!("{address} sent an invalid response: {why}"))
         })
     }
 
@@ -198,13 +208,13 @@ impl Operator {
         match status {
             200..=299 => Ok(body),
             401 => Err(CliError::failed(format!(
-                "{address} refused: the cluster's secret is missing or wrong; name its file with \
-                 --secret-file, or set RINGCACHED_SECRET"
+                "{address} refused the request, because the cluster's secret is missing or wrong; \
+                 pass --secret-file, or set RINGCACHED_SECRET"
             ))),
             _ => {
                 let AdminRefusal { error } = serde_json::from_slice(&body).unwrap_or_default();
                 let why = if error.is_empty() { "no reason given" } else { &error };
-                Err(CliError::failed(format!("{address} refused ({status}): {why}")))
+                Err(CliError::failed(format!("{address} refused the request ({status}): {why}")))
             }
         }
     }

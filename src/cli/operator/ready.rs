@@ -31,5 +31,5 @@ pub(crate) fn ready(args: &AdminArgs) -> Result<Exit, CliError> {
     let ReadinessReport { reasons } = serde_json::from_slice(&body).unwrap_or_default();
     let whys = reasons.into_iter().flat_map(|fault| [vec![fault.reason], fault.troubles].concat());
     let whys = output::escape_invisible(&whys.collect::<Vec<_>>().join("; "));
-    Err(CliError::failed(format!("the node at {address} does not serve: {whys}")))
+    Err(CliError::failed(format!("the node at {address} is not ready: {whys}")))
 }

@@ -21,7 +21,7 @@ pub(crate) struct RebalanceArgs {
 enum RebalanceCommand {
     /// Show the slot transfers between nodes, and their progress
     Status(ProgressArgs),
-    /// Pause rebalancing on all nodes, until resumed or restarted
+    /// Pause rebalancing on all nodes, until you resume it or they restart
     Pause(ReportArgs),
     /// Resume rebalancing on all nodes
     Resume(ReportArgs),
@@ -82,7 +82,7 @@ pub(super) fn request_progress(
     let mut report = operator.report()?;
     if report.cluster.is_none() {
         let address = &operator.address;
-        return Err(CliError::failed(format!("the node at {address} belongs to no cluster")));
+        return Err(CliError::failed(format!("the node at {address} is not in a cluster")));
     }
     let ring = report.ring.take().unwrap_or_default();
     Ok((report, ring))
@@ -108,7 +108,7 @@ pub(super) fn silent_members(report: &ClusterReport) -> Vec<SilentMember> {
         report.members.iter().filter(|member| member.report.is_none() && !member.has_left());
     let silent = silent.map(|member| {
         let is_down = member.health == "down";
-        let why = if is_down { "the node is down" } else { "the node does not answer" };
+        let why = if is_down { "the node is down" } else { "the node is not responding" };
         SilentMember { node: name(member), why: why.to_owned() }
     });
     silent.collect()

@@ -14,7 +14,7 @@ pub(crate) struct TokenArgs {
     #[arg(long, value_name = "PATH")]
     secret_file: Option<PathBuf>,
 
-    /// Name of the cluster, if it has no secret; anyone who knows the name can make this token
+    /// Name of the cluster, if it has no secret; anyone who knows it can compute the token
     #[arg(long, value_name = "NAME")]
     cluster: Option<String>,
 }

@@ -15,7 +15,7 @@ pub(crate) struct WatchArgs {
     #[command(flatten)]
     admin: AdminArgs,
 
-    /// Least serious level to print
+    /// Only print events of this level or higher
     #[arg(long, value_name = "LEVEL", default_value = "info")]
     level: WatchLevel,
 }

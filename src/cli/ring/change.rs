@@ -11,7 +11,7 @@ use std::str::FromStr;
 /// The options that change a cluster.
 #[derive(Debug, Args)]
 pub(crate) struct ChangeArgs {
-    /// Add a node, with any of name=NAME,zone=ZONE,weight=N (repeatable)
+    /// Add a node, described by one or more of name=NAME,zone=ZONE,weight=N (repeatable)
     #[arg(long, value_name = "NODE")]
     add: Vec<Addition>,
     /// Remove a node (repeatable)
@@ -20,7 +20,7 @@ pub(crate) struct ChangeArgs {
     /// Change the weight of a node (repeatable)
     #[arg(long, value_name = "NAME=N")]
     weight: Vec<Reweighing>,
-    /// New number of copies; --copies is the current one
+    /// Change the number of copies
     #[arg(long, value_name = "N")]
     to_copies: Option<u8>,
 }
@@ -77,7 +77,11 @@ impl FromStr for Addition {
                 Some(("name", name)) => addition.name = Some(name.to_owned()),
                 Some(("zone", zone)) => addition.zone = Some(zone.to_owned()),
                 Some(("weight", weight)) => addition.weight = Some(parsed_weight(weight)?),
-                _ => return Err(format!("`{part}` is none of name=NAME, zone=ZONE and weight=N")),
+                _ => {
+                    return Err(format!(
+                        "expected name=NAME, zone=ZONE or weight=N, but found `{part}`"
+                    ));
+                }
             }
         }
         Ok(addition)
@@ -96,7 +100,7 @@ impl FromStr for Reweighing {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let split = text.rsplit_once('=');
-        let (name, weight) = split.ok_or_else(|| "write NAME=N, such as node-0=2".to_owned())?;
+        let (name, weight) = split.ok_or_else(|| "expected NAME=N, such as node-0=2".to_owned())?;
         Ok(Self { name: name.to_owned(), weight: parsed_weight(weight)? })
     }
 }

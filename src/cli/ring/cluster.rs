@@ -1,8 +1,11 @@
-//! The cluster described by options or by a file. The cluster need not exist.
+//! The cluster that a `ring` command looks at: the running one, or one that options or a file
+//! describe.
 
 pub(crate) use super::cluster_file::NamedNode;
 
 use super::cluster_file::Description;
+use super::running;
+use crate::operator::ClientArgs;
 use clap::{ArgGroup, Args};
 use ringcached_ring::analysis::Load;
 use ringcached_ring::{Bound, Layout, NODES_MAX, Node, Ring, WEIGHT_MAX};
@@ -18,40 +21,63 @@ pub(crate) const NAME_BYTES_MAX: usize = 255;
 /// Maximum number of names in an error message, which must stay readable.
 const NAMES_SHOWN_MAX: usize = 10;
 
-/// The options that describe a cluster, the same for every question.
+/// The options that choose a cluster, the same for every `ring` command.
 #[derive(Debug, Args)]
-#[command(next_help_heading = "Cluster")]
-#[command(group = ArgGroup::new("described").required(true).args(["nodes", "cluster_file"]))]
-pub(crate) struct PlannedClusterArgs {
+pub(crate) struct RingClusterArgs {
+    #[command(flatten, next_help_heading = "Running cluster")]
+    running: ClientArgs,
+    #[command(flatten)]
+    planned: PlannedClusterArgs,
+}
+
+impl RingClusterArgs {
+    /// The options for reaching the running cluster, unless the user has described another one.
+    pub(crate) fn running(&self) -> Option<&ClientArgs> {
+        let is_described = self.planned.nodes.is_some() || self.planned.cluster_file.is_some();
+        (!is_described).then_some(&self.running)
+    }
+
+    pub(crate) fn cluster(&self) -> Result<Cluster, CliError> {
+        self.running().map_or_else(|| self.planned.cluster(), running::cluster)
+    }
+}
+
+/// The options that describe a cluster, which doesn't have to exist.
+#[derive(Debug, Args)]
+#[command(next_help_heading = "Described cluster")]
+#[command(group = ArgGroup::new("described").args(["nodes", "cluster_file"]).conflicts_with("admin"))]
+#[command(group = ArgGroup::new("details").multiple(true).requires("described")
+    .args(["copies", "slot_bits", "vnodes", "bound", "seed", "weights", "zones"]))]
+struct PlannedClusterArgs {
     /// Number of nodes, named node-0, node-1 and so on
     #[arg(long, value_name = "N")]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=NODES_MAX as i64))]
     nodes: Option<u32>,
-    /// TOML or JSON file with the nodes and options; - is stdin
+    /// TOML or JSON file that lists the nodes; - reads stdin
     ///
-    /// Its keys are copies, slots, vnodes, bound and seed, and a list `node` of name, zone
-    /// and weight. Options on the command line override it.
+    /// It can set copies, slots, vnodes, bound and seed, and has a list `node` whose entries have
+    /// a name, a zone and a weight. Options on the command line override it.
     #[arg(long, value_name = "FILE")]
     cluster_file: Option<PathBuf>,
-    /// Number of owners of each slot [default: 2]
+    /// Number of copies of each key [default: 2]
     #[arg(long, value_name = "N")]
     copies: Option<u8>,
-    /// Slots, a power of two [default: by --nodes; 65536 for a file]
+    /// Number of slots, a power of two [default: depends on --nodes; 65536 for a file]
     #[arg(long = "slots", value_name = "N", value_parser = units::slot_bits)]
     slot_bits: Option<u8>,
     /// Virtual nodes for each unit of weight [default: 2048]
     #[arg(long, value_name = "N")]
     vnodes: Option<u32>,
-    /// Maximum load of a node above its fair share [default: 5%]
+    /// How far a node's load may exceed its fair share [default: 5%]
     #[arg(long, value_name = "PERCENT|none", value_parser = units::bound)]
     bound: Option<Bound>,
-    /// Seed of the hashes [default: 0]
+    /// Hash seed [default: 0]
     #[arg(long, value_name = "N")]
     seed: Option<u64>,
     /// Weights, assigned to the nodes in turn
     #[arg(long, value_name = "N,...", value_delimiter = ',')]
     weights: Vec<u32>,
-    /// Zones, assigned to the nodes in turn: their names, or their number
+    /// Zone names, or a number of zones, assigned to the nodes in turn
     #[arg(long, value_name = "N|NAME,...")]
     zones: Option<ZoneNames>,
 }
@@ -75,7 +101,7 @@ impl FromStr for ZoneNames {
 
 impl PlannedClusterArgs {
     /// Builds and checks the described cluster.
-    pub(crate) fn cluster(&self) -> Result<Cluster, CliError> {
+    fn cluster(&self) -> Result<Cluster, CliError> {
         let described = match (&self.cluster_file, self.nodes) {
             (Some(path), _) => Description::read(path)?,
             (None, Some(nodes)) => Description::of_nodes(nodes),
@@ -178,7 +204,7 @@ impl Cluster {
         found.ok_or_else(|| {
             let known: Vec<&str> = self.members.iter().map(|member| &*member.name).collect();
             let known = shortened(&known);
-            CliError::usage(format!("no node is called `{name}`; there are: {known}"))
+            CliError::usage(format!("unknown node `{name}`; choose from {known}"))
         })
     }
 }
@@ -202,7 +228,7 @@ fn check(member: &NamedNode) -> Result<(), CliError> {
 
 /// Whether the name is printable and unambiguous. Control characters would let the author of a file
 /// control the terminal.
-fn is_name(name: &str) -> bool {
+pub(super) fn is_name(name: &str) -> bool {
     (1..=NAME_BYTES_MAX).contains(&name.len())
         && !name.contains(output::is_invisible)
         && name.trim() == name
@@ -247,7 +273,7 @@ mod tests {
     #[derive(Debug, Parser)]
     struct Line {
         #[command(flatten)]
-        cluster: PlannedClusterArgs,
+        cluster: RingClusterArgs,
     }
 
     fn cluster(options: &str) -> Cluster {
@@ -280,11 +306,11 @@ mod tests {
 
     #[test]
     fn help_tells_the_defaults() {
-        let help = Line::command().render_help().to_string();
+        let help = Line::command().term_width(0).render_help().to_string();
         let layout = Layout::default();
         let defaults = [
             ("--copies", layout.copies.to_string()),
-            ("--slots", format!("by --nodes; {} for a file", layout.slots())),
+            ("--slots", format!("depends on --nodes; {} for a file", layout.slots())),
             ("--vnodes", layout.vnodes.to_string()),
             ("--bound", layout.bound.to_string()),
             ("--seed", layout.seed.to_string()),
@@ -297,7 +323,7 @@ mod tests {
 
     #[test]
     fn only_a_number_of_nodes_chooses_slots() {
-        let line = Line::try_parse_from(["test", "--cluster-file", "-"]).unwrap().cluster;
+        let line = Line::try_parse_from(["test", "--cluster-file", "-"]).unwrap().cluster.planned;
         for (nodes, slot_bits) in [(1, 16), (129, 18), (401, 20)] {
             let described = Description::of_nodes(nodes);
             assert_eq!(line.layout(&described).slot_bits, 16);

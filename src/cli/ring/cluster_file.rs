@@ -51,7 +51,7 @@ impl Description {
             }
             _ => {
                 return Err(CliError::usage(format!(
-                    "is {file} TOML or JSON? let its name end in .toml or .json"
+                    "cannot tell the format of {file}: its name must end in .toml or .json"
                 )));
             }
         };
@@ -84,12 +84,21 @@ fn one() -> u32 {
 
 impl NamedNode {
     pub(crate) fn id(&self) -> NodeId {
-        NodeId::from_name(&self.name)
+        node_id(&self.name)
     }
 
     pub(super) fn node(&self) -> Node {
         let zone = self.zone.as_deref().map(ZoneId::from_name).unwrap_or_default();
         Node { id: self.id(), zone, weight: self.weight }
+    }
+}
+
+/// The ID of the node with this name. A name of 16 hexadecimal digits is the ID itself.
+pub(crate) fn node_id(name: &str) -> NodeId {
+    let is_hexadecimal = name.len() == 16 && name.bytes().all(|byte| byte.is_ascii_hexdigit());
+    match u64::from_str_radix(name, 16) {
+        Ok(id) if is_hexadecimal => NodeId(id),
+        _ => NodeId::from_name(name),
     }
 }
 
@@ -114,7 +123,7 @@ fn text(file: &str, source: impl Read) -> Result<String, CliError> {
     }
     String::from_utf8(bytes).map_err(|error| {
         let valid = error.utf8_error().valid_up_to();
-        malformed(file, &format!("not UTF-8 from byte {valid} on"))
+        malformed(file, &format!("invalid UTF-8 at byte {valid}"))
     })
 }
 

@@ -1,7 +1,7 @@
 //! `ring export`: writes the owners of every slot for other programs. Slots are written one by one,
 //! as a ring can have a million of them.
 
-use super::cluster::{Cluster, Constants, NamedNode, PlannedClusterArgs};
+use super::cluster::{Cluster, Constants, NamedNode, RingClusterArgs};
 use clap::Args;
 use ringcached_ring::Ring;
 use ringcached_terminal::output::{self, Format};
@@ -12,11 +12,11 @@ use std::io::{self, Write};
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
-CSV (also what table and wide give): a line for each slot with its owners' names, primary first.
-JSON: the layout, the nodes, and for each slot its owners as indexes into the nodes.")]
+The output is CSV, with one line for each slot that names its owners, primary first.
+With `-o json`, it has the layout, the nodes, and each slot's owners as indexes into the nodes.")]
 pub(crate) struct ExportArgs {
     #[command(flatten)]
-    cluster: PlannedClusterArgs,
+    cluster: RingClusterArgs,
 }
 
 pub(crate) fn run(args: &ExportArgs, format: Format) -> Result<Exit, CliError> {

@@ -1,5 +1,5 @@
-//! `ring`: answers questions about the hash ring of a described cluster. Everything is computed
-//! locally; no cluster has to run. Only `ring owner` can also ask a running cluster.
+//! `ring`: answers questions about the hash ring of the running cluster, or of one that the user
+//! describes. Nothing here changes a cluster.
 
 mod change;
 pub(super) mod cluster;
@@ -7,7 +7,10 @@ mod cluster_file;
 mod export;
 mod owner;
 mod plan;
+mod running;
 mod show;
+
+pub(crate) use cluster_file::node_id;
 
 use crate::moved::{MovedArgs, to_bench_program};
 use clap::{Args, Subcommand};
@@ -15,6 +18,14 @@ use ringcached_terminal::output::Format;
 use ringcached_terminal::{CliError, Exit};
 
 #[derive(Debug, Args)]
+#[command(after_help = "\
+These commands use the running cluster, unless you describe one with --nodes or --cluster-file.
+
+Examples:
+  ringcached ring show
+  ringcached ring owner user:17
+  ringcached ring plan --add name=cache-4
+  ringcached ring plan --nodes 100 --zones 3 --remove node-7")]
 pub(crate) struct RingArgs {
     /// Output format
     #[arg(short, long, global = true, value_enum, default_value_t, value_name = "FORMAT")]
@@ -25,18 +36,18 @@ pub(crate) struct RingArgs {
 
 #[derive(Debug, Subcommand)]
 enum RingCommand {
-    /// Show how evenly a ring loads its nodes
+    /// Show how evenly the keys are spread over the nodes
     Show(show::ShowArgs),
-    /// Show which nodes own a key, in a described cluster or in the running one
+    /// Show which nodes own a key
     Owner(owner::OwnerArgs),
-    /// Calculate what a change of the cluster would move, without moving it
+    /// Show what adding or removing nodes would move, without changing anything
     Plan(plan::PlanArgs),
-    /// Write the owners of every slot
+    /// Print the owners of every slot
     Export(export::ExportArgs),
-    /// Moved to `ringcached-bench ring`
+    /// See `ringcached-bench ring`
     #[command(hide = true)]
     Bench(MovedArgs),
-    /// Moved to `ringcached-bench scale`
+    /// See `ringcached-bench scale`
     #[command(hide = true)]
     Scale(MovedArgs),
 }
@@ -48,7 +59,7 @@ pub(crate) fn run(args: &RingArgs) -> Result<Exit, CliError> {
         RingCommand::Owner(args) => owner::run(args, output),
         RingCommand::Plan(args) => plan::run(args, output),
         RingCommand::Export(args) => export::run(args, output),
-        RingCommand::Bench(_) => Err(to_bench_program("ring bench", "ring")),
-        RingCommand::Scale(_) => Err(to_bench_program("ring scale", "scale")),
+        RingCommand::Bench(_) => Err(to_bench_program("ring")),
+        RingCommand::Scale(_) => Err(to_bench_program("scale")),
     }
 }

@@ -1,8 +1,8 @@
-//! `ring owner`: shows which nodes own a key, and why. Without a described cluster it asks a running
-//! one.
+//! `ring owner`: shows which nodes own a key, and why. For a running cluster, it also shows
+//! what each owner has stored.
 
-use super::cluster::{Cluster, NamedNode, PlannedClusterArgs};
-use crate::operator::{AdminArgs, show_copies};
+use super::cluster::{Cluster, NamedNode, RingClusterArgs};
+use crate::operator::show_copies;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use clap::Args;
 use ringcached_protocol::item::KEY_BYTES_MAX;
@@ -15,7 +15,6 @@ use std::ffi::{OsStr, OsString};
 use std::io::{self, Write};
 
 #[derive(Debug, Args)]
-#[command(mut_group("described", |group| group.required(false)))]
 pub(crate) struct OwnerArgs {
     /// Keys to look up
     #[arg(required = true, value_name = "KEY")]
@@ -27,18 +26,15 @@ pub(crate) struct OwnerArgs {
     #[arg(long)]
     base64: bool,
     #[command(flatten)]
-    admin: AdminArgs,
-    #[command(flatten)]
-    cluster: Option<PlannedClusterArgs>,
+    cluster: RingClusterArgs,
 }
 
 pub(crate) fn run(args: &OwnerArgs, format: Format) -> Result<Exit, CliError> {
     let keys = args.keys()?;
-    let Some(cluster) = &args.cluster else {
-        let format = if args.explain && format == Format::Table { Format::Wide } else { format };
-        return show_copies(&args.admin, &keys, format);
-    };
-    let cluster = cluster.cluster()?;
+    if let Some(running) = args.cluster.running().filter(|_| !args.explain) {
+        return show_copies(running.admin(), &keys, format);
+    }
+    let cluster = args.cluster.cluster()?;
     let ring = cluster.ring()?;
     let members = cluster.by_owner();
     let find = |key: &Vec<u8>| Found::new(key, &ring, &members);
@@ -68,7 +64,7 @@ impl OwnerArgs {
             match bytes.len() {
                 1..=KEY_BYTES_MAX => Ok(bytes),
                 length => Err(CliError::usage(format!(
-                    "a key of {length} bytes: memcached's have 1 to {KEY_BYTES_MAX}"
+                    "a key must be 1 to {KEY_BYTES_MAX} bytes long, but this one has {length}"
                 ))),
             }
         };
@@ -159,7 +155,9 @@ impl Found {
         let heirs: Vec<&str> = self.heirs.iter().flatten().map(|heir| heir.node.as_str()).collect();
         match heirs[..] {
             [] => writeln!(out, "  if {primary} is removed, no node is left"),
-            _ => writeln!(out, "  if {primary} is removed, the owners are {}", heirs.join(", ")),
+            _ => {
+                writeln!(out, "  if {primary} is removed, the owners will be {}", heirs.join(", "))
+            }
         }
     }
 }
@@ -171,8 +169,8 @@ impl ShownOwner {
             1 => "primary, for reads and writes",
             _ => "has a copy",
         };
-        let zone = zone.as_ref().map_or("in no zone".to_owned(), |zone| format!("in {zone}"));
-        format!("owner {rank} {node} {zone}: {role}")
+        let zone = zone.as_ref().map_or(String::new(), |zone| format!(" in {zone}"));
+        format!("owner {rank} {node}{zone}: {role}")
     }
 }
 

@@ -2,7 +2,7 @@
 //! moved.
 
 use super::change::ChangeArgs;
-use super::cluster::{Cluster, Constants, NamedNode, PlannedClusterArgs};
+use super::cluster::{Cluster, Constants, NamedNode, RingClusterArgs};
 use clap::{ArgGroup, Args};
 use ringcached_cluster::{PlanFlaw, SlotSource};
 use ringcached_ring::analysis::{Balance, Load, Moved, Movement};
@@ -19,13 +19,15 @@ use std::io::{self, Write};
 #[command(group = ArgGroup::new("change").required(true).multiple(true)
     .args(["add", "remove", "weight", "to_copies"]))]
 #[command(after_help = "\
-The least possible movement takes every node from its old fair share to its new one. Nodes are
-near their fair shares, not exactly at them, so a ring can move a little less.
-Misplaced copies move between two nodes that both stay, as all copies do after --weight.
+LEAST POSSIBLE is what it takes to bring every node from its old fair share to its new one. Nodes
+are close to their fair shares rather than exactly at them, so a ring can move slightly less.
+MISPLACED counts copies that move between two nodes that both stay, as all do after --weight.
 
-Figures to check: moved (copies moved over the least possible; the same as copies_moved),
-primaries_moved, misplaced (as a part of all copies) and max_over_mean (what the fullest node
-would be primary of, over its fair share).")]
+--check accepts these figures:
+  moved, copies_moved  copies moved, divided by the least possible
+  primaries_moved      primaries moved, divided by the least possible
+  misplaced            misplaced copies, as a fraction of all copies
+  max_over_mean        primaries of the fullest node, divided by its fair share")]
 pub(crate) struct PlanArgs {
     #[command(flatten)]
     change: ChangeArgs,
@@ -39,7 +41,7 @@ pub(crate) struct PlanArgs {
     #[arg(long, value_name = "CHECK", value_delimiter = ',')]
     check: Vec<Check>,
     #[command(flatten)]
-    cluster: PlannedClusterArgs,
+    cluster: RingClusterArgs,
 }
 
 /// Maximum number of nodes in a plain table, which fits on one screen.
@@ -48,6 +50,9 @@ const ROWS_MAX: usize = 40;
 const NEXT: &str = "
 next: `--keys 1M --value-bytes 100` estimates the data to move; `-o wide` lists the transfers";
 
+const COPIES_NEED_A_STOP: &str = "
+warning: to change the number of copies, you have to stop all nodes, which empties the cache";
+
 pub(crate) fn run(args: &PlanArgs, format: Format) -> Result<Exit, CliError> {
     check::refuse_unknown(&args.check, &FIGURES)?;
     let before = args.cluster.cluster()?;
@@ -55,6 +60,9 @@ pub(crate) fn run(args: &PlanArgs, format: Format) -> Result<Exit, CliError> {
     let plan = Plan::new(Side::new(&before)?, Side::new(&after)?, args)?;
     let report = plan.report();
     output::print_report(&report.nodes, &report, format, |out| plan.write(out, format))?;
+    if args.cluster.running().is_some() && after.layout().copies != before.layout().copies {
+        output::note(COPIES_NEED_A_STOP);
+    }
     if format.is_for_people() && args.keys.is_none() {
         output::note(NEXT);
     }
@@ -176,7 +184,7 @@ impl<'a> Plan<'a> {
 
     fn write(&self, out: &mut dyn Write, format: Format) -> io::Result<()> {
         writeln!(out, "{}", self.verdict())?;
-        writeln!(out, "dry run: nothing is moved\n")?;
+        writeln!(out, "This is a dry run, so nothing has been moved.\n")?;
         self.totals_table().write_aligned(out, format)?;
         writeln!(out)?;
         let members = self.members();
@@ -184,7 +192,7 @@ impl<'a> Plan<'a> {
             self.nodes_table(&members).write_aligned(out, format)?;
         } else {
             let all = thousands(members.len() as u64);
-            writeln!(out, "the {ROWS_MAX} of {all} nodes that change most (-o wide shows all)")?;
+            writeln!(out, "The {ROWS_MAX} nodes that change most (-o wide lists all {all}):")?;
             self.nodes_table(&self.most_changed()).write_aligned(out, format)?;
         }
         if format == Format::Wide {
@@ -198,7 +206,8 @@ impl<'a> Plan<'a> {
         let Self { before, after, .. } = self;
         format!(
             "plan  ring {:016x} -> {:016x}  nodes {} -> {}  copies {} -> {}  \
-             slots {}  primaries {:.3} x fair at most -> {:.3} x",
+             slots {}\n\
+             The fullest node would go from {:.3}x to {:.3}x its fair share of primaries.",
             before.ring.fingerprint(),
             after.ring.fingerprint(),
             thousands(before.loads.len() as u64),

@@ -1,6 +1,6 @@
 //! `ring show`: shows how evenly a ring loads its nodes.
 
-use super::cluster::{Cluster, Constants, NamedNode, PlannedClusterArgs};
+use super::cluster::{Cluster, Constants, NamedNode, RingClusterArgs};
 use clap::Args;
 use ringcached_ring::Ring;
 use ringcached_ring::analysis::{Balance, Load};
@@ -14,11 +14,11 @@ use std::io::{self, Write};
 
 #[derive(Debug, Args)]
 pub(crate) struct ShowArgs {
-    /// Show all nodes, even of a large cluster
+    /// List every node, even in a large cluster
     #[arg(long)]
     all: bool,
     #[command(flatten)]
-    cluster: PlannedClusterArgs,
+    cluster: RingClusterArgs,
 }
 
 /// Maximum number of nodes in a table without `--all`, which fits on one screen.
@@ -27,8 +27,8 @@ const ROWS_MAX: usize = 40;
 const EXTREMES: usize = 5;
 
 const NEXT: &str = "
-next: `ring plan` with the same options and `--add zone=ZONE` shows what one more node would move;
-`ring owner KEY` shows the owners of a key";
+next: with the same options, `ring plan --add name=NAME` shows what one more node would move,
+and `ring owner KEY` shows where a key lives";
 
 pub(crate) fn run(args: &ShowArgs, format: Format) -> Result<Exit, CliError> {
     let cluster = args.cluster.cluster()?;
@@ -65,12 +65,12 @@ impl Picture<'_> {
         Balance::of(self.loads.iter().map(|(_, load)| load.copies_ratio()))
     }
 
-    /// Summarizes the ring in one line.
+    /// Summarizes the ring in two lines.
     fn verdict(&self) -> String {
         let layout = self.ring.layout();
         format!(
-            "ring {:016x}  {}  {}  {}  slots {}  vnodes {} per weight  bound {}  \
-             primaries {:.3} x fair at most, copies {:.3} x",
+            "ring {:016x}  {}  {}  {}  slots {}  vnodes {} per weight  bound {}\n\
+             The fullest node has {:.3}x its fair share of primaries; for copies, it is {:.3}x.",
             self.ring.fingerprint(),
             counted(self.loads.len(), "node"),
             zones_text(self.cluster.zones()),
@@ -128,9 +128,9 @@ impl Picture<'_> {
         histogram(&ratios).write_aligned(out, format)?;
         let mut loads = self.loads.clone();
         loads.sort_by(|(_, a), (_, b)| b.primaries_ratio().total_cmp(&a.primaries_ratio()));
-        writeln!(out, "\nthe {EXTREMES} fullest")?;
+        writeln!(out, "\nThe {EXTREMES} fullest nodes:")?;
         self.table(&loads[..EXTREMES]).write_aligned(out, format)?;
-        writeln!(out, "\nthe {EXTREMES} emptiest (--all shows every node)")?;
+        writeln!(out, "\nThe {EXTREMES} emptiest nodes (--all lists every node):")?;
         self.table(&loads[loads.len() - EXTREMES..]).write_aligned(out, format)
     }
 }

@@ -20,7 +20,7 @@ pub(super) fn all(
         return Ok(vec![ListenAt { address, tls }]);
     }
     let mut all: Vec<ListenAt> = Vec::new();
-    for text in listen {
+    for text in entries(listen) {
         let (text, own) = prefixes(text)?;
         let tls = own.unwrap_or(tls);
         for address in resolve(text, port)? {
@@ -30,11 +30,26 @@ pub(super) fn all(
         }
     }
     match all.len() {
-        0..=LISTENERS_MAX => Ok(all),
-        more => {
-            Err(CliError::usage(format!("{more} addresses to listen on, at most {LISTENERS_MAX}")))
-        }
+        0 => Err(CliError::usage("-l: the address is empty")),
+        1..=LISTENERS_MAX => Ok(all),
+        more => Err(CliError::usage(format!(
+            "-l: {more} addresses are too many; the limit is {LISTENERS_MAX}"
+        ))),
     }
+}
+
+/// The single addresses. The parser has split them at commas, but memcached also splits at
+/// semicolons and skips empty entries.
+fn entries(listen: &[String]) -> impl Iterator<Item = &str> {
+    listen.iter().flat_map(|text| text.split(';')).filter(|entry| !entry.is_empty())
+}
+
+/// One warning for each address that memcached would restrict to a single protocol.
+pub(super) fn warnings(listen: &[String]) -> impl Iterator<Item = String> {
+    let is_restricted = |it: &&str| it.contains("proto[ascii]") || it.contains("proto[binary]");
+    entries(listen).filter(is_restricted).map(|entry| {
+        format!("warning: ignoring the protocol in -l {entry}; -B sets it for all addresses")
+    })
 }
 
 /// Checks whether this machine has an address, at any free port: a running node may have the usual one.
@@ -43,7 +58,7 @@ pub(super) fn check(flag: &str, mut address: SocketAddr) -> Result<(), CliError>
     match TcpListener::bind(address) {
         Ok(_) => Ok(()),
         Err(why) => Err(CliError::usage(format!(
-            "{flag} {}: a node could not listen there: {why}",
+            "{flag} {}: cannot listen on this address: {why}",
             address.ip()
         ))),
     }
@@ -77,14 +92,17 @@ fn bracketed<'a>(text: &'a str, start: &str, end: &str) -> (Option<&'a str>, &'a
 
 /// Whether one of the addresses has its own port.
 pub(super) fn names_a_port(listen: &[String]) -> bool {
-    let rests = listen.iter().map(|text| prefixes(text).map_or(text.as_str(), |(rest, _)| rest));
-    rests.into_iter().any(|text| {
+    let mut rests = entries(listen).map(|text| prefixes(text).map_or(text, |(rest, _)| rest));
+    rests.any(|text| {
         let is_whole = |text: &str| text.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
         !is_whole(text) && text.contains(':')
     })
 }
 
 fn resolve(text: &str, port: u16) -> Result<Vec<SocketAddr>, CliError> {
+    if let Some(rest) = text.strip_prefix('*').filter(|it| it.is_empty() || it.starts_with(':')) {
+        return resolve(&format!("0.0.0.0{rest}"), port);
+    }
     let bare = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(text);
     if let Ok(address) = bare.parse::<IpAddr>() {
         return Ok(vec![(address, port).into()]);
@@ -148,6 +166,12 @@ mod tests {
     }
 
     #[test]
+    fn a_star_means_all_addresses_and_semicolons_separate() {
+        assert_eq!(shown(&["*;*:5", ""]), ["0.0.0.0:11211 Tls", "0.0.0.0:5 Tls"]);
+        assert!(all(&[";".to_owned()], 1, ListenerTls::Plain).is_err());
+    }
+
+    #[test]
     fn own_ports_are_noticed() {
         let names = |text: &str| names_a_port(&[text.to_owned()]);
         assert!(names("10.0.0.1:5") && names("[::1]:5") && names("notls:localhost:5"));
@@ -157,7 +181,7 @@ mod tests {
 
     #[test]
     fn wrong_addresses_are_named() {
-        for text in ["", "10.0.0.1:99999", "10.0.0.1:x", "no such host"] {
+        for text in ["10.0.0.1:99999", "10.0.0.1:x", "no such host"] {
             let refused = all(&[text.to_owned()], 1, ListenerTls::Plain).unwrap_err().to_string();
             assert!(refused.starts_with(&format!("-l {text}: ")), "{refused}");
         }

@@ -32,8 +32,8 @@ impl AdminPlan {
         };
         if secret.is_none() && !address.ip().is_loopback() {
             return Err(CliError::usage(format!(
-                "--admin-listen {address}: other machines can reach this; give all nodes a secret \
-                 with --secret-file or {SECRET_VARIABLE}"
+                "--admin-listen {address}: other machines can reach this address, so all nodes need \
+                 a shared secret; set it with --secret-file or {SECRET_VARIABLE}"
             )));
         }
         let name = config.cluster.as_ref().map_or("", |cluster| &cluster.name);
@@ -73,8 +73,7 @@ fn announced_address(admin: SocketAddr, peer: IpAddr) -> Option<SocketAddr> {
 fn refused(address: SocketAddr, why: &io::Error) -> CliError {
     CliError::failed(match why.kind() {
         io::ErrorKind::AddrInUse => format!(
-            "--admin-listen {address}: port {} is taken: choose another one, or 0 for any that is \
-             free",
+            "--admin-listen {address}: port {} is taken; choose another one, or 0 for any free port",
             address.port()
         ),
         _ => format!("cannot open the admin port at {address}: {why}"),

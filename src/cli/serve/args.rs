@@ -19,7 +19,7 @@ const RATE_PER_S_MAX: u32 = 10_000_000;
 #[command(next_help_heading = "Node options")]
 #[allow(clippy::struct_excessive_bools, reason = "each is a switch that memcached has")]
 pub(crate) struct ServeArgs {
-    /// TOML file with options, such as `memory = "1g"`; flags, and variables such as
+    /// TOML file with options, such as `memory = "1g"`. Flags, and environment variables such as
     /// `RINGCACHED_MEMORY`, override it. See `ringcached config`
     #[arg(long, value_name = "FILE")]
     pub(super) config: Option<PathBuf>,
@@ -28,13 +28,13 @@ pub(crate) struct ServeArgs {
     #[arg(short, long, allow_negative_numbers = true, value_parser = port)]
     pub(super) port: Option<u16>,
 
-    /// Address to listen on, with an optional port; repeat it or use commas for several.
-    /// `notls:ADDR` disables TLS there, `mtls:ADDR` requires client certificates, `btls:ADDR`
-    /// does not [default: 127.0.0.1]
+    /// Address to listen on, with an optional port. Repeat the flag or use commas for several. The
+    /// prefix `notls:` turns TLS off for an address, `mtls:` requires client certificates, and
+    /// `btls:` doesn't [default: 127.0.0.1]
     #[arg(short, long, value_name = "ADDR[:PORT]", value_delimiter = ',')]
     pub(super) listen: Vec<String>,
 
-    /// Unix socket to listen on; disables TCP unless --listen is given too
+    /// Unix socket to listen on; turns off TCP unless you also pass --listen
     #[arg(short = 's', long, value_name = "PATH")]
     pub(super) unix_socket: Option<PathBuf>,
 
@@ -47,7 +47,7 @@ pub(crate) struct ServeArgs {
           value_parser = megabytes)]
     pub(super) memory: u64,
 
-    /// Worker threads
+    /// Number of worker threads
     #[arg(short, long, value_name = "COUNT", default_value_t = 4)]
     pub(super) threads: usize,
 
@@ -60,12 +60,12 @@ pub(crate) struct ServeArgs {
           value_parser = units::bytes)]
     pub(super) max_item_size: u64,
 
-    /// Maximum number of connections that wait to be accepted
+    /// Maximum number of connections waiting to be accepted
     #[arg(short = 'b', long, value_name = "COUNT", default_value_t = 1024)]
     pub(super) listen_backlog: u32,
 
-    /// Log details and refused clients too; -vv also logs every connection. `RUST_LOG`
-    /// overrides it
+    /// Log more details, including refused clients; -vv also logs every connection. `RUST_LOG`
+    /// overrides this
     #[arg(short, long, action = ArgAction::Count)]
     pub(super) verbose: u8,
 
@@ -101,16 +101,16 @@ pub(crate) struct ServeArgs {
     #[arg(short = 'W', long)]
     pub(super) disable_watch: bool,
 
-    /// Count statistics per key prefix, which ends with this character
+    /// Keep statistics for each key prefix, which ends at this character
     #[arg(short = 'D', long, value_name = "CHAR", value_parser = delimiter)]
     pub(super) prefix_delimiter: Option<u8>,
 
-    /// Require clients to log in as a user from this file: lines of `name:password`, or TOML with
-    /// rights for each user
+    /// Require clients to log in as one of the users in this file: either `name:password` lines, or
+    /// TOML with permissions for each user
     #[arg(short = 'Y', long, value_name = "FILE")]
     pub(super) auth_file: Option<PathBuf>,
 
-    /// Require clients of the binary protocol to log in by SASL; needs --auth-file
+    /// Require binary protocol clients to log in with SASL; needs --auth-file
     #[arg(short = 'S', long)]
     pub(super) enable_sasl: bool,
 
@@ -118,11 +118,11 @@ pub(crate) struct ServeArgs {
     #[arg(short = 'Z', long, alias = "enable-ssl")]
     pub(super) tls: bool,
 
-    /// Certificate chain for clients, in PEM [or `-o ssl_chain_cert=FILE`]
+    /// Certificate chain to present to clients, in PEM [or `-o ssl_chain_cert=FILE`]
     #[arg(long, value_name = "FILE")]
     pub(super) tls_cert: Option<PathBuf>,
 
-    /// Private key of --tls-cert, if it is in another file [or `-o ssl_key=FILE`]
+    /// Private key for --tls-cert, if it is in a separate file [or `-o ssl_key=FILE`]
     #[arg(long, value_name = "FILE")]
     pub(super) tls_key: Option<PathBuf>,
 
@@ -131,20 +131,20 @@ pub(crate) struct ServeArgs {
     #[arg(long, value_name = "FILE")]
     pub(super) tls_ca: Option<PathBuf>,
 
-    /// Seconds after which an idle connection is closed; 0 keeps it open [default: 0] [or
-    /// `-o idle_timeout=SECONDS`]
+    /// Close connections that have been idle for this long; 0 keeps them open [default: 0] [or `-o
+    /// idle_timeout=SECONDS`]
     #[arg(long, value_name = "SECONDS")]
     pub(super) idle_timeout: Option<u32>,
 
-    /// Maximum seconds for a request to arrive completely; 0 disables the limit
+    /// How long a client may take to send a whole request; 0 means no limit
     #[arg(long, value_name = "SECONDS", default_value_t = 60)]
     pub(super) request_timeout: u32,
 
-    /// Maximum seconds to wait for a client to read its replies; 0 disables the limit
+    /// How long a client may take to read its replies; 0 means no limit
     #[arg(long, value_name = "SECONDS", default_value_t = 60)]
     pub(super) send_timeout: u32,
 
-    /// Maximum requests per second from each client address; each key of a read counts as one
+    /// Maximum requests per second from each client address; every key in a multiget counts
     /// [default: no limit]
     #[arg(long, value_name = "OPS", value_parser = rate)]
     pub(super) client_rate_limit: Option<NonZeroU32>,
@@ -153,15 +153,15 @@ pub(crate) struct ServeArgs {
     #[arg(long, value_name = "OPS", value_parser = rate)]
     pub(super) rate_limit: Option<NonZeroU32>,
 
-    /// Requests that take this long or longer go to the slow log; 0s logs all
+    /// Add requests that take at least this long to the slow log; 0s adds all of them
     #[arg(long, value_name = "TIME", default_value = "10ms", value_parser = units::time)]
     pub(super) slow_request: Duration,
 
-    /// Extended options of memcached, separated by commas
+    /// memcached's extended options, separated by commas
     #[arg(short = 'o', long, value_name = "OPTIONS", value_delimiter = ',')]
     pub(super) extended: Vec<String>,
 
-    /// Unique name of this node, or an ID of 16 hexadecimal digits [default: the --peer-listen
+    /// Unique name for this node, or an ID of 16 hexadecimal digits [default: the --peer-listen
     /// address, or a random ID]
     #[arg(long, value_name = "ID")]
     pub(super) node_id: Option<String>,
@@ -170,18 +170,18 @@ pub(crate) struct ServeArgs {
     #[arg(long, value_name = "NAME")]
     pub(super) zone: Option<String>,
 
-    /// Share of the keys, relative to other nodes: weight 2 gets twice as many as weight 1
+    /// This node's share of the keys: a node with weight 2 gets twice as many as one with weight 1
     #[arg(long, value_name = "COUNT", default_value_t = 1)]
     pub(super) weight: u32,
 
     #[command(flatten)]
     pub(super) cluster: ClusterArgs,
 
-    /// File to write once the node serves, with its addresses as JSON
+    /// Write the node's addresses to this file, as JSON, once it is ready for clients
     #[arg(long, value_name = "PATH")]
     pub(super) ready_file: Option<PathBuf>,
 
-    /// File that keeps the items over a restart: written at a stop, read at the next start
+    /// Save the items to this file at shutdown, and load them at the next start
     #[arg(long, value_name = "PATH")]
     pub(super) warm_file: Option<PathBuf>,
 
@@ -189,11 +189,11 @@ pub(crate) struct ServeArgs {
     #[arg(short = 'P', long, value_name = "PATH")]
     pub(super) pidfile: Option<PathBuf>,
 
-    /// Run as this user; only root can switch
+    /// Switch to this user if started as root
     #[arg(short, long, value_name = "NAME")]
     pub(super) user: Option<String>,
 
-    /// Allow core dumps of any size that the system permits
+    /// Raise the core dump size limit as far as the system allows
     #[arg(short = 'r', long)]
     pub(super) enable_coredumps: bool,
 
@@ -205,97 +205,100 @@ pub(crate) struct ServeArgs {
 #[derive(Clone, Debug, Args)]
 #[command(next_help_heading = "Cluster options")]
 pub(crate) struct ClusterArgs {
-    /// Address for other nodes. Uses this UDP port and the ones after it, two more than there
-    /// are threads, or other free ones if those are taken; also the next port over TCP. Port 0
-    /// picks free ports, `off` keeps the node out of any cluster [default: 127.0.0.1:7946, or the
-    /// next free port; with `-p 0` any free port]
+    /// Address that other nodes connect to. The node uses this UDP port, the ones that follow (one
+    /// for each thread, plus two, or any free ones if those are taken), and the next TCP port. Port
+    /// 0 picks free ports, and `off` turns clustering off [default: 127.0.0.1:7946 or the next free
+    /// port; with `-p 0`, any free port]
     #[arg(long, value_name = "ADDR:PORT", value_parser = listen_or_off)]
     pub(super) peer_listen: Option<ListenOrOff>,
 
-    /// IP address at which other nodes reach this one, and clients if it listens on 0.0.0.0. Behind
-    /// NAT, forward the same ports [default: that of --peer-listen; if that is 0.0.0.0, the address
-    /// from which this machine reaches others]
+    /// IP address to advertise to other nodes, and to clients if the node listens on 0.0.0.0.
+    /// Behind NAT, forward the same port numbers [default: the address of --peer-listen, or, if
+    /// that is 0.0.0.0, the address of the default route]
     #[arg(long, value_name = "IP")]
     pub(super) advertise: Option<IpAddr>,
 
-    /// Address of the HTTP admin port, for health checks, drains and rebalancing; port 0 picks
-    /// a free port, `off` disables it [default: 127.0.0.1:12211, or the next free port]
+    /// Address of the HTTP admin port, which serves the console, metrics, health checks and
+    /// commands such as `status`. Port 0 picks a free port, and `off` turns it off [default:
+    /// 127.0.0.1:12211, or the next free port]
     #[arg(long, value_name = "ADDR:PORT", value_parser = listen_or_off)]
     pub(super) admin_listen: Option<ListenOrOff>,
 
-    /// Node to join, by its --peer-listen address; repeatable. `dns://NAME:PORT` is looked up
-    /// repeatedly, and so are the SRV records of `srv://SERVICE`. The node serves once it has joined
+    /// The --peer-listen address of a node to join; you can repeat this. `dns://NAME:PORT` and
+    /// `srv://SERVICE` find nodes through DNS. The node starts serving once it has joined
     #[arg(long, value_name = "ADDR:PORT", value_parser = seed)]
     pub(super) join: Vec<Seed>,
 
-    /// Start a new cluster if no node answers at --join. Use it once, for one node, and never
-    /// in a unit file: the others may have a cluster that this node cannot reach
+    /// Start a new cluster if none of the --join nodes answers. Use this once, on one node, and
+    /// never in a unit file, because the others may already have a cluster that this node can't
+    /// reach
     #[arg(long)]
     pub(super) bootstrap: bool,
 
-    /// Cluster name; nodes with another one are rejected [default: ringcached]
+    /// Cluster name; nodes with a different name can't join [default: ringcached]
     #[arg(long, value_name = "NAME")]
     pub(super) cluster: Option<String>,
 
-    /// File with the secret that the nodes of the cluster share; or set `RINGCACHED_SECRET`
+    /// File with the secret that all nodes share; or set `RINGCACHED_SECRET`
     #[arg(long, value_name = "PATH")]
     pub(super) secret_file: Option<PathBuf>,
 
-    /// CA certificates for nodes, in PEM, instead of a CA made from the secret; needs
+    /// CA certificates that nodes trust, in PEM, instead of a CA derived from the secret; needs
     /// --peer-cert and --peer-key
     #[arg(long, value_name = "FILE")]
     pub(super) peer_ca: Option<PathBuf>,
 
-    /// Certificate chain for other nodes, in PEM, with this node's own certificate first
+    /// Certificate chain to present to other nodes, in PEM, with this node's certificate first
     #[arg(long, value_name = "FILE")]
     pub(super) peer_cert: Option<PathBuf>,
 
-    /// Private key of --peer-cert
+    /// Private key for --peer-cert
     #[arg(long, value_name = "FILE")]
     pub(super) peer_key: Option<PathBuf>,
 
-    /// Number of nodes that keep each key, from 1 to 4; must be the same on all nodes
+    /// Number of copies of each key, from 1 to 4; must be the same on all nodes
     #[arg(long, value_name = "COUNT", default_value_t = 2)]
     pub(super) copies: u8,
 
-    /// Copies that must have a write before it is acknowledged; should be the same on all nodes
+    /// How many copies a write waits for before it is acknowledged; should be the same on all nodes
     #[arg(long, value_name = "HOW", default_value = "all")]
     pub(super) write_ack: WriteAck,
 
-    /// Reject writes while this node sees fewer serving nodes than this, itself included,
-    /// as on the minority side of a network partition; reads continue. 0 disables it. Should be
-    /// the same on all nodes
+    /// Reject writes while this node sees fewer serving nodes than this, counting itself, such as
+    /// on the minority side of a network partition. Reads still work, and 0 turns the check off.
+    /// Should be the same on all nodes
     #[arg(long, value_name = "COUNT", default_value_t = 0)]
     pub(super) min_nodes_for_writes: usize,
 
-    /// Serve a key only from its owners: if all of them are down, reads and writes fail. Without
-    /// it, other nodes stand in, and reads miss. Must be the same on all nodes
+    /// Fail reads and writes of a key while all its owners are down. By default, other nodes stand
+    /// in and reads miss. Must be the same on all nodes
     #[arg(long)]
     pub(super) strict_quorum: bool,
 
-    /// Owner that answers reads; with `nearest`, a node that is cut off may return old values
+    /// Which copy answers reads; with `nearest`, a node that is cut off may return stale values
     #[arg(long, value_name = "OWNER", default_value = "primary")]
     pub(super) read_from: ReadFromName,
 
-    /// Time that a node may be down before its keys get new owners, such as 30s or 5m; a plain
+    /// How long a node may be down before its keys get new owners, such as 30s or 5m; a plain
     /// number means seconds. Should be the same on all nodes
     #[arg(long, value_name = "TIME", default_value = "30s", value_parser = units::time)]
     pub(super) grace: Duration,
 
-    /// What a node of a cluster hands over on SIGTERM, before it stops
+    /// What a node hands over to the others when it gets SIGTERM
     #[arg(long, value_name = "ACTION", default_value = "stop")]
     pub(super) on_sigterm: HandOverScope,
 
-    /// Time without progress after which a stop or a drain gives up its handover; 0 skips it
+    /// Give up handing over keys after this long without progress; 0 skips the handover
     #[arg(long, value_name = "TIME", default_value = "60s", value_parser = units::time)]
     pub(super) drain_timeout: Duration,
 
-    /// Maximum bytes per second that a node sends for rebalancing, such as 64m; `auto` adapts
-    /// to client traffic, `none` removes the limit
+    /// Maximum bytes per second that a node sends while rebalancing, such as 64m; `auto` adapts to
+    /// client traffic, and `none` removes the limit
     #[arg(long, value_name = "BYTES", default_value = "auto", value_parser = move_limit)]
     pub(super) move_limit: TransferLimit,
 
-    /// Failure-detection timing, for a network like this; should be the same on all nodes
+    /// The kind of network, which sets how quickly failures are detected; should be the same on all
+    /// nodes
     #[arg(long, value_name = "NAME", default_value = "lan")]
     pub(super) profile: ProfileName,
 }
@@ -340,10 +343,10 @@ fn seed(text: &str) -> Result<Seed, String> {
 
 /// Flags of memcached that have no effect here.
 #[derive(Clone, Debug, Args)]
-#[command(next_help_heading = "Flags of memcached without effect here, ignored or refused")]
+#[command(next_help_heading = "memcached flags that have no effect here")]
 #[allow(clippy::struct_excessive_bools, reason = "each is a switch that memcached has")]
 pub(crate) struct InertArgs {
-    /// UDP is not supported: only 0 is accepted
+    /// Refused unless it is 0: UDP is not supported
     #[arg(short = 'U', long, value_name = "PORT", default_value_t = 0)]
     pub(super) udp_port: u16,
 
@@ -351,37 +354,37 @@ pub(crate) struct InertArgs {
     #[arg(short, long)]
     pub(super) daemon: bool,
 
-    /// Refused: items are kept in memory only; see --warm-file
+    /// Refused: use --warm-file to keep items across a restart
     #[arg(short = 'e', long, value_name = "FILE")]
     pub(super) memory_file: Option<PathBuf>,
 
-    /// Ignored with a note: memory is not locked
+    /// Ignored with a warning: memory is not locked
     #[arg(short = 'k', long)]
     pub(super) lock_memory: bool,
 
-    /// Ignored with a note: the system manages large pages
+    /// Ignored with a warning: the kernel decides about huge pages
     #[arg(short = 'L', long)]
     pub(super) enable_largepages: bool,
 
     /// Ignored: there are no slabs
     #[arg(short = 'f', long, value_name = "FACTOR")]
-    pub(super) slab_growth_factor: Option<f64>,
+    pub(super) slab_growth_factor: Option<String>,
 
     /// Ignored: there are no slabs
     #[arg(short = 'n', long, value_name = "BYTES")]
     pub(super) slab_min_size: Option<u32>,
 
-    /// Ignored: the size of the read buffer limits a batch
+    /// Ignored: the size of the read buffer limits a batch instead
     #[arg(short = 'R', long, value_name = "COUNT", default_value_t = 20)]
     pub(super) max_reqs_per_event: u32,
 
-    /// Ignored
+    /// Ignored: connections are not assigned to threads by NAPI ID
     #[arg(short = 'N', long, value_name = "COUNT")]
     pub(super) napi_ids: Option<u32>,
 }
 
 /// Parses a memory size as memcached does: a plain number means megabytes.
-fn megabytes(text: &str) -> Result<u64, String> {
+pub(crate) fn megabytes(text: &str) -> Result<u64, String> {
     let is_plain = text.bytes().all(|byte| byte.is_ascii_digit());
     if is_plain { units::bytes(&format!("{text}m")) } else { units::bytes(text) }
 }
@@ -428,7 +431,7 @@ fn delimiter(text: &str) -> Result<u8, String> {
 }
 
 impl ServeArgs {
-    /// Milliseconds from which on a request is slow.
+    /// The threshold of the slow log.
     pub(super) fn slow_request_ms(&self) -> u64 {
         self.slow_request.as_nanos().div_ceil(1_000_000) as u64
     }

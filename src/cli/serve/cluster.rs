@@ -22,7 +22,7 @@ const SECRET_FILE_VARIABLE: &str = "RINGCACHED_SECRET_FILE";
 
 const NODES_BEYOND: usize = NODES_MAX + 1;
 
-const WARM_ALONE: &str = "--warm-file without --peer-listen runs a single node";
+const WARM_ALONE: &str = "with --warm-file, other nodes can only join if you add --peer-listen";
 
 /// Default peer port, at which other nodes of this machine look for a cluster.
 const PEER_PORT: u16 = 7946;
@@ -47,7 +47,7 @@ pub(super) fn config(
 ) -> Result<PeerPlan, CliError> {
     let told = &args.cluster;
     if !(1..=COPIES_MAX).contains(&told.copies) {
-        return Err(CliError::usage(format!("--copies: from 1 to {COPIES_MAX}")));
+        return Err(CliError::usage(format!("--copies: must be from 1 to {COPIES_MAX}")));
     }
     // The parser checks options from variables and files one by one, so it cannot require another.
     if told.advertise.is_some() && told.peer_listen.is_none() {
@@ -75,13 +75,13 @@ pub(super) fn config(
     match (asked, guard) {
         (Some(flag), Some(guard)) => {
             return Err(CliError::usage(format!(
-                "{flag}: {guard}, but any user of this machine could bypass it with another node: \
-                 give all nodes a secret with --secret-file or {SECRET_VARIABLE}"
+                "{flag}: {guard}, but any user of this machine could get around that by \
+                 starting another node; give all nodes a secret with --secret-file or {SECRET_VARIABLE}"
             )));
         }
         (None, Some(guard)) => {
             return Ok(PeerPlan::None(format!(
-                "{guard}: other nodes join only with --secret-file"
+                "{guard}, so other nodes can only join if you add --secret-file"
             )));
         }
         (None, None) if secret.is_none() && args.warm_file.is_some() => {
@@ -122,7 +122,7 @@ fn cluster_name(told: &ClusterArgs) -> Result<String, CliError> {
     if (1..=CLUSTER_NAME_BYTES_MAX).contains(&name.len()) {
         Ok(name)
     } else {
-        Err(CliError::usage(format!("--cluster: from 1 to {CLUSTER_NAME_BYTES_MAX} bytes")))
+        Err(CliError::usage(format!("--cluster: must be 1 to {CLUSTER_NAME_BYTES_MAX} bytes long")))
     }
 }
 
@@ -146,8 +146,8 @@ fn peer_address(
     }
     if !has_secret && !listen.ip().is_loopback() {
         return Err(CliError::usage(format!(
-            "--peer-listen {listen}: other machines can reach this; give all nodes a secret \
-             with --secret-file or {SECRET_VARIABLE}"
+            "--peer-listen {listen}: other machines can reach this address, so all nodes need a \
+             shared secret; set it with --secret-file or {SECRET_VARIABLE}"
         )));
     }
     Ok(listen)
@@ -157,8 +157,8 @@ fn peer_address(
 fn host(args: &ServeArgs, listen: SocketAddr) -> Result<IpAddr, CliError> {
     args.host(listen.ip()).ok_or_else(|| {
         CliError::usage(format!(
-            "--peer-listen {listen}: this machine has no route to others; name the address at \
-             which they reach it with --advertise"
+            "--peer-listen {listen}: this machine has no default route; use --advertise to say \
+             which address other nodes should connect to"
         ))
     })
 }
@@ -185,10 +185,10 @@ pub(super) fn min_nodes_for_writes(
     let least = told.min_nodes_for_writes;
     match least {
         NODES_BEYOND.. => {
-            Err(CliError::usage(format!("--min-nodes-for-writes: {NODES_MAX} at most")))
+            Err(CliError::usage(format!("--min-nodes-for-writes: must be at most {NODES_MAX}")))
         }
         2.. if !is_in_cluster => Err(CliError::usage(
-            "--min-nodes-for-writes: this node has no cluster; add --peer-listen or --join",
+            "--min-nodes-for-writes: this node is not in a cluster; add --peer-listen or --join",
         )),
         _ => Ok(least),
     }
@@ -215,7 +215,7 @@ fn certificates(told: &ClusterArgs) -> Result<Option<Arc<PeerCertificates>>, Cli
         (Some(ca), Some(chain), Some(key)) => (ca.clone(), chain.clone(), key.clone()),
         _ => {
             return Err(CliError::usage(
-                "--peer-ca, --peer-cert and --peer-key go together: name all three or none",
+                "--peer-ca, --peer-cert and --peer-key go together: pass all three or none",
             ));
         }
     };

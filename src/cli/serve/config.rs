@@ -9,16 +9,18 @@ use super::process::memory_available;
 use super::secrets::UsersFile;
 use crate::options::unknown_variables;
 use crate::ring::cluster::NAME_BYTES_MAX;
+use crate::ring::node_id;
 use ringcached_cluster::ReadFrom;
 use ringcached_net::ClientTimeouts;
 use ringcached_node::{
     GRACE, ListenerTls, MEMORY_BYTES_MAX, ServerConfig, Settings, TakenPort, Users, WarmFile,
     random_id,
 };
-use ringcached_ring::{Node, NodeId, WEIGHT_MAX, ZoneId};
+use ringcached_ring::{Node, WEIGHT_MAX, ZoneId};
 use ringcached_terminal::CliError;
 use ringcached_terminal::numbers::binary_bytes;
 use ringcached_transport::{ClientCertificates, TlsFiles};
+use std::env;
 use std::path::Path;
 
 /// Maximum worker threads. memcached warns above 64, and more threads than cores do not help.
@@ -95,12 +97,14 @@ impl ServePlan {
         };
         if config.cluster.is_some() && args.warm_file.is_some() && args.node_name().is_none() {
             return Err(CliError::usage(
-                "--warm-file: a node of a cluster needs a fixed name for it; add --node-id",
+                "--warm-file: a node in a cluster must keep its name across restarts; add --node-id",
             ));
         }
         let admin = AdminPlan::new(args, secret.as_ref(), &config)?;
         let remarks = remarks(args, &extended);
         let mut warnings = warnings(args, &config);
+        warnings.extend(extended.warnings);
+        warnings.extend(addresses::warnings(&args.listen));
         warnings.extend(users.iter().flat_map(UsersFile::warnings));
         Ok(Self { config, admin, no_peers, users, warnings, remarks })
     }
@@ -113,27 +117,26 @@ pub(super) fn check(args: &ServeArgs) -> Result<(), CliError> {
         (inert.udp_port != 0, "-U: UDP is not supported; omit the flag, or use -U 0"),
         (
             inert.daemon,
-            "-d: the node stays in the foreground; use a systemd unit, or `&` in a shell",
+            "-d: ringcached only runs in the foreground; use a systemd unit, or `&` in a shell",
         ),
         (
             inert.memory_file.is_some(),
-            "-e: items are kept in memory only; use --warm-file to keep them over a restart",
+            "-e: memory files are not supported; use --warm-file to keep items across a restart",
         ),
-        (!(1..=WORKERS_MAX).contains(&args.threads), "-t: from 1 to 1024 threads"),
-        (args.connections == 0, "-c: at least one connection"),
-        (args.listen_backlog == 0, "-b: at least 1"),
-        (inert.max_reqs_per_event == 0, "-R: at least 1"),
-        (args.memory < 1 << 20, "-m: at least 1 MB"),
+        (!(1..=WORKERS_MAX).contains(&args.threads), "-t: must be from 1 to 1024"),
+        (args.connections == 0, "-c: must be at least 1"),
+        (inert.max_reqs_per_event == 0, "-R: must be at least 1"),
+        (args.memory < 1 << 20, "-m: must be at least 1 MB"),
         (!ITEM_BYTES.contains(&args.max_item_size), "-I: must be from 1k to 1024m"),
-        (args.memory > MEMORY_BYTES_MAX, "-m: more than any machine has"),
+        (args.memory > MEMORY_BYTES_MAX, "-m: that is more memory than any machine has"),
         (
             args.max_item_size > args.memory / 2,
             "-I: must be at most half of the memory; raise --memory",
         ),
-        (!(1..=WEIGHT_MAX).contains(&args.weight), "--weight: from 1 to 1000"),
+        (!(1..=WEIGHT_MAX).contains(&args.weight), "--weight: must be from 1 to 1000"),
         (
             args.enable_sasl && args.auth_file.is_none(),
-            "-S: needs a file of users; add --auth-file",
+            "-S: SASL needs a list of users; add --auth-file",
         ),
     ];
     match wrongs.into_iter().find(|(is_wrong, _)| *is_wrong) {
@@ -146,11 +149,11 @@ fn node(args: &ServeArgs) -> Result<Node, CliError> {
     for name in [&args.node_id, &args.zone].into_iter().flatten() {
         if name.is_empty() || name.len() > NAME_BYTES_MAX {
             return Err(CliError::usage(format!(
-                "--node-id, --zone: from 1 to {NAME_BYTES_MAX} bytes"
+                "--node-id and --zone must be 1 to {NAME_BYTES_MAX} bytes long"
             )));
         }
     }
-    let id = args.node_name().map_or_else(random_id, |name| identity(&name));
+    let id = args.node_name().map_or_else(random_id, |name| node_id(&name));
     let zone = args.zone.as_deref().map(ZoneId::from_name).unwrap_or_default();
     Ok(Node { id, zone, weight: args.weight })
 }
@@ -159,15 +162,6 @@ fn node(args: &ServeArgs) -> Result<Node, CliError> {
 fn warm_file(args: &ServeArgs, node: Node) -> Option<WarmFile> {
     let path = args.warm_file.clone()?;
     Some(WarmFile { path, node: args.node_name().map(|_| node.id) })
-}
-
-/// Parses a node id of 16 hexadecimal digits, or derives it from a name.
-fn identity(text: &str) -> NodeId {
-    let is_hexadecimal = text.len() == 16 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
-    match u64::from_str_radix(text, 16) {
-        Ok(id) if is_hexadecimal => NodeId(id),
-        _ => NodeId::from_name(text),
-    }
 }
 
 fn settings(args: &ServeArgs, extended: &Extended, users: Option<Users>) -> Settings {
@@ -212,7 +206,7 @@ fn tls_files(args: &ServeArgs, extended: &Extended) -> Result<Option<TlsFiles>, 
         return Ok(None);
     }
     let chain = args.tls_cert.clone().or_else(|| extended.chain.clone());
-    let none = || CliError::usage("-Z: needs a certificate; add --tls-cert and --tls-key");
+    let none = || CliError::usage("-Z: TLS needs a certificate; add --tls-cert and --tls-key");
     let chain = chain.ok_or_else(none)?;
     // `--tls-ca` makes client certificates mandatory. memcached's `ssl_ca_cert` leaves that to
     // `ssl_verify_mode`.
@@ -239,18 +233,24 @@ fn warnings(args: &ServeArgs, config: &ServerConfig) -> Vec<String> {
     });
     let memory = memory_available().filter(|&available| args.memory > available).map(|available| {
         format!(
-            "warning: -m: {} is more than there is ({}): the system would kill the node once it \
-             is full",
+            "warning: -m is {}, but only {} is available, so the kernel will kill the node \
+             when the cache fills up",
             binary_bytes(args.memory),
             binary_bytes(available)
         )
     });
-    let unlocked = "note: -k: memory is not locked; disable swap for the service instead";
-    let small_pages = "note: -L: ignored; enable transparent huge pages in the system instead";
-    let unused = "note: certificates have no effect without -Z";
+    let unlocked =
+        "warning: ignoring -k: memory is not locked; disable swap for the service instead";
+    let small_pages = "warning: ignoring -L; enable transparent huge pages in the kernel instead";
+    let unused = "warning: TLS is off, because the certificates have no effect without -Z";
     let has_chain = args.extended.iter().any(|option| option.starts_with("ssl_chain_cert"));
     let untrusted = "warning: clients need certificates, but no CA is trusted; add --tls-ca";
+    // Helm charts for memcached pass no `-l`, because it listens on all addresses by default.
+    let is_in_pod = env::var_os("KUBERNETES_SERVICE_HOST").is_some();
+    let unreachable = "warning: other pods can't reach this node, because it listens on 127.0.0.1 \
+                       by default; add -l 0.0.0.0";
     let flags = [
+        (is_in_pod && args.listen.is_empty() && args.unix_socket.is_none(), unreachable),
         (args.inert.lock_memory, unlocked),
         (args.inert.enable_largepages, small_pages),
         (config.tls.is_none() && has_chain, unused),
@@ -282,7 +282,9 @@ fn remarks(args: &ServeArgs, extended: &Extended) -> Vec<String> {
     let flags = flags.into_iter().filter(|(is_set, _)| *is_set).map(|(_, name)| name.to_owned());
     let options = extended.ignored.iter().map(|name| format!("-o {name}"));
     let all: Vec<String> = flags.chain(options).collect();
-    let ignored = (!all.is_empty()).then(|| format!("note: ignored: {}", all.join(", ")));
-    let file = args.config.as_ref().map(|path| format!("note: options from {}", path.display()));
+    let ignored = (!all.is_empty())
+        .then(|| format!("note: these tuning options have no effect here: {}", all.join(", ")));
+    let file =
+        args.config.as_ref().map(|path| format!("note: read options from {}", path.display()));
     ignored.into_iter().chain(file).collect()
 }

@@ -1,9 +1,11 @@
 //! Parses `-o`, memcached's extended options: each is a name or `name=value`.
 
+use crate::getopt::{LenientValue, atoi, misread};
 use ringcached_net::OverLimit;
 use ringcached_terminal::CliError;
 use ringcached_transport::{ClientCertificates, TlsVersion};
 use std::path::PathBuf;
+use std::str::FromStr;
 
 /// The extended options that have an effect here.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -18,28 +20,47 @@ pub(super) struct Extended {
     pub(super) client_ca: Option<PathBuf>,
     pub(super) clients: Option<ClientCertificates>,
     pub(super) oldest: TlsVersion,
-    /// Names of options that have no effect here.
+    /// The tuning options that were given, none of which has an effect here.
     pub(super) ignored: Vec<String>,
+    /// One warning for each option that does less here than in memcached.
+    pub(super) warnings: Vec<String>,
 }
 
-/// Options of memcached 1.6 for features that do not exist here: slabs, LRU queues, its hash table,
-/// its logger, its external storage and its proxy.
-const IGNORED: &str = "
-    hashpower no_hashexpand hash_algorithm
+/// Options that memcached accepts but that stop a node from starting, with the reason. Running
+/// without them would give the user a smaller, less secure or different cache than they asked for.
+const REFUSED: [(&str, &str); 4] = [
+    (
+        "ext_path",
+        "extstore is not supported, so the cache would be no larger than -m; remove the option, \
+         and raise -m or add nodes",
+    ),
+    ("proxy_config", "memcached's proxy is not supported; any node forwards requests by itself"),
+    ("ssl_ciphers", "the cipher suites can't be changed; remove the option"),
+    ("meta_response_old", "meta commands always reply with HD, never with OK; remove the option"),
+];
+
+/// Options that are ignored although someone could notice, with what they would notice.
+const WARNED: [(&str, &str); 4] = [
+    ("track_sizes", "`stats sizes` stays disabled"),
+    ("temporary_ttl", "items with a short TTL are evicted like any others"),
+    ("drop_privileges", "system calls are not filtered; use the sandbox of systemd or a container"),
+    ("sock_cookie_id", "sockets are not marked, so firewall rules that match the mark won't apply"),
+];
+
+/// Options that tune what doesn't exist here: slabs, LRU queues, memcached's hash table, its logger
+/// and its buffers. Those of extstore and the proxy do nothing in memcached either, unless
+/// `ext_path` or `proxy_config` turns the feature on.
+const TUNING: &str = "
+    modern hashpower no_hashexpand hash_algorithm
     slab_reassign no_slab_reassign slab_automove no_slab_automove slab_automove_ratio
-    slab_automove_window slab_automove_freeratio slab_automove_version slab_sizes slab_chunk_max
-    track_sizes no_track_sizes no_chunked_items
+    slab_automove_window slab_automove_freeratio slab_sizes slab_chunk_max no_chunked_items
     lru_crawler no_lru_crawler lru_crawler_sleep lru_crawler_tocrawl lru_maintainer
-    no_lru_maintainer lru_segmented no_lru_segmented force_lru_bump no_force_lru_bump
-    hot_lru_pct warm_lru_pct hot_max_factor warm_max_factor temporary_ttl tail_repair_time
-    inline_ascii_resp no_inline_ascii_resp resp_obj_mem_limit meta_response_old
-    drop_privileges no_drop_privileges relaxed_privileges modern no_modern memory_file
-    watcher_logbuf_size worker_logbuf_size sock_cookie_id sock_listen_backlog
-    ssl_wbuf_size ssl_session_cache ssl_kernel_tls ssl_keyformat
-    ext_path ext_page_size ext_wbuf_size ext_threads ext_io_depth ext_item_size ext_item_age
-    ext_low_ttl ext_recache_rate ext_compact_under ext_drop_under ext_max_sleep ext_max_frag
-    ext_drop_unread no_ext_drop_unread ext_global_pool_min ext_read_buf_size
-    proxy_config proxy_arg proxy_uring";
+    no_lru_maintainer hot_lru_pct warm_lru_pct hot_max_factor warm_max_factor tail_repair_time
+    inline_ascii_resp no_inline_ascii_resp resp_obj_mem_limit no_drop_privileges relaxed_privileges
+    watcher_logbuf_size worker_logbuf_size ssl_wbuf_size ssl_session_cache ssl_kernel_tls
+    ext_page_size ext_wbuf_size ext_threads ext_io_depth ext_item_size ext_item_age ext_low_ttl
+    ext_recache_rate ext_compact_under ext_drop_under ext_max_sleep ext_max_frag ext_drop_unread
+    proxy_arg proxy_uring proxy_memprofile";
 
 impl Extended {
     pub(super) fn parse(options: &[String]) -> Result<Self, CliError> {
@@ -57,25 +78,48 @@ impl Extended {
     fn take(&mut self, name: &str, value: Option<&str>) -> Result<(), CliError> {
         match name {
             "maxconns_fast" => self.over_limit = OverLimit::Refuse,
-            "no_maxconns_fast" => self.over_limit = OverLimit::Wait,
-            "idle_timeout" => self.idle_timeout_s = Some(number(name, value)?),
-            "read_buf_mem_limit" => self.buffers_mb = Some(number(name, value)?),
+            // Everything else that `no_modern` turns off is tuning.
+            "no_maxconns_fast" | "no_modern" => self.over_limit = OverLimit::Wait,
+            "idle_timeout" => self.idle_timeout_s = Some(self.number(name, value)?),
+            "read_buf_mem_limit" => self.buffers_mb = Some(self.number(name, value)?),
             "ssl_chain_cert" => self.chain = Some(needed(name, value)?.into()),
             "ssl_key" => self.key = Some(needed(name, value)?.into()),
             "ssl_ca_cert" => self.client_ca = Some(needed(name, value)?.into()),
-            "ssl_verify_mode" => self.clients = Some(verify_mode(number(name, value)?)?),
-            "ssl_min_version" => self.oldest = oldest(number(name, value)?)?,
-            "ssl_ciphers" => return refused("-o ssl_ciphers: the cipher suites are fixed"),
+            "ssl_verify_mode" => self.clients = Some(verify_mode(self.number(name, value)?)?),
+            "ssl_min_version" => self.oldest = oldest(self.number(name, value)?)?,
             // 1 is memcached's number for PEM.
-            "ssl_keyformat" if !matches!(value, Some("1" | "PEM" | "pem")) => {
-                return refused("-o ssl_keyformat: only PEM is supported, which is 1");
-            }
-            _ if IGNORED.split_whitespace().any(|ignored| ignored == name) => {
-                self.ignored.push(name.to_owned());
-            }
-            _ => return refused(&format!("illegal suboption `{name}` of -o")),
+            "ssl_keyformat" if matches!(value, Some("1" | "PEM" | "pem")) => {}
+            "ssl_keyformat" => return refused("-o ssl_keyformat: only 1 (PEM) is supported"),
+            _ => return self.take_unsupported(name),
         }
         Ok(())
+    }
+
+    fn take_unsupported(&mut self, name: &str) -> Result<(), CliError> {
+        let reason = |list: &[(&str, &'static str)]| {
+            list.iter().find_map(|&(option, reason)| (option == name).then_some(reason))
+        };
+        if let Some(reason) = reason(&REFUSED) {
+            return refused(&format!("-o {name}: {reason}"));
+        }
+        if let Some(effect) = reason(&WARNED) {
+            self.warnings.push(format!("warning: ignoring -o {name}: {effect}"));
+        } else if TUNING.split_whitespace().any(|tuning| tuning == name) {
+            self.ignored.push(name.to_owned());
+        } else {
+            return refused(&format!("-o {name}: memcached has no such option"));
+        }
+        Ok(())
+    }
+
+    fn number<N: FromStr>(&mut self, name: &str, value: Option<&str>) -> Result<N, CliError> {
+        let text = needed(name, value)?;
+        let invalid = || CliError::usage(format!("-o {name}: `{text}` is not a valid number"));
+        let LenientValue { value, is_exact } = atoi(text).ok_or_else(invalid)?;
+        if !is_exact {
+            self.warnings.push(misread(&format!("-o {name}={text}"), &value));
+        }
+        value.parse().map_err(|_| invalid())
     }
 }
 
@@ -88,11 +132,6 @@ fn needed<'a>(name: &str, value: Option<&'a str>) -> Result<&'a str, CliError> {
         Some(value) if !value.is_empty() => Ok(value),
         _ => refused(&format!("-o {name} needs a value")),
     }
-}
-
-fn number<N: std::str::FromStr>(name: &str, value: Option<&str>) -> Result<N, CliError> {
-    let value = needed(name, value)?;
-    value.parse().or_else(|_| refused(&format!("-o {name}: `{value}` is not a number")))
 }
 
 /// Converts memcached's verify mode, which uses OpenSSL's numbers.
@@ -134,15 +173,34 @@ mod tests {
     }
 
     #[test]
-    fn what_means_nothing_here_is_named() {
-        assert_eq!(parse("modern,hashpower=20").unwrap().ignored, ["modern", "hashpower"]);
+    fn tuning_options_are_ignored_without_a_warning() {
+        let extended = parse("modern,hashpower=20,ext_wbuf_size=16").unwrap();
+        assert_eq!(extended.ignored, ["modern", "hashpower", "ext_wbuf_size"]);
+        assert!(extended.warnings.is_empty());
     }
 
     #[test]
-    fn what_memcached_refuses_is_refused() {
-        assert_eq!(parse("modem").unwrap_err(), "illegal suboption `modem` of -o");
+    fn options_with_a_visible_effect_are_never_ignored_silently() {
+        for name in ["ext_path", "proxy_config", "ssl_ciphers", "meta_response_old"] {
+            assert!(parse(&format!("{name}=x")).unwrap_err().starts_with(&format!("-o {name}: ")));
+        }
+        for name in ["track_sizes", "temporary_ttl", "drop_privileges", "sock_cookie_id"] {
+            assert!(parse(name).unwrap().warnings[0].contains(name));
+        }
+    }
+
+    #[test]
+    fn numbers_end_at_the_first_other_character() {
+        let extended = parse("idle_timeout=5m").unwrap();
+        assert_eq!(extended.idle_timeout_s, Some(5));
+        assert!(extended.warnings[0].contains("`-o idle_timeout=5m` as 5"));
+    }
+
+    #[test]
+    fn invalid_options_are_refused() {
+        assert_eq!(parse("modem").unwrap_err(), "-o modem: memcached has no such option");
         assert_eq!(parse("idle_timeout").unwrap_err(), "-o idle_timeout needs a value");
-        assert_eq!(parse("idle_timeout=x").unwrap_err(), "-o idle_timeout: `x` is not a number");
+        assert!(parse("idle_timeout=x").unwrap_err().ends_with("`x` is not a valid number"));
         assert!(parse("ssl_verify_mode=4").is_err() && parse("ssl_keyformat=2").is_err());
         assert!(parse("ssl_keyformat=1").is_ok());
     }

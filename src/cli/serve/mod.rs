@@ -14,10 +14,11 @@ mod secrets;
 mod signals;
 mod users_file;
 
-pub(crate) use args::ServeArgs;
-pub(crate) use cluster::{SECRET_VARIABLE, secret};
+pub(crate) use args::{ServeArgs, megabytes};
+pub(crate) use cluster::secret;
 pub(crate) use notify::report_failure;
 
+use crate::getopt::CommandLine;
 use crate::options::OptionValues;
 use args::{ClusterArgs, ListenOrOff};
 use config::ServePlan;
@@ -32,7 +33,6 @@ use secrets::Secrets;
 use serde_json::json;
 use signals::{HandingOver, Signals};
 use std::env;
-use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
@@ -65,7 +65,7 @@ pub(crate) fn check(args: &ServeArgs) -> Result<(), CliError> {
 /// Runs a node until it is stopped. Its command line, with these options, is read again for a reload.
 pub(crate) fn run(
     args: &ServeArgs,
-    command_line: Vec<OsString>,
+    command_line: &CommandLine,
     options: OptionValues,
 ) -> Result<Exit, CliError> {
     allocator::map_large_blocks();
@@ -77,7 +77,8 @@ pub(crate) fn run(
     let core_files = if args.enable_coredumps { process::allow_core_files() } else { Ok(()) };
     let system = [unlimited, core_files].into_iter().filter_map(Result::err);
     let remarks = if args.verbose > 0 { remarks } else { Vec::new() };
-    warnings.into_iter().chain(system).chain(remarks).for_each(output::note);
+    let warnings = command_line.warnings.iter().cloned().chain(warnings);
+    warnings.chain(system).chain(remarks).for_each(output::note);
 
     if let Some(path) = &args.ready_file {
         process::remove_stale_ready_file(path);
@@ -107,6 +108,7 @@ pub(crate) fn run(
         keeps_memory: args.warm_file.is_some(),
     });
     let options = Mutex::new(options);
+    let command_line = command_line.arguments.clone();
     let reloader = Arc::new(Reloader { command_line, options, secrets, node: panel.clone() });
     let reload = Arc::clone(&reloader);
     let admin = door.map(|(door, token, local_access)| {
@@ -180,8 +182,8 @@ fn refused(why: &StartError) -> CliError {
             address.port()
         )),
         StartError::PeerPortTaken(address) => CliError::failed(format!(
-            "{why}: choose another port with --peer-listen, or 0 for any free one. Each node also \
-             uses the ports after its own, two more than it has threads (`ss -lunp 'sport = :{}'` \
+            "{why}: choose another port with --peer-listen, or 0 for any free one. A node also \
+             uses the ports that follow: one for each thread, plus two (`ss -lunp 'sport = :{}'` \
              shows the process)",
             address.port()
         )),

@@ -30,7 +30,7 @@ pub(super) fn become_user(name: &str) -> Result<(), CliError> {
     }
     let program = env::current_exe().map_err(|why| wrong(&why))?;
     let why = Command::new(program).args(env::args_os().skip(1)).uid(user).gid(group).exec();
-    Err(CliError::failed(format!("-u {name}: cannot start as that user: {why}")))
+    Err(CliError::failed(format!("-u {name}: cannot switch to that user: {why}")))
 }
 
 /// Finds the user's and the group's id in the text of `/etc/passwd`.
@@ -45,7 +45,7 @@ pub(super) fn check_warm_folder(file: &Path) -> Result<(), CliError> {
     let folder = file.parent().filter(|folder| !folder.as_os_str().is_empty());
     match folder.filter(|folder| !folder.is_dir()) {
         Some(folder) => Err(CliError::usage(format!(
-            "--warm-file {}: there is no folder {}",
+            "--warm-file {}: the directory {} does not exist",
             file.display(),
             folder.display()
         ))),
@@ -89,8 +89,8 @@ pub(super) fn allow_connections(connections: usize) -> Result<(), String> {
         Err(_) => limit.current.unwrap_or(reached),
     };
     Err(format!(
-        "warning: the system allows {allowed} open files, and {connections} connections need \
-         {wanted}: raise `ulimit -n`, or lower -c"
+        "warning: the system allows {allowed} open files, but {connections} connections need \
+         {wanted}; raise `ulimit -n`, or lower -c"
     ))
 }
 

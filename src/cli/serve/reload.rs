@@ -35,7 +35,9 @@ impl Reloader {
         let locate = |error| options::locate(&self.command_line, error);
         config::check(&args).map_err(locate)?;
         if args.memory < self.node.memory_min() {
-            return Err(locate(CliError::usage("-m: too little for the largest items")));
+            return Err(locate(CliError::usage(
+                "-m: too small to hold the largest items that -I allows",
+            )));
         }
         let renew = self.secrets.renewal().map_err(locate)?;
         let mut report = ReloadReport { renewed: renew(), ..ReloadReport::default() };

@@ -34,8 +34,11 @@ impl UsersFile {
         let path = self.path.display();
         let is_public = fs::metadata(&self.path)
             .is_ok_and(|it| ringcached_transport::is_public(&self.path, &it));
-        let public = is_public
-            .then(|| format!("warning: -Y {path}: every user can read it; run `chmod o= {path}`"));
+        let public = is_public.then(|| {
+            format!(
+                "warning: -Y {path}: everyone on this machine can read it; run `chmod o= {path}`"
+            )
+        });
         let idle = self.users.needs_certificate().filter(|_| !self.has_certificates);
         let idle = idle.map(|name| {
             format!("warning: -Y {path}: nobody can log in as {name}; add a password, or --tls-ca")

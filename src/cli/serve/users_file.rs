@@ -2,7 +2,7 @@
 //!
 //! In TOML, each user is a table. A line that begins with a bracket shows that a file is TOML.
 //! No right is given by default, so a file that is cut off grants nothing that the whole one does not.
-//! Messages never quote the file, for it contains secrets.
+//! Messages never quote the file, because it contains secrets.
 
 use super::args;
 use crate::options::{line_number, nearest};
@@ -35,7 +35,7 @@ pub(super) fn parse(text: &[u8]) -> Result<Vec<User>, UsersFault> {
         text.split(|&byte| byte == b'\n').any(|line| line.trim_ascii_start().starts_with(b"["));
     let users = if is_toml { parse_toml(text)? } else { parse_lines(text)? };
     if users.is_empty() {
-        Err(UsersFault { line: None, why: "no users".to_owned() })
+        Err(UsersFault { line: None, why: "the file has no users".to_owned() })
     } else {
         Ok(users)
     }
@@ -79,7 +79,7 @@ fn user(
     let place = name.span();
     let name = name.get_ref().as_ref();
     let DeValue::Table(settings) = settings.get_ref() else {
-        return Err((place, format!("`{name}` belongs below the name of a user, such as [app]")));
+        return Err((place, format!("`{name}` must be inside a user's section, such as [app]")));
     };
     let mut user = User {
         name: name.as_bytes().into(),
@@ -101,7 +101,7 @@ fn user(
             unknown => {
                 let mut why = no_such("setting", unknown, &SETTINGS);
                 if value.get_ref().is_table() {
-                    why = format!("`{name}.{unknown}`: quote a name that has dots");
+                    why = format!("`{name}.{unknown}`: a name with dots needs quotes");
                 }
                 return Err((setting.span(), why));
             }
@@ -120,13 +120,14 @@ fn user(
 fn password(user: &str, value: &Spanned<DeValue<'_>>) -> Result<Password, TomlFault> {
     let refused = |why: String| (value.span(), why);
     if user == DEFAULT_USER {
-        let why = format!("`{user}` is for clients that do not log in, and has no password");
+        let why =
+            format!("`{user}` is for clients that do not log in, so it can't have a password");
         return Err(refused(why));
     }
     if user.contains(' ') {
-        return Err(refused(format!("`{user}` cannot log in: the name has a space")));
+        return Err(refused(format!("`{user}` cannot log in, because the name contains a space")));
     }
-    let advice = "make a hash with `ringcached hash-password`";
+    let advice = "hash it with `ringcached hash-password`";
     Password::parse_hash(string(value)?)
         .map_err(|why| refused(format!("the password is {why}; {advice}")))
 }
@@ -143,7 +144,7 @@ fn group(value: &Spanned<DeValue<'_>>) -> Result<CommandGroup, TomlFault> {
     let name = string(value)?;
     let known = CommandGroup::ALL.into_iter().find(|group| group.name() == name);
     let names = CommandGroup::ALL.map(CommandGroup::name);
-    known.ok_or_else(|| (value.span(), no_such("group of commands", name, &names)))
+    known.ok_or_else(|| (value.span(), no_such("command group", name, &names)))
 }
 
 fn list<'a, T>(
@@ -159,15 +160,15 @@ fn list<'a, T>(
 fn string<'a>(value: &'a Spanned<DeValue<'_>>) -> Result<&'a str, TomlFault> {
     match value.get_ref() {
         DeValue::String(text) => Ok(text),
-        _ => Err((value.span(), "expected a text in quotes".to_owned())),
+        _ => Err((value.span(), "expected a quoted string".to_owned())),
     }
 }
 
 /// Refuses a name, and tells the known one that it resembles, or else all.
 fn no_such(what: &str, unknown: &str, known: &[&str]) -> String {
     match nearest(unknown, known.iter().copied()) {
-        Some(name) => format!("no {what} `{unknown}`; did you mean `{name}`?"),
-        None => format!("no {what} `{unknown}`; there are {}", known.join(", ")),
+        Some(name) => format!("unknown {what} `{unknown}`; did you mean `{name}`?"),
+        None => format!("unknown {what} `{unknown}`; choose from {}", known.join(", ")),
     }
 }
 
@@ -247,7 +248,7 @@ commands = []
         assert_eq!(shown, [(&b"ann"[..], &plain(b"one")), (b"#bob", &plain(b"two:three"))]);
         assert!(users.iter().all(|user| user.rights == Rights::ALL));
         assert_eq!(fault("a:b\nsecret\n"), (Some(2), "expected name:password".to_owned()));
-        assert_eq!(fault("\n"), (None, "no users".to_owned()));
+        assert_eq!(fault("\n"), (None, "the file has no users".to_owned()));
     }
 
     #[test]
@@ -255,15 +256,15 @@ commands = []
         let cases = [
             ("[a]\ncomands = []\n", 2, "did you mean `commands`?"),
             ("[a]\ncommands = [\n\"read\",\n\"wirte\"]\n", 4, "did you mean `write`?"),
-            ("[a]\ncommands = [\"xyz\"]\n", 2, "there are read, write, stats, admin"),
+            ("[a]\ncommands = [\"xyz\"]\n", 2, "choose from read, write, stats, admin"),
             ("[a]\ncommands = \"read\"\n", 2, "a list in brackets"),
-            ("[a]\nkey-prefixes = [1]\n", 2, "a text in quotes"),
+            ("[a]\nkey-prefixes = [1]\n", 2, "a quoted string"),
             ("[a]\nrate-limit = 0\n", 2, "from 1 to"),
             ("[a]\npassword = \"secret\"\n", 2, "`ringcached hash-password`"),
             ("[default]\npassword = \"secret\"\n", 2, "do not log in"),
-            ("[\"a b\"]\npassword = \"secret\"\n", 2, "has a space"),
-            ("rate-limit = 1\n[a]\ncommands = []\n", 1, "below the name of a user"),
-            ("[a]\ncommands = []\n[b.example.com]\n", 3, "quote a name that has dots"),
+            ("[\"a b\"]\npassword = \"secret\"\n", 2, "contains a space"),
+            ("rate-limit = 1\n[a]\ncommands = []\n", 1, "inside a user's section"),
+            ("[a]\ncommands = []\n[b.example.com]\n", 3, "a name with dots needs quotes"),
             ("[a]\npassword = \"secret\n", 2, ""),
             ("[a]\n[a]\n", 2, ""),
             ("[a]\nkey-prefixes = []\n", 1, "needs `commands`"),

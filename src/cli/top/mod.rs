@@ -24,7 +24,7 @@ pub(crate) struct TopArgs {
     #[command(flatten)]
     admin: AdminArgs,
 
-    /// Time between two updates
+    /// Time between updates
     #[arg(long, value_name = "TIME", default_value = "2s", value_parser = units::duration)]
     interval: Duration,
 

@@ -74,7 +74,7 @@ fn a_node_that_joins_is_not_ready_yet() {
     assert!(reply.body["reasons"][0]["waits_for"].is_array(), "{reply:?}");
     assert_eq!(ask(admin.unwrap(), "GET", "/livez", "").status, 200);
     let (code, stderr) = end(begin("ready", admin.unwrap()));
-    assert!(code == 1 && stderr.contains(" does not serve: joining"), "{code}: {stderr}");
+    assert!(code == 1 && stderr.contains(" is not ready: joining"), "{code}: {stderr}");
     nodes[1].signal("CONT");
     third.become_ready();
     assert_eq!(get(&third, "/readyz").status, 200);
@@ -341,7 +341,7 @@ fn drain_reports_that_the_node_died() {
     let (code, stderr) = end(drain);
     assert_eq!(code, 1, "{stderr}");
     assert!(stderr.contains("stopped without reporting the result"), "{stderr}");
-    assert!(!stderr.contains("invalid answer"), "{stderr}");
+    assert!(!stderr.contains("invalid response"), "{stderr}");
 }
 
 /// Starts a proxy in front of the admin port of a node. It cuts off the first `answers` replies
@@ -401,7 +401,10 @@ fn drain_retries_after_a_truncated_reply() {
     let mut nodes = paused_cluster("admin-cut", "");
     let (code, stderr) = end(cut(&nodes[0], 2));
     assert_eq!(code, 1, "{stderr}");
-    assert!(stderr.contains("invalid answer") && stderr.contains("may not have been"), "{stderr}");
+    assert!(
+        stderr.contains("invalid response") && stderr.contains("may not have been"),
+        "{stderr}"
+    );
     assert_eq!(run("rebalance resume", &nodes[1]).0, 0);
     nodes.remove(0).end();
     let mut nodes = paused_cluster("admin-cut-once", "");
@@ -456,7 +459,7 @@ fn rebalance_names_unreachable_nodes() {
             "{command}: {stderr}"
         );
         // Other nodes tell its state, but cannot change it for an operator.
-        let is_named = stderr.contains("cluster-admin-unreached-3: no admin port");
+        let is_named = stderr.contains("cluster-admin-unreached-3: its admin port");
         assert_eq!(is_named, command != "rebalance status", "{command}: {stderr}");
     }
 }

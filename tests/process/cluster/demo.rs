@@ -1,81 +1,126 @@
-//! `demo` runs a cluster with one command.
+//! `demo` runs a cluster with traffic, and lets the user kill and add nodes.
 
-use crate::support::node::{PATIENCE, program, send_signal, wait_until};
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::TcpStream;
+use crate::support::node::{path, program, send_signal, wait_until};
+use std::fs::{self, File};
+use std::io::Write;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
 
-/// A running demo, with the address and process ID of each node.
+/// A running demo whose output goes to a file.
 struct Demo {
     child: Child,
-    nodes: Vec<(String, u32)>,
+    output: PathBuf,
+    /// The bytes of output that earlier expectations have consumed.
+    seen: usize,
 }
 
 impl Demo {
-    fn start(flags: &str) -> Self {
+    fn start(name: &str, flags: &str) -> Self {
+        let output = path(&format!("demo-{name}"));
+        let file = File::create(&output).unwrap();
         let mut demo = program(&format!("demo {flags}"));
-        let mut child = demo.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
-        let mut stdout = BufReader::new(child.stdout.take().unwrap()).lines();
-        let mut nodes = Vec::new();
-        for _ in 0..3 {
-            let line = stdout.next().unwrap().unwrap();
-            let words: Vec<&str> = line.split_whitespace().collect();
-            assert_eq!((words[1], words[3], words[5]), ("clients", "peers", "pid"), "{line}");
-            nodes.push((words[2].to_owned(), words[6].parse().unwrap()));
-        }
-        Self { child, nodes }
+        demo.stdin(Stdio::piped()).stdout(file.try_clone().unwrap()).stderr(file);
+        let mut demo = Self { child: demo.spawn().unwrap(), output, seen: 0 };
+        demo.expect("q  quit");
+        demo
     }
 
-    fn ask(&self, node: usize, request: &str) -> String {
-        let mut stream = TcpStream::connect(&self.nodes[node].0).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
-        stream.write_all(format!("{request}quit\r\n").as_bytes()).unwrap();
-        let mut reply = String::new();
-        stream.read_to_string(&mut reply).unwrap();
-        reply
+    fn text(&self) -> String {
+        fs::read_to_string(&self.output).unwrap()
     }
 
-    /// Waits until the demo and all its nodes have ended, and returns its exit code.
-    fn end(mut self) -> Option<i32> {
-        let mut code = None;
-        wait_until("it ends", || {
-            code = self.child.try_wait().unwrap();
-            code.is_some()
-        });
-        for (address, _) in &self.nodes {
-            assert!(TcpStream::connect(address).is_err(), "{address} is still there");
+    fn press(&mut self, key: u8) {
+        self.child.stdin.as_mut().unwrap().write_all(&[key]).unwrap();
+    }
+
+    /// Waits for this text, after whatever was expected before.
+    #[track_caller]
+    fn expect(&mut self, wanted: &str) {
+        wait_until(wanted, || self.text()[self.seen..].contains(wanted));
+        self.seen += self.text()[self.seen..].find(wanted).unwrap() + wanted.len();
+    }
+
+    /// The numbers that follow a word, such as `pid`, anywhere in the output.
+    fn numbers(&self, label: &str) -> Vec<u32> {
+        let number = |rest: &str| {
+            rest.replace(',', "").split(|it: char| !it.is_ascii_digit()).next()?.parse().ok()
+        };
+        self.text().split(&format!("{label} ")).skip(1).filter_map(number).collect()
+    }
+
+    /// Waits until the client has asked for every key once more.
+    fn wait_for_all_keys(&self) {
+        let reads = || self.numbers("reads").pop().unwrap_or(0);
+        // The last status line is up to a second old, and there are 2,000 keys.
+        let enough = reads() + 3000;
+        wait_until("every key has been read", || reads() >= enough);
+    }
+
+    /// Waits until the demo has exited, checks that no node is left, and returns the exit code.
+    fn end(&mut self) -> Option<i32> {
+        wait_until("the demo exits", || self.child.try_wait().unwrap().is_some());
+        for pid in self.numbers("pid") {
+            assert!(!Path::new(&format!("/proc/{pid}")).exists(), "{pid} is still running");
         }
-        code.unwrap().code()
+        self.child.wait().unwrap().code()
     }
 }
 
 impl Drop for Demo {
     fn drop(&mut self) {
-        // A failed test must leave no process behind.
-        for (_, pid) in &self.nodes {
-            send_signal("KILL", *pid);
+        if self.child.try_wait().unwrap().is_none() {
+            eprintln!("{}", self.text());
+            send_signal("TERM", self.child.id());
+            self.child.wait().unwrap();
         }
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 
 #[test]
-fn a_demo_runs_one_cluster_until_it_gets_a_signal() {
-    for signal in ["INT", "TERM"] {
-        let demo = Demo::start("--nodes 3");
-        assert_eq!(demo.ask(0, "set k 0 0 5\r\nhello\r\n"), "STORED\r\n");
-        for node in 0..3 {
-            assert_eq!(demo.ask(node, "get k\r\n"), "VALUE k 0 5\r\nhello\r\nEND\r\n");
-        }
+fn no_read_misses_while_nodes_are_killed_restarted_added_and_drained() {
+    let mut demo = Demo::start("tour", "");
+    demo.press(b'k');
+    demo.expect("node-3 is dead");
+    demo.expect("The cluster is DEGRADED");
+    demo.wait_for_all_keys();
+    demo.press(b'r');
+    demo.expect("node-3 has its keys");
+    demo.press(b'a');
+    demo.expect("node-4 has its keys");
+    demo.press(b'd');
+    demo.expect("node-4 has handed over its keys");
+    demo.expect("HEALTHY, 3 nodes up");
+    demo.press(b'q');
+    assert_eq!(demo.end(), Some(0));
+    assert!(demo.text().ends_with("misses 0  errors 0\n"), "{}", demo.text());
+}
+
+#[test]
+fn reads_miss_after_a_kill_without_replication() {
+    let mut demo = Demo::start("one-copy", "--nodes 2 --copies 1");
+    demo.press(b'k');
+    wait_until("reads miss", || demo.numbers("misses").iter().any(|&misses| misses > 0));
+    demo.press(b'k');
+    demo.expect("the last node has to stay");
+}
+
+#[test]
+fn the_printed_commands_reach_the_demo_until_a_signal_stops_it() {
+    for signal in ["INT", "TERM", "HUP"] {
+        let mut demo = Demo::start(signal, "--nodes 1");
+        let text = demo.text();
+        let top = text.lines().find_map(|line| line.strip_prefix("Terminal: ringcached ")).unwrap();
+        let top = String::from_utf8(program(top).output().unwrap().stdout).unwrap();
+        assert!(top.contains(&format!("cluster demo-{}", demo.child.id())), "{top}");
         assert!(send_signal(signal, demo.child.id()));
         assert_eq!(demo.end(), Some(0));
     }
 }
 
 #[test]
-fn a_demo_exits_when_a_node_dies() {
-    let demo = Demo::start("--nodes 3");
-    assert!(send_signal("KILL", demo.nodes[1].1));
+fn the_demo_fails_once_all_nodes_are_gone() {
+    let mut demo = Demo::start("gone", "--nodes 1");
+    assert!(send_signal("KILL", demo.numbers("pid")[0]));
     assert_eq!(demo.end(), Some(1));
+    demo.expect("all nodes have stopped");
 }

@@ -172,3 +172,51 @@ fn events_and_a_drain_by_name_are_seen_from_any_node() {
     watch.wait().unwrap();
     assert_eq!(ask("drain --node nobody", &nodes[0]).0, 2);
 }
+
+#[test]
+fn flush_empties_every_node_but_only_when_confirmed() {
+    let nodes = nodes("flushed", 2, "--copies 2");
+    assert_eq!(ask("set k v", &nodes[0]).0, 0);
+    assert_eq!(ask("flush", &nodes[0]).0, 2);
+    assert_eq!(ask("get k", &nodes[1]).0, 0);
+    assert_eq!(ask("flush --yes", &nodes[0]).0, 0);
+    assert_eq!(ask("get k", &nodes[1]).0, 1);
+    let protected = Node::start("unflushable", "-F");
+    assert_eq!(ask("flush --yes", &protected).0, 1);
+}
+
+#[test]
+fn stats_prints_the_statistics_of_one_node() {
+    let node = Node::start("stats", "-m 128");
+    assert_eq!(json("stats", &node)["stats"]["pid"], node.child.id());
+    let (code, text) = ask("stats settings", &node);
+    let is_the_limit = |line: &str| line.split_whitespace().eq(["maxbytes", "134217728"]);
+    assert!(code == 0 && text.lines().any(is_the_limit), "{text}");
+}
+
+#[test]
+fn ring_commands_describe_and_predict_the_running_cluster() {
+    let mut nodes = nodes("planned", 2, "--zone east");
+    // Without a name, a node goes by its ID.
+    nodes.push(start_another(&nodes, "planned", 2, "--node-id 00000000000000ff --weight 2"));
+    wait_until_all_serve(&nodes);
+    let wait_for_shares = |predicted: &Value, column: &str, node: &Node| {
+        wait_until("the nodes have the predicted shares", || {
+            let members = json("members", node)["members"].as_array().unwrap().clone();
+            members.iter().all(|member| {
+                let mut rows = predicted["nodes"].as_array().unwrap().iter();
+                let row = rows.find(|row| row["node"] == member["name"]).unwrap();
+                row[column] == member["primary_share"]
+            })
+        });
+    };
+    wait_until("the ring has settled", || is_healthy(&nodes[0]));
+    wait_for_shares(&json("ring show", &nodes[0]), "primaries_share", &nodes[0]);
+    let explained = json("ring owner k --explain", &nodes[0]);
+    let stored = json("ring owner k", &nodes[0]);
+    assert_eq!(explained["keys"][0]["owners"][0]["node"], stored["keys"][0]["copies"][0]["node"]);
+    let plan = json("ring plan --add name=cluster-planned-3,zone=west", &nodes[1]);
+    nodes.push(start_another(&nodes, "planned", 3, "--zone west"));
+    wait_until_all_serve(&nodes);
+    wait_for_shares(&plan, "primaries_after", &nodes[0]);
+}

@@ -233,7 +233,7 @@ fn a_missing_secret_is_asked_for() {
     let node = Node::start("admin-asked", &format!("--secret-file {file}"));
     let reload = format!("reload --admin {}", address(&node));
     let (code, _, stderr) = run(&reload);
-    assert!(code == 1 && stderr.contains("name its file with --secret-file"), "{stderr}");
+    assert!(code == 1 && stderr.contains("pass --secret-file"), "{stderr}");
     assert_eq!(run(&format!("{reload} --secret-file {file}")).0, 0);
 }
 

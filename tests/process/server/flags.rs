@@ -1,7 +1,7 @@
 //! The server's flags: those of memcached, and those that it refuses.
 
 use super::refusal;
-use crate::support::node::{Node, path};
+use crate::support::node::{Node, path, program};
 use std::fs;
 
 #[test]
@@ -24,9 +24,79 @@ fn memcached_command_lines_are_accepted() {
     }
     node.connect().ask("flush_all\r\n", "CLIENT_ERROR flush_all not allowed\r\n");
     let log = node.stop();
-    assert!(log.contains("ignored: -f, -n, -R, -o modern, -o hashpower"), "{log}");
+    assert!(log.contains("no effect here: -f, -n, -R, -o modern, -o hashpower"), "{log}");
     assert!(log.contains("-k: memory is not locked"), "{log}");
     assert!(!pid_file.exists());
+}
+
+/// Starts a node with arguments that may contain spaces.
+fn start_with_words(name: &str, words: &[&str], variables: &[(&str, &str)]) -> Node {
+    let stderr_file = path(&format!("{name}.stderr"));
+    let mut command = program("");
+    // The last value wins. The containers don't run as root, so they ignore their `-u`.
+    command.args(words).args(["-p", "0", "-u", "root"]).envs(variables.iter().copied());
+    command.stderr(fs::File::create(&stderr_file).unwrap());
+    Node::spawn(command, path(&format!("{name}.ready")), stderr_file)
+}
+
+#[test]
+fn the_arguments_of_popular_helm_charts_are_accepted() {
+    let charts: [(&str, &[&str]); 3] = [
+        (
+            "loki",
+            &["-m 8192", "--extended=modern,track_sizes", "-I 5m", "-c 16384", "-v", "-u 11211"],
+        ),
+        ("mimir", &["-m 8192", "-o", "modern", "-I 5m", "-c 16384", "-v", "-u 11211"]),
+        (
+            "bitnami",
+            &[
+                "-u",
+                "memcached",
+                "-p",
+                "11211",
+                "-v",
+                "-m",
+                "8192",
+                "-c",
+                "16384",
+                "-t",
+                "4",
+                "-I",
+                "5242880",
+            ],
+        ),
+    ];
+    for (chart, arguments) in charts {
+        let node = start_with_words(chart, arguments, &[]);
+        let settings = node.connect().lines("stats settings\r\n");
+        for setting in ["maxbytes 8589934592", "maxconns 16384", "item_size_max 5242880"] {
+            assert!(settings.contains(&format!("STAT {setting}")), "{chart}: {settings:?}");
+        }
+        assert_eq!(node.stop().contains("ignoring -o track_sizes"), chart == "loki");
+    }
+}
+
+#[test]
+fn surprises_are_reported_without_the_verbose_flag() {
+    let arguments = ["-m", "64MB", "stray", "-o", "drop_privileges,modern"];
+    let log = start_with_words("surprises", &arguments, &[("KUBERNETES_SERVICE_HOST", "x")]).stop();
+    for warning in ["`-m 64MB` as 64", "`stray`", "-o drop_privileges", "add -l 0.0.0.0"] {
+        let is_about_it = |line: &str| line.starts_with("warning: ") && line.contains(warning);
+        assert!(log.lines().any(is_about_it), "{warning}: {log}");
+    }
+    assert!(!log.contains("modern"), "{log}");
+}
+
+#[test]
+fn a_value_that_is_too_large_leads_to_the_flag() {
+    let node = Node::start("too-large", "-I 1k");
+    let value = "x".repeat(2000);
+    let request = format!("set k 0 0 2000\r\n{value}\r\n");
+    node.connect().ask(&request, "SERVER_ERROR object too large for cache\r\n");
+    let log = node.wait_for_log("a higher -I");
+    assert!(log.contains("refused a value of 2000 bytes from 127.0.0.1"), "{log}");
+    let (code, stderr) = refusal(&format!("set k {value} --server {}", node.address()));
+    assert!(code == 1 && stderr.contains("a higher -I"), "{stderr}");
 }
 
 #[test]
@@ -34,30 +104,31 @@ fn invalid_flags_are_refused_with_a_reason() {
     let cases = [
         ("-U 11211", "UDP"),
         ("-d", "systemd"),
-        ("-e /dev/shm/x", "memory only"),
+        ("-e /dev/shm/x", "--warm-file"),
+        ("--extended=modern,ext_path=/data/file:9G,ext_wbuf_size=16", "extstore is not supported"),
         ("-I 2k -m 0", "-m"),
         ("-I 40m -m 64", "half of the memory"),
         ("-I 512", "from 1k to 1024m"),
-        ("-t 0", "threads"),
-        ("-c 0", "connection"),
+        ("-t 0", "-t: must be"),
+        ("-c 0", "-c: must be"),
         ("-S", "--auth-file"),
         ("-Z", "--tls-cert"),
         ("-Z --tls-cert /no/such/file", "/no/such/file"),
         ("-Y /no/such/file", "/no/such/file"),
-        ("-o nonsense", "illegal suboption `nonsense`"),
+        ("-o nonsense", "-o nonsense: memcached has no such option"),
         ("-l no.such.host.invalid", "no.such.host.invalid"),
         ("-B udp", "ascii"),
         ("--warm-file x --peer-listen 127.0.0.1:0", "--node-id"),
         ("--peer-listen off --join 127.0.0.1:1", "--join needs other nodes"),
         ("--advertise 192.0.2.1", "needs --peer-listen"),
-        ("--copies 9", "--copies: from 1 to 4"),
+        ("--copies 9", "--copies: must be from 1 to 4"),
         ("--peer-listen 192.0.2.1:0", "secret"),
         ("--admin-listen 192.0.2.1:0", "secret"),
         ("--peer-ca ca.pem --peer-key key.pem", "all three or none"),
         ("--peer-ca /no/such/ca --peer-cert x --peer-key y", "/no/such/ca: "),
         ("--rate-limit 0", "from 1 to 10000000"),
         ("--client-rate-limit 20M", "from 1 to 10000000"),
-        ("-m 64MB", "MB"),
+        ("--memory 64MB", "MB"),
     ];
     for (line, reason) in cases {
         let (code, stderr) = refusal(line);

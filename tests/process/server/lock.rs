@@ -52,6 +52,6 @@ fn an_unkillable_process_does_not_keep_the_lock() {
     zombie.wait().unwrap();
     let output = lock.wait_with_output().unwrap();
     assert_eq!(output.status.code(), Some(7));
-    assert!(String::from_utf8_lossy(&output.stderr).contains("cannot be killed"), "{output:?}");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("could not be killed"), "{output:?}");
     node.connect().ask("get job\r\n", "END\r\n");
 }

@@ -122,7 +122,7 @@ fn a_memory_limit_above_the_machines_logs_a_warning() {
     let total_kb = machine.lines().next().unwrap().split_whitespace().nth(1).unwrap();
     let node =
         Node::start("much-memory", &format!("-m {}", total_kb.parse::<u64>().unwrap() / 500));
-    assert!(node.stop().contains("warning: -m: "));
+    assert!(node.stop().contains("warning: -m is "));
 }
 
 #[test]

@@ -76,7 +76,7 @@ fn explicit_port_that_is_taken_is_an_error() {
     }
     let (code, stderr) = refusal(&format!("-p 0 --admin-listen 127.0.0.1:{port}"));
     assert_eq!(code, 1, "{stderr}");
-    assert!(stderr.contains(&format!("port {port} is taken: choose another one")), "{stderr}");
+    assert!(stderr.contains(&format!("port {port} is taken; choose another one")), "{stderr}");
 }
 
 #[test]

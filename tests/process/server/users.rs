@@ -53,7 +53,7 @@ fn rights_are_reloaded() {
     node.signal("HUP");
     let log = node.wait_for_log("SIGHUP: nothing has changed: ");
     assert!(
-        log.contains("rights:3: no setting `key-prefix`; did you mean `key-prefixes`?"),
+        log.contains("rights:3: unknown setting `key-prefix`; did you mean `key-prefixes`?"),
         "{log}"
     );
     client.ask("get a:1\r\n", "END\r\n");
