@@ -3,10 +3,13 @@
 use crate::support::node::{path, program, secret_file};
 use crate::tools::{ROOT, output, require};
 use serde_json::Value;
+use std::env::consts::ARCH;
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+
+const DEBIAN_ARCH: &str = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
 
 /// Makes a release and returns its folder. It packages a stub script that calls the program,
 /// because the debug build is large.
@@ -35,7 +38,7 @@ fn a_release_has_all_its_parts() {
     require("tar");
     let folder = release("release");
     let version = env!("CARGO_PKG_VERSION");
-    let name = format!("ringcached-{version}-x86_64-linux");
+    let name = format!("ringcached-{version}-{ARCH}-linux");
     let sums =
         Command::new("sha256sum").args(["--check", "SHA256SUMS"]).current_dir(&folder).output();
     let sums = String::from_utf8(sums.unwrap().stdout).unwrap();
@@ -67,7 +70,7 @@ fn a_release_has_all_its_parts() {
 
     // The build is reproducible.
     let again = release("release-again");
-    let package = format!("ringcached_{version}_amd64.deb");
+    let package = format!("ringcached_{version}_{DEBIAN_ARCH}.deb");
     for file in [format!("{name}.tar.gz"), package] {
         assert!(fs::read(folder.join(&file)).unwrap().len() > 1000);
         // The stub does not mention its own folder, so nothing differs.
@@ -84,7 +87,8 @@ fn a_release_has_all_its_parts() {
 fn the_debian_package_can_be_configured_and_run() {
     require("systemd-analyze");
     let folder = release("debian");
-    let package = folder.join(format!("ringcached_{}_amd64.deb", env!("CARGO_PKG_VERSION")));
+    let version = env!("CARGO_PKG_VERSION");
+    let package = folder.join(format!("ringcached_{version}_{DEBIAN_ARCH}.deb"));
     let package = package.to_str().unwrap();
     let root = folder.join("root");
     output("dpkg-deb", &["--extract", package, root.to_str().unwrap()]);
