@@ -2,10 +2,10 @@
 FROM scratch
 COPY ringcached /ringcached
 USER 65532:65532
-# Clients, other nodes, and operators.
+# 11211 is for clients, 7946 and 7947 are for other nodes, and 12211 is the admin port.
 EXPOSE 11211 7946/udp 7947 12211
-# An option given to `docker run` adds to this one.
+# This is a variable rather than an argument, so that arguments to `docker run` do not replace it.
 ENV RINGCACHED_LISTEN=0.0.0.0
-# A large node may take hours to fill. It counts as healthy as soon as it serves.
+# A large node can take hours to fetch its data. The container turns healthy as soon as the node serves.
 HEALTHCHECK --interval=5s --start-period=6h CMD ["/ringcached", "ready"]
 ENTRYPOINT ["/ringcached"]

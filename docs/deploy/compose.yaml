@@ -1,19 +1,20 @@
-# Three nodes. Programs in this network connect to cache:11211, and Prometheus to port 12211 of each node.
+# A cluster of three nodes. Containers on this network connect to cache:11211, and Prometheus scrapes
+# port 12211 of each node.
 x-node: &node
   image: ringcached:0.1.0
   environment: &options
-    RINGCACHED_SECRET: ${RINGCACHED_SECRET:?put a secret into .env}
+    RINGCACHED_SECRET: ${RINGCACHED_SECRET:?set RINGCACHED_SECRET in .env}
     RINGCACHED_PEER_LISTEN: 0.0.0.0:7946
     RINGCACHED_ADMIN_LISTEN: 0.0.0.0:12211
     RINGCACHED_JOIN: dns://cache:7946
     RINGCACHED_MEMORY: 1g
   networks: { default: { aliases: [cache] } }
-  # Also after a reboot, and after a drain: remove a node with `docker compose stop`.
+  # This would also bring back a drained node, so use `docker compose stop` to remove one.
   restart: unless-stopped
-  # Time to hand over what no other node has: 80 s, and a second for each 5 MiB of memory.
+  # Long enough to hand over any data that no other node has: 80 s, plus 1 s for every 5 MiB of memory.
   stop_grace_period: 284s
 services:
-  # Each node has its own port for programs on this machine.
+  # Each node publishes a port of its own for programs on the host.
   cache-1:
     <<: *node
     environment: { <<: *options, RINGCACHED_NODE_ID: cache-1 }

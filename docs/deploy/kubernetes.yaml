@@ -1,9 +1,9 @@
-# Three nodes for `kubectl apply -f`, without Helm. Set `image` to where your registry has it. First, make the secret:
+# A cluster of three nodes for `kubectl apply -f`. Point `image` at your registry, and create the secret first:
 #   kubectl create secret generic ringcached --from-literal=secret="$(openssl rand -base64 32)"
-# This file comes from the chart:
+# This file is generated from the Helm chart:
 #   helm template ringcached docs/deploy/helm --namespace default --set existingSecret=ringcached
 ---
-# When machines are emptied, one pod after the other moves.
+# During a node drain, pods are evicted one at a time.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -20,7 +20,7 @@ spec:
       app.kubernetes.io/instance: ringcached
 
 ---
-# For clients: each connection goes to one of the pods that serve.
+# Clients connect here. Each connection goes to one of the pods that are ready.
 apiVersion: v1
 kind: Service
 metadata:
@@ -37,7 +37,7 @@ spec:
     app.kubernetes.io/instance: ringcached
     app.kubernetes.io/name: ringcached
 ---
-# For the pods, which find each other by this name before they serve.
+# The pods find each other through this name, so it has to list them before they are ready.
 apiVersion: v1
 kind: Service
 metadata:
@@ -69,7 +69,7 @@ metadata:
 spec:
   replicas: 3
   serviceName: ringcached-peers
-  # All pods start at once. An update still replaces one after the other.
+  # All pods start at once. Updates still replace them one at a time.
   podManagementPolicy: Parallel
   selector:
     matchLabels:
@@ -87,7 +87,7 @@ spec:
         runAsNonRoot: true
         seccompProfile:
           type: RuntimeDefault
-      # `--drain-timeout`, 20 s, and a second for each 5 MiB of memory.
+      # `--drain-timeout` plus 20 s, plus 1 s for every 5 MiB of memory.
       terminationGracePeriodSeconds: 284
       topologySpreadConstraints:
       - labelSelector:
@@ -114,12 +114,12 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: status.podIP
-            # A pod that returns by this name gets its keys back.
+            # A pod that comes back under the same name gets its keys back.
             - name: RINGCACHED_NODE_ID
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.name
-            # Kubernetes 1.35 and later copy this label from the machine. Without it there are no zones.
+            # Kubernetes 1.35 and later copy this label from the machine. If it is missing, zones are not used.
             - name: RINGCACHED_ZONE
               valueFrom:
                 fieldRef:
@@ -134,7 +134,7 @@ spec:
               value: 0.0.0.0:7946
             - name: RINGCACHED_ADMIN_LISTEN
               value: 0.0.0.0:12211
-            # Pods of other releases get this one's old addresses, and may have the same secret.
+            # Keeps out pods of other releases, which may inherit our old IP addresses and share our secret.
             - name: RINGCACHED_CLUSTER
               value: "ringcached.default"
             - name: RINGCACHED_JOIN
@@ -152,13 +152,13 @@ spec:
               memory: 1408Mi
             limits:
               memory: 1408Mi
-          # A node that waits for others is alive, but not ready.
+          # A node that is waiting for its peers is alive but not ready, so this probe uses /livez.
           startupProbe:
             httpGet:
               path: /livez
               port: admin
             periodSeconds: 1
-            # A warm file is read before the port answers, at 20 MiB/s on a slow disk.
+            # The port only answers once a warm file has been read. Allow for a slow disk, at 20 MiB/s.
             failureThreshold: 111
           readinessProbe:
             httpGet:
@@ -173,11 +173,11 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
-            # A node that hangs hands nothing over.
+            # A hung node cannot hand over its data, so there is no point in waiting for it.
             terminationGracePeriodSeconds: 10
           lifecycle:
             preStop:
-              # Until then, no new client is sent here any more.
+              # Keep serving until the Service has stopped sending new connections here.
               sleep:
                 seconds: 5
           securityContext:

@@ -4,5 +4,5 @@ description: A memcached you scale by starting another node
 type: application
 version: 0.1.0
 appVersion: 0.1.0
-# The first version with a pause before a pod is told to stop.
+# The preStop hook uses the `sleep` action, which is enabled from 1.30 on.
 kubeVersion: ">=1.30.0-0"

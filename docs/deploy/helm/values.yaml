@@ -1,37 +1,37 @@
-# Nodes of the cluster. Change it at any time: no read misses while a pod comes or goes.
+# The number of nodes. You can change it at any time without causing cache misses.
 replicas: 3
 
-# An image made with docs/deploy/Dockerfile. By default `ringcached` with the version of the chart.
+# An image built from docs/deploy/Dockerfile. The default is `ringcached`, tagged with the chart's appVersion.
 image: ""
 
-# Memory of each pod for items, in MiB. The container gets a quarter more, and 128 MiB.
+# Memory for items in each pod, in MiB. The container's limit is 25% higher, plus 128 MiB.
 memory: 1024
 
-# Processor time that each pod is sure to get.
+# The CPU request of each pod. There is no CPU limit.
 cpu: 500m
 
-# The secret that all pods share: the name of a Secret with the key `secret`, or the text itself.
-# It has at least 16 bytes, and must never change while the cluster runs. Other keys of the Secret are
-# files in /etc/ringcached, for the options `auth-file`, `tls-cert` and `tls-key`.
+# The secret that the pods share. Either name a Secret that has the key `secret`, or give the text itself.
+# It must be at least 16 bytes long, and cannot change while the cluster is running. Any other keys of the
+# Secret appear as files in /etc/ringcached, where the `auth-file`, `tls-cert` and `tls-key` options can use them.
 existingSecret: ""
 secret: ""
 
-# Options of a node, as `ringcached --help` names them, such as `connections: 4096`. `copies` can be
-# set only at the first install, and `memory` only above: the container's limit depends on it.
+# Options for the nodes, named as in `ringcached --help`, for example `connections: 4096`. You can only set
+# `copies` when you first install the chart. Set `memory` above, because the container's limit depends on it.
 options:
-  # Time for a new pod to start before others take over the keys of the old one.
+  # How long the cluster waits for a pod to come back before it moves that pod's keys to the others.
   grace: 1m
-  # With this, a pod hands over all keys before it stops: a crash after fewer `replicas` loses none.
-  # But each update takes longer, and evicts many items if the memory is full.
+  # Makes each pod hand over its keys before it stops, so that a crash right after a scale-in loses nothing.
+  # The price is that updates take longer, and evict many items if memory is full.
   # on-sigterm: drain
 
-# A ServiceMonitor for the Prometheus operator, with the labels by which yours finds it.
+# A ServiceMonitor for the Prometheus Operator. Add the labels that your Prometheus selects on.
 serviceMonitor:
   enabled: false
   labels: {}
 
-# Fields for the specification of the client Service, such as `type: LoadBalancer`.
+# Extra fields for the spec of the client Service, such as `type: LoadBalancer`.
 service: {}
 
-# Fields for the specification of the pods, such as `tolerations`. `containers` and `volumes` are added to the chart's.
+# Extra fields for the pod spec, such as `tolerations`. `containers` and `volumes` are appended to the chart's own.
 pod: {}

@@ -1,4 +1,4 @@
-{{- /* Fields of the pods that `pod` in the values can replace. */}}
+{{- /* The parts of the pod spec that the `pod` value can override. */}}
 {{- define "pod" -}}
 automountServiceAccountToken: false
 enableServiceLinks: false
@@ -6,8 +6,8 @@ securityContext:
   runAsNonRoot: true
   seccompProfile:
     type: RuntimeDefault
-# Enough to hand over all memory at 5 MiB/s and then be stuck for `drain-timeout`, with 20 s for the pause
-# before the stop and for open requests. A node ends as soon as it is done.
+# Long enough to hand over all data at 5 MiB/s and then sit out `drain-timeout`, plus 20 s for the preStop
+# hook and for requests in flight. A node exits as soon as it is done, usually within seconds.
 terminationGracePeriodSeconds: {{ include "drain-seconds" . | add 20 (div .Values.memory 5) }}
 topologySpreadConstraints:
   {{- range list "topology.kubernetes.io/zone" "kubernetes.io/hostname" }}
@@ -20,7 +20,7 @@ topologySpreadConstraints:
   {{- end }}
 {{- end }}
 
-{{- /* The option `drain-timeout` in seconds, which the program reads as `600`, `90s`, `1.5 h` and so on. */}}
+{{- /* The `drain-timeout` option in seconds. The program accepts `600`, `90s`, `1.5 h` and so on. */}}
 {{- define "drain-seconds" -}}
 {{- $time := include "text" (get .Values.options "drain-timeout" | default "60s") | nospace | replace "_" "" }}
 {{- $number := regexFind "^[0-9.]+" $time }}
@@ -32,7 +32,7 @@ topologySpreadConstraints:
 {{- mulf $number (get $seconds $unit) | ceil | int64 }}
 {{- end }}
 
-{{- /* A value as text. Large whole numbers would get an exponent. */}}
+{{- /* Formats a value. Helm would print large integers in scientific notation. */}}
 {{- define "text" -}}
 {{- if kindIs "float64" . }}{{ int64 . }}{{ else }}{{ . }}{{ end }}
 {{- end }}

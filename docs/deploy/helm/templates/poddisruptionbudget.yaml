@@ -1,4 +1,4 @@
-# When machines are emptied, one pod after the other moves.
+# During a node drain, pods are evicted one at a time.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

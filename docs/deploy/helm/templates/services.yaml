@@ -1,4 +1,4 @@
-# For clients: each connection goes to one of the pods that serve.
+# Clients connect here. Each connection goes to one of the pods that are ready.
 apiVersion: v1
 kind: Service
 metadata:
@@ -10,7 +10,7 @@ spec:
   {{- $spec := dict "selector" (include "labels" . | fromYaml) "ports" (list $port) }}
   {{- mergeOverwrite $spec .Values.service | toYaml | nindent 2 }}
 ---
-# For the pods, which find each other by this name before they serve.
+# The pods find each other through this name, so it has to list them before they are ready.
 apiVersion: v1
 kind: Service
 metadata:

@@ -7,7 +7,7 @@ metadata:
 spec:
   replicas: {{ .Values.replicas }}
   serviceName: {{ .Release.Name }}-peers
-  # All pods start at once. An update still replaces one after the other.
+  # All pods start at once. Updates still replace them one at a time.
   podManagementPolicy: Parallel
   selector:
     matchLabels:
@@ -37,12 +37,12 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: status.podIP
-            # A pod that returns by this name gets its keys back.
+            # A pod that comes back under the same name gets its keys back.
             - name: RINGCACHED_NODE_ID
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.name
-            # Kubernetes 1.35 and later copy this label from the machine. Without it there are no zones.
+            # Kubernetes 1.35 and later copy this label from the machine. If it is missing, zones are not used.
             - name: RINGCACHED_ZONE
               valueFrom:
                 fieldRef:
@@ -57,7 +57,7 @@ spec:
               value: 0.0.0.0:7946
             - name: RINGCACHED_ADMIN_LISTEN
               value: 0.0.0.0:12211
-            # Pods of other releases get this one's old addresses, and may have the same secret.
+            # Keeps out pods of other releases, which may inherit our old IP addresses and share our secret.
             - name: RINGCACHED_CLUSTER
               value: {{ include "cluster" . | quote }}
             - name: RINGCACHED_JOIN
@@ -75,13 +75,13 @@ spec:
               memory: {{ $memory := printf "%dMi" (add 128 (div (mul 5 .Values.memory) 4)) }}{{ $memory }}
             limits:
               memory: {{ $memory }}
-          # A node that waits for others is alive, but not ready.
+          # A node that is waiting for its peers is alive but not ready, so this probe uses /livez.
           startupProbe:
             httpGet:
               path: /livez
               port: admin
             periodSeconds: 1
-            # A warm file is read before the port answers, at 20 MiB/s on a slow disk.
+            # The port only answers once a warm file has been read. Allow for a slow disk, at 20 MiB/s.
             failureThreshold: {{ add 60 (div .Values.memory 20) }}
           readinessProbe:
             httpGet:
@@ -96,11 +96,11 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
-            # A node that hangs hands nothing over.
+            # A hung node cannot hand over its data, so there is no point in waiting for it.
             terminationGracePeriodSeconds: 10
           lifecycle:
             preStop:
-              # Until then, no new client is sent here any more.
+              # Keep serving until the Service has stopped sending new connections here.
               sleep:
                 seconds: 5
           securityContext:
