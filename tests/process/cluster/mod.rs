@@ -12,7 +12,6 @@ mod failover;
 mod flush;
 mod incompatible;
 mod joins;
-mod kubernetes;
 mod large_values;
 mod membership;
 mod metrics;

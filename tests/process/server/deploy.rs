@@ -1,4 +1,5 @@
-//! The deployment files in `docs/deploy`. `tests/system` checks those that need a tool.
+//! The deployment files in `docs/deploy`. `tests/system` checks those that need a tool, and
+//! `.ci/deploy` runs them.
 
 use std::fs;
 use std::path::Path;
@@ -25,6 +26,13 @@ fn images_have_the_programs_version() {
         let text = fs::read_to_string(Path::new(ROOT).join("docs").join(file)).unwrap();
         assert!(text.contains(image), "{file} does not name {image}");
     }
+}
+
+#[test]
+fn the_guide_shows_the_tested_haproxy_configuration() {
+    let read = |file| fs::read_to_string(Path::new(ROOT).join("docs").join(file)).unwrap();
+    let block = format!("```haproxy\n{}```", read("deploy/haproxy.cfg"));
+    assert!(read("guides/load-balancer.md").contains(&block));
 }
 
 #[test]

@@ -1,0 +1,41 @@
+# shellcheck shell=bash
+# The Docker section of docs/deploy.md.
+
+readonly NODES="127.0.0.1:11211 127.0.0.1:11212 127.0.0.1:11213"
+export COMPOSE_PROGRESS=quiet
+
+compose() {
+    docker compose --env-file .env -f docs/deploy/compose.yaml "$@"
+}
+
+diagnose() {
+    docker ps --all
+    compose logs --tail 40
+}
+
+replace_all_containers() {
+    for node in cache-1 cache-2 cache-3; do
+        docker compose --env-file .env -f docs/deploy/compose.yaml up -d --wait --force-recreate $node
+    done
+}
+
+scenario "the image runs a single node"
+docker build -t ringcached:0.1.0 -f docs/deploy/Dockerfile target/package >/dev/null
+add_libraries_to_image
+docker run -d --name ringcached -p 127.0.0.1:11211:11211 ringcached:0.1.0 -m 1024 >/dev/null
+eventually docker exec ringcached /ringcached ready
+keys fill 127.0.0.1:11211
+keys check 127.0.0.1:11211
+docker rm --force ringcached >/dev/null
+
+scenario "Compose starts three nodes"
+echo "RINGCACHED_SECRET=$(openssl rand -base64 32)" > .env
+docker compose --env-file .env -f docs/deploy/compose.yaml up -d --wait
+eventually compose exec cache-1 /ringcached status
+
+scenario "the containers are replaced one at a time"
+under_load "$NODES" replace_all_containers
+
+scenario "one container stops"
+under_load "$NODES" compose stop cache-3
+compose down

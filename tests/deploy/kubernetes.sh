@@ -1,0 +1,139 @@
+# shellcheck shell=bash
+# The Kubernetes section of docs/deploy.md. Every change happens under load through the Service, and
+# must cause no miss and no crash of a pod.
+
+readonly REGISTRY=localhost:5000 POD_HISTORY=/tmp/pod-history
+readonly REBALANCING_EXIT_CODE=5
+
+diagnose() {
+    local pod
+    kubectl get pods --output wide
+    kubectl get events | tail -n 20
+    for pod in $(kubectl get pods --output name); do
+        echo "-- log of $pod"
+        kubectl logs --previous --tail 20 "$pod" 2>/dev/null || true
+        kubectl logs --tail 30 "$pod" || true
+    done
+}
+
+status() {
+    kubectl exec ringcached-0 -- /ringcached status
+}
+
+# Records every state of every pod, because a pod's restart count is deleted along with the pod.
+record_pod_history() {
+    local container='.status.containerStatuses[0]'
+    kubectl get pods --watch --output \
+        "jsonpath={.metadata.name} restarts={$container.restartCount} exit={$container.state.terminated.exitCode}{'\n'}" \
+        >"$POD_HISTORY" &
+    recorder=$!
+}
+
+assert_no_crash() {
+    kill -0 "$recorder" || fail "the pods are no longer being watched"
+    grep -q 'restarts=0' "$POD_HISTORY" || fail "no pod was seen running"
+    if grep -E '(restarts|exit)=[1-9]' "$POD_HISTORY"; then fail "a pod has crashed"; fi
+}
+
+# has_ready_pods COUNT: whether there are exactly that many pods, all ready and none about to stop.
+has_ready_pods() {
+    kubectl get pods --no-headers | awk -v count="$1" '
+        { print } $2 != "1/1" || $3 != "Running" { waiting = 1 } END { exit waiting || NR != count }'
+}
+
+# settle COUNT: waits until a change is complete.
+settle() {
+    kubectl rollout status statefulset/ringcached >/dev/null
+    eventually has_ready_pods "$1"
+    assert_no_crash
+}
+
+grow() {
+    helm upgrade ringcached docs/deploy/helm --reuse-values --set replicas=4 >/dev/null
+    settle 4
+    eventually status
+}
+
+update() {
+    helm upgrade ringcached docs/deploy/helm --reuse-values --set options.connections=4096 >/dev/null
+    settle 4
+    eventually status
+}
+
+force_delete() {
+    kubectl delete pod ringcached-1 --force --grace-period 0 2>/dev/null
+    settle 4
+    eventually status
+}
+
+# After a forced delete, the old process races with the new pod of the same name. Freezing the old pod's
+# containerd shim keeps the stop signal from reaching it, so that the two are sure to overlap.
+force_delete_with_overlap() {
+    local shim
+    shim=$(shim_of ringcached-1)
+    kill -STOP "$shim"
+    kubectl delete pod ringcached-1 --force --grace-period 0 2>/dev/null
+    eventually finds_its_name_in_use ringcached-1
+    kill -CONT "$shim"
+    settle 4
+    eventually status
+}
+
+shim_of() {
+    local pid
+    for pid in $(pgrep --exact ringcached); do
+        if grep -qzx "RINGCACHED_NODE_ID=$1" "/proc/$pid/environ"; then ps -o ppid= -p "$pid" | tr -d ' '; fi
+    done
+}
+
+finds_its_name_in_use() {
+    [[ $(kubectl logs "$1") == *"in use"* ]]
+}
+
+shrink() {
+    helm upgrade ringcached docs/deploy/helm --reuse-values --set replicas=2 >/dev/null
+    settle 2
+    status || (($? == REBALANCING_EXIT_CODE)) || fail "a planned scale-in looks like a failure"
+}
+
+scenario "Kubernetes starts"
+tests/deploy/kubernetes/start.sh "$REGISTRY" &>/tmp/start.log || fail "$(</tmp/start.log)"
+eventually kubectl wait --for condition=Ready node/guest --timeout 1s
+eventually kubectl get serviceaccount default
+kubectl label namespace default pod-security.kubernetes.io/enforce=restricted
+
+scenario "the API server accepts the plain manifest"
+kubectl apply --dry-run=server -f docs/deploy/kubernetes.yaml
+
+scenario "the chart installs"
+docker build -t ringcached:0.1.0 -f docs/deploy/Dockerfile target/package >/dev/null
+add_libraries_to_image
+record_pod_history
+docker tag ringcached:0.1.0 $REGISTRY/ringcached:0.1.0
+docker push $REGISTRY/ringcached:0.1.0 >/dev/null
+kubectl create secret generic ringcached --from-literal=secret="$(openssl rand -base64 32)"
+helm install ringcached docs/deploy/helm --set existingSecret=ringcached,image=$REGISTRY/ringcached:0.1.0
+settle 3
+eventually status
+service=$(kubectl get service ringcached --output 'jsonpath={.spec.clusterIP}'):11211
+eventually keys fill "$service"
+
+scenario "a forwarded port reaches the cluster"
+kubectl port-forward svc/ringcached 11211 >/dev/null &
+eventually target/package/ringcached set greeting hello --server 127.0.0.1:11211
+kill $!
+
+scenario "the cluster grows from three pods to four"
+under_load "$service" grow
+
+scenario "a rolling update replaces all pods"
+under_load "$service" update
+
+scenario "a pod is deleted by force"
+under_load "$service" force_delete
+
+scenario "a pod is deleted by force, and its replacement starts before it has stopped"
+under_load "$service" force_delete_with_overlap
+
+scenario "the cluster shrinks from four pods to two"
+under_load "$service" shrink

@@ -1,0 +1,6 @@
+/* Keeps the namespaces of a pod open. */
+#include <unistd.h>
+
+int main(void) {
+    for (;;) pause();
+}

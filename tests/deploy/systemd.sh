@@ -1,0 +1,93 @@
+# shellcheck shell=bash
+# The systemd section of docs/deploy.md, and the HAProxy commands of docs/guides/load-balancer.md.
+
+readonly LOCAL=127.0.0.1:11211 CONFIG=/etc/ringcached/ringcached.toml
+
+diagnose() {
+    journalctl --no-pager --lines 80 --unit ringcached --unit 'cache-*' --unit haproxy
+}
+
+# Makes the guest 10.0.0.1, and starts cache-2 and cache-3 at 10.0.0.2 and 10.0.0.3, each in a network
+# namespace of its own and with the config file that the guest's node has.
+start_other_machines() {
+    local n
+    ip link add lan type bridge
+    ip addr add 10.0.0.1/24 dev lan
+    ip link set lan up
+    for n in 2 3; do
+        ip netns add "cache-$n"
+        ip link add "cache-$n" master lan up type veth peer name eth0 netns "cache-$n"
+        ip -n "cache-$n" addr add "10.0.0.$n/24" dev eth0
+        ip -n "cache-$n" link set eth0 up
+        ip -n "cache-$n" link set lo up
+        sed -E "/^warm-file/d; s/cache-1/cache-$n/; /listen/s/10.0.0.1/10.0.0.$n/; /^join/s/10.0.0.$n/10.0.0.1/" \
+            "$CONFIG" >"/run/cache-$n.toml"
+        systemd-run --quiet --unit "cache-$n" --uid ringcached --property "NetworkNamespacePath=/run/netns/cache-$n" \
+            ringcached --config "/run/cache-$n.toml"
+    done
+}
+
+main_pid() {
+    systemctl show --value --property MainPID ringcached
+}
+
+crash_and_recover() {
+    local crashed
+    crashed=$(main_pid)
+    kill -KILL "$crashed"
+    eventually has_replaced "$crashed"
+    eventually ringcached status
+}
+
+has_replaced() {
+    [[ $(main_pid) != "$1" ]] && systemctl is-active ringcached
+}
+
+scenario "the unit runs without the package"
+install -D target/package/ringcached ~/.cargo/bin/ringcached
+sudo install ~/.cargo/bin/ringcached /usr/bin/
+sudo useradd --system ringcached
+sudo install -m 644 docs/deploy/systemd/ringcached.service /etc/systemd/system/
+sudo install -D -m 644 docs/deploy/systemd/ringcached.toml /etc/ringcached/ringcached.toml
+sudo systemctl enable --now ringcached
+keys fill "$LOCAL"
+systemctl disable --quiet --now ringcached
+rm -r /usr/bin/ringcached /etc/systemd/system/ringcached.service /etc/ringcached /var/lib/ringcached
+userdel ringcached
+
+scenario "the package installs, and a reload and a restart keep the items"
+sudo apt install ./target/package/ringcached_*.deb &>/tmp/apt.log || fail "$(</tmp/apt.log)"
+sudo systemctl enable --now ringcached
+keys fill "$LOCAL"
+sudo systemctl reload ringcached
+sudo systemctl restart ringcached
+keys check "$LOCAL"
+
+scenario "three machines form a cluster"
+(umask 077; openssl rand -base64 32 > secret)
+sudo install -m 640 -g ringcached secret /etc/ringcached/secret
+# HAProxy is about to take 127.0.0.1:11211.
+sed -i -E 's/^#([a-z])/\1/; s/, "127.0.0.1"//' "$CONFIG"
+start_other_machines
+sudo systemctl restart --no-block ringcached
+eventually keys fill 10.0.0.{1,2,3}:11211
+eventually ringcached status
+
+scenario "HAProxy hides a restart"
+sudo apt install haproxy &>/tmp/apt.log || fail "$(</tmp/apt.log)"
+sudo tee -a /etc/haproxy/haproxy.cfg < docs/deploy/haproxy.cfg > /dev/null
+sudo systemctl reload haproxy
+eventually keys check "$LOCAL"
+under_load "$LOCAL" sudo systemctl restart ringcached
+
+scenario "HAProxy hides a crash, and systemd starts the node again"
+under_load "$LOCAL" crash_and_recover
+
+scenario "a drained node stays stopped, and purging the package removes its files"
+under_load "$LOCAL" ringcached drain --wait --secret-file /etc/ringcached/secret
+eventually test ! -e "/proc/$(main_pid)"
+[[ $(systemctl is-active ringcached) == inactive ]] || fail "systemd has restarted the drained node"
+systemctl stop haproxy cache-2 cache-3
+ip link delete lan
+dpkg --purge ringcached >/dev/null
+[[ ! -e /etc/ringcached && ! -e /var/lib/ringcached ]] || fail "the package has left files behind"
