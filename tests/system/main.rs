@@ -4,6 +4,7 @@
 //! it and runs them with `cargo test --test system -- --ignored`.
 
 mod admin;
+mod applications;
 mod browser;
 mod cargo;
 mod client;

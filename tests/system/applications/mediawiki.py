@@ -1,0 +1,213 @@
+#!/usr/bin/env python3
+"""Counts the MediaWiki users who are logged out while cache servers die, restart, freeze, join and leave.
+
+The wiki is set up as docs/guides/mediawiki.md says, behind the HAProxy of docs/deploy/haproxy.cfg.
+Nobody ticks "keep me logged in", so each session exists only in the cache. Two browsers view pages as
+these users in turn, and a user who was logged out logs in again before the next event.
+
+Exits with 1 if a page fails or a user is logged out. Needs root, and the packages of .ci/install.
+"""
+
+import argparse
+import http.client
+import itertools
+import json
+import os
+import re
+import sys
+import threading
+import urllib.parse
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+sys.dont_write_bytecode = True
+import stack
+
+MEDIAWIKI = "/usr/share/mediawiki"
+GUIDE = "docs/guides/mediawiki.md"
+PASSWORD = "correct horse battery staple"
+PAGE_TEXT = "A page that the parser cache keeps."
+BROWSERS = 2
+DEFAULT_TIMEOUT_US = 500_000
+
+# These only make the wiki quicker to fill with users.
+TEST_SETTINGS = """
+$wgRateLimits = $wgPasswordAttemptThrottle = $wgAccountCreationThrottle = [];
+$wgPasswordConfig['pbkdf2']['cost'] = '10';
+$wgCacheDirectory = __DIR__ . '/cache';
+$wgJobRunRate = 0;
+"""
+
+
+class User:
+    def __init__(self, name):
+        self.name = name
+        self.cookies = {}
+        self.is_logged_in = False
+
+    def request(self, path, form=None):
+        headers = {
+            "Cookie": "; ".join(map("=".join, self.cookies.items())),
+            "Content-Type": "application/x-www-form-urlencoded",
+        }
+        wiki = http.client.HTTPConnection(stack.WEB_ADDRESS, timeout=stack.PATIENCE_S)
+        wiki.request("POST" if form else "GET", path, form and urllib.parse.urlencode(form), headers)
+        response = wiki.getresponse()
+        for cookie in response.headers.get_all("Set-Cookie", []):
+            name, value = cookie.split(";")[0].split("=", 1)
+            if value == "deleted":
+                self.cookies.pop(name, None)
+            else:
+                self.cookies[name] = value
+        return response.status, response.read().decode()
+
+    def api(self, action, token, **form):
+        """Calls an action of the API with a fresh token, of which `token` is the type and the field."""
+        kind, field = token
+        tokens = self.post(action="query", meta="tokens", type=kind)["query"]["tokens"]
+        return self.post(action=action, **{field: tokens[f"{kind}token"]}, **form).get(action, {})
+
+    def post(self, **form):
+        return json.loads(self.request("/api.php", form | {"format": "json"})[1])
+
+    def log_in(self):
+        self.cookies = {}
+        form = {"username": self.name, "password": PASSWORD, "loginreturnurl": "http://wiki.test/"}
+        self.is_logged_in = self.api("clientlogin", ("login", "logintoken"), **form).get("status") == "PASS"
+        return self.is_logged_in
+
+    def create_account(self, name):
+        form = {"username": name, "password": PASSWORD, "retype": PASSWORD, "createreturnurl": "http://wiki.test/"}
+        reply = self.api("createaccount", ("createaccount", "createtoken"), **form)
+        assert reply.get("status") == "PASS", reply
+        return User(name)
+
+    def view_page(self):
+        """Returns whether the page was right, and notes if the wiki no longer knows this user."""
+        status, page = self.request("/index.php?title=Cached")
+        if status != 200 or PAGE_TEXT not in page:
+            return False
+        self.is_logged_in &= f'"wgUserName":"{self.name}"' in page
+        return True
+
+
+def assign(settings, variable, value):
+    """Changes the value that PHP code gives to a variable."""
+    settings, count = re.subn(rf"(?m)^{re.escape(variable)} = .*$", f"{variable} = {value};", settings)
+    assert count == 1, f"{GUIDE} does not set {variable}"
+    return settings
+
+
+def install_wiki(settings):
+    folder = Path.cwd()
+    file = folder / "LocalSettings.php"
+    os.environ["MW_CONFIG_FILE"] = str(file)
+    options = [f"--dbpath={folder}", f"--confpath={folder}", f"--server=http://{stack.WEB_ADDRESS}"]
+    options += ["--dbtype=sqlite", "--scriptpath=", "--skins=Vector", f"--pass={PASSWORD}"]
+    installer = stack.spawn("install", "php", f"{MEDIAWIKI}/maintenance/install.php", *options, "Wiki", "Admin")
+    assert installer.wait() == 0, "MediaWiki's installer failed"
+    file.write_text(file.read_text() + TEST_SETTINGS + settings)
+    stack.start_php(MEDIAWIKI)
+
+
+def create_users(count):
+    admin = User("Admin")
+    assert admin.log_in(), "the administrator cannot log in"
+    reply = admin.api("edit", ("csrf", "token"), title="Cached", text=PAGE_TEXT)
+    assert reply.get("result") == "Success", reply
+    return [admin.create_account(f"Reader{number}") for number in range(count)]
+
+
+def browse_during(event, users):
+    """Views pages throughout an event, and then once more as each user. Returns whether each page was right."""
+    has_begun = threading.Semaphore(0)
+    is_over = threading.Event()
+
+    def browse(users):
+        pages = [users[0].view_page()]
+        has_begun.release()
+        for user in itertools.takewhile(lambda _: not is_over.is_set(), itertools.cycle(users)):
+            pages.append(user.view_page())
+        return pages + [user.view_page() for user in users]
+
+    with ThreadPoolExecutor(BROWSERS) as pool:
+        browsers = [pool.submit(browse, users[first::BROWSERS]) for first in range(BROWSERS)]
+        try:
+            for _ in browsers:
+                has_begun.acquire(timeout=stack.PATIENCE_S)
+            event()
+        finally:
+            is_over.set()
+        return [page for browser in browsers for page in browser.result()]
+
+
+def events(servers):
+    def restart_all():
+        for number in servers.members:
+            servers.restart(number)
+
+    return {
+        "kill -9": lambda: servers.kill(2),
+        "start it again": lambda: servers.start(2),
+        "rolling restart": restart_all,
+        "freeze": lambda: servers.freeze(1),
+        "resume it": lambda: servers.resume(1),
+        "add a server": lambda: servers.add(4),
+        "remove a server": lambda: servers.remove(3),
+    }
+
+
+def run(arguments):
+    """Prints a row for each event, and returns the number of failed pages and logouts."""
+    [settings] = stack.code_blocks(GUIDE, "php")
+    settings = assign(settings, "$cacheClient", f"'{arguments.client}'")
+    if arguments.ringcached:
+        servers = stack.Cluster(arguments.ringcached)
+    else:
+        servers = stack.MemcachedPool()
+        settings = assign(settings, "$wgMemCachedServers", f"file( __DIR__ . '/{servers.LIST}', FILE_IGNORE_NEW_LINES )")
+        settings = assign(settings, "$wgMemCachedTimeout", DEFAULT_TIMEOUT_US)
+    install_wiki(settings)
+    users = create_users(arguments.users)
+
+    harm = 0
+    print(f"{'EVENT':16}  PAGES  FAILED  LOGGED OUT")
+    for name, event in events(servers).items():
+        # While a memcached is down, so are the logins whose sessions it would keep.
+        for user in users:
+            if not user.is_logged_in:
+                stack.wait_until(f"{user.name} can log in", user.log_in)
+        pages = browse_during(event, users)
+        failed = pages.count(False)
+        logged_out = sum(not user.is_logged_in for user in users)
+        print(f"{name:16}  {len(pages):5}  {failed:6}  {logged_out:4} of {len(users)}", flush=True)
+        harm += failed + logged_out
+
+    # Otherwise the sessions could have been somewhere else all along.
+    for number in servers.members:
+        servers.kill(number)
+    assert users[0].view_page() and not users[0].is_logged_in, "a session has survived without any cache server"
+    return harm
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    server = parser.add_mutually_exclusive_group(required=True)
+    server.add_argument("--ringcached", type=lambda path: Path(path).resolve(), metavar="PROGRAM")
+    server.add_argument("--memcached", action="store_true", help="give the wiki a list of memcached servers instead")
+    parser.add_argument("--client", choices=["memcached-php", "memcached-pecl"], default="memcached-php")
+    parser.add_argument("--users", type=int, default=30, metavar="COUNT")
+    arguments = parser.parse_args()
+    stack.isolate()
+    try:
+        harm = run(arguments)
+    except Exception:
+        stack.print_logs()
+        raise
+    if harm and arguments.ringcached:
+        stack.print_logs()
+    sys.exit(harm > 0)
+
+
+if __name__ == "__main__":
+    main()
