@@ -14,7 +14,7 @@ readonly SERVER
 cd "$(dirname "$0")"
 
 readonly PACKAGES=(
-    memcached python3 python3-venv nodejs npm
+    memcached haproxy python3 python3-venv nodejs npm
     # For building pylibmc, where PyPI has no wheel.
     gcc python3-dev libmemcached-dev zlib1g-dev
     ruby ruby-dalli ruby-activesupport
@@ -31,7 +31,7 @@ missing() {
     exit 1
 } >&2
 
-for program in memcached python3 node npm ruby php javac java go dpkg-query; do
+for program in memcached haproxy python3 node npm ruby php javac java go dpkg-query; do
     command -v "$program" >/dev/null || missing "$program is not installed"
 done
 
@@ -215,15 +215,14 @@ shared_keys() {
 
 # page SIGNAL: runs the code of docs/clients.md while one of three nodes gets this signal.
 page() {
-    local name version result nodes=()
+    local name version result
     start "$1-one" --peer-listen 127.0.0.1:0
     start "$1-two" --peer-listen 127.0.0.1:0 --join "$(peer "$1-one")"
     start "$1-three" --peer-listen 127.0.0.1:0 --join "$(peer "$1-one")"
-    for name in one two three; do nodes+=("127.0.0.1:$(cat "$work/$1-$name.port")"); done
     # Otherwise bash prints a message when the node is killed.
     disown "${servers[-1]}"
-    PATH=$work/venv/bin:$PATH python3 page/run.py "$work/page-$1" "$1" "${servers[-1]}" \
-        "$(IFS=,; printf '%s' "${nodes[*]}")" >"$work/page" || failed=1
+    PATH=$work/venv/bin:$PATH python3 page/run.py "$work/page-$1" "$1" "$work/$1"-{one,two,three}.json \
+        >"$work/page" || failed=1
     while IFS=$'\t' read -r name version result; do row "$name" "$version" "$result"; done <"$work/page"
     # A stopped process would ignore the signal that ends the others.
     kill -KILL "${servers[-1]}" 2>/dev/null

@@ -1,15 +1,18 @@
 #!/usr/bin/env python3
-"""Runs the code blocks of docs/clients.md while a node fails: run.py FOLDER SIGNAL PID NODE,NODE,NODE
+"""Runs the code blocks of docs/clients.md while a node fails: run.py FOLDER SIGNAL READY_FILE READY_FILE READY_FILE
 
-Each program consists of a code block, with the addresses of these nodes filled in, followed by a probe. Once all
-programs have stored their keys, the process PID gets the signal. Each output line has a client, its version and its
+Each program consists of a code block, with the addresses of these nodes or of HAProxy filled in, followed by a probe. Once
+all programs have stored their keys, the last node gets the signal. Each output line has a client, its version and its
 result, separated by tabs. Exits with 1 if a client fails or is not installed.
 """
 
+import atexit
+import json
 import os
 import re
 import select
 import signal
+import socket
 import subprocess
 import sys
 import time
@@ -18,6 +21,7 @@ from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
 PAGE = (HERE / "../../../docs/clients.md").resolve()
+HAPROXY_CONFIG = PAGE.parent / "deploy/haproxy.cfg"
 SPYMEMCACHED = "/usr/share/java/spymemcached.jar"
 SPRING = ":".join([SPYMEMCACHED, "/usr/share/java/commons-logging.jar",
                    *(f"/usr/share/java/spring3-{name}.jar" for name in ("aop", "beans", "context", "core", "expression"))])
@@ -90,6 +94,7 @@ probe(fn($key) => $cache()->get($key), fn($key, $value) => $cache()->put($key, $
 """
 
 CLIENTS = [
+    Client("Python", python("pymemcache"), "python3 {0}.py", "py", "probe(client.get, client.set)"),
     Client("pymemcache", python("pymemcache"), "python3 {0}.py", "py", "probe(client.get, client.set)"),
     Client("Django", python("django"), "python3 {0}.py", "py", DJANGO, failed_max=2),
     Client("pylibmc", python("pylibmc"), "python3 {0}.py", "py", "probe(client.get, client.set)", failed_max=3,
@@ -101,7 +106,7 @@ CLIENTS = [
     Client("PHP memcached", debian("php-memcached", "php"), "php {0}.php", "php",
            "probe([$client, 'get'], [$client, 'set']);", failed_max=3, fails_over_on_stall=False),
     Client("PHP sessions", debian("php-memcached", "php"), "PHP_INI_SCAN_DIR=:$(dirname {0}) php {0}.php", "ini",
-           SESSIONS),
+           SESSIONS, fails_over_on_stall=False),
     Client("Laravel", debian("php-illuminate-cache php-illuminate-config php-illuminate-container php-memcached", "php"),
            "php {0}.php", "php", LARAVEL, before="$stores = [\n", closing="];\n", failed_max=4, fails_over_on_stall=False),
     Client("spymemcached", debian("libspymemcached-java", "javac"),
@@ -117,24 +122,45 @@ CLIENTS = [
 ]
 
 
-def block(heading, nodes):
-    """The first code block under a heading, with the addresses of these nodes filled in."""
+@dataclass
+class Addresses:
+    nodes: list[str]
+    load_balancer: str
+
+
+def start_haproxy(folder, nodes):
+    """Starts HAProxy with the documented configuration, and returns its address. To make the failure count, it
+    sends all connections to the last node for as long as it can."""
+    listener = socket.create_server(("127.0.0.1", 0))
+    config = re.sub(r"(?m)^ *server .*\n", "", HAPROXY_CONFIG.read_text())
+    config = config.replace("127.0.0.1:11211", f"fd@{listener.fileno()}").replace("leastconn", "first")
+    for number, node in enumerate(reversed(nodes)):
+        config += f"    server node-{number} {node['client']} port {node['admin'].rsplit(':', 1)[1]}\n"
+    folder.mkdir(parents=True)
+    (folder / "haproxy.cfg").write_text(config)
+    haproxy = subprocess.Popen(["haproxy", "-q", "-db", "-f", folder / "haproxy.cfg"], pass_fds=[listener.fileno()])
+    atexit.register(haproxy.kill)
+    return "{}:{}".format(*listener.getsockname())
+
+
+def block(heading, addresses):
+    """The first code block under a heading, with these addresses filled in."""
     text = re.search(rf"^##+ {heading}\n.*?^```\w+\n(.*?)^```$", PAGE.read_text(), re.M | re.S)[1]
 
     def address(found):
-        host, port = nodes[int(found[1]) - 1].rsplit(":", 1)
+        host, port = addresses.nodes[int(found[1]) - 1].rsplit(":", 1)
         return host + found[2] + port
 
-    return re.sub(r"10\.0\.0\.(\d)(\D+)11211", address, text)
+    return re.sub(r"10\.0\.0\.(\d)(\D+)11211", address, text.replace("127.0.0.1:11211", addresses.load_balancer))
 
 
-def write(client, folder, nodes):
+def write(client, folder, addresses):
     """Writes the program of a client. Returns its path without the extension."""
     folder.mkdir(parents=True)
-    code = client.before + block(client.heading, nodes) + client.closing
+    code = client.before + block(client.heading, addresses) + client.closing
     match client.extension:
         case "java" if client.heading == "Spring":
-            (folder / "Cache.java").write_text(block("spymemcached", nodes))
+            (folder / "Cache.java").write_text(block("spymemcached", addresses))
             (folder / "CachingConfig.java").write_text(code)
             for name in "Probe.java", "SpringProbe.java":
                 (folder / name).write_text((HERE / name).read_text())
@@ -152,8 +178,8 @@ def write(client, folder, nodes):
     return folder / "program"
 
 
-def start(client, folder, nodes):
-    path = write(client, folder, nodes)
+def start(client, folder, addresses):
+    path = write(client, folder, addresses)
     with open(folder / "stderr", "w") as stderr:
         return subprocess.Popen(["timeout", str(PROGRAM_S_MAX), "bash", "-c", client.command.format(path)],
                                 stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=stderr, text=True)
@@ -187,8 +213,9 @@ def result(client, program, slowest_ms_max):
 def main():
     folder = Path(sys.argv[1])
     name = sys.argv[2]
-    pid = int(sys.argv[3])
-    nodes = sys.argv[4].split(",")
+    nodes = [json.loads(Path(file).read_text()) for file in sys.argv[3:]]
+    pid = nodes[-1]["pid"]
+    addresses = Addresses([node["client"] for node in nodes], start_haproxy(folder, nodes))
     stalls = name == "STOP"
     event, slowest_ms_max = ("stalled", STALLED_MS_MAX) if stalls else ("killed", KILLED_MS_MAX)
     programs = []
@@ -204,7 +231,7 @@ def main():
             all_passed = False
             continue
         directory = folder / client.heading.replace(" ", "-")
-        programs.append((client, number[2], directory, start(client, directory, nodes)))
+        programs.append((client, number[2], directory, start(client, directory, addresses)))
     ready = [wait_until_ready(program) for *_, program in programs]
     node = os.pidfd_open(pid)
     os.kill(pid, signal.Signals[f"SIG{name}"])
