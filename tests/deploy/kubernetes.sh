@@ -87,7 +87,7 @@ shim_of() {
 }
 
 finds_its_name_in_use() {
-    [[ $(kubectl logs "$1") == *"in use"* ]]
+    kubectl logs "$1" | grep -E "still using this node's ID|is already in use"
 }
 
 shrink() {
