@@ -28,6 +28,8 @@ GUIDE = "docs/guides/mediawiki.md"
 PASSWORD = "correct horse battery staple"
 PAGE_TEXT = "A page that the parser cache keeps."
 BROWSERS = 2
+# Without a pause between pages, PHP would take all of a small machine, and slow the servers' transfers.
+READING_TIME_S = 0.1
 DEFAULT_TIMEOUT_US = 500_000
 
 # These only make the wiki quicker to fill with users.
@@ -126,7 +128,7 @@ def browse_during(event, users):
     def browse(users):
         pages = [users[0].view_page()]
         has_begun.release()
-        for user in itertools.takewhile(lambda _: not is_over.is_set(), itertools.cycle(users)):
+        for user in itertools.takewhile(lambda _: not is_over.wait(READING_TIME_S), itertools.cycle(users)):
             pages.append(user.view_page())
         return pages + [user.view_page() for user in users]
 

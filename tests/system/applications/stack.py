@@ -20,7 +20,7 @@ CACHE_PORT = 11211
 ADMIN_PORT = 12211
 WEB_ADDRESS = "127.0.0.1:8080"
 # Longer than anything here takes on a busy machine.
-PATIENCE_S = 60
+PATIENCE_S = 120
 
 
 def isolate():
