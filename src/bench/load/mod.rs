@@ -86,11 +86,11 @@ pub struct LoadPlan {
 /// nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum NodeChoice {
-    /// The key's primary, as of a client that knows the ring.
+    /// The key's primary, like a client that knows the ring.
     Primary,
     /// Any node but the primary, to measure the cost of forwarding.
     Other,
-    /// Any node, as of a client that does not know the ring.
+    /// Any node, like a client that does not know the ring.
     Any,
 }
 

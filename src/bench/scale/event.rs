@@ -20,14 +20,13 @@ const RETURN_TIME: Duration = Duration::from_secs(1);
 pub enum ScaleEvent {
     /// All nodes start at once, without a cluster to join.
     Start,
-    /// New nodes join at once, a tenth as many as there are.
+    /// The cluster grows by 10% at once.
     Join,
-    /// A tenth of the nodes fails at once.
+    /// 10% of the nodes fail at once.
     Deaths,
     /// All nodes of one of three zones fail at once.
     Zone,
-    /// A rolling restart: one in a hundred nodes at a time leaves, is gone for two seconds and
-    /// comes back.
+    /// A rolling restart of 1% of the nodes at a time, each down for two seconds.
     Restart,
 }
 

@@ -26,12 +26,18 @@ const LOAD_PIPELINE_MAX: usize = 10_000;
 const LOAD_MULTIGET_MAX: usize = 10_000;
 
 #[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  ringcached-bench load --preload                      Test the server on this machine
+  ringcached-bench load --preload --pipeline 16        Find its peak throughput
+  ringcached-bench load --preload --rate 50k/s         Measure latency at a fixed rate
+  ringcached-bench load --cache-aside --dist zipf:1.0  Measure the hit ratio")]
 pub(crate) struct LoadArgs {
     /// Server to test: an address with its port, or unix:PATH
     #[arg(long, value_name = "ADDR:PORT", default_value = "127.0.0.1:11211")]
     server: Address,
-    /// Get the ring from the server, spread the connections over its nodes, and
-    /// choose the node for each key [default without a value: primary]
+    /// Test the server's whole cluster, and send each key to this node
+    /// [default without a value: primary]
     #[arg(long, value_name = "WHERE", value_enum, num_args = 0..=1, require_equals = true,
           default_missing_value = "primary")]
     ring: Option<NodeChoice>,
@@ -49,11 +55,11 @@ pub(crate) struct LoadArgs {
     /// Number of threads [default: half of the processors]
     #[arg(long, value_name = "N", value_parser = within(1..=LOAD_CONNECTIONS_MAX))]
     threads: Option<usize>,
-    /// Number of requests sent at once on a connection
+    /// Number of requests to pipeline on each connection
     #[arg(long, value_name = "N", default_value = "1")]
     #[arg(value_parser = within(1..=LOAD_PIPELINE_MAX))]
     pipeline: usize,
-    /// Share of requests that read
+    /// Percentage of requests that are reads
     #[arg(long, value_name = "PERCENT", value_parser = share, default_value = "90%")]
     reads: f64,
     /// Number of keys in each read request
@@ -66,25 +72,25 @@ pub(crate) struct LoadArgs {
     /// Size of a key in bytes
     #[arg(long, value_name = "N", value_parser = within(1..=KEY_BYTES_MAX), default_value = "16")]
     key_bytes: usize,
-    /// Prefix of all keys
+    /// Prefix for all keys
     #[arg(long, value_name = "TEXT", default_value = "key:")]
     key_prefix: String,
-    /// Number of different keys
+    /// Number of distinct keys
     #[arg(long, value_name = "N", value_parser = units::count, default_value = "1M")]
     keys: u64,
     /// Distribution of the requested keys: uniform, sequential or zipf:EXPONENT
     #[arg(long, value_name = "KIND", default_value = "uniform")]
     dist: Distribution,
-    /// Write each key that was not found, like an application that caches a database
+    /// Set each key after a miss, as an application in front of a database would
     #[arg(long)]
     cache_aside: bool,
-    /// Share of requests that read keys which are requested only once
+    /// Percentage of requests for keys that are never read again, as in a scan
     #[arg(long, value_name = "PERCENT", value_parser = share, default_value = "0%")]
     scan: f64,
-    /// Expiry of values; 0s means never
+    /// Time to live of the values; 0s means that they never expire
     #[arg(long, value_name = "TIME", value_parser = units::duration, default_value = "0s")]
     ttl: Duration,
-    /// Duration of the measurement
+    /// How long to measure
     #[arg(long, value_name = "TIME", value_parser = units::duration, default_value = "10s")]
     duration: Duration,
     /// Number of requests to send, instead of --duration
@@ -97,17 +103,17 @@ pub(crate) struct LoadArgs {
     /// Write every key once before the warm-up
     #[arg(long)]
     preload: bool,
-    /// Requests per second, sent on schedule even if replies are late; latency
-    /// counts from the scheduled time
+    /// Send at a fixed rate even if replies are late, and measure latency from when
+    /// each request was due
     #[arg(long, value_name = "N/s", value_parser = rate)]
     rate: Option<u64>,
     /// Check that every returned value belongs to its key
     #[arg(long)]
     verify: bool,
-    /// Random seed; equal seeds request equal keys
+    /// Random seed; the same seed requests the same keys
     #[arg(long, value_name = "N", default_value_t = 0)]
     seed: u64,
-    /// Maximum time to wait for a reply before the run fails
+    /// Fail if a reply takes longer than this
     #[arg(long, value_name = "TIME", value_parser = timeout, default_value = "5s")]
     timeout: Duration,
     /// Processes whose CPU and memory to report [default: the tested servers, if
@@ -117,7 +123,7 @@ pub(crate) struct LoadArgs {
     /// Make Redis wait until a replica has the writes
     #[arg(long, value_name = "WHEN", value_enum)]
     wait: Option<Wait>,
-    /// Fail unless the run meets this, such as `p99_us<=500`
+    /// Exit with 1 unless the run meets a condition such as `p99_us<=500`
     #[arg(long, value_name = "CHECK", value_delimiter = ',')]
     pub(super) check: Vec<Check>,
     /// Output format

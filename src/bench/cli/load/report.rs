@@ -80,12 +80,14 @@ fn quantile_us(run: &Report, quantile: f64) -> Option<f64> {
 
 /// Prints notes that help to read the numbers.
 pub(super) fn explain(report: &Report) {
-    output::note("\nlatencies in microseconds, from when a request was sent or, with --rate, due");
+    output::note(
+        "\nLatencies are in microseconds, from when a request was sent (with --rate: was due).",
+    );
     if report.servers.is_none() {
-        output::note("the server's CPU and memory are unknown; name its process with --pid");
+        output::note("To see the server's CPU and memory use, pass its process ID with --pid.");
     }
     if client_share(report) > NEAR_FULL {
-        output::note("the load generator used a full core; raise --threads");
+        output::note("The load generator may be the bottleneck. Try more --threads.");
     }
 }
 
