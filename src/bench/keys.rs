@@ -3,6 +3,7 @@
 
 use ringcached_random::Random;
 use std::str::FromStr;
+use xxhash_rust::xxh3::xxh3_64;
 
 /// Which keys are requested, and how often.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -25,7 +26,9 @@ impl FromStr for Distribution {
             ("uniform", _) => Ok(Self::Uniform),
             ("sequential", _) => Ok(Self::Sequential),
             (_, Some(Ok(exponent))) if (0.0..=10.0).contains(&exponent) => Ok(Self::Zipf(exponent)),
-            _ => Err(format!("`{text}` is none of uniform, sequential, zipf:0.99")),
+            _ => Err(format!(
+                "expected uniform, sequential or zipf:EXPONENT (0 to 10), not `{text}`"
+            )),
         }
     }
 }
@@ -84,12 +87,24 @@ impl Keys {
         Some(&self.bytes[start as usize..end as usize])
     }
 
-    /// Copies the first `count` keys, or all if there are fewer.
+    /// Copies the first `count` keys, and starts over if there are fewer.
     #[must_use]
-    pub fn first(&self, count: usize) -> Self {
-        let ends = self.ends[..count.min(self.len())].to_vec();
-        let bytes = self.bytes[..ends.last().map_or(0, |&end| end as usize)].to_vec();
-        Self { bytes, ends }
+    pub fn cycled(&self, count: usize) -> Self {
+        let mut keys = Self::default();
+        for key in (0..self.len()).cycle().take(count).filter_map(|place| self.at(place)) {
+            keys.push(key);
+        }
+        keys
+    }
+
+    /// Counts how often the keys repeat.
+    #[must_use]
+    pub fn repetition(&self) -> Repetition {
+        let mut hashes: Vec<u64> = self.iter().map(xxh3_64).collect();
+        hashes.sort_unstable();
+        let counts = hashes.chunk_by(u64::eq).map(|equal| equal.len() as f64);
+        let squares: f64 = counts.clone().map(|count| count * count).sum();
+        Repetition { distinct: counts.count(), effective: (self.len() as f64).powi(2) / squares }
     }
 
     /// The number of keys.
@@ -102,6 +117,24 @@ impl Keys {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.ends.is_empty()
+    }
+}
+
+/// How often the keys of a list repeat.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct Repetition {
+    /// The number of different keys.
+    pub distinct: usize,
+    /// The effective sample size: how many equally popular keys would spread as evenly as these.
+    pub effective: f64,
+}
+
+impl Repetition {
+    /// The standard deviation of a node's load, relative to its fair `share` of the keys, if a
+    /// perfect hash placed them.
+    #[must_use]
+    pub fn noise(self, share: f64) -> f64 {
+        ((1.0 - share) / share / self.effective).sqrt()
     }
 }
 
@@ -157,9 +190,18 @@ mod tests {
         assert_eq!(keys.at(0), Some(b"key:0".as_slice()));
         assert_eq!(keys.at(11), Some(b"key:11".as_slice()));
         assert_eq!(keys.at(20), None);
-        assert!(keys.first(7).iter().eq(keys.iter().take(7)));
-        assert_eq!(keys.first(99).len(), 20);
-        assert!(keys.first(0).is_empty());
+        assert!(keys.cycled(7).iter().eq(keys.iter().take(7)));
+        assert!(keys.cycled(40).iter().eq(keys.iter().chain(keys.iter())));
+        assert!(Keys::default().cycled(5).is_empty());
+    }
+
+    #[test]
+    fn repeating_keys_does_not_reduce_the_noise() {
+        let once = Keys::draw(Distribution::Sequential, 900, 0);
+        let repetition = once.cycled(2700).repetition();
+        assert_eq!(repetition, once.repetition());
+        assert_eq!(repetition.distinct, 900);
+        assert!((repetition.noise(0.1) - 0.1).abs() < 1e-9);
     }
 
     #[test]

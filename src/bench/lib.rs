@@ -1,18 +1,19 @@
-//! The program `ringcached-bench`. The top level of this crate compares the cluster's own ring with other algorithms on
-//! identical keys in one run. [`load`] measures running servers, and [`scale`] simulates clusters
-//! that are too large to start.
+//! The program `ringcached-bench`. The top level of this crate compares ringcached's ring with other
+//! consistent hashing algorithms. [`load`] measures running servers, and [`scale`] simulates
+//! clusters that are too large to start.
 //!
 //! ```text
-//! Case (algorithm, nodes, layout) -> build -> figures -> Row
+//! Case (algorithm, nodes, layout) -> count the keys, time the lookups -> Row
 //! ```
 //!
 //! Only [`cli`] prints tables and draws charts.
 
-mod built;
 mod case;
+mod census;
 pub mod cli;
-mod conditions;
+mod comparison;
 mod figure;
+mod key_file;
 mod keys;
 pub mod load;
 mod own;
@@ -22,15 +23,12 @@ pub mod scale;
 mod scenario;
 mod timing;
 
-pub use built::Spread;
-pub use case::{Case, Row};
-pub use conditions::Conditions;
-pub use figure::{Figure, Statistic, Summary, Unit};
-pub use keys::{Distribution, Keys};
-pub use placement::{Algorithm, Family, Placement, Setup};
-pub use scenario::Scenario;
+pub use keys::{Distribution, Keys, Repetition};
+pub use placement::{Algorithm, Family, Parameter, Placement, Setup};
+
+use std::iter;
 
 /// Every algorithm that this build can compare, ringcached's own first.
 pub fn algorithms() -> impl Iterator<Item = &'static Algorithm> {
-    own::ALL.iter().chain(rivals::all())
+    iter::once(&own::ALGORITHM).chain(rivals::all())
 }

@@ -9,7 +9,7 @@ use std::hint::black_box;
 pub struct Setup {
     /// The nodes. Their order defines the node indexes.
     pub nodes: Vec<Node>,
-    /// Seed, virtual nodes and copies. Only ringcached's own ring uses the slots and the bound.
+    /// The seed, the copies, and the parameters that only some algorithms use.
     pub layout: Layout,
 }
 
@@ -24,17 +24,6 @@ pub trait Placement {
     fn owners(&self, key: &[u8], owners: &mut [u16]) -> usize {
         owners[0] = self.primary(key);
         1
-    }
-
-    /// The number of slots that can be counted one by one, which makes the figures exact. `None`:
-    /// the placement has no slots, and keys are sampled.
-    fn slots(&self) -> Option<u32> {
-        None
-    }
-
-    /// Writes the owners of one slot, like [`Placement::owners`] for a key.
-    fn slot_owners(&self, slot: u32, owners: &mut [u16]) -> usize {
-        unreachable!("slot {slot} of {} asked of an algorithm without slots", owners.len())
     }
 
     /// The memory that the placement uses, if it is known.
@@ -93,7 +82,7 @@ pub enum Family {
 pub struct Algorithm {
     /// The name for `--algo`.
     pub name: &'static str,
-    /// The crate of the algorithm, with its version; `ringcached` for this crate.
+    /// The paper or library that defines the algorithm, or the crate that implements it.
     pub origin: &'static str,
     /// The hash function that the algorithm uses here.
     pub hash: &'static str,
@@ -103,16 +92,27 @@ pub struct Algorithm {
     pub weighted: bool,
     /// Whether the algorithm returns distinct owners for several copies.
     pub replicated: bool,
-    /// Whether the algorithm has slots and bounds the load, as only ringcached's own ring does.
-    pub bounded: bool,
+    /// The parts of the layout that the algorithm uses, besides the seed and the copies.
+    pub parameters: &'static [Parameter],
     /// Builds the placement. The error says why the algorithm does not support this setup.
     pub build: fn(&Setup) -> Result<Box<dyn Placement>, String>,
 }
 
 impl Algorithm {
-    /// Whether the algorithm uses virtual nodes, so that their number matters.
-    #[must_use]
-    pub fn has_vnodes(&self) -> bool {
-        self.family == Family::VnodeRing
+    /// The number of owners that the algorithm gives each key in this setup.
+    pub(crate) fn copies(&self, setup: &Setup) -> u8 {
+        let nodes = u8::try_from(setup.nodes.len()).unwrap_or(u8::MAX);
+        if self.replicated { setup.layout.copies.min(nodes) } else { 1 }
     }
+}
+
+/// A part of the layout that only some algorithms use.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Parameter {
+    /// The points on the ring for each unit of weight.
+    Vnodes,
+    /// The size of the lookup table.
+    Slots,
+    /// How far a node may be filled above its fair share.
+    Bound,
 }

@@ -6,54 +6,46 @@ use ringcached_random::Random;
 use ringcached_ring::{Node, NodeId};
 
 /// One change of the nodes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Scenario {
-    /// A node joins, with the zone and the weight of the first node.
-    Add,
-    /// A random node leaves; the last node takes its index.
-    Remove,
-    /// All nodes of a random zone leave.
-    RemoveZone,
-    /// The weight of a random node doubles.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum Scenario {
+    /// A node joins.
+    Join,
+    /// A node leaves.
+    Leave,
+    /// All nodes of one zone leave.
+    ZoneLoss,
+    /// The weight of one node doubles.
     Resize,
 }
 
 impl Scenario {
-    /// All changes.
-    pub const ALL: [Self; 4] = [Self::Add, Self::Remove, Self::RemoveZone, Self::Resize];
-
-    /// The name for `--scenario`.
-    #[must_use]
-    pub fn name(self) -> &'static str {
+    /// The figures for the primaries and for the copies that this change moves.
+    pub(super) fn figures(self) -> [Figure; 2] {
         match self {
-            Self::Add => "add",
-            Self::Remove => "remove",
-            Self::RemoveZone => "remove-zone",
-            Self::Resize => "resize",
-        }
-    }
-
-    /// The figures of this change: primaries moved, copies moved, and misplaced keys if there
-    /// should be none.
-    pub(super) fn figures(self) -> (Figure, Figure, Option<Figure>) {
-        match self {
-            Self::Add => (Figure::AddMoved, Figure::AddCopiesMoved, Some(Figure::AddMisplaced)),
-            Self::Remove => {
-                (Figure::RemoveMoved, Figure::RemoveCopiesMoved, Some(Figure::RemoveMisplaced))
-            }
-            Self::RemoveZone => (Figure::RemoveZoneMoved, Figure::RemoveZoneCopiesMoved, None),
-            Self::Resize => (Figure::ResizeMoved, Figure::ResizeCopiesMoved, None),
+            Self::Join => [Figure::JoinMoved, Figure::JoinCopiesMoved],
+            Self::Leave => [Figure::LeaveMoved, Figure::LeaveCopiesMoved],
+            Self::ZoneLoss => [Figure::ZoneLossMoved, Figure::ZoneLossCopiesMoved],
+            Self::Resize => [Figure::ResizeMoved, Figure::ResizeCopiesMoved],
         }
     }
 
     /// The setup after the change; `None` if no node would be left.
     pub(super) fn apply(self, setup: &Setup, random: &mut Random) -> Option<Setup> {
         let mut nodes = setup.nodes.clone();
-        let chosen = random.below(nodes.len());
+        // The last node is a special case for algorithms that number their nodes, and would make
+        // their results a matter of luck.
+        let chosen = random.below(nodes.len().saturating_sub(1).max(1));
         match self {
-            Self::Add => nodes.push(Node { id: NodeId(random.word()), ..nodes[0] }),
-            Self::Remove => drop(nodes.swap_remove(chosen)),
-            Self::RemoveZone => nodes.retain(|node| node.zone != setup.nodes[chosen].zone),
+            Self::Join => nodes.push(Node { id: NodeId(random.word()), ..nodes[0] }),
+            // Filling the gap with the last node is the best that those algorithms can do.
+            Self::Leave => drop(nodes.swap_remove(chosen)),
+            Self::ZoneLoss => {
+                for index in (0..nodes.len()).rev() {
+                    if nodes[index].zone == setup.nodes[chosen].zone {
+                        nodes.swap_remove(index);
+                    }
+                }
+            }
             Self::Resize => nodes[chosen].weight *= 2,
         }
         (!nodes.is_empty()).then_some(Setup { nodes, layout: setup.layout })

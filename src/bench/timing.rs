@@ -1,55 +1,83 @@
-//! Times lookups next to the bare hash, in alternation.
+//! Times how long an algorithm takes to build its table and to look keys up. The clock is the
+//! thread's CPU time, which stands still while another program has the processor.
 
+use super::figure::Figure;
 use super::keys::Keys;
-use super::placement::Placement;
+use super::placement::{Algorithm, Placement, Setup};
 use ringcached_ring::KeyHash;
+use rustix::time::{ClockId, clock_gettime};
+use std::collections::BTreeMap;
 use std::hint::black_box;
-use std::time::{Duration, Instant};
 
-/// The times of one round, in nanoseconds per key. The loops run right after each other, so that a
-/// slowdown of the machine affects them equally.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Round {
-    pub(super) hash: f64,
-    pub(super) lookup: f64,
-    pub(super) owners: f64,
-    pub(super) latency: f64,
-}
+/// The time that one loop should take. Slow algorithms get fewer keys to match it.
+const LOOP_NS: f64 = 2e6;
+
+/// Fewer keys than this would let the branch predictor learn them.
+const LOOP_KEYS_MIN: usize = 5000;
+
+/// The most keys in a loop, whatever the clock says.
+const LOOP_KEYS_MAX: usize = 500_000;
+
+/// The number of timed builds. The first also pays for getting memory from the system.
+const BUILDS: usize = 3;
 
 /// Times one placement, round by round.
-pub(super) struct Stopwatch<'a> {
-    placement: &'a dyn Placement,
+pub(crate) struct Stopwatch {
+    placement: Box<dyn Placement>,
     keys: Keys,
     seed: u64,
     copies: usize,
+    times: BTreeMap<Figure, Vec<f64>>,
 }
 
-/// Time limit for one loop. Slow algorithms are timed with fewer keys.
-const LOOP_BUDGET: Duration = Duration::from_millis(20);
-
-impl<'a> Stopwatch<'a> {
-    pub(super) fn new(placement: &'a dyn Placement, keys: &Keys, seed: u64, copies: usize) -> Self {
-        let keys = keys.first(affordable(placement, keys, LOOP_BUDGET));
-        black_box(placement.look_up_all_owners(&keys, copies));
-        Self { placement, keys, seed, copies }
+impl Stopwatch {
+    /// Builds the placement, which is the first thing to be timed.
+    ///
+    /// # Errors
+    /// Says why the algorithm does not support the setup.
+    pub(crate) fn new(algorithm: &Algorithm, setup: &Setup, keys: &Keys) -> Result<Self, String> {
+        let mut builds_ms = Vec::new();
+        let placement = loop {
+            let start = cpu_ns();
+            let placement = (algorithm.build)(setup)?;
+            builds_ms.push((cpu_ns() - start) / 1e6);
+            if builds_ms.len() == BUILDS {
+                break placement;
+            }
+        };
+        let lookup_ns = ns_per_key(&keys.cycled(LOOP_KEYS_MIN), |keys| placement.look_up_all(keys));
+        Ok(Self {
+            placement,
+            keys: keys.cycled(((LOOP_NS / lookup_ns) as usize).clamp(LOOP_KEYS_MIN, LOOP_KEYS_MAX)),
+            seed: setup.layout.seed,
+            copies: algorithm.copies(setup).into(),
+            times: BTreeMap::from([(Figure::BuildMs, builds_ms)]),
+        })
     }
 
-    pub(super) fn round(&self) -> Round {
-        let Self { placement, keys, seed, copies } = self;
-        Round {
-            hash: nanoseconds(keys, |keys| hash_all(keys, *seed)),
-            lookup: nanoseconds(keys, |keys| placement.look_up_all(keys)),
-            owners: nanoseconds(keys, |keys| placement.look_up_all_owners(keys, *copies)),
-            latency: nanoseconds(keys, |keys| placement.look_up_chained(keys)),
+    /// Times each kind of lookup once.
+    pub(crate) fn run_round(&mut self) {
+        let Self { placement, keys, seed, copies, times } = self;
+        // The other algorithms have had the processor's caches since the last round.
+        black_box(placement.look_up_all(keys));
+        let mut time = |figure, run: &dyn Fn(&Keys) -> u64| {
+            times.entry(figure).or_default().push(ns_per_key(keys, run));
+        };
+        time(Figure::LookupNs, &|keys| placement.look_up_all(keys));
+        time(Figure::LatencyNs, &|keys| placement.look_up_chained(keys));
+        if *copies > 1 {
+            time(Figure::OwnersNs, &|keys| placement.look_up_all_owners(keys, *copies));
         }
+        time(Figure::HashNs, &|keys| hash_all(keys, *seed));
     }
-}
 
-/// The number of keys that can be looked up in about this time.
-pub(super) fn affordable(placement: &dyn Placement, keys: &Keys, budget: Duration) -> usize {
-    let probe = keys.first(1000);
-    let one = nanoseconds(&probe, |keys| placement.look_up_all(keys)).max(0.1);
-    ((budget.as_nanos() as f64 / one) as usize).clamp(1000, keys.len().max(1000))
+    /// The median of each time, because a busy machine would distort the mean.
+    pub(crate) fn medians(self) -> impl Iterator<Item = (Figure, f64)> {
+        self.times.into_iter().map(|(figure, mut times)| {
+            times.sort_unstable_by(f64::total_cmp);
+            (figure, times[(times.len() - 1) / 2])
+        })
+    }
 }
 
 fn hash_all(keys: &Keys, seed: u64) -> u64 {
@@ -57,8 +85,13 @@ fn hash_all(keys: &Keys, seed: u64) -> u64 {
     keys.iter().fold(0, |sum, key| sum.wrapping_add(hash(key)))
 }
 
-fn nanoseconds(keys: &Keys, run: impl FnOnce(&Keys) -> u64) -> f64 {
-    let start = Instant::now();
+fn ns_per_key(keys: &Keys, run: impl FnOnce(&Keys) -> u64) -> f64 {
+    let start = cpu_ns();
     black_box(run(black_box(keys)));
-    start.elapsed().as_nanos() as f64 / keys.len().max(1) as f64
+    (cpu_ns() - start) / keys.len().max(1) as f64
+}
+
+fn cpu_ns() -> f64 {
+    let time = clock_gettime(ClockId::ThreadCPUTime);
+    time.tv_sec as f64 * 1e9 + time.tv_nsec as f64
 }

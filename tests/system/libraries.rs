@@ -24,7 +24,7 @@ fn each_part_builds_only_what_it_needs() {
     let parts: [(&str, &[&str]); 3] = [
         ("-p ringcached-client", &["quinn", "foca", "axum"]),
         ("-p ringcached --no-default-features", &["axum", "clap", "ratatui"]),
-        ("-p ringcached", &["ringcached-bench", "plotters", "utoipa", "criterion"]),
+        ("-p ringcached", &["ringcached-bench", "md-5", "utoipa", "criterion"]),
     ];
     for (selection, unwanted) in parts {
         let packages = packages(selection);

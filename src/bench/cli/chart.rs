@@ -1,29 +1,34 @@
-//! Line charts as SVG: white background, thin grid, and a legend next to the plot, sorted by the
-//! last value of each line.
+//! Line charts in which each line carries its name, so that nobody has to match colours to a legend.
 
-use plotters::coord::Shift;
-use plotters::coord::ranged1d::{AsRangedCoord, ValueFormatter};
-use plotters::element::DashedPathElement;
-use plotters::prelude::*;
-use ringcached_terminal::{CliError, output};
-use std::path::Path;
+use crate::cli::svg::{Font, HEIGHT, MARGIN, MUTED, Pixel, Slide, Stroke, WIDTH};
+use ringcached_terminal::numbers::rounded;
 
 /// A line chart.
 #[derive(Clone, Debug)]
 pub(super) struct Chart {
     pub(super) title: String,
+    pub(super) subtitle: String,
     pub(super) x: Axis,
     pub(super) y: Axis,
     pub(super) series: Vec<Series>,
-    /// A horizontal reference line, with its name.
-    pub(super) ideal: Option<(f64, &'static str)>,
 }
 
-/// The label and the scale of an axis.
 #[derive(Clone, Debug)]
 pub(super) struct Axis {
     pub(super) name: &'static str,
     pub(super) scale: Scale,
+    pub(super) format: fn(f64) -> String,
+}
+
+impl Axis {
+    /// An axis with plain numbers.
+    pub(super) fn new(name: &'static str, scale: Scale) -> Self {
+        let format = |number: f64| match number.abs() {
+            ..100.0 => ((number * 1e4).round() / 1e4).to_string(),
+            _ => rounded(number),
+        };
+        Self { name, scale, format }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,225 +41,205 @@ pub(super) enum Scale {
 #[derive(Clone, Debug)]
 pub(super) struct Series {
     pub(super) name: String,
-    pub(super) mark: Mark,
     /// Finite points, sorted by x.
     pub(super) points: Vec<(f64, f64)>,
-    /// The range over other seeds at each point: (x, low, high).
+    /// The range to shade around the line: (x, low, high).
     pub(super) band: Vec<(f64, f64, f64)>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Mark {
-    Line,
-    LineAndDots,
-    Dots,
-}
-
-const SIZE: (u32, u32) = (1080, 560);
-const NAMES_WIDTH: u32 = 210;
-const NAME_HEIGHT: i32 = 21;
-const INK: RGBColor = RGBColor(0x22, 0x22, 0x22);
-const GRID: RGBColor = RGBColor(0xe4, 0xe4, 0xe4);
-
-/// Colours that people with colour blindness can tell apart. The first one is for ringcached's own
-/// ring.
-const COLOURS: [RGBColor; 8] = [
-    RGBColor(0x00, 0x72, 0xb2),
-    RGBColor(0xd5, 0x5e, 0x00),
-    RGBColor(0x00, 0x9e, 0x73),
-    RGBColor(0xcc, 0x79, 0xa7),
-    RGBColor(0x8c, 0x6d, 0x1f),
-    RGBColor(0x56, 0xb4, 0xe9),
-    RGBColor(0x7a, 0x3d, 0xb8),
-    RGBColor(0x66, 0x66, 0x66),
-];
-
-type Failure = Box<dyn std::error::Error>;
-
-/// Draws charts into a folder, each into the file with its name.
-pub(super) fn draw(
-    folder: &Path,
-    charts: impl IntoIterator<Item = (impl AsRef<Path>, Chart)>,
-) -> Result<(), CliError> {
-    let failed = |error: std::io::Error| {
-        CliError::failed(format_args!("cannot draw into {}: {error}", folder.display()))
-    };
-    std::fs::create_dir_all(folder).map_err(failed)?;
-    for (name, chart) in charts {
-        let path = folder.join(name);
-        chart.write(&path).map_err(failed)?;
-        output::note(format_args!("drawn: {}", path.display()));
-    }
-    Ok(())
-}
+/// A line with at most this many points gets a dot on each.
+const DOTS_MAX: usize = 12;
 
 impl Chart {
-    /// Whether there is nothing to draw.
-    pub(super) fn is_empty(&self) -> bool {
-        self.series.iter().all(|series| series.points.is_empty())
+    /// The chart as SVG; `None` if it has no points.
+    pub(super) fn draw(&self) -> Option<String> {
+        let mut slide = Slide::new(&self.title, &self.subtitle);
+        let font = Font::new(20.0).bold();
+        let names = self.series.iter().map(|series| font.width(&series.name)).fold(0.0, f64::max);
+        let right = WIDTH - MARGIN - 40.0 - names.min(WIDTH / 2.0);
+        let points = self.series.iter().flat_map(|series| {
+            let band = series.band.iter().flat_map(|&(x, low, high)| [(x, low), (x, high)]);
+            series.points.iter().copied().chain(band)
+        });
+        let across = [MARGIN + 96.0, right];
+        let up = [HEIGHT - 100.0, slide.top() + 52.0];
+        let plot = Plot {
+            x: Ruler::new(self.x.scale, points.clone().map(|point| point.0), across)?,
+            y: Ruler::new(self.y.scale, points.map(|point| point.1), up)?,
+        };
+        self.draw_axes(&mut slide, &plot);
+        // The first series matters most, so it ends up on top.
+        for (number, series) in self.series.iter().enumerate().rev() {
+            series.draw(&mut slide, &plot, Stroke::of_series(number));
+        }
+        self.draw_names(&mut slide, &plot, font);
+        Some(slide.finish(HEIGHT))
     }
 
-    /// Writes the chart to an SVG file.
-    pub(super) fn write(&self, path: &Path) -> std::io::Result<()> {
-        let mut text = String::new();
-        self.draw(&mut text).map_err(|error| std::io::Error::other(error.to_string()))?;
-        std::fs::write(path, text)
+    fn draw_axes(&self, slide: &mut Slide, plot: &Plot) {
+        let [left, right] = plot.x.ends;
+        let [bottom, top] = plot.y.ends;
+        let font = Font::new(19.0).colour(MUTED);
+        for (value, y) in plot.y.ticks() {
+            slide.line(&[(left, y), (right, y)], Stroke::GRID);
+            slide.text((left - 14.0, y), font.right_aligned(), &(self.y.format)(value));
+        }
+        for (value, x) in plot.x.ticks() {
+            slide.line(&[(x, bottom), (x, bottom + 7.0)], Stroke::AXIS);
+            slide.text((x, bottom + 25.0), font.centred(), &(self.x.format)(value));
+        }
+        slide.line(&[(left, bottom), (right, bottom)], Stroke::AXIS);
+        let font = Font::new(20.0);
+        slide.text((left.midpoint(right), bottom + 60.0), font.centred(), self.x.name);
+        slide.text((MARGIN, top - 34.0), font, self.y.name);
     }
 
-    fn draw(&self, text: &mut String) -> Result<(), Failure> {
-        let area = SVGBackend::with_string(text, SIZE).into_drawing_area();
-        area.fill(&WHITE)?;
-        let (plot, names) = area.split_horizontally(SIZE.0 - NAMES_WIDTH);
-        let x = self.range(|point| point.0, &self.x);
-        let y = self.range(|point| point.1, &self.y);
-        match (self.x.scale, self.y.scale) {
-            (Scale::Linear, Scale::Linear) => self.draw_on(&plot, x, y)?,
-            (Scale::Linear, Scale::Logarithmic) => self.draw_on(&plot, x, y.log_scale())?,
-            (Scale::Logarithmic, Scale::Linear) => self.draw_on(&plot, x.log_scale(), y)?,
-            (Scale::Logarithmic, Scale::Logarithmic) => {
-                self.draw_on(&plot, x.log_scale(), y.log_scale())?;
-            }
+    /// Writes each name next to the end of its line, or as near to it as the other names allow.
+    fn draw_names(&self, slide: &mut Slide, plot: &Plot, font: Font) {
+        let end =
+            |(number, series): (usize, &Series)| Some((number, plot.pixel(*series.points.last()?)));
+        let mut ends: Vec<_> = self.series.iter().enumerate().filter_map(end).collect();
+        ends.sort_by(|(_, one), (_, other)| one.1.total_cmp(&other.1));
+        let [bottom, top] = plot.y.ends;
+        let mut heights: Vec<f64> = ends.iter().map(|(_, end)| end.1).collect();
+        spread_out(&mut heights, ((bottom - top) / ends.len() as f64).min(28.0), bottom);
+        let right = plot.x.ends[1];
+        for ((number, end), y) in ends.into_iter().zip(heights) {
+            let stroke = Stroke { width: 1.0, dashes: "2 3", ..Stroke::of_series(number) };
+            slide.line(&[end, (right + 8.0, end.1), (right + 34.0, y)], stroke);
+            slide.text((right + 40.0, y), font.colour(stroke.colour), &self.series[number].name);
         }
-        self.draw_names(&names)?;
-        Ok(area.present()?)
-    }
-
-    /// The range of an axis: all points, with a small margin.
-    fn range(&self, of: fn(&(f64, f64)) -> f64, axis: &Axis) -> std::ops::Range<f64> {
-        let bands = self.series.iter().flat_map(|series| &series.band);
-        let ends = bands.flat_map(|&(x, low, high)| [(x, low), (x, high)]);
-        let points = self.series.iter().flat_map(|series| series.points.iter().copied());
-        let ideal = self
-            .ideal
-            .iter()
-            .filter_map(|&(y, _)| self.series.first()?.points.first().map(|&(x, _)| (x, y)));
-        let numbers: Vec<f64> = points.chain(ends).chain(ideal).map(|point| of(&point)).collect();
-        let low = numbers.iter().copied().fold(f64::INFINITY, f64::min);
-        let high = numbers.iter().copied().fold(f64::NEG_INFINITY, f64::max);
-        match axis.scale {
-            Scale::Logarithmic => low.max(1e-9) / 1.15..high.max(1e-9) * 1.15,
-            Scale::Linear => {
-                let air = ((high - low) * 0.06).max(1e-3);
-                low - air..high + air
-            }
-        }
-    }
-
-    fn draw_on<X, Y>(
-        &self,
-        area: &DrawingArea<SVGBackend, Shift>,
-        x: X,
-        y: Y,
-    ) -> Result<(), Failure>
-    where
-        X: AsRangedCoord<Value = f64>,
-        Y: AsRangedCoord<Value = f64>,
-        X::CoordDescType: ValueFormatter<f64>,
-        Y::CoordDescType: ValueFormatter<f64>,
-    {
-        let mut chart = ChartBuilder::on(area)
-            .caption(&self.title, ("sans-serif", 19).into_font().color(&INK))
-            .margin(14)
-            .x_label_area_size(46)
-            .y_label_area_size(64)
-            .build_cartesian_2d(x, y)?;
-        chart
-            .configure_mesh()
-            .bold_line_style(GRID)
-            .light_line_style(TRANSPARENT)
-            .axis_style(INK)
-            .label_style(("sans-serif", 13).into_font().color(&INK))
-            .x_desc(self.x.name)
-            .y_desc(self.y.name)
-            .x_labels(7)
-            .y_labels(8)
-            .x_label_formatter(&|number| shown(*number))
-            .y_label_formatter(&|number| shown(*number))
-            .draw()?;
-        if let Some((height, _)) = self.ideal {
-            let ends = self.range(|point| point.0, &self.x);
-            chart.draw_series(LineSeries::new([(ends.start, height), (ends.end, height)], INK))?;
-        }
-        for (number, series) in self.series.iter().enumerate() {
-            let pen = Pen::of(number);
-            let up = series.band.iter().map(|&(x, _, high)| (x, high));
-            let down = series.band.iter().rev().map(|&(x, low, _)| (x, low));
-            let band = up.chain(down).collect::<Vec<_>>();
-            chart.draw_series([Polygon::new(band, pen.colour.mix(0.12))])?;
-            let line = series.points.clone();
-            match (series.mark, pen.dash) {
-                (Mark::Dots, _) => {}
-                (_, None) => {
-                    chart.draw_series(LineSeries::new(line, pen.style()))?;
-                }
-                (_, Some((dash, gap))) => {
-                    chart.draw_series(DashedLineSeries::new(line, dash, gap, pen.style()))?;
-                }
-            }
-            if series.mark != Mark::Line {
-                let dot = |&point: &(f64, f64)| Circle::new(point, 4, pen.colour.filled());
-                chart.draw_series(series.points.iter().map(dot))?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Draws the legend next to the plot, sorted by the last value of each line.
-    fn draw_names(&self, area: &DrawingArea<SVGBackend, Shift>) -> Result<(), Failure> {
-        let end = |series: &Series| series.points.last().map_or(0.0, |point| point.1);
-        let mut names: Vec<(f64, &str, Pen)> = self
-            .series
-            .iter()
-            .enumerate()
-            .map(|(number, series)| (end(series), series.name.as_str(), Pen::of(number)))
-            .collect();
-        names.extend(self.ideal.map(|(height, name)| (height, name, Pen::IDEAL)));
-        names.sort_by(|a, b| b.0.total_cmp(&a.0));
-        for (row, (_, name, pen)) in (0..).zip(names) {
-            let y = 52 + row * NAME_HEIGHT;
-            let line = [(4, y), (30, y)];
-            match pen.dash {
-                None => area.draw(&PathElement::new(line, pen.style()))?,
-                Some((dash, gap)) => {
-                    let line = line.into_iter();
-                    area.draw(&DashedPathElement::new(line, dash, gap, pen.style()))?;
-                }
-            }
-            let font = ("sans-serif", 13).into_font().color(&INK);
-            area.draw(&Text::new(name.to_owned(), (38, y - 7), font))?;
-        }
-        Ok(())
     }
 }
 
-/// The style of a line. After eight lines the colours repeat, first dashed and then dotted.
-#[derive(Clone, Copy)]
-struct Pen {
-    colour: RGBColor,
-    width: u32,
-    /// Lengths of a dash and of the gap after it; `None` for a solid line.
-    dash: Option<(u32, u32)>,
-}
-
-impl Pen {
-    const IDEAL: Self = Self { colour: INK, width: 1, dash: None };
-
-    fn of(number: usize) -> Self {
-        let dash = [None, Some((9, 5)), Some((2, 4))][number / COLOURS.len() % 3];
-        Self { colour: COLOURS[number % COLOURS.len()], width: 2, dash }
-    }
-
-    fn style(self) -> ShapeStyle {
-        self.colour.stroke_width(self.width)
+impl Series {
+    fn draw(&self, slide: &mut Slide, plot: &Plot, stroke: Stroke) {
+        if !self.band.is_empty() {
+            let upper = self.band.iter().map(|&(x, _, high)| plot.pixel((x, high)));
+            let lower = self.band.iter().rev().map(|&(x, low, _)| plot.pixel((x, low)));
+            slide.shade(&upper.chain(lower).collect::<Vec<_>>(), stroke.colour);
+        }
+        let pixels: Vec<Pixel> = self.points.iter().map(|&point| plot.pixel(point)).collect();
+        slide.line(&pixels, stroke);
+        if pixels.len() <= DOTS_MAX {
+            for pixel in pixels {
+                slide.dot(pixel, stroke.colour);
+            }
+        }
     }
 }
 
-/// Formats a number for an axis.
-fn shown(number: f64) -> String {
-    match number.abs() {
-        0.0 => "0".to_owned(),
-        size if size >= 10.0 => format!("{number:.0}"),
-        size if size >= 2.0 => format!("{number:.1}"),
-        _ => format!("{number:.2}"),
+/// Moves ascending positions until they are `gap` apart and none is beyond `last`.
+fn spread_out(positions: &mut [f64], gap: f64, mut last: f64) {
+    for index in 1..positions.len() {
+        positions[index] = positions[index].max(positions[index - 1] + gap);
+    }
+    for position in positions.iter_mut().rev() {
+        *position = position.min(last);
+        last = *position - gap;
+    }
+}
+
+struct Plot {
+    x: Ruler,
+    y: Ruler,
+}
+
+impl Plot {
+    fn pixel(&self, (x, y): (f64, f64)) -> Pixel {
+        (self.x.position(x), self.y.position(y))
+    }
+}
+
+/// Maps values to pixels along one axis, which begins and ends at round numbers.
+pub(super) struct Ruler {
+    scale: Scale,
+    /// At least two, in ascending order.
+    ticks: Vec<f64>,
+    /// The pixels of the first and the last tick.
+    ends: [f64; 2],
+}
+
+impl Ruler {
+    /// A ruler that covers the values; `None` if there are none.
+    pub(super) fn new(
+        scale: Scale,
+        values: impl Iterator<Item = f64> + Clone,
+        ends: [f64; 2],
+    ) -> Option<Self> {
+        let low = values.clone().reduce(f64::min)?;
+        let high = values.reduce(f64::max)?;
+        let ticks = match scale {
+            Scale::Linear => linear_ticks(low, high),
+            Scale::Logarithmic => logarithmic_ticks(low, high),
+        };
+        Some(Self { scale, ticks, ends })
+    }
+
+    pub(super) fn position(&self, value: f64) -> f64 {
+        let first = self.ticks[0];
+        let last = self.ticks[self.ticks.len() - 1];
+        let fraction = match self.scale {
+            Scale::Linear => (value - first) / (last - first),
+            Scale::Logarithmic => (value.max(first) / first).ln() / (last / first).ln(),
+        };
+        self.ends[0] + fraction * (self.ends[1] - self.ends[0])
+    }
+
+    /// The value and the position of each tick.
+    pub(super) fn ticks(&self) -> impl Iterator<Item = (f64, f64)> {
+        self.ticks.iter().map(|&value| (value, self.position(value)))
+    }
+}
+
+/// Keeps a value that is on a tick, give or take rounding, from adding another one.
+const SLACK: f64 = 1e-9;
+
+fn linear_ticks(low: f64, high: f64) -> Vec<f64> {
+    let least_step = ((high - low) / 7.0).max(0.01);
+    let decade = 10_f64.powf(least_step.log10().floor());
+    let steps = [1.0, 2.0, 5.0].map(|factor| factor * decade);
+    let step = steps.into_iter().find(|&step| step >= least_step).unwrap_or(10.0 * decade);
+    let first = (low / step + SLACK).floor() as i64;
+    let last = ((high / step - SLACK).ceil() as i64).max(first + 1);
+    (first..=last).map(|number| number as f64 * step).collect()
+}
+
+/// Ticks at 1, 3, 10, 30 and so on.
+fn logarithmic_ticks(low: f64, high: f64) -> Vec<f64> {
+    let all: Vec<f64> =
+        (-3..12).flat_map(|power| [1.0, 3.0].map(|digit| digit * 10_f64.powi(power))).collect();
+    let first = all.partition_point(|&tick| tick <= low + SLACK).clamp(1, all.len() - 1) - 1;
+    let last = all.partition_point(|&tick| tick < high - SLACK).clamp(first + 1, all.len() - 1);
+    all[first..=last].to_vec()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn axes_end_at_round_numbers() {
+        assert_eq!(linear_ticks(3.0, 97.0), [0.0, 20.0, 40.0, 60.0, 80.0, 100.0]);
+        assert_eq!(logarithmic_ticks(3.0, 120.0), [3.0, 10.0, 30.0, 100.0, 300.0]);
+    }
+
+    #[test]
+    fn every_value_gets_a_position_on_the_axis() {
+        for scale in [Scale::Linear, Scale::Logarithmic] {
+            for values in [[1.0, 1.0], [0.0, 0.0], [0.0, 5e6], [1.0, 1.000_001]] {
+                let ruler = Ruler::new(scale, values.into_iter(), [0.0, 100.0]).unwrap();
+                for position in values.map(|value| ruler.position(value)) {
+                    assert!((-0.1..100.1).contains(&position), "{scale:?} {values:?}: {position}");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn names_do_not_overlap() {
+        let mut positions = [10.0, 12.0, 95.0, 100.0, 100.0];
+        spread_out(&mut positions, 10.0, 100.0);
+        assert_eq!(positions.map(|position| position as u32), [10, 20, 80, 90, 100]);
     }
 }

@@ -3,16 +3,16 @@
 mod chart;
 mod load;
 mod ring;
-mod ring_charts;
 mod scale;
 mod scale_charts;
+mod svg;
 
 use clap::{Parser, Subcommand};
 use ringcached_terminal::Exit;
 use ringcached_terminal::output;
 use std::ffi::OsString;
 
-/// Benchmarks for ringcached, for other cache servers, and for consistent hashing
+/// Load-test cache servers, compare consistent hashing algorithms, and simulate large clusters
 #[derive(Debug, Parser)]
 #[command(name = "ringcached-bench", version, after_help = ringcached_terminal::EXIT_CODES)]
 struct BenchArguments {
@@ -24,7 +24,7 @@ struct BenchArguments {
 enum BenchCommand {
     /// Load-test a ringcached, memcached or Redis server
     Load(Box<load::LoadArgs>),
-    /// Measure the hash ring, and compare it with ketama, jump, rendezvous, maglev and others
+    /// Compare ringcached's hash ring with ketama, jump, rendezvous and maglev
     Ring(Box<ring::RingBenchArgs>),
     /// Simulate failures and restarts in clusters of thousands of nodes
     Scale(Box<scale::ScaleArgs>),

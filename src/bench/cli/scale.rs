@@ -1,7 +1,7 @@
 //! `ringcached-bench scale`: simulates clusters of thousands of nodes through mass events. The gossip,
 //! membership and ring code is the server's, in virtual time.
 
-use crate::cli::{chart, scale_charts};
+use crate::cli::{scale_charts, svg};
 use crate::scale::{ScaleEvent, ToMove, Trial, TrialOutcome};
 use ringcached_terminal::check::{self, Check};
 use ringcached_terminal::numbers::{percent, rounded, tenths, thousands, thousandths};
@@ -18,16 +18,16 @@ const NODES_MAX: u64 = 20_000;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-Each event runs until all live nodes agree on the members. 5,000 nodes take 16 GB of memory.
+Each simulation runs until all live nodes agree on the members. Simulating 5,000 nodes takes 16 GB of memory.
 
-Figures to check: one_view_s, false_deaths, moved (copies over the least possible).")]
+--check accepts one_view_s (seconds until all nodes agree), false_deaths (live nodes that were declared down) and moved (copies moved, relative to the minimum).")]
 pub(crate) struct ScaleArgs {
-    /// Sizes of the cluster
+    /// Cluster sizes to simulate
     #[arg(long, value_name = "N,...", value_delimiter = ',', default_value = "100,300,1000")]
     #[arg(value_parser = clap::value_parser!(u64).range(10..=NODES_MAX))]
     nodes: Vec<u64>,
-    /// Events to simulate, one for each cluster
-    #[arg(long, alias = "upheaval", value_name = "NAME,...", value_delimiter = ',')]
+    /// Events to simulate, each in a cluster of its own
+    #[arg(long, value_name = "NAME,...", value_delimiter = ',')]
     #[arg(default_value = "start,join,deaths,zone,restart")]
     events: Vec<ScaleEvent>,
     /// Maximum number of nodes to restart
@@ -37,21 +37,21 @@ pub(crate) struct ScaleArgs {
     #[arg(long, value_name = "N", default_value_t = 5)]
     #[arg(value_parser = clap::value_parser!(u32).range(0..=90))]
     loss: u32,
-    /// Maximum simulated time until all nodes agree on the members
-    #[arg(long, alias = "patience", value_name = "DURATION", value_parser = units::duration)]
+    /// Give up if the nodes still disagree after this much simulated time
+    #[arg(long, value_name = "DURATION", value_parser = units::duration)]
     #[arg(default_value = "5m")]
     timeout: Duration,
-    /// Random seed of the first cluster; equal seeds give equal results
+    /// Random seed; the same seed gives the same results
     #[arg(long, value_name = "N", default_value_t = 0)]
     seed: u64,
-    /// Number of clusters of each size for each event, each with the next seed
+    /// Number of runs for each size and event
     #[arg(long, value_name = "N", default_value_t = 3)]
     #[arg(value_parser = clap::value_parser!(u64).range(1..=1000))]
     repeat: u64,
-    /// Folder for charts of the results, as SVG
+    /// Write SVG charts to this folder
     #[arg(long, value_name = "DIR")]
     svg: Option<PathBuf>,
-    /// Exit with 1 unless every row meets this, such as 'moved<=1.05' (repeatable)
+    /// Exit with 1 unless every row meets a condition such as 'moved<=1.05' (repeatable)
     #[arg(long, value_name = "CHECK", value_delimiter = ',')]
     check: Vec<Check>,
     /// Output format
@@ -79,11 +79,11 @@ pub(crate) fn run(args: &ScaleArgs) -> Result<Exit, CliError> {
     let table = table(&rows);
     output::print_table(&table, &BTreeMap::from([("rows", &table)]), format)?;
     if let Some(folder) = &args.svg {
-        chart::draw(folder, scale_charts::all(&rows))?;
+        svg::save(folder, &scale_charts::all(&rows))?;
     }
     if format.is_for_people() {
         output::note(
-            "\ntimes are in the clusters' own time, median and slowest seed; packets and bytes of one node",
+            "\nTimes are simulated seconds, for the median and the slowest run. Traffic is per node.",
         );
     }
     let judged = rows.iter().map(|row| check::judge(&args.check, &row.figures()));
@@ -173,20 +173,20 @@ fn table(rows: &[ScaleRow]) -> TextTable {
     table.numbers("lasted_s", lasted_s, tenths).only_wide();
     table.numbers("fastest_one_view_s", |row| row.one_view_s()[0], tenths).only_wide();
     let known_s = |row: &ScaleRow| median(&row.nearly_all_known_s());
-    table.numbers("nearly_all_known_s", known_s, tenths).headed("99.9% KNOWN S");
-    table.numbers("one_view_s", |row| median(&row.one_view_s()), tenths);
+    table.numbers("nearly_all_known_s", known_s, tenths).headed("99.9% AGREE (S)");
+    table.numbers("one_view_s", |row| median(&row.one_view_s()), tenths).headed("ALL AGREE (S)");
     table.numbers("slowest_one_view_s", |row| row.one_view_s().pop(), tenths).headed("SLOWEST");
     table.numbers("false_deaths", |row| row.sum(|one| one.false_deaths), thousands);
     let falsely_dead = |row: &ScaleRow| row.sum(|one| one.falsely_dead as u64);
     table.numbers("falsely_dead", falsely_dead, thousands).only_wide();
     let packets = |row: &ScaleRow| row.mean(|one| one.at_rest.packets);
-    table.numbers("rest_packets_per_s", packets, tenths).headed("REST PACKETS/S");
+    table.numbers("rest_packets_per_s", packets, tenths).only_wide().headed("IDLE PACKETS/S");
     let bytes = |row: &ScaleRow| row.mean(|one| one.at_rest.bytes);
-    table.numbers("rest_bytes_per_s", bytes, rounded).headed("BYTES/S");
+    table.numbers("rest_bytes_per_s", bytes, rounded).headed("IDLE B/S");
     let packets = |row: &ScaleRow| row.mean(|one| one.converging.packets);
-    table.numbers("packets_per_s", packets, tenths).headed("THEN PACKETS/S");
+    table.numbers("packets_per_s", packets, tenths).only_wide().headed("BUSY PACKETS/S");
     let bytes = |row: &ScaleRow| row.mean(|one| one.converging.bytes);
-    table.numbers("bytes_per_s", bytes, rounded).headed("BYTES/S");
+    table.numbers("bytes_per_s", bytes, rounded).headed("BUSY B/S");
     table.numbers("sent_packets", |row| row.mean(|one| one.sent.packets), tenths).only_wide();
     table.numbers("sent_bytes", |row| row.mean(|one| one.sent.bytes), rounded).only_wide();
     add_movement(&mut table);
@@ -206,9 +206,9 @@ fn add_movement(table: &mut TableBuilder<'_, ScaleRow>) {
     let moved = |row: &ScaleRow| row.to_move(|one| part(one.copies.moved as f64, one));
     table.numbers("moved_share", moved, percent).headed("MOVED");
     let least = |row: &ScaleRow| row.to_move(|one| part(one.copies.least, one));
-    table.numbers("least_share", least, percent).headed("LEAST");
+    table.numbers("least_share", least, percent).headed("MINIMUM");
     let ratio = |row: &ScaleRow| row.to_move(|one| one.copies.ratio());
-    table.numbers("moved", ratio, thousandths).headed("OVER LEAST");
+    table.numbers("moved", ratio, thousandths).only_wide().headed("MOVED/MINIMUM");
     let primaries = |row: &ScaleRow| row.to_move(|one| one.primaries.ratio());
     table.numbers("primaries_moved", primaries, thousandths).only_wide();
     let misplaced = |row: &ScaleRow| row.to_move(|one| part(one.copies.misplaced as f64, one));

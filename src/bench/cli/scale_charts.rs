@@ -1,6 +1,6 @@
 //! The charts of `ringcached-bench scale`.
 
-use crate::cli::chart::{Axis, Chart, Mark, Scale, Series};
+use crate::cli::chart::{Axis, Chart, Scale, Series};
 use crate::cli::scale::ScaleRow;
 use crate::scale::{ScaleEvent, Snapshot};
 use clap::ValueEnum;
@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 const POINTS_MAX: usize = 120;
 
 /// All charts for which the rows have figures, with their file names.
-pub(super) fn all(rows: &[ScaleRow]) -> Vec<(String, Chart)> {
+pub(super) fn all(rows: &[ScaleRow]) -> Vec<(String, String)> {
     let sizes: BTreeSet<usize> = rows.iter().map(|row| row.nodes).collect();
     let mut pictures = Vec::new();
     for &nodes in &sizes {
@@ -22,8 +22,7 @@ pub(super) fn all(rows: &[ScaleRow]) -> Vec<(String, Chart)> {
     if sizes.len() > 1 {
         pictures.push(("scale-one-view.svg".to_owned(), one_view(rows)));
     }
-    pictures.retain(|(_, chart)| !chart.is_empty());
-    pictures
+    pictures.into_iter().filter_map(|(name, chart)| Some((name, chart.draw()?))).collect()
 }
 
 /// The fraction of the changes that the nodes know, over time.
@@ -35,11 +34,15 @@ fn convergence(rows: &[&ScaleRow], nodes: usize) -> Chart {
         snapshots.iter().map(|snapshot| (snapshot.after.as_secs_f64(), known(snapshot))).collect()
     };
     Chart {
-        title: format!("Membership convergence, {} nodes", thousands(nodes as u64)),
-        x: Axis { name: "seconds since the event", scale: Scale::Linear },
-        y: Axis { name: "known changes", scale: Scale::Linear },
+        title: format!("Gossip convergence in a cluster of {} nodes", thousands(nodes as u64)),
+        subtitle: "How quickly the nodes learn about each kind of event (simulated)".into(),
+        x: Axis::new("Seconds since the event", Scale::Linear),
+        y: Axis {
+            name: "Membership changes known",
+            scale: Scale::Linear,
+            format: |share| format!("{:.0}%", share * 100.0),
+        },
         series: lines(rows, series),
-        ideal: Some((1.0, "all nodes agree")),
     }
 }
 
@@ -51,11 +54,11 @@ fn traffic(rows: &[&ScaleRow], nodes: usize) -> Chart {
         snapshots.iter().filter(|snapshot| snapshot.rate.bytes > 0.0).map(point).collect()
     };
     Chart {
-        title: format!("Gossip traffic per node, {} nodes", thousands(nodes as u64)),
-        x: Axis { name: "seconds since the event", scale: Scale::Linear },
-        y: Axis { name: "kilobytes per second", scale: Scale::Logarithmic },
+        title: format!("Gossip traffic in a cluster of {} nodes", thousands(nodes as u64)),
+        subtitle: "What each node sends after each kind of event (simulated)".into(),
+        x: Axis::new("Seconds since the event", Scale::Linear),
+        y: Axis::new("Kilobytes per second (log scale)", Scale::Logarithmic),
         series: lines(rows, series),
-        ideal: None,
     }
 }
 
@@ -65,7 +68,6 @@ fn lines(rows: &[&ScaleRow], points: impl Fn(&[Snapshot]) -> Vec<(f64, f64)>) ->
     let events = rows.iter().filter(|row| row.event != ScaleEvent::Restart);
     let line = |row: &&ScaleRow| Series {
         name: row.event.name().to_owned(),
-        mark: Mark::Line,
         points: thinned(points(&row.outcomes[0].snapshots)),
         band: Vec::new(),
     };
@@ -85,18 +87,19 @@ fn one_view(rows: &[ScaleRow]) -> Chart {
                 band.push((row.nodes as f64, views[0], last));
             }
         }
-        Series { name: event.name().to_owned(), mark: Mark::LineAndDots, points, band }
+        Series { name: event.name().to_owned(), points, band }
     };
     Chart {
-        title: "Time until all nodes agree, fastest to slowest seed".into(),
-        x: Axis { name: "nodes", scale: Scale::Logarithmic },
-        y: Axis { name: "seconds", scale: Scale::Logarithmic },
+        title: "Time until all nodes agree on the members".into(),
+        subtitle: "Lines show the median run, and shading the fastest to the slowest (simulated)"
+            .into(),
+        x: Axis::new("Nodes", Scale::Logarithmic),
+        y: Axis::new("Seconds (log scale)", Scale::Logarithmic),
         series: ScaleEvent::value_variants()
             .iter()
             .map(|&event| line(event))
             .filter(|line| !line.points.is_empty())
             .collect(),
-        ideal: None,
     }
 }
 

@@ -11,7 +11,9 @@ pub(super) fn nodes(setup: &Setup) -> Result<(), String> {
     if nodes.is_empty() {
         return Err("no nodes".into());
     }
-    at_most(setup, NODES_MAX)?;
+    if nodes.len() > NODES_MAX {
+        return Err(format!("it supports at most {NODES_MAX} nodes"));
+    }
     if let Some(node) = nodes.iter().find(|node| !(1..=WEIGHT_MAX).contains(&node.weight)) {
         return Err(format!(
             "node {} has weight {}: it must be 1 to {WEIGHT_MAX}",
@@ -25,22 +27,14 @@ pub(super) fn nodes(setup: &Setup) -> Result<(), String> {
     }
 }
 
-/// Checks that the algorithm can number all nodes.
-pub(super) fn at_most(setup: &Setup, nodes_max: usize) -> Result<(), String> {
-    match setup.nodes.len() {
-        nodes if nodes > nodes_max => Err(format!("{nodes} nodes: at most {nodes_max}")),
-        _ => Ok(()),
-    }
-}
-
 /// Checks like [`nodes`], and that all weights are equal, for algorithms without weights.
 pub(super) fn unweighted(setup: &Setup) -> Result<(), String> {
     nodes(setup)?;
     let first = setup.nodes[0].weight;
-    match setup.nodes.iter().find(|node| node.weight != first) {
-        Some(node) => Err(format!("weights {first} and {}: it knows no weights", node.weight)),
-        None => Ok(()),
+    if setup.nodes.iter().any(|node| node.weight != first) {
+        return Err("it does not support weights".into());
     }
+    Ok(())
 }
 
 /// Checks like [`unweighted`] and returns the number of nodes, for algorithms that know only this
@@ -59,7 +53,7 @@ pub(super) fn points(setup: &Setup, per_weight: u32) -> Result<(), String> {
     match weight * u64::from(per_weight) {
         0 => Err("no virtual nodes".into()),
         points if points > POINTS_MAX => {
-            Err(format!("{points} virtual nodes in all: at most {POINTS_MAX}"))
+            Err(format!("it needs {points} virtual nodes, and the limit is {POINTS_MAX}"))
         }
         _ => Ok(()),
     }

@@ -1,5 +1,6 @@
-//! Other algorithms to compare with ringcached's own ring: three textbook algorithms written here,
-//! and the crates that a Rust programmer would otherwise choose.
+//! The algorithms that ringcached's ring is compared with. Ketama, rendezvous and Maglev are written
+//! here, because their crates are needlessly slow, which would flatter our ring. The feature
+//! `rivals` adds the other crates that a Rust programmer might choose.
 //!
 //! Every adapter shows its crate at its best. The adapter uses this crate's hash if the other crate
 //! accepts one, and passes keys without copying. It stores a node's index in the other crate's
@@ -10,11 +11,14 @@
 //! clone of its ring panics at the first lookup. The crate is also unsound: replaced states are
 //! dropped later and maybe on another thread, yet its nodes need be neither `Send` nor `'static`.
 
-mod btree_ring;
 mod fit;
+mod hasher;
+mod jump;
+mod ketama;
+mod maglev;
+#[cfg(feature = "rivals")]
 mod published;
 mod rendezvous;
-mod vec_ring;
 mod walk;
 
 #[cfg(test)]
@@ -22,13 +26,14 @@ mod tests;
 
 use crate::placement::Algorithm;
 
-/// The origin of the three textbook algorithms.
-const ORIGIN: &str = concat!("ringcached ", env!("CARGO_PKG_VERSION"));
-
-/// The algorithms that need no other crate.
-const OURS: &[Algorithm] = &[vec_ring::ALGORITHM, btree_ring::ALGORITHM, rendezvous::ALGORITHM];
+/// The algorithms that every build has, and that are compared by default.
+pub(super) const WELL_KNOWN: &[Algorithm] =
+    &[ketama::ALGORITHM, ketama::TUNED, jump::ALGORITHM, rendezvous::ALGORITHM, maglev::ALGORITHM];
 
 /// All algorithms that were compiled in.
 pub(super) fn all() -> impl Iterator<Item = &'static Algorithm> {
-    OURS.iter().chain(published::ALGORITHMS)
+    let all = WELL_KNOWN.iter();
+    #[cfg(feature = "rivals")]
+    let all = all.chain(published::ALGORITHMS);
+    all
 }

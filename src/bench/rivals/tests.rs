@@ -1,8 +1,9 @@
 //! Properties that every compared algorithm must have.
 
-use super::all;
+use super::{all, jump, ketama, maglev, rendezvous};
 use crate::keys::Keys;
 use crate::placement::{Algorithm, Family, Placement, Setup};
+use ringcached_ring::analysis::Balance;
 use ringcached_ring::{Layout, Node, NodeId, ZoneId};
 use std::collections::HashSet;
 use xxhash_rust::xxh3::xxh3_128;
@@ -196,7 +197,7 @@ fn weights_are_kept_or_refused() {
     for algorithm in all() {
         if !algorithm.weighted {
             let refusal = (algorithm.build)(&setup).err().unwrap_or_default();
-            assert!(refusal.contains("weights 1 and 3"), "{}: {refusal}", algorithm.name);
+            assert!(refusal.contains("does not support weights"), "{}: {refusal}", algorithm.name);
             continue;
         }
         // Three sixths of the keys, which is twice the mean.
@@ -233,29 +234,44 @@ fn too_many_points_are_refused() {
     setup.nodes.iter_mut().for_each(|node| node.weight = 1000);
     for algorithm in all().filter(|algorithm| algorithm.family == Family::VnodeRing) {
         let refusal = (algorithm.build)(&setup).err().unwrap_or_default();
-        assert!(refusal.contains("virtual nodes in all"), "{}: {refusal}", algorithm.name);
+        assert!(refusal.contains("virtual nodes, and the limit"), "{}: {refusal}", algorithm.name);
     }
 }
 
 #[test]
-fn both_own_rings_agree() {
+fn ketama_spreads_copies_over_zones() {
     let mut setup = setup(10);
-    let keys = keys(2_000);
     for (node, zone) in setup.nodes.iter_mut().zip([0, 1, 2].into_iter().cycle()) {
         node.zone = ZoneId(zone);
     }
-    let [vec, btree] = ["vec-ring", "btree-ring"]
-        .map(|name| build(all().find(|algorithm| algorithm.name == name).unwrap(), &setup));
-    for key in keys.iter() {
-        let mut left = [0; 4];
-        let mut right = [0; 4];
-        assert_eq!(vec.primary(key), btree.primary(key));
-        assert_eq!(vec.owners(key, &mut left), 4);
-        assert_eq!(btree.owners(key, &mut right), 4);
-        assert_eq!(left, right);
-        // With three zones, the first three owners are in different zones.
-        let [first, second, third, _] = left.map(|node| setup.nodes[usize::from(node)].zone);
+    let ring = build(&ketama::TUNED, &setup);
+    for key in keys(2_000).iter() {
+        let mut owners = [0; 4];
+        assert_eq!(ring.owners(key, &mut owners), 4);
+        let [first, second, third, _] = owners.map(|node| setup.nodes[usize::from(node)].zone);
         assert_eq!(HashSet::from([first, second, third]).len(), 3);
-        assert_eq!(HashSet::from(left).len(), 4);
+        assert_eq!(HashSet::from(owners).len(), 4);
     }
+}
+
+/// A weak hash inside one of them would make it look worse than it is.
+#[test]
+fn jump_rendezvous_and_maglev_are_as_even_as_chance_allows() {
+    let keys = keys(200_000);
+    let noise = keys.repetition().noise(0.01);
+    for algorithm in [jump::ALGORITHM, rendezvous::ALGORITHM, maglev::ALGORITHM] {
+        let stddev = Balance::of(loads(&algorithm, &setup(100), &keys).into_iter()).stddev;
+        assert!(stddev < 1.25 * noise, "{}: {stddev}, by chance {noise}", algorithm.name);
+    }
+}
+
+#[test]
+fn a_heavier_node_only_gains_keys_under_rendezvous() {
+    let before = setup(10);
+    let mut after = before.clone();
+    after.nodes[3].weight = 2;
+    let keys = keys(20_000);
+    let old = primaries(&rendezvous::ALGORITHM, &before, &keys);
+    let new = primaries(&rendezvous::ALGORITHM, &after, &keys);
+    assert_eq!(moved(&new, &old, after.nodes[3].id), 0);
 }

@@ -1,9 +1,9 @@
 //! anchorhash: numbered buckets with a capacity that is fixed at creation. Keys of unused buckets
 //! are hashed again, so a lookup gets slower with the unused part of the capacity.
 
-use super::hasher::{RivalKey, Seeded};
 use crate::placement::{Algorithm, Family, Placement, Setup};
 use crate::rivals::fit;
+use crate::rivals::hasher::{RivalKey, Seeded};
 use anchorhash::{AnchorHash, Builder};
 
 pub(super) const ALGORITHM: Algorithm = Algorithm {
@@ -13,7 +13,7 @@ pub(super) const ALGORITHM: Algorithm = Algorithm {
     family: Family::Numbered,
     weighted: false,
     replicated: false,
-    bounded: false,
+    parameters: &[],
     build: |setup| Ok(Box::new(Anchor(anchor(setup)?))),
 };
 

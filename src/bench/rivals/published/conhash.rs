@@ -2,7 +2,7 @@
 //! allocates another one for the key.
 
 use super::member::{HashedMember, members};
-use crate::placement::{Algorithm, Family, Placement, Setup};
+use crate::placement::{Algorithm, Family, Parameter, Placement, Setup};
 use crate::rivals::fit;
 use conhash::{ConsistentHash, Node};
 use xxhash_rust::xxh3::xxh3_64;
@@ -14,7 +14,7 @@ pub(super) const ALGORITHM: Algorithm = Algorithm {
     family: Family::VnodeRing,
     weighted: true,
     replicated: false,
-    bounded: false,
+    parameters: &[Parameter::Vnodes],
     build: |setup| Ok(Box::new(ConhashRing(ring(setup)?))),
 };
 

@@ -1,9 +1,9 @@
 //! consistent-choose-k: GitHub's algorithm that draws k distinct numbers at once, with every set
 //! equally likely. Only the last node can leave without moving other keys.
 
-use super::hasher::Xxh3;
 use crate::placement::{Algorithm, Family, Placement, Setup};
 use crate::rivals::fit;
+use crate::rivals::hasher::Xxh3;
 use consistent_choose_k::{ConsistentChooseKHasher, ConsistentHasher, ManySeqBuilder};
 
 pub(super) const ALGORITHM: Algorithm = Algorithm {
@@ -13,7 +13,7 @@ pub(super) const ALGORITHM: Algorithm = Algorithm {
     family: Family::Numbered,
     weighted: false,
     replicated: true,
-    bounded: false,
+    parameters: &[],
     build: |setup| Ok(Box::new(ChooseK::new(setup)?)),
 };
 

@@ -1,10 +1,10 @@
 //! `consistent_hash`: a ring that lists the candidates of a key, best first. Even the first
 //! candidate goes through the set of nodes already seen, which allocates.
 
-use super::hasher::{RivalKey, Seeded};
 use super::member::{HashedMember, members};
-use crate::placement::{Algorithm, Family, Placement, Setup};
+use crate::placement::{Algorithm, Family, Parameter, Placement, Setup};
 use crate::rivals::fit;
+use crate::rivals::hasher::{RivalKey, Seeded};
 use consistent_hash::{Node, RingHash, StaticHashRing};
 use std::hash::{BuildHasher, Hash};
 
@@ -15,7 +15,7 @@ pub(super) const ALGORITHM: Algorithm = Algorithm {
     family: Family::VnodeRing,
     weighted: true,
     replicated: true,
-    bounded: false,
+    parameters: &[Parameter::Vnodes],
     build: |setup| Ok(Box::new(ConsistentHashRing(ring(setup)?))),
 };
 

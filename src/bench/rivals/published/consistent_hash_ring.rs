@@ -3,10 +3,10 @@
 //! minutes, so no more than [`POINTS_MAX`] are allowed here. Further owners are found by hashing
 //! the key again, not by walking on.
 
-use super::hasher::{RivalKey, Seeded};
 use super::member::{HashedMember, members};
-use crate::placement::{Algorithm, Family, Placement, Setup};
+use crate::placement::{Algorithm, Family, Parameter, Placement, Setup};
 use crate::rivals::fit;
+use crate::rivals::hasher::{RivalKey, Seeded};
 use consistent_hash_ring::{Ring, RingBuilder};
 
 pub(super) const ALGORITHM: Algorithm = Algorithm {
@@ -16,7 +16,7 @@ pub(super) const ALGORITHM: Algorithm = Algorithm {
     family: Family::VnodeRing,
     weighted: true,
     replicated: true,
-    bounded: false,
+    parameters: &[Parameter::Vnodes],
     build: |setup| Ok(Box::new(RehashRing(ring(setup)?))),
 };
 

@@ -3,10 +3,10 @@
 //! already seen, and finding them copies the whole ring. The crate is therefore compared without
 //! replication.
 
-use super::hasher::{RivalKey, Seeded};
 use super::member::{Vnode, members};
-use crate::placement::{Algorithm, Family, Placement, Setup};
+use crate::placement::{Algorithm, Family, Parameter, Placement, Setup};
 use crate::rivals::fit;
+use crate::rivals::hasher::{RivalKey, Seeded};
 use hashring::HashRing;
 
 pub(super) const ALGORITHM: Algorithm = Algorithm {
@@ -16,7 +16,7 @@ pub(super) const ALGORITHM: Algorithm = Algorithm {
     family: Family::VnodeRing,
     weighted: true,
     replicated: false,
-    bounded: false,
+    parameters: &[Parameter::Vnodes],
     build: |setup| Ok(Box::new(HashringRing(ring(setup)?))),
 };
 

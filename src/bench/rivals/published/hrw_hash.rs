@@ -1,9 +1,9 @@
 //! hrw-hash: weighted rendezvous hashing with floating-point logarithms. Every lookup lists and
 //! sorts all nodes, even if only one is needed.
 
-use super::hasher::{RivalKey, Seeded};
 use super::member::{HashedMember, members};
 use crate::placement::{Algorithm, Family, Placement, Setup};
+use crate::rivals::hasher::{RivalKey, Seeded};
 use hrw_hash::{HrwNode, HrwNodes};
 use std::hash::{Hash, Hasher};
 
@@ -14,7 +14,7 @@ pub(super) const ALGORITHM: Algorithm = Algorithm {
     family: Family::Rendezvous,
     weighted: true,
     replicated: true,
-    bounded: false,
+    parameters: &[],
     build: |setup| Ok(Box::new(Hrw(nodes(setup)?))),
 };
 

@@ -22,7 +22,6 @@ impl Hash for HashedMember {
 }
 
 /// A virtual node, for the crate that expects its users to add them.
-#[cfg(feature = "rivals")]
 #[derive(Clone, Copy, Hash)]
 pub(super) struct Vnode {
     pub(super) member: HashedMember,

@@ -3,10 +3,10 @@
 //! thousand nodes some get almost no keys. The replicas start from another hash than the primary
 //! and need not contain it, so the crate is compared without replication.
 
-use super::hasher::RivalKey;
 use super::member::{HashedMember, members};
 use crate::placement::{Algorithm, Family, Placement, Setup};
 use crate::rivals::fit;
+use crate::rivals::hasher::RivalKey;
 use mpchash::HashRing;
 
 pub(super) const ALGORITHM: Algorithm = Algorithm {
@@ -16,7 +16,7 @@ pub(super) const ALGORITHM: Algorithm = Algorithm {
     family: Family::MultiProbe,
     weighted: false,
     replicated: false,
-    bounded: false,
+    parameters: &[],
     build: |setup| Ok(Box::new(MultiProbe(ring(setup)?))),
 };
 

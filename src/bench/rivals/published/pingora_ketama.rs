@@ -4,7 +4,7 @@
 //! rings with very many points a change may therefore move a key between two unchanged nodes.
 
 use super::member::{HashedMember, members};
-use crate::placement::{Algorithm, Family, Placement, Setup};
+use crate::placement::{Algorithm, Family, Parameter, Placement, Setup};
 use crate::rivals::{fit, walk};
 use pingora_ketama::{Bucket, Continuum, DEFAULT_POINT_MULTIPLE, Version};
 use std::net::{Ipv6Addr, SocketAddr, SocketAddrV6};
@@ -16,12 +16,13 @@ pub(super) const ALGORITHM: Algorithm = Algorithm {
     family: Family::VnodeRing,
     weighted: true,
     replicated: true,
-    bounded: false,
+    parameters: &[],
     build: |setup| Ok(Box::new(Pingora::new(setup, Version::V1, DEFAULT_POINT_MULTIPLE)?)),
 };
 
 pub(super) const ALGORITHM_V2: Algorithm = Algorithm {
     name: "pingora-ketama-v2",
+    parameters: &[Parameter::Vnodes],
     build: |setup| {
         let point_multiple = setup.layout.vnodes;
         Ok(Box::new(Pingora::new(setup, Version::V2 { point_multiple }, point_multiple)?))

@@ -1,26 +1,36 @@
-//! Runs `ringcached-bench ring` like its users, on clusters small enough for a test.
+//! Runs `ringcached-bench ring` as its users do, with few enough keys for a test.
 
+use ringcached_ring::Layout;
 use serde_json::Value;
-use std::path::Path;
-use std::process::{Command, Output};
+use std::fs;
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Output, Stdio};
 
-/// Options for a short run: few slots, points and keys, one cluster, no timing.
-const QUICK: [(&str, &str); 5] = [
-    ("--slots", "4096"),
-    ("--vnodes", "64"),
-    ("--keys", "20k"),
-    ("--repeat", "1"),
-    ("--rounds", "0"),
-];
+/// The algorithms of every build.
+const ALGORITHMS: [&str; 6] =
+    ["ringcached", "ketama", "ketama-tuned", "jump", "rendezvous", "maglev"];
 
-fn run(options: &str) -> Output {
+/// The command with these options, plus those that keep it short.
+fn command(options: &str) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_ringcached-bench"));
     command.arg("ring").args(options.split_whitespace());
-    let words: Vec<&str> = options.split_whitespace().collect();
-    for (name, value) in QUICK.into_iter().filter(|(name, _)| !words.contains(name)) {
+    let algorithms = ALGORITHMS.join(",");
+    let quick = [("--keys", "20k"), ("--repeat", "1"), ("--rounds", "0"), ("--algo", &algorithms)];
+    for (name, value) in quick.into_iter().filter(|(name, _)| !options.contains(name)) {
         command.args([name, value]);
     }
-    command.output().expect("the binary starts")
+    command.current_dir(env!("CARGO_TARGET_TMPDIR"));
+    command
+}
+
+fn run(options: &str) -> Output {
+    command(options).output().expect("the program starts")
+}
+
+fn stdout(output: &Output) -> String {
+    assert!(output.status.success(), "{}", stderr(output));
+    String::from_utf8(output.stdout.clone()).unwrap()
 }
 
 fn stderr(output: &Output) -> String {
@@ -29,10 +39,7 @@ fn stderr(output: &Output) -> String {
 
 /// The rows of a successful run.
 fn rows(options: &str) -> Vec<Value> {
-    let output = run(&format!("{options} -o json"));
-    assert!(output.status.success(), "{}", stderr(&output));
-    let report: Value = serde_json::from_slice(&output.stdout).expect("JSON");
-    assert_eq!(report["schema_version"], 2);
+    let report: Value = serde_json::from_str(&stdout(&run(&format!("{options} -o json")))).unwrap();
     report["rows"].as_array().expect("rows").clone()
 }
 
@@ -40,165 +47,200 @@ fn number(row: &Value, name: &str) -> f64 {
     row[name].as_f64().unwrap_or_else(|| panic!("no number {name} in {row}"))
 }
 
-/// The exit code and error message of a run that fails.
-fn code_and_stderr(options: &str) -> (Option<i32>, String) {
+/// The error message of a run that is refused.
+fn refusal(options: &str) -> String {
     let output = run(options);
-    (output.status.code(), stderr(&output))
+    assert_eq!(output.status.code(), Some(2), "{options}: {}", stderr(&output));
+    stderr(&output)
 }
 
-/// A folder for this process and test.
-fn temp_dir(name: &str) -> std::path::PathBuf {
-    let folder =
-        Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("{name}-{}", std::process::id()));
-    std::fs::create_dir_all(&folder).unwrap();
+fn empty_folder(name: &str) -> PathBuf {
+    let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("ring-{name}"));
+    let _ = fs::remove_dir_all(&folder);
+    fs::create_dir_all(&folder).unwrap();
     folder
 }
 
 #[test]
-fn every_combination_has_a_row() {
-    let rows = rows("--nodes 3,5..6 --algo ring,vec-ring --bound 5%,none");
-    let named =
-        |row: &Value| (row["algorithm"].clone(), row["nodes"].clone(), row["bound"].clone());
-    let mut seen: Vec<_> = rows.iter().map(named).collect();
-    // The ring appears with and without a bound, the other algorithm once.
-    assert_eq!(seen.len(), 3 * 3);
-    seen.dedup();
-    assert_eq!(seen.len(), 3 * 3);
-    assert!(rows.iter().all(|row| row["origin"].as_str().unwrap().starts_with("ringcached ")));
-}
-
-#[test]
-fn same_seed_gives_the_same_results() {
-    let options = "--nodes 10 --algo ring,vec-ring,rendezvous --seed";
-    let without_time = |seed: u64| {
-        let mut rows = rows(&format!("{options} {seed}"));
-        for row in &mut rows {
-            row["build_ms"] = Value::Null;
-        }
-        rows
-    };
-    assert_eq!(without_time(7), without_time(7));
-    assert_ne!(without_time(7), without_time(8));
-}
-
-#[test]
-fn load_bound_shows_in_the_results() {
-    let rows = rows("--nodes 10 --bound 5%,none --repeat 5");
-    let bounded = &rows[0];
-    let unbounded = &rows[1];
-    assert!(number(bounded, "max_over_mean") <= 1.05);
-    assert!(number(bounded, "copies_max_over_mean") <= 1.05);
-    assert!(number(unbounded, "max_over_mean") > 1.05);
-    assert!(number(unbounded, "add_misplaced") < 1e-9);
-    assert_eq!(bounded["counted"], "slots");
-}
-
-#[test]
-fn vec_ring_reports_movement_for_each_scenario() {
-    // On a plain ring, every remaining node keeps its keys, and the report shows that.
-    let rows =
-        rows("--nodes 20 --algo vec-ring --scenario add,remove,remove-zone,resize --zones 4");
-    let row = &rows[0];
-    assert!(number(row, "remove_misplaced") < 1e-9);
-    assert!(number(row, "remove_zone_moved") > 0.5);
-    assert!(number(row, "resize_moved") > 0.5);
-}
-
-#[test]
-fn skewed_keys_load_one_node() {
-    let even = number(&rows("--nodes 10 --dist sequential")[0], "max_over_mean");
-    let skewed = &rows("--nodes 10 --dist zipf:1.1")[0];
-    assert_eq!(skewed["counted"], "keys");
-    assert!(number(skewed, "max_over_mean") > even * 1.2, "{skewed} {even}");
-    let spread = number(skewed, "copies_max_over_mean");
-    assert!(spread < number(skewed, "max_over_mean"), "copies share the load");
-}
-
-#[test]
-fn timings_are_reported_only_with_rounds() {
-    let row = &rows("--nodes 3 --rounds 2 --algo ring,ring-view,ring-batch")[2];
-    for name in ["hash_ns", "lookup_ns", "owners_ns", "latency_ns", "owners_over_hash"] {
-        assert!(number(row, name) > 0.0, "{name}");
+fn a_default_run_prints_a_table_and_a_verdict_and_draws_charts() {
+    let folder = empty_folder("default");
+    let text = stdout(&command("--rounds 1").current_dir(&folder).output().unwrap());
+    assert!(text.lines().all(|line| line.chars().count() <= 100), "{text}");
+    assert!(!text.contains('\u{1b}'), "{text}");
+    for name in ALGORITHMS {
+        assert!(text.contains(&format!("  100  {name} ")), "{text}");
     }
-    assert!(rows("--nodes 3")[0]["lookup_ns"].is_null(), "no timings without rounds");
+    let prose = text.replace('\n', " ");
+    for words in ["FULLEST NODE", "On 100 nodes, ", "the fewest keys", "ringcached trails the best"]
+    {
+        assert!(prose.contains(words), "{words}: {text}");
+    }
+    for chart in ["overview", "load", "lookup", "balance", "join", "leave"] {
+        let svg = fs::read_to_string(folder.join(format!("ring-charts/{chart}.svg"))).expect(chart);
+        assert!(svg.ends_with("</svg>\n") && !svg.contains("NaN"), "{chart}");
+        assert!(ALGORITHMS.iter().all(|name| svg.contains(&format!(">{name}"))), "{chart}");
+    }
+}
+
+#[test]
+fn scripts_get_no_charts_unless_they_ask() {
+    let folder = empty_folder("no-charts");
+    for options in ["-o json", "-o csv", "--no-svg"] {
+        let mut command = command(&format!("--nodes 3 --algo jump {options}"));
+        stdout(&command.current_dir(&folder).output().unwrap());
+    }
+    assert_eq!(fs::read_dir(folder).unwrap().count(), 0);
+}
+
+#[test]
+fn defaults_are_those_of_the_server() {
+    let row = &rows("--nodes 200 --algo ringcached")[0];
+    let layout = Layout::default();
+    assert_eq!(row["copies"], layout.copies);
+    assert_eq!(row["slots"], layout.slots());
+    assert_eq!(row["bound"], layout.bound.to_string());
+    assert_eq!(row["vnodes"], layout.vnodes);
+}
+
+#[test]
+fn movement_is_what_the_literature_predicts() {
+    let rows = rows("--nodes 41 --keys 100k --scenario join,leave,zone-loss,resize --zones 4");
+    let row = |name| rows.iter().find(|row| row["algorithm"] == name).unwrap();
+    for name in ["ketama", "ketama-tuned", "rendezvous"] {
+        for figure in ["join_moved", "leave_moved", "zone_loss_moved", "resize_moved"] {
+            assert_eq!(row(name)[figure], 1.0, "{name}: {figure}");
+        }
+    }
+    assert_eq!(row("rendezvous")["leave_copies_moved"], 1.0);
+    assert_eq!(row("jump")["join_moved"], 1.0);
+    assert!((1.85..2.1).contains(&number(row("jump"), "leave_moved")));
+    assert!(row("jump")["resize_moved"].is_null(), "jump has no weights");
+    assert!((1.05..1.5).contains(&number(row("maglev"), "join_moved")));
+    assert!((1.0..1.1).contains(&number(row("ringcached"), "join_moved")));
+}
+
+#[test]
+fn only_the_algorithms_that_use_a_parameter_get_a_row_for_each_value() {
+    let options = "--nodes 3,5..6 --algo ringcached,jump --bound 5%,none";
+    assert_eq!(rows(options).len(), 3 * 3);
+    let text = stdout(&run(&format!("{options} --no-svg")));
+    assert!(text.contains("6  ringcached (bound none) ") && text.contains("6  jump "), "{text}");
+}
+
+#[test]
+fn the_same_seed_gives_the_same_results() {
+    assert_eq!(rows("--nodes 10 --seed 7"), rows("--nodes 10 --seed 7"));
+    assert_ne!(rows("--nodes 10 --seed 7"), rows("--nodes 10 --seed 8"));
+}
+
+#[test]
+fn the_bound_limits_the_fullest_node() {
+    let rows = rows("--nodes 10 --algo ringcached --vnodes 32 --bound 5%,none --keys 200k");
+    assert!(number(&rows[0], "fullest_node") < 1.07, "{}", rows[0]);
+    assert!(number(&rows[1], "fullest_node") > 1.1, "{}", rows[1]);
+}
+
+#[test]
+fn popular_keys_overload_a_node() {
+    let row = &rows("--nodes 10 --algo ringcached --dist zipf:1.1")[0];
+    assert!(number(row, "fullest_node") > 1.4, "{row}");
+    assert!(number(row, "copies_fullest_node") < number(row, "fullest_node"), "{row}");
+}
+
+#[test]
+fn keys_come_from_a_file_or_from_stdin() {
+    let folder = empty_folder("keys");
+    fs::write(folder.join("a<b.txt"), "user:1\n".repeat(3)).unwrap();
+    let mut from_file = command("--nodes 1,4 --rounds 1 --keys-file a<b.txt");
+    let text = stdout(&from_file.current_dir(&folder).output().unwrap());
+    assert!(text.starts_with("3 requests for 1 key from a<b.txt"), "{text}");
+    assert_eq!(text.matches("+300.0%").count(), ALGORITHMS.len(), "one node gets all: {text}");
+    let svg = fs::read_to_string(folder.join("ring-charts/overview.svg")).unwrap();
+    assert!(svg.contains("a&lt;b.txt") && !svg.contains("NaN"), "{svg}");
+
+    let mut piped = command("--nodes 4 --no-svg --keys-file -");
+    let mut child = piped.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+    child.stdin.take().unwrap().write_all(b"a\nb\n").unwrap();
+    assert!(stdout(&child.wait_with_output().unwrap()).starts_with("2 keys from stdin"));
+}
+
+#[test]
+fn unusable_key_files_are_explained() {
+    for (path, reason) in [
+        ("/dev/zero", "line 1 is longer than"),
+        ("/dev/null", "it contains no keys"),
+        ("/", "Is a directory"),
+        ("/no/such/file", "No such file"),
+    ] {
+        let text = refusal(&format!("--keys-file {path}"));
+        assert!(
+            text.starts_with(&format!("error: cannot read keys from {path}: {reason}")),
+            "{text}"
+        );
+    }
+}
+
+#[test]
+fn timings_need_rounds() {
+    let timed = &rows("--nodes 3 --algo ringcached --rounds 2")[0];
+    let untimed = &rows("--nodes 3 --algo ringcached")[0];
+    for name in ["hash_ns", "lookup_ns", "owners_ns", "latency_ns", "build_ms"] {
+        assert!(number(timed, name) > 0.0 && untimed[name].is_null(), "{name}");
+    }
 }
 
 #[test]
 fn checks_decide_the_exit_code() {
-    assert_eq!(code_and_stderr("--nodes 10 --algo ring --check max_over_mean<=1.05").0, Some(0));
-    let (code, text) = code_and_stderr("--nodes 3,10 --check max_over_mean<=1.000001");
-    assert_eq!(code, Some(1));
-    assert!(text.contains("max_over_mean") && text.contains("by ring at 10 nodes"), "{text}");
-}
-
-#[test]
-fn unmeasured_metrics_cannot_be_checked() {
-    for (options, names) in [
-        ("--nodes 10 --check lookup_ns<=1000000", "lookup_ns"),
-        (
-            "--nodes 1 --check remove_moved<=1,max_over_mean<2,lookup_ns<1",
-            "remove_moved, lookup_ns",
-        ),
-        ("--nodes 3 --check remove_zone_moved<=1", "remove_zone_moved"),
-    ] {
-        let (code, text) = code_and_stderr(options);
-        assert_eq!(code, Some(2), "{options}: {text}");
-        let words = format!("error: not measured here: {names} (add --rounds or --scenario)\n");
-        assert!(text.ends_with(&words), "{options}: {text}");
-        assert!(!text.contains("NaN"), "{options}: {text}");
-    }
+    let options = "--nodes 10 --algo ketama,jump --no-svg --check";
+    stdout(&run(&format!("{options} join_moved<=1x")));
+    let output = run(&format!("{options} leave_moved<=1x"));
+    assert_eq!(output.status.code(), Some(1));
+    let text = stderr(&output);
+    assert!(text.contains("jump on 10 nodes: ") && !text.contains("ketama"), "{text}");
+    assert!(refusal(&format!("{options} lookup_ns<1")).contains("cannot check lookup_ns"));
 }
 
 #[test]
 fn invalid_options_are_explained() {
     for (options, words) in [
-        ("--nodes 3 --algo rong", "no algorithm `rong`"),
-        ("--nodes 0", "`0` is not a number of nodes"),
-        ("--nodes 9..3", "is an empty range"),
-        ("--nodes 70000", "is not a number of nodes"),
-        ("--nodes 3 --check peak<=1", "no figure `peak`"),
-        ("--nodes 3 --dist gaussian", "uniform, sequential, zipf"),
-        ("--nodes 3 --scenario burn", "balance, add, remove, remove-zone, resize"),
-        ("--nodes 3 --keys 0", "it must be 1 to"),
-        ("--nodes 3 --vnodes 0", "0 virtual nodes"),
-        ("--nodes 3 --zones 0", "there must be 1 to 65535 zones"),
-        ("--nodes 3 --zones 1000000000000", "there must be 1 to 65535 zones"),
+        ("--algo rong", "choose from ringcached, ketama"),
+        ("--nodes 0", "between 1 and 65535 nodes"),
+        ("--nodes 70000", "between 1 and 65535 nodes"),
+        ("--nodes 9..3", "the range is empty"),
+        ("--check peak<=1", "`peak`"),
+        ("--dist gaussian", "uniform, sequential or zipf"),
+        ("--scenario burn", "join, leave, zone-loss, resize"),
+        ("--keys 0", "100,000,000"),
+        ("--keys 5 --keys-file x", "cannot be used with"),
+        ("--vnodes 0", "0 virtual nodes"),
+        ("--zones 0", "--zones must be between 1 and 65535"),
+        ("--zones 1000000000000", "--zones must be between 1 and 65535"),
+        ("--algo jump --weights 1,2", "none of the algorithms supports"),
     ] {
-        let (code, text) = code_and_stderr(options);
-        assert_eq!(code, Some(2), "{options}: {text}");
+        let text = refusal(options);
         assert!(text.contains(words), "{options}: {text}");
     }
 }
 
 #[test]
-fn algorithms_without_weight_support_are_skipped() {
-    let output = run("--nodes 4 --algo ring,rendezvous --weights 1,2 -o csv");
-    assert!(output.status.success());
-    assert!(stderr(&output).contains("rendezvous left out at 4 nodes"), "{}", stderr(&output));
-    assert_eq!(String::from_utf8_lossy(&output.stdout).lines().count(), 2, "heading and ring");
+fn algorithms_without_weights_are_skipped() {
+    let output = run("--nodes 3,4 --algo maglev,jump --weights 1,2 -o csv");
+    assert_eq!(stdout(&output).lines().count(), 3, "the heading and maglev twice");
+    assert_eq!(stderr(&output).matches("Skipping jump: it does not support weights.").count(), 1);
 }
 
 #[test]
-fn charts_include_every_algorithm() {
-    let folder = temp_dir("pictures");
-    let options = "--nodes 3,4,5,6,7,40 --vnodes 32,64 --algo ring,vec-ring --rounds 1 --svg";
-    let output = run(&format!("{options} {}", folder.display()));
-    assert!(output.status.success(), "{}", stderr(&output));
-    for name in ["shares", "cdf", "lookup", "moved", "vnodes", "growth"] {
-        let text = std::fs::read_to_string(folder.join(format!("{name}.svg"))).expect(name);
-        assert!(text.trim_end().ends_with("</svg>"), "{name}");
-        assert!(!text.contains("NaN"), "{name}");
-        assert!(text.contains("ring"), "{name}");
-        assert!(name == "growth" || text.contains("vec-ring"), "{name}");
+fn the_commands_of_the_page_run() {
+    let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/ring-benchmark.md");
+    let page = fs::read_to_string(page).unwrap();
+    let commands: Vec<&str> = page.split("```sh\nringcached-bench ring").skip(1).collect();
+    assert!(commands.len() > 1);
+    let folder = empty_folder("page");
+    for text in commands {
+        // The page's numbers of keys and clusters would take a minute.
+        let words: Vec<&str> = text.lines().next().unwrap().split_whitespace().collect();
+        let kept = words.chunks(2).filter(|option| !["--keys", "--repeat"].contains(&option[0]));
+        let options = kept.collect::<Vec<_>>().concat().join(" ");
+        stdout(&command(&options).current_dir(&folder).output().unwrap());
     }
-    std::fs::remove_dir_all(folder).unwrap();
-}
-
-#[test]
-fn tables_are_plain_when_piped() {
-    let output = run("--nodes 12");
-    let text = String::from_utf8(output.stdout).unwrap();
-    assert!(text.starts_with("ALGORITHM"), "{text}");
-    assert!(text.contains("12 nodes of `ring`"), "{text}");
-    assert!(!text.contains('\u{1b}'));
 }

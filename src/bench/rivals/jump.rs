@@ -1,20 +1,21 @@
-//! jumphash: an algorithm without a table, in which a key jumps from number to number. Only the
-//! last node can leave without moving other keys.
+//! Jump consistent hash: J. Lamping and E. Veach, "A Fast, Minimal Memory, Consistent Hash
+//! Algorithm", 2014. It needs no table and is perfectly even, but it knows nodes only by number, so
+//! only the last one can leave without moving other keys.
 
+use super::fit;
 use super::hasher::{RivalKey, Seeded, Xxh3};
 use crate::placement::{Algorithm, Family, Placement, Setup};
-use crate::rivals::fit;
 use jumphash::CustomJumpHasher;
 use std::hash::BuildHasher;
 
 pub(super) const ALGORITHM: Algorithm = Algorithm {
-    name: "jumphash",
+    name: "jump",
     origin: "jumphash 0.1.9",
-    hash: "xxh3 (default SipHash-1-3)",
+    hash: "xxh3",
     family: Family::Numbered,
     weighted: false,
     replicated: false,
-    bounded: false,
+    parameters: &[],
     build: |setup| Ok(Box::new(Jump::new(setup)?)),
 };
 
@@ -25,16 +26,17 @@ struct Jump {
 
 impl Jump {
     fn new(setup: &Setup) -> Result<Self, String> {
-        Ok(Self {
-            hasher: CustomJumpHasher::new(Seeded(setup.layout.seed).build_hasher()),
-            nodes: fit::numbered(setup)?,
-        })
+        let hasher = CustomJumpHasher::new(Seeded(setup.layout.seed).build_hasher());
+        Ok(Self { hasher, nodes: fit::numbered(setup)? })
     }
 }
 
 impl Placement for Jump {
-    #[allow(clippy::cast_possible_truncation, reason = "a slot is less than the node count")]
     fn primary(&self, key: &[u8]) -> u16 {
-        self.hasher.slot(&RivalKey(key), u32::from(self.nodes)) as u16
+        self.hasher.slot(&RivalKey(key), self.nodes.into()) as u16
+    }
+
+    fn bytes(&self) -> Option<usize> {
+        Some(0)
     }
 }

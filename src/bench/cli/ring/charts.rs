@@ -1,0 +1,208 @@
+//! The charts of `ringcached-bench ring`. Each one can be understood without the table.
+
+use super::report::{HEADLINE_FIGURES, RingBenchReport};
+use crate::case::Row;
+use crate::cli::chart::{Axis, Chart, Ruler, Scale, Series};
+use crate::cli::svg::{Font, HEIGHT, MARGIN, MUTED, Slide, Stroke, WIDTH, wrapped};
+use crate::figure::Figure;
+use crate::own;
+use ringcached_terminal::numbers::counted;
+
+/// The height of an algorithm's row in the overview.
+const ROW_HEIGHT: f64 = 58.0;
+
+/// More dots than this in a row hide each other.
+const NODE_DOTS_MAX: usize = 300;
+
+/// All charts for which the report has figures, with their file names.
+pub(super) fn all(report: &RingBenchReport) -> Vec<(String, String)> {
+    let growth = |figure, title, name, scale| {
+        by_size(report, figure, title, Axis { format: figure.format(), name, scale })
+    };
+    let moved = "Keys moved, as a multiple of those that had to";
+    let lookup = Axis::new("Nanoseconds, including the hash (log scale)", Scale::Logarithmic);
+    let charts = [
+        ("overview", Some(overview(report))),
+        ("load", load(report)),
+        ("lookup", by_size(report, Figure::LookupNs, "Time to find a key's node", lookup)),
+        (
+            "balance",
+            growth(
+                Figure::FullestNode,
+                "The fullest node",
+                "Load above a fair share",
+                Scale::Linear,
+            ),
+        ),
+        ("join", growth(Figure::JoinMoved, "When a node joins", moved, Scale::Linear)),
+        ("leave", growth(Figure::LeaveMoved, "When a node leaves", moved, Scale::Linear)),
+    ];
+    charts.into_iter().filter_map(|(name, chart)| Some((format!("{name}.svg"), chart?))).collect()
+}
+
+/// The table of the largest cluster as bars, with notes on the algorithms below it.
+fn overview(report: &RingBenchReport) -> String {
+    let rows = report.largest();
+    let title = format!("Consistent hashing on {}", counted(rows[0].case.nodes, "node"));
+    let mut slide =
+        Slide::new(&title, &format!("{} Shorter bars are better.", report.conditions()));
+    let is_measured = |figure: &Figure| rows.iter().any(|row| row.figure(*figure).is_some());
+    let figures = HEADLINE_FIGURES.into_iter().filter(|&figure| figure != Figure::BuildMs);
+    let figures: Vec<Figure> = figures.filter(is_measured).collect();
+    let first = slide.top() + 128.0;
+    let left = draw_labels(&mut slide, report, first, ROW_HEIGHT);
+    let width = (WIDTH - MARGIN - left) / figures.len() as f64;
+    for (column, figure) in figures.into_iter().enumerate() {
+        let panel = BarPanel { left: left + column as f64 * width, width, first };
+        panel.draw(&mut slide, rows, figure);
+    }
+    let mut y = first + rows.len() as f64 * ROW_HEIGHT + 10.0;
+    for note in report.algorithm_notes() {
+        y = slide.paragraph(y, Font::new(17.0).colour(MUTED), &note);
+    }
+    slide.finish(HEIGHT.max(y + 8.0))
+}
+
+/// One column of the overview.
+struct BarPanel {
+    left: f64,
+    width: f64,
+    /// The middle of the first row.
+    first: f64,
+}
+
+impl BarPanel {
+    fn draw(&self, slide: &mut Slide, rows: &[Row], figure: Figure) {
+        let Self { left, width, first } = *self;
+        let size = ((width - 12.0) / Font::new(1.0).bold().width(figure.heading())).min(20.0);
+        slide.text((left, first - 98.0), Font::new(size.floor()).bold(), figure.heading());
+        let font = Font::new((width / 12.0).min(16.0)).colour(MUTED);
+        for (number, line) in wrapped(caption(figure), 20).iter().enumerate() {
+            slide.text((left, first - 72.0 + 20.0 * number as f64), font, line);
+        }
+        // A perfectly even load has no bar.
+        let zero = if figure == Figure::FullestNode { 1.0 } else { 0.0 };
+        let values = rows.iter().filter_map(|row| row.figure(figure));
+        // Joins and leaves have the same unit, so they share a scale.
+        let is_movement = [Figure::JoinMoved, Figure::LeaveMoved].contains(&figure);
+        let scaled =
+            if is_movement { [Figure::JoinMoved, Figure::LeaveMoved] } else { [figure; 2] };
+        let scaled = rows.iter().flat_map(|row| scaled.map(|figure| row.figure(figure))).flatten();
+        let longest = scaled.fold(f64::MIN_POSITIVE, |most, value| most.max(value - zero));
+        let font = Font::new(19.0);
+        let texts = values.map(|value| font.bold().width(&figure.format()(value)));
+        let room = (width - 28.0 - texts.fold(0.0, f64::max)).max(20.0);
+        for (number, row) in rows.iter().enumerate() {
+            let y = first + number as f64 * ROW_HEIGHT;
+            let Some(value) = row.figure(figure) else {
+                slide.text((left, y), font.colour(MUTED), "n/a");
+                continue;
+            };
+            let length = ((value - zero) / longest * room).max(1.5);
+            slide.bar((left, y), length, 30.0, colour(row));
+            slide.text((left + length + 8.0, y), emphasised(font, row), &figure.format()(value));
+        }
+    }
+}
+
+fn caption(figure: Figure) -> &'static str {
+    match figure {
+        Figure::FullestNode => "how far it is above its fair share",
+        Figure::LookupNs => "time per key, including the hash",
+        Figure::MemoryBytes => "size of the lookup structure",
+        _ => "keys, as a multiple of the minimum",
+    }
+}
+
+/// A dot for each node of the largest cluster, in a row for each algorithm.
+fn load(report: &RingBenchReport) -> Option<String> {
+    let rows = report.largest();
+    let nodes = rows[0].case.nodes;
+    let subtitle = format!(
+        "{}, on one cluster of {}. Each dot is a node; closer to the line is better.",
+        report.keys(),
+        counted(nodes, "node")
+    );
+    let mut slide = Slide::new("How evenly the load is spread", &subtitle);
+    let top = slide.top() + 16.0;
+    let step = ((HEIGHT - 100.0 - top) / rows.len() as f64).max(40.0);
+    let bottom = top + step * rows.len() as f64;
+    let left = draw_labels(&mut slide, report, top + step / 2.0, step) + 30.0;
+    let right = WIDTH - MARGIN - 110.0;
+    let loads = rows.iter().flat_map(|row| row.loads.iter().copied());
+    let ruler = Ruler::new(Scale::Linear, loads, [left, right])?;
+    let format = Figure::FullestNode.format();
+    let font = Font::new(19.0);
+    for (value, x) in ruler.ticks() {
+        slide.line(&[(x, top), (x, bottom)], Stroke::GRID);
+        let text = format(value).replace(".0%", "%").replace("+0%", "0%");
+        slide.text((x, bottom + 22.0), font.colour(MUTED).centred(), &text);
+    }
+    slide.line(&[(ruler.position(1.0), top), (ruler.position(1.0), bottom)], Stroke::AXIS);
+    let axis = "Load of a node, compared with its fair share";
+    slide.text((left.midpoint(right), bottom + 58.0), Font::new(20.0).centred(), axis);
+    slide.text((WIDTH - MARGIN, top - 4.0), font.colour(MUTED).right_aligned(), "fullest");
+    for (number, row) in rows.iter().enumerate() {
+        let y = top + (number as f64 + 0.5) * step;
+        let mut loads = row.loads.clone();
+        loads.sort_unstable_by(|one, other| other.total_cmp(one));
+        let sample = loads.iter().step_by(nodes.div_ceil(NODE_DOTS_MAX));
+        for (rank, &load) in sample.enumerate() {
+            // Multiples of the golden ratio scatter the dots evenly, and the same way every time.
+            let scatter = (0.5 + rank as f64 * 0.618).fract() - 0.5;
+            slide.dot((ruler.position(load), y + scatter * step * 0.5), colour(row));
+        }
+        slide.text((WIDTH - MARGIN, y), emphasised(font, row).right_aligned(), &format(loads[0]));
+    }
+    Some(slide.finish(bottom + 100.0))
+}
+
+/// Writes the names of the largest cluster's rows below each other, and returns where the space
+/// to their right begins.
+fn draw_labels(slide: &mut Slide, report: &RingBenchReport, first: f64, step: f64) -> f64 {
+    let labels: Vec<String> = report.largest().iter().map(|row| report.label(row)).collect();
+    let longest = labels.iter().map(|label| Font::new(1.0).bold().width(label)).fold(1.0, f64::max);
+    let size = (WIDTH / 4.0 / longest).min(21.0).floor();
+    for (number, (row, label)) in report.largest().iter().zip(&labels).enumerate() {
+        slide.text((MARGIN, first + number as f64 * step), emphasised(Font::new(size), row), label);
+    }
+    MARGIN + longest * size + 14.0
+}
+
+fn is_ours(row: &Row) -> bool {
+    row.case.algorithm.name == own::ALGORITHM.name
+}
+
+fn colour(row: &Row) -> &'static str {
+    if is_ours(row) { Stroke::of_series(0).colour } else { "#9aa4af" }
+}
+
+fn emphasised(font: Font, row: &Row) -> Font {
+    if is_ours(row) { font.bold().colour(colour(row)) } else { font }
+}
+
+/// One figure by cluster size, with a line for each algorithm; `None` if there is only one size.
+fn by_size(report: &RingBenchReport, figure: Figure, title: &str, y: Axis) -> Option<String> {
+    report.sizes().nth(1)?;
+    let mut series: Vec<Series> = Vec::new();
+    for row in report.rows() {
+        let Some(value) = row.figure(figure) else { continue };
+        let point = (row.case.nodes as f64, value);
+        let name = report.label(row);
+        match series.iter_mut().find(|series| series.name == name) {
+            Some(series) => series.points.push(point),
+            None => series.push(Series { name, points: vec![point], band: Vec::new() }),
+        }
+    }
+    for Series { name, points, .. } in &mut series {
+        *name = format!("{name}: {}", figure.format()(points.last()?.1));
+    }
+    // Lookups are timed on the first cluster only.
+    let conditions = match figure {
+        Figure::LookupNs => format!("{}.", report.keys()),
+        _ => report.conditions(),
+    };
+    let subtitle = format!("{conditions} Lower is better.");
+    let x = Axis::new("Nodes in the cluster (log scale)", Scale::Logarithmic);
+    Chart { title: title.to_owned(), subtitle, x, y, series }.draw()
+}

@@ -1,0 +1,123 @@
+//! Maglev hashing: D. Eisenbud et al., "Maglev: A Fast and Reliable Software Network Load
+//! Balancer", 2016, section 3.4. The nodes take turns to claim the entries of a table, each in its
+//! own order of preference. The table is almost perfectly even, but a change also moves keys
+//! between nodes that stay.
+
+use super::fit;
+use crate::placement::{Algorithm, Family, Parameter, Placement, Setup};
+use ringcached_ring::Node;
+use xxhash_rust::xxh3::{xxh3_64_with_seed, xxh3_128_with_seed};
+
+pub(super) const ALGORITHM: Algorithm = Algorithm {
+    name: "maglev",
+    origin: "Eisenbud et al., 2016",
+    hash: "xxh3",
+    family: Family::Table,
+    weighted: true,
+    replicated: false,
+    parameters: &[Parameter::Slots],
+    build: |setup| Ok(Box::new(Maglev::new(setup)?)),
+};
+
+struct Maglev {
+    seed: u64,
+    table: Vec<u16>,
+}
+
+impl Maglev {
+    /// The table is as large as our ring's. For 2^16 slots that gives 65,537 entries, which is also
+    /// the paper's default.
+    fn new(setup: &Setup) -> Result<Self, String> {
+        fit::nodes(setup)?;
+        let seed = setup.layout.seed;
+        let size = next_prime(setup.layout.slots() as usize);
+        // All clients must take the turns in the same order, whatever the order of their lists.
+        let mut nodes: Vec<(&Node, u16)> = setup.nodes.iter().zip(0..).collect();
+        nodes.sort_unstable_by_key(|(node, _)| node.id);
+        let claimant = |(node, index): (&Node, u16)| {
+            let hash = xxh3_128_with_seed(&node.id.0.to_le_bytes(), seed);
+            let next = hash as usize % size;
+            let skip = (hash >> 64) as usize % (size - 1) + 1;
+            Claimant { index, weight: node.weight, next, skip }
+        };
+        Ok(Self { seed, table: fill(size, nodes.into_iter().map(claimant).collect()) })
+    }
+}
+
+impl Placement for Maglev {
+    /// Scales the hash to the table with a multiplication, which is faster than a remainder.
+    fn primary(&self, key: &[u8]) -> u16 {
+        let hash = xxh3_64_with_seed(key, self.seed);
+        self.table[((u128::from(hash) * self.table.len() as u128) >> 64) as usize]
+    }
+
+    fn bytes(&self) -> Option<usize> {
+        Some(size_of_val(&*self.table))
+    }
+}
+
+/// A node on its way through the table. The size is prime, so every `skip` reaches every entry.
+struct Claimant {
+    index: u16,
+    weight: u32,
+    next: usize,
+    skip: usize,
+}
+
+/// Marks an entry that nobody has claimed. No node has this index.
+const UNCLAIMED: u16 = u16::MAX;
+
+/// Lets the nodes claim entries until none is left. The heaviest nodes get a turn in every round,
+/// and lighter ones proportionally less often.
+fn fill(size: usize, mut claimants: Vec<Claimant>) -> Vec<u16> {
+    let heaviest = claimants.iter().map(|claimant| claimant.weight).max().unwrap_or(1);
+    let mut credits = vec![0; claimants.len()];
+    let mut table = vec![UNCLAIMED; size];
+    let mut unclaimed = size;
+    loop {
+        for (claimant, credit) in claimants.iter_mut().zip(&mut credits) {
+            *credit += claimant.weight;
+            if *credit < heaviest {
+                continue;
+            }
+            *credit -= heaviest;
+            while table[claimant.next] != UNCLAIMED {
+                let next = claimant.next + claimant.skip;
+                claimant.next = next.checked_sub(size).unwrap_or(next);
+            }
+            table[claimant.next] = claimant.index;
+            unclaimed -= 1;
+            if unclaimed == 0 {
+                return table;
+            }
+        }
+    }
+}
+
+fn next_prime(mut number: usize) -> usize {
+    while (2..=number.isqrt()).any(|divisor| number.is_multiple_of(divisor)) {
+        number += 1;
+    }
+    number
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The example of section 3.4, before and after its second backend is removed.
+    #[test]
+    fn tables_match_the_example_in_the_paper() {
+        let backend = |index: u16| {
+            let (next, skip) = [(3, 4), (0, 2), (3, 1)][usize::from(index)];
+            Claimant { index, weight: 1, next, skip }
+        };
+        assert_eq!(fill(7, [0, 1, 2].map(backend).into()), [1, 0, 1, 0, 2, 2, 0]);
+        assert_eq!(fill(7, [0, 2].map(backend).into()), [0, 0, 0, 0, 2, 2, 2]);
+    }
+
+    #[test]
+    fn table_sizes_are_prime() {
+        assert_eq!([1 << 8, 1 << 16, 1 << 20].map(next_prime), [257, 65_537, 1_048_583]);
+    }
+}
