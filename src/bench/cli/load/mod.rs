@@ -27,13 +27,13 @@ pub(crate) fn run(args: &LoadArgs) -> Result<Exit, CliError> {
         report::explain(&report);
         let mostly_missed = report.stats.hits < report.stats.keys / 2;
         if mostly_missed && !load.preload && !load.mix.cache_aside {
-            output::note("most reads missed; add --preload to store every key before the test");
+            output::note("Most reads missed. Add --preload to store every key before the test.");
         }
     }
     let checked = check::judge(&args.check, &runs.figures(0));
     let Some(first) = &report.stats.first_error else { return Ok(checked) };
     let count = thousands(report.stats.errors);
-    output::note(format_args!("wrong replies: {count}, the first: {first}"));
+    output::note(format_args!("Wrong replies: {count}. The first was: {first}"));
     Ok(Exit::Failed)
 }
 
