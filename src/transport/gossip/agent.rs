@@ -69,6 +69,8 @@ pub struct Agent {
     /// Newcomers that use the id of a live node, and since when.
     pub(super) id_claims: BTreeMap<NodeId, (Identity, Duration)>,
     pub(super) id_in_use: Option<IdInUse>,
+    /// When this node, as a newcomer, was last told that its id is in use.
+    pub(super) refused_at: Option<Duration>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -113,6 +115,7 @@ impl Agent {
             rejoin_cause: Cause::Itself,
             id_claims: BTreeMap::new(),
             id_in_use: None,
+            refused_at: None,
         };
         agent.put_info(me);
         agent.effects.plan(agent.config.exchange_period, Task::Exchange);
@@ -375,6 +378,9 @@ impl Agent {
     }
 
     fn send_hello(&mut self, address: SocketAddr, to: Recipient) {
+        if self.is_backing_off() {
+            return;
+        }
         let from = *self.swim.identity();
         let founded = self.cluster().map(|cluster| (cluster.generation, cluster.founder.0));
         // A later incarnation number is not needed here: the first packet of the failure detector

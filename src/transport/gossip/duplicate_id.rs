@@ -5,6 +5,9 @@
 //! first. If a process still runs there, it tells the newcomer that the id is in use. If no answer
 //! comes, a later attempt of the newcomer succeeds. If the earlier process had only stalled, the
 //! other members tell it to stop when it goes on.
+//!
+//! A newcomer that was refused may wait for the other process to stop. It backs off until the members
+//! have forgotten its attempt, so that each new attempt is checked like the first.
 
 use super::agent::Agent;
 use ringcached_cluster::NodeState;
@@ -23,12 +26,18 @@ pub struct IdInUse {
 /// Newcomers that may wait for the node with their id. Beyond this limit they join unchecked.
 const ID_CLAIMS_MAX: usize = 256;
 
+/// A newcomer's claim lapses after this many of its search periods. It backs off for longer than
+/// that, and counts as waiting until its next attempt has had time to be refused.
+const CLAIM_PERIODS: u32 = 4;
+const BACK_OFF_PERIODS: u32 = 6;
+const WAITING_PERIODS: u32 = 10;
+
 impl Agent {
     /// Handles the introduction of another process with this node's id. Of the two, the one that is
     /// still joining or that started later is told to stop.
     pub(super) fn report_duplicate_id(&mut self, other: Identity) {
         let me = *self.swim.identity();
-        if other.address == me.address {
+        if other.address == me.address || !self.takes_part() {
             return;
         }
         let is_joining = self.is_joining();
@@ -47,7 +56,26 @@ impl Agent {
             let is_from_member = members.any(|member| member.id().address == from);
             let has_replaced_this = is_from_member && by.generation > me.generation;
             self.id_in_use = Some(IdInUse { by: by.address, has_replaced_this });
+            if self.is_joining() && self.live() == 0 {
+                self.refused_at = Some(self.effects.now);
+            }
         }
+    }
+
+    /// Whether this node must not introduce itself yet, because it has just been refused.
+    pub(super) fn is_backing_off(&self) -> bool {
+        self.was_refused_within(BACK_OFF_PERIODS)
+    }
+
+    /// Whether this node must ignore nodes that introduce themselves. Answering would make it a
+    /// member without any check, in place of the process that has its id.
+    pub(super) fn is_waiting_for_id(&self) -> bool {
+        self.was_refused_within(WAITING_PERIODS)
+    }
+
+    fn was_refused_within(&self, periods: u32) -> bool {
+        let time = periods * self.config.search_alone_period;
+        self.refused_at.is_some_and(|at| self.effects.now < at + time)
     }
 
     /// Another process with this node's id, after that process has reported itself.
@@ -72,7 +100,9 @@ impl Agent {
             return false;
         }
         let claim = self.id_claims.entry(newcomer.node()).or_insert((newcomer, now));
-        if claim.0 != newcomer {
+        let has_lapsed =
+            now.saturating_sub(claim.1) > CLAIM_PERIODS * self.config.search_alone_period;
+        if claim.0 != newcomer || has_lapsed {
             *claim = (newcomer, now);
         }
         // The newcomer introduces itself in each of these periods, so the other process is told
@@ -169,6 +199,20 @@ mod tests {
             );
             assert_eq!(net.agents[&address(3)].live(), 0, "the second process has not joined");
         }
+    }
+
+    #[test]
+    fn a_refused_process_stays_out_until_the_first_one_stops() {
+        let mut net = cluster();
+        net.start(at(info(2), 3, 2, NodeState::Joining), address(1));
+        net.run_for(Duration::from_secs(1));
+        net.agents.get_mut(&address(1)).unwrap().set_seeds(&[address(3)], net.now);
+        net.run_for(Duration::from_secs(30));
+        assert_eq!(net.agents[&address(3)].live(), 0);
+        assert_eq!(net.agents.get_mut(&address(2)).unwrap().poll_id_in_use(), None);
+        net.agents.remove(&address(2));
+        net.run_for(Duration::from_secs(5));
+        assert_eq!(net.agents[&address(3)].live(), 1);
     }
 
     #[test]

@@ -78,7 +78,7 @@ impl Agent {
         if from.node() == me.node() {
             return self.report_duplicate_id(from);
         }
-        if self.must_wait_for_holder(from, incarnation) {
+        if self.is_waiting_for_id() || self.must_wait_for_holder(from, incarnation) {
             return;
         }
         self.send_known_generation(from);
