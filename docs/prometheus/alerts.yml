@@ -1,4 +1,4 @@
-# Alert rules for Prometheus. What to do about each is in docs/operations.md#alerts.
+# Alert rules for Prometheus. What to do about each is in docs/troubleshooting.md#alerts.
 groups:
   - name: ringcached
     rules:
@@ -9,15 +9,20 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} does not answer"
 
-      # A dead node disappears from the list of members, so the number is compared with earlier ones.
+      # A dead node keeps this series until it returns, is replaced or is dismissed.
       - alert: RingcachedMemberMissing
-        expr: >
-          sum by (instance) (ringcached_member_up)
-          < max_over_time((sum by (instance) (ringcached_member_up))[30m:1m])
+        expr: min by (member) (ringcached_member_up) == 0
         for: 2m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} reaches fewer nodes than in the last half hour"
+          summary: "{{ $labels.member }} is down or unreachable"
+
+      - alert: RingcachedNodeStalled
+        expr: ringcached_stalled_ratio > 0.2
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} keeps stalling, which slows down writes on all nodes"
 
       - alert: RingcachedKeysWithoutCopy
         expr: ringcached_slots_without_copy > 0

@@ -5,8 +5,9 @@ tests:
   - interval: 30s
     input_series:
       - { series: 'up{job="ringcached",instance="a"}', values: "1x10 0x20" }
-      - { series: 'ringcached_member_up{instance="b",member="a"}', values: "1x10 0x4 _x20" }
+      - { series: 'ringcached_member_up{instance="b",member="a"}', values: "1x10 0x20 _x10" }
       - { series: 'ringcached_member_up{instance="b",member="b"}', values: "1x40" }
+      - { series: 'ringcached_stalled_ratio{instance="b"}', values: "0x10 0.5x20" }
       - { series: 'ringcached_slots_without_copy{instance="b"}', values: "0x10 7x20" }
       - { series: 'ringcached_slots_with_too_few_copies{instance="b"}', values: "0x10 70x40" }
       - { series: 'ringcached_breakers_opened_total{instance="b"}', values: "0x10 1x20" }
@@ -19,12 +20,18 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, job: ringcached, instance: a }
             exp_annotations: { summary: "a does not answer" }
-      # The dead node has left the list of members by then.
       - eval_time: 12m
         alertname: RingcachedMemberMissing
         exp_alerts:
+          - exp_labels: { severity: warning, member: a }
+            exp_annotations: { summary: "a is down or unreachable" }
+      # The dead node has been dismissed by then.
+      - { eval_time: 22m, alertname: RingcachedMemberMissing, exp_alerts: [] }
+      - eval_time: 8m
+        alertname: RingcachedNodeStalled
+        exp_alerts:
           - exp_labels: { severity: warning, instance: b }
-            exp_annotations: { summary: "b reaches fewer nodes than in the last half hour" }
+            exp_annotations: { summary: "b keeps stalling, which slows down writes on all nodes" }
       - eval_time: 7m
         alertname: RingcachedKeysWithoutCopy
         exp_alerts:

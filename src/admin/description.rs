@@ -16,7 +16,7 @@ pub(super) async fn openapi() -> Response {
 #[cfg(test)]
 mod tests {
     use super::OPENAPI;
-    use crate::{cluster, drain, events, health, metrics, rebalance, reload};
+    use crate::{cluster, dismiss, drain, events, health, metrics, rebalance, reload};
     use utoipa::OpenApi;
 
     /// All endpoints, as their own code describes them.
@@ -37,6 +37,7 @@ mod tests {
             rebalance::resume,
             drain::begin,
             drain::state,
+            dismiss::dismiss,
             reload::reload,
         )
     )]

@@ -7,6 +7,7 @@ mod answer;
 mod cluster;
 mod console;
 mod description;
+mod dismiss;
 mod drain;
 mod events;
 mod guard;
@@ -142,6 +143,7 @@ fn routes(state: AdminState) -> Router {
         .route("/v1/reload", post(reload::reload))
         .route("/v1/rebalance/pause", post(rebalance::pause))
         .route("/v1/rebalance/resume", post(rebalance::resume))
+        .route("/v1/members/{name}/dismiss", post(dismiss::dismiss))
         .route("/v1/drain", post(drain::begin).get(drain::state))
         .merge(console::routes())
         .fallback(answer::not_found)

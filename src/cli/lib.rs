@@ -56,6 +56,8 @@ enum CliCommand {
     /// it SIGTERM instead
     #[command(alias = "decommission")]
     Drain(operator::DrainArgs),
+    /// Stop listing a dead node that will not return
+    Dismiss(operator::DismissArgs),
     /// Make a node reload its options, users and certificates, like SIGHUP
     Reload(operator::ReloadArgs),
     /// Show, pause or resume rebalancing
@@ -164,6 +166,7 @@ impl CliCommand {
             Self::Ready(args) => operator::ready(args),
             Self::Top(args) => top::run(args),
             Self::Drain(args) => operator::drain(args),
+            Self::Dismiss(args) => operator::dismiss(args),
             Self::Reload(args) => operator::reload(args),
             Self::Rebalance(args) => operator::rebalance(args),
             Self::HotKeys(args) => operator::hotkeys(args),

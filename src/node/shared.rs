@@ -4,6 +4,7 @@ use super::clock;
 use crate::heartbeats::{HEARTBEAT_PERIOD, Heartbeats};
 use crate::observe::connections::{ConnectionCount, ConnectionLines};
 use crate::observe::counters::{Counters, Sums};
+use crate::observe::delays::Delays;
 use crate::observe::hot_keys::HotKeys;
 use crate::observe::latency::Latencies;
 use crate::observe::log::Log;
@@ -136,6 +137,10 @@ pub struct Shared {
     pub(crate) recent: RecentCounters,
     /// The latest slow requests of this node's clients.
     pub(crate) slow_log: SlowLog,
+    /// The latest periods in which this node was held up.
+    pub(crate) delays: Delays,
+    /// When the last flush of a client takes or took effect, and the address of that client.
+    pub(crate) last_flush: Mutex<Option<(Timestamp, Option<SocketAddr>)>>,
     /// Counters of each worker, for requests that other nodes forwarded.
     peer_counters: Box<[Counters]>,
     /// The sums at the last reset: first for clients of this node, then for other nodes.
@@ -184,6 +189,8 @@ impl Shared {
             recent: RecentCounters::default(),
             latencies: (0..threads).map(|_| Latencies::default()).collect(),
             slow_log: SlowLog::new(settings.slow_request_ms),
+            delays: Delays::default(),
+            last_flush: Mutex::default(),
             peer_counters: counters(),
             sums_at_reset: Mutex::default(),
             settings,

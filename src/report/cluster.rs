@@ -24,7 +24,7 @@ pub struct ClusterReport {
     pub write_ack: String,
     /// The ring. None as long as the node has none.
     pub ring: Option<RingReport>,
-    /// All members, by name.
+    /// All members, by name. A node that died is listed until it returns, is replaced or is dismissed.
     pub members: Vec<MemberReport>,
     /// The requests of all clients.
     pub traffic: Traffic,
@@ -92,10 +92,16 @@ pub struct MemberReport {
     pub node_id: String,
     /// The node's name.
     pub name: Option<String>,
+    /// The node's condition in one word, which follows from the other fields.
+    pub state: MemberState,
     /// `alive`, `suspect` or `down`, as gossip has it.
     pub health: String,
-    /// The state of the node: `joining`, `synced`, `serving`, `leaving` or `stopping`.
+    /// The phase that the node announces: `joining`, `synced`, `serving`, `leaving` or `stopping`.
     pub phase: Option<String>,
+    /// Whether the node is down because it was stopped on purpose.
+    pub stopped: bool,
+    /// Seconds since the node died. Null once it has returned, been replaced or been dismissed.
+    pub down_for_s: Option<f64>,
     /// The failure zone.
     pub zone: Option<String>,
     /// The share of the keys, relative to the weights of the other nodes.
@@ -126,10 +132,84 @@ pub struct MemberReport {
     pub round_trip_s: Option<f64>,
     /// Requests of the reporting node that wait for this one.
     pub calls: u64,
-    /// Slots in which the node may lack writes.
+    /// Slots in which the node is catching up on writes that it missed. Zero while it is down.
     pub stale_slots: u64,
     /// How far the node's clock is ahead of most others.
     pub clock_ahead_s: Option<f64>,
     /// The node's own report. Null if it did not answer.
     pub report: Option<NodeReport>,
+}
+
+impl MemberReport {
+    /// The node's name, or its ID if the name is unknown.
+    #[must_use]
+    pub fn display_name(&self) -> &str {
+        self.name.as_deref().unwrap_or(&self.node_id)
+    }
+
+    /// Whether the node is down, and other nodes own all its keys.
+    #[must_use]
+    pub fn is_removed(&self) -> bool {
+        self.is_down() && self.copies_share.is_none_or(|share| share == 0.0)
+    }
+
+    /// Whether the node was removed on purpose.
+    #[must_use]
+    pub fn has_left(&self) -> bool {
+        let was_drained = self.phase.as_deref() == Some("leaving") && self.down_for_s.is_none();
+        self.is_removed() && (self.stopped || was_drained)
+    }
+
+    pub(crate) fn is_down(&self) -> bool {
+        self.health == "down"
+    }
+
+    /// Whether the node has failed, and still owns keys.
+    pub(crate) fn is_dead_owner(&self) -> bool {
+        self.is_down() && !self.stopped && !self.is_removed()
+    }
+}
+
+/// The condition of a member in one word.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum MemberState {
+    /// The node works normally.
+    #[default]
+    Serving,
+    /// The node is receiving its data, and does not serve yet.
+    Joining,
+    /// The node is being drained.
+    Leaving,
+    /// The node is about to stop.
+    Stopping,
+    /// The node was stopped on purpose, and keeps its keys for the grace period.
+    Stopped,
+    /// The node was removed on purpose.
+    Left,
+    /// The node is up, but holds up requests.
+    Slow,
+    /// The node does not answer, but has not been declared down.
+    Suspect,
+    /// The node has failed.
+    Down,
+}
+
+impl MemberState {
+    /// The word for this state, as in JSON.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Serving => "serving",
+            Self::Joining => "joining",
+            Self::Leaving => "leaving",
+            Self::Stopping => "stopping",
+            Self::Stopped => "stopped",
+            Self::Left => "left",
+            Self::Slow => "slow",
+            Self::Suspect => "suspect",
+            Self::Down => "down",
+        }
+    }
 }

@@ -4,6 +4,8 @@
 //! one [`ClusterReport`] of them. The console, `status` and `top` only show it.
 
 mod cluster;
+mod delays;
+mod departure;
 mod diagnosis;
 mod key;
 mod latency;
@@ -14,13 +16,15 @@ mod seen;
 mod summary;
 mod versioned;
 
-pub use cluster::{ClusterReport, MemberReport, RingReport, TransferReport};
+pub use cluster::{ClusterReport, MemberReport, MemberState, RingReport, TransferReport};
+pub use delays::Delay;
+pub use departure::{Departure, Fate};
 pub use diagnosis::CLOCK_OFF_MS;
 pub use key::{CopyReport, ItemReport, KeyReport, RingMap};
 pub use latency::{LATENCY_BOUNDS_US, latency_quantile};
 pub use node::{
-    ActivityLists, Event, EventLevel, Failures, HotKey, KeyPrefix, LargeKey, Latency, MemoryReport,
-    Misses, NodeAnswer, NodeReport, SlowRequest, Traffic,
+    ActivityLists, Event, EventLevel, Failures, FlushReport, HotKey, KeyPrefix, LargeKey, Latency,
+    MemoryReport, Misses, NodeAnswer, NodeReport, RejectedPeer, SlowRequest, Traffic,
 };
 pub use problem::{Health, Problem, Severity};
 pub use reload::ReloadReport;

@@ -1,6 +1,6 @@
 //! The report of one node.
 
-use super::TransferReport;
+use super::{Delay, Departure, TransferReport};
 use serde::{Deserialize, Serialize};
 
 /// The report of one node. Rates and latencies are those of the last ten seconds.
@@ -36,9 +36,20 @@ pub struct NodeReport {
     pub transfers_paused: bool,
     /// Grows while the node deletes items that it no longer owns, which a ring change waits for.
     pub purge_steps: u64,
-    /// Requests per second that the node executed for clients of any node, on average over the last
-    /// minutes. Hot keys are a part of them.
+    /// Whether the node has lately sent items to other owners, or deleted some that it no longer owns.
+    pub moves_keys: bool,
+    /// Requests per second that the node executed, whichever node their clients are connected to.
     pub executed_per_s: f64,
+    /// The share of the reads among them that found an item. Null without reads.
+    pub executed_hit_ratio: Option<f64>,
+    /// The share of the time in which the process did not get to run, from 0 to 1.
+    pub stalled_share: f64,
+    /// The round trip to the nearest node in the same zone. Null if there is none.
+    pub nearest_round_trip_s: Option<f64>,
+    /// The last `flush_all` that a client sent to this node. Null if there was none.
+    pub last_flush: Option<FlushReport>,
+    /// Machines that keep trying to talk to this node as a peer, and are turned away.
+    pub rejected_peers: Vec<RejectedPeer>,
     /// When the TLS certificate for clients expires, in seconds since 1970.
     pub certificate_expires_s: Option<i64>,
     /// When the certificate for other nodes expires, in seconds since 1970.
@@ -55,6 +66,32 @@ pub struct NodeAnswer {
     pub lists: ActivityLists,
     /// Its transfers to other nodes.
     pub transfers: Vec<TransferReport>,
+    /// The latest periods in which it was held up.
+    pub delays: Vec<Delay>,
+    /// The nodes that it remembers as gone.
+    pub departures: Vec<Departure>,
+}
+
+/// A client's request to delete all items.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(default)]
+pub struct FlushReport {
+    /// Seconds since the flush took effect. Negative for a delayed flush that is still to come.
+    pub ago_s: f64,
+    /// The address of the client.
+    pub client: String,
+}
+
+/// A machine whose gossip or links a node rejects.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(default)]
+pub struct RejectedPeer {
+    /// Its IP address.
+    pub address: String,
+    /// Why it is rejected.
+    pub reason: String,
 }
 
 /// Keys, requests and events of interest, of one node or of a cluster.
@@ -62,11 +99,11 @@ pub struct NodeAnswer {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(default)]
 pub struct ActivityLists {
-    /// The keys with the most requests or traffic in the last minutes.
+    /// The keys with the most requests or traffic in the last five seconds.
     pub hot_keys: Vec<HotKey>,
     /// The keys with the largest values.
     pub large_keys: Vec<LargeKey>,
-    /// The key prefixes with the most reads in the last minutes.
+    /// The key prefixes with the most reads in the last five seconds.
     pub prefixes: Vec<KeyPrefix>,
     /// The latest slow requests, latest first.
     pub slow_requests: Vec<SlowRequest>,
@@ -229,7 +266,7 @@ pub struct SlowRequest {
     pub batch: u64,
     /// The time from the arrival of the request to its reply.
     pub total_s: f64,
-    /// The part of it in which the request waited for its thread.
+    /// The part of it in which the request waited for its thread, or this node was stalled.
     pub queue_s: f64,
     /// The part in which writes waited for locks that other threads held.
     pub lock_s: f64,
@@ -240,7 +277,7 @@ pub struct SlowRequest {
     /// The part in which a write waited until other nodes had their copies. If the batch also waited
     /// for a primary, the last answer decides where that time counts.
     pub copies_s: f64,
-    /// The name of the node that answered last, if others took part.
+    /// The name of the other node that held the request up, if one did.
     pub waited_for: Option<String>,
 }
 

@@ -10,7 +10,7 @@ pub enum Health {
     /// All is well.
     #[default]
     Healthy,
-    /// Keys move to new owners, as after a join. Clients notice nothing.
+    /// A planned change is in progress: a node joins, leaves or restarts. Clients are not affected.
     Rebalancing,
     /// Clients are served, but something is broken.
     Degraded,
@@ -23,7 +23,7 @@ pub enum Health {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum Severity {
-    /// Worth knowing, and often the answer to a question.
+    /// The nodes work, but something needs attention.
     #[default]
     Notice,
     /// Something is broken, and the cluster copes with it.
@@ -43,4 +43,24 @@ pub struct Problem {
     pub node: Option<String>,
     /// The problem in one sentence, often with advice.
     pub message: String,
+}
+
+impl Problem {
+    pub(crate) fn notice(message: String) -> Self {
+        Self { severity: Severity::Notice, node: None, message }
+    }
+
+    pub(crate) fn warning(message: String) -> Self {
+        Self { severity: Severity::Warning, node: None, message }
+    }
+
+    pub(crate) fn critical(message: String) -> Self {
+        Self { severity: Severity::Critical, node: None, message }
+    }
+
+    /// Names the node that the problem concerns, unless there are several.
+    pub(crate) fn about(self, names: &[&str]) -> Self {
+        let [name] = names else { return self };
+        Self { node: Some((*name).to_owned()), ..self }
+    }
 }

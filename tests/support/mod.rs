@@ -8,6 +8,7 @@ pub(crate) mod client;
 pub(crate) mod cluster;
 pub(crate) mod guides;
 pub(crate) mod http;
+pub(crate) mod incident;
 pub(crate) mod load;
 pub(crate) mod metrics;
 pub(crate) mod node;

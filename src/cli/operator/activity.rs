@@ -2,8 +2,9 @@
 
 use super::{Operator, ReportArgs, tables};
 use clap::{Args, ValueEnum};
-use ringcached_terminal::{CliError, Exit, output};
-use serde_json::json;
+use ringcached_terminal::output::{self, Format, TextTable};
+use ringcached_terminal::{CliError, Exit};
+use serde_json::{Value, json};
 
 /// The options of `hotkeys`.
 #[derive(Clone, Debug, Args)]
@@ -11,7 +12,7 @@ pub(crate) struct HotKeysArgs {
     #[command(flatten)]
     report: ReportArgs,
 
-    /// Order of the keys
+    /// What to sort the keys by
     #[arg(long, value_name = "ORDER", default_value = "requests")]
     by: HotKeysOrder,
 
@@ -39,21 +40,24 @@ enum HotKeysOrder {
 /// Prints the keys or prefixes.
 pub(crate) fn hotkeys(args: &HotKeysArgs) -> Result<Exit, CliError> {
     let mut lists = Operator::new(&args.report.admin)?.report()?.lists;
-    let (json, table) = if args.large {
-        lists.large_keys.truncate(args.count);
-        (json!({ "large_keys": lists.large_keys }), tables::large_keys(&lists.large_keys))
+    let format = args.report.output;
+    if args.large {
+        let keys = first(&lists.large_keys, args.count);
+        let none = "No large values found. Nodes look for them every 10 seconds.";
+        print(&tables::large_keys(keys), &json!({ "large_keys": keys }), format, none)
     } else if args.prefixes {
-        lists.prefixes.truncate(args.count);
-        (json!({ "prefixes": lists.prefixes }), tables::prefixes(&lists.prefixes))
+        let prefixes = first(&lists.prefixes, args.count);
+        let none =
+            "No keys with a prefix, such as `user:` in `user:7`, were read in the last 5 seconds.";
+        print(&tables::prefixes(prefixes), &json!({ "prefixes": prefixes }), format, none)
     } else {
         if args.by == HotKeysOrder::Bytes {
             lists.hot_keys.sort_by(|one, other| other.bytes_per_s.total_cmp(&one.bytes_per_s));
         }
-        lists.hot_keys.truncate(args.count);
-        (json!({ "hot_keys": lists.hot_keys }), tables::hot_keys(&lists.hot_keys))
-    };
-    output::print_table(&table, &json, args.report.output)?;
-    Ok(Exit::Ok)
+        let keys = first(&lists.hot_keys, args.count);
+        let none = "No key was requested often enough to stand out in the last 5 seconds.";
+        print(&tables::hot_keys(keys), &json!({ "hot_keys": keys }), format, none)
+    }
 }
 
 /// The options of `slowlog`.
@@ -69,14 +73,25 @@ pub(crate) struct SlowLogArgs {
 
 /// Prints the slow requests of all nodes, latest first.
 pub(crate) fn slowlog(args: &SlowLogArgs) -> Result<Exit, CliError> {
-    let mut requests = Operator::new(&args.report.admin)?.report()?.lists.slow_requests;
-    requests.truncate(args.count);
-    if requests.is_empty() && args.report.output.is_for_people() {
-        output::note(
-            "No request was slow: the limit is --slow-request of each node, 10ms by default",
-        );
+    let requests = Operator::new(&args.report.admin)?.report()?.lists.slow_requests;
+    let requests = first(&requests, args.count);
+    let json = json!({ "slow_requests": requests });
+    let none =
+        "No slow requests. Nodes log those that take longer than --slow-request (default 10ms).";
+    print(&tables::slow_requests(requests), &json, args.report.output, none)
+}
+
+fn first<T>(list: &[T], count: usize) -> &[T] {
+    &list[..count.min(list.len())]
+}
+
+/// Prints a list. Instead of a table without rows, people get the sentence `none`.
+fn print(table: &TextTable, json: &Value, format: Format, none: &str) -> Result<Exit, CliError> {
+    let has_only_heading = table.lines(Format::Table, usize::MAX).len() == 1;
+    if has_only_heading && format.is_for_people() {
+        output::note(none);
+    } else {
+        output::print_table(table, json, format)?;
     }
-    let table = tables::slow_requests(&requests);
-    output::print_table(&table, &json!({ "slow_requests": requests }), args.report.output)?;
     Ok(Exit::Ok)
 }

@@ -3,6 +3,7 @@
 mod access;
 mod activity;
 mod discovery;
+mod dismiss;
 mod drain;
 mod flush;
 mod http;
@@ -20,6 +21,7 @@ mod token;
 mod watch;
 
 pub(super) use activity::{HotKeysArgs, SlowLogArgs, hotkeys, slowlog};
+pub(super) use dismiss::{DismissArgs, dismiss};
 pub(super) use drain::{DrainArgs, drain};
 pub(super) use flush::{FlushArgs, flush};
 pub(super) use items::{ClientArgs, DeleteArgs, GetArgs, SetArgs, delete, get, set};

@@ -105,7 +105,7 @@ pub(super) fn paused_nodes(report: &ClusterReport) -> Vec<String> {
 /// The members whose transfers are unknown, because they do not answer the reporting node.
 pub(super) fn silent_members(report: &ClusterReport) -> Vec<SilentMember> {
     let silent =
-        report.members.iter().filter(|member| member.report.is_none() && !member.has_left());
+        report.members.iter().filter(|member| member.report.is_none() && !member.is_removed());
     let silent = silent.map(|member| {
         let is_down = member.health == "down";
         let why = if is_down { "the node is down" } else { "the node is not responding" };
@@ -177,7 +177,7 @@ fn change(args: &ReportArgs, pause: bool) -> Result<Exit, CliError> {
     let (report, _) = request_progress(&operator)?;
     let operator = operator.with_token_for(&report);
     let path = if pause { "/v1/rebalance/pause" } else { "/v1/rebalance/resume" };
-    let members: Vec<_> = report.members.iter().filter(|member| !member.has_left()).collect();
+    let members: Vec<_> = report.members.iter().filter(|member| !member.is_removed()).collect();
     let answers = request_all(&members, |member| {
         operator.for_member(member, &report.node_id)?.post(path).map_err(|why| why.to_string())
     });

@@ -9,8 +9,8 @@ use std::io::{self, Write};
 
 /// The exit codes of `status`, for its help.
 pub(crate) const STATUS_EXIT_CODES: &str = "\
-Exit codes: 0 healthy, 5 rebalancing, 6 degraded, 7 critical, 1 failed, 2 the command line or a \
-file is wrong, 3 cannot connect, 4 timed out.";
+Exit codes: 0 healthy, 5 rebalancing, 6 degraded, 7 critical. Without a verdict: 1 failed, 2 bad \
+arguments, 3 cannot connect, 4 timed out.";
 
 /// Shows the health, the problems and the members of a cluster. The exit code tells the health.
 pub(crate) fn status(args: &ReportArgs) -> Result<Exit, CliError> {
@@ -69,7 +69,8 @@ pub(crate) fn verdict(health: Health) -> &'static str {
 
 /// The cluster's name, size and settings in one line.
 pub(crate) fn summary(report: &ClusterReport) -> String {
-    let members = numbers::counted(report.members.len().max(1), "member");
+    let members = report.members.iter().filter(|member| !member.has_left()).count();
+    let members = numbers::counted(members.max(1), "member");
     let ClusterReport { copies, write_ack, .. } = report;
     match &report.cluster {
         Some(name) => {

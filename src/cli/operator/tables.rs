@@ -9,8 +9,12 @@ use ringcached_terminal::numbers::{
     binary_bytes, date_and_time, latency, part_of_bytes, percent, rounded, seconds, thousands,
 };
 use ringcached_terminal::output::{self, Cell, TableBuilder, TextTable};
+use std::collections::BTreeSet;
 
 /// The members with their state, load and latency. A star marks the node that sent the report.
+///
+/// Requests and hit ratio are those that a node executes, for the clients of any node. The latency is
+/// what its own clients see.
 pub(crate) fn members(report: &ClusterReport) -> TextTable {
     let known = |text: &Option<String>| text.clone().filter(|text| !text.is_empty());
     let load = |it: &MemberReport| it.report.as_ref().map(|node| node.traffic);
@@ -21,35 +25,34 @@ pub(crate) fn members(report: &ClusterReport) -> TextTable {
         Cell::words(it.display_name().to_owned()).shown_as(name(it) + star)
     });
     table.words("node_id", |it| it.node_id.clone()).only_wide();
-    table.words("state", state);
+    table.words("state", |it| it.state.name().to_owned());
     table.words("zone", |it| known(&it.zone)).optional(3);
     table.words("client_address", |it| known(&it.client));
     table.words("admin_address", |it| known(&it.admin)).only_wide();
     table.words("peer_address", |it| known(&it.peer)).only_wide();
     let build = table.words("build", |it| known(&it.build)).headed("VERSION");
-    if report.members.windows(2).all(|pair| pair[0].build == pair[1].build) {
+    let builds: BTreeSet<&str> =
+        report.members.iter().filter_map(|it| it.build.as_deref()).collect();
+    if builds.len() < 2 {
         build.only_wide();
     }
     table.numbers("primary_share", |it| it.primary_share, percent).headed("PRIMARY").only_wide();
     table.numbers("copies_share", |it| it.copies_share, percent).headed("KEYS").optional(4);
     table.numbers("items", |it| Some(it.report.as_ref()?.items), thousands).optional(2);
     table.cells("memory_bytes", memory).headed("MEMORY").aligned_right();
-    table.numbers("requests_per_s", |it| Some(load(it)?.requests_per_s), rounded).headed("OPS/S");
-    table.numbers("hit_ratio", |it| hit_ratio(&load(it)?), percent).optional(1);
+    let executed_per_s = |it: &MemberReport| Some(it.report.as_ref()?.executed_per_s);
+    table.numbers("executed_per_s", executed_per_s, rounded).headed("OPS/S");
+    table.numbers("hit_ratio", |it| it.report.as_ref()?.executed_hit_ratio, percent).optional(1);
+    let received_per_s = |it: &MemberReport| Some(load(it)?.requests_per_s);
+    table.numbers("requests_per_s", received_per_s, rounded).headed("CLIENT OPS/S").only_wide();
     table.numbers("p99_s", |it| load(it)?.p99_s, latency).headed("P99");
+    let stalled_share = |it: &MemberReport| Some(it.report.as_ref()?.stalled_share);
+    table.numbers("stalled_share", stalled_share, percent).headed("STALLED").only_wide();
     table.numbers("uptime_s", uptime_s, seconds).headed("UP").optional(5);
     table.numbers("round_trip_s", |it| it.round_trip_s, latency).headed("ROUND TRIP").only_wide();
     table.numbers("calls", |it| it.calls, thousands).headed("IN-FLIGHT").only_wide();
     table.numbers("stale_slots", |it| it.stale_slots, thousands).headed("OUT OF SYNC").only_wide();
     table.finish()
-}
-
-fn state(member: &MemberReport) -> Option<String> {
-    match &*member.health {
-        _ if member.has_left() => Some("left".to_owned()),
-        "alive" => member.phase.clone(),
-        health => Some(health.to_owned()),
-    }
 }
 
 fn memory(member: &MemberReport) -> Cell {
@@ -101,12 +104,15 @@ pub(crate) fn slow_requests(requests: &[SlowRequest]) -> TextTable {
     table.words("node", |it| it.node.clone());
     table.words("client", |it| it.client.clone()).optional(2);
     table.numbers("total_s", |it| it.total_s, latency).headed("TOTAL");
-    table.cells("longest_part", |it| Cell::drawing(longest_part(it))).only_drawn();
+    table
+        .cells("longest_part", |it| Cell::drawing(longest_part(it)))
+        .headed("MOSTLY SPENT")
+        .only_drawn();
     table.numbers("queue_s", |it| it.queue_s, latency).headed("QUEUE").only_wide();
     table.numbers("lock_s", |it| it.lock_s, latency).headed("LOCK").only_wide();
     table.numbers("execute_s", |it| it.execute_s, latency).headed("EXECUTE").only_wide();
     table.numbers("primary_s", |it| it.primary_s, latency).headed("PRIMARY").only_wide();
-    table.numbers("copies_s", |it| it.copies_s, latency).headed("COPIES").only_wide();
+    table.numbers("copies_s", |it| it.copies_s, latency).headed("REPLICAS").only_wide();
     table.words("waited_for", |it| it.waited_for.clone()).only_wide();
     table.numbers("batch", |it| it.batch, thousands).only_wide();
     table.words("command", |it| it.command.clone());
@@ -116,13 +122,17 @@ pub(crate) fn slow_requests(requests: &[SlowRequest]) -> TextTable {
 
 /// The part of a slow request that took longest, with its share of the time.
 fn longest_part(request: &SlowRequest) -> String {
-    let on = request.waited_for.as_deref().map_or(String::new(), |node| format!(" on {node}"));
+    let own = &request.node;
+    let other = |role: &str| match &request.waited_for {
+        Some(node) => format!("waiting for {role} {node}"),
+        None => format!("waiting for a {role}"),
+    };
     let parts = [
-        (request.queue_s, "queue".to_owned()),
-        (request.lock_s, "lock".to_owned()),
-        (request.execute_s, "execution".to_owned()),
-        (request.primary_s, format!("primary{on}")),
-        (request.copies_s, format!("copies{on}")),
+        (request.queue_s, format!("queued on {own}")),
+        (request.lock_s, format!("waiting for a lock on {own}")),
+        (request.execute_s, format!("executing on {own}")),
+        (request.primary_s, other("primary")),
+        (request.copies_s, other("replica")),
     ];
     let longest = parts.into_iter().max_by(|(one, _), (other, _)| one.total_cmp(other));
     let Some((seconds, part)) = longest.filter(|_| request.total_s > 0.0) else {
@@ -135,12 +145,16 @@ fn longest_part(request: &SlowRequest) -> String {
 /// Why reads found nothing.
 pub(crate) fn misses(misses: &Misses) -> TextTable {
     let reasons = [
-        (misses.absent_per_s, "absent", "never written, deleted, or gone for long"),
-        (misses.expired_per_s, "expired", "the time to live was over"),
-        (misses.evicted_per_s, "evicted", "memory was full"),
+        (
+            misses.absent_per_s,
+            "absent",
+            "the key was never written, was deleted, or disappeared long ago",
+        ),
+        (misses.expired_per_s, "expired", "its TTL had run out"),
+        (misses.evicted_per_s, "evicted", "it was evicted because memory was full"),
         (misses.flushed_per_s, "flushed", "a client sent flush_all"),
-        (misses.lost_per_s, "lost", "all nodes that kept the key failed"),
-        (misses.unknown_per_s, "unknown", "the reason is not known"),
+        (misses.lost_per_s, "lost", "every node that had a copy failed"),
+        (misses.unknown_per_s, "unknown", "no node recorded a reason"),
     ];
     let all: f64 = reasons.iter().map(|(misses, ..)| misses).sum();
     let mut table = TableBuilder::new(&reasons);
@@ -173,23 +187,16 @@ pub(super) fn level_name(level: EventLevel) -> &'static str {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ringcached_report::{MemoryReport, NodeReport};
+    use ringcached_report::{MemberState, MemoryReport, NodeReport};
     use ringcached_terminal::output::Format;
 
-    fn member(node_id: &str, health: &str, phase: &str, copies_share: f64) -> MemberReport {
-        MemberReport {
-            node_id: node_id.to_owned(),
-            health: health.to_owned(),
-            phase: Some(phase.to_owned()),
-            copies_share: Some(copies_share),
-            ..MemberReport::default()
-        }
+    fn member(node_id: &str, state: MemberState) -> MemberReport {
+        MemberReport { node_id: node_id.to_owned(), state, ..MemberReport::default() }
     }
 
     #[test]
     fn the_asked_node_has_a_star_only_for_people() {
-        let members =
-            vec![member("a", "alive", "serving", 1.0), member("b", "down", "serving", 1.0)];
+        let members = vec![member("a", MemberState::Serving), member("b", MemberState::Down)];
         let report = ClusterReport { node_id: "a".to_owned(), members, ..ClusterReport::default() };
         let table = super::members(&report);
         let lines = table.lines(Format::Table, usize::MAX);
@@ -208,28 +215,28 @@ mod tests {
             table.lines(Format::Table, usize::MAX)[0].contains("VERSION")
         };
         assert!(shows(vec![of("0.1.0"), of("0.2.0")]));
-        assert!(!shows(vec![of("0.2.0"), of("0.2.0")]));
+        assert!(!shows(vec![of("0.2.0"), of("0.2.0"), MemberReport::default()]));
     }
 
     #[test]
-    fn a_drained_node_has_left_and_a_failed_one_is_down() {
-        let states = [(0.0, "left"), (0.2, "down")].map(|(share, expected)| {
-            let table = super::members(&ClusterReport {
-                members: vec![member("a", "down", "leaving", share)],
-                ..ClusterReport::default()
-            });
-            table.lines(Format::Table, usize::MAX)[1].contains(expected)
-        });
-        assert_eq!(states, [true, true]);
+    fn a_row_shows_the_work_of_the_node_and_not_of_its_clients() {
+        let traffic = Traffic { requests_per_s: 7.0, ..Traffic::default() };
+        let executed_hit_ratio = Some(0.5);
+        let node =
+            NodeReport { traffic, executed_per_s: 900.0, executed_hit_ratio, ..Default::default() };
+        let members = vec![MemberReport { report: Some(node), ..member("a", MemberState::Slow) }];
+        let report = ClusterReport { members, ..ClusterReport::default() };
+        let lines = super::members(&report).lines(Format::Table, usize::MAX);
+        assert!(lines[1].contains("  900      50.0%  "), "{lines:?}");
     }
 
     #[test]
     fn missing_figures_are_dashes() {
-        let mut known = member("a", "alive", "serving", 0.5);
+        let mut known = member("a", MemberState::Serving);
         let memory =
             MemoryReport { used_bytes: 3 << 30, limit_bytes: 4 << 30, ..Default::default() };
         known.report = Some(NodeReport { memory, ..NodeReport::default() });
-        let members = vec![known, member("b", "alive", "serving", 0.5)];
+        let members = vec![known, member("b", MemberState::Serving)];
         let report = ClusterReport { members, ..ClusterReport::default() };
         let lines = super::members(&report).lines(Format::Table, usize::MAX);
         assert!(lines[1].contains(" 3.0/4.0 GiB      0          -    -  0s"), "{lines:?}");
@@ -245,7 +252,7 @@ mod tests {
             waited_for: Some("b".to_owned()),
             ..SlowRequest::default()
         };
-        assert_eq!(longest_part(&request), "primary on b (90%)");
+        assert_eq!(longest_part(&request), "waiting for primary b (90%)");
         assert_eq!(longest_part(&SlowRequest::default()), "-");
     }
 

@@ -28,7 +28,7 @@ pub(crate) struct TopArgs {
     #[arg(long, value_name = "TIME", default_value = "2s", value_parser = units::duration)]
     interval: Duration,
 
-    /// Print the members and the misses once, as without a terminal
+    /// Print the status and the reasons for misses once, and exit
     #[arg(long)]
     once: bool,
 }
@@ -107,7 +107,7 @@ fn follow(
 /// The orders of the members: the name of the column, and a word for people.
 const ORDERS: [(&str, &str); 5] = [
     ("node", "name"),
-    ("requests_per_s", "ops/s"),
+    ("executed_per_s", "ops/s"),
     ("memory_bytes", "memory"),
     ("items", "items"),
     ("p99_s", "p99"),

@@ -13,15 +13,16 @@ use ringcached_terminal::numbers;
 use ringcached_terminal::output::{self, Format};
 
 const HELP: &str = "\
-s            sort the members by the next column
-Up, Down     scroll the members
-Tab          show the next table, Shift-Tab the previous one
-p            pause, and go on
+s            sort the nodes by the next column
+Up, Down     scroll through the nodes
+Tab          show the next table (Shift-Tab: the previous one)
+p            pause or resume
 q, Esc       quit
 
-Rates and latencies are those of the last ten seconds. A star marks the node
-that answers. KEYS is the share of the keys of which a node keeps a copy.
-Wider terminals show more columns.";
+Rates and latencies cover the last ten seconds, and hot keys the last five.
+A star marks the node you asked. KEYS is the share of all keys that a node
+holds. OPS/S and HIT RATIO count the requests that it executes for clients of
+any node; P99 is what its own clients see. Wider terminals show more columns.";
 
 /// Draws everything for the size of the terminal.
 pub(super) fn draw(frame: &mut Frame<'_>, state: &TopState) {
@@ -69,7 +70,7 @@ fn tint(state: &TopState, colour: Color) -> Style {
 
 fn problems(state: &TopState) -> Vec<Line<'static>> {
     let error = state.error.as_ref().map(|error| {
-        let text = format!("  no new data: {}", output::escape_invisible(error));
+        let text = format!("  showing old data: {}", output::escape_invisible(error));
         Line::styled(text, tint(state, Color::Red))
     });
     let problems = state.report.problems.iter().map(|problem| {
@@ -225,10 +226,13 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_node_is_told_of_beside_the_old_data() {
+    fn old_data_stays_on_screen_when_the_node_stops_answering() {
         let mut state = sample();
         state.error = Some("127.0.0.1:1 does not answer".to_owned());
         let text = drawn(&state, 80, 24);
-        assert!(text.contains("no new data: 127.0.0.1:1") && text.contains("node-05"), "{text}");
+        assert!(
+            text.contains("showing old data: 127.0.0.1:1") && text.contains("node-05"),
+            "{text}"
+        );
     }
 }

@@ -104,7 +104,7 @@ impl PeerHandler for EventQueue {
     }
 
     fn refused(&self, addr: SocketAddr, why: &LinkRefusal) {
-        self.shared.refusals.warn(REFUSED_CONNECTION, addr, &why.to_string(), now());
+        self.shared.refusals.reject(REFUSED_CONNECTION, addr, &why.to_string(), now());
         self.check_compatibility(why);
     }
 

@@ -56,6 +56,8 @@ pub(crate) struct SeedSearch {
     logged_causes: Vec<Box<str>>,
     /// When each seed last said that it belongs to another cluster.
     rejected: BTreeMap<SocketAddr, Duration>,
+    /// Another process with this node's ID, and when it last said so.
+    id_holder: Option<(SocketAddr, Duration)>,
     silent: watch::Sender<Vec<SocketAddr>>,
     services: watch::Receiver<BTreeMap<SocketAddr, TcpService>>,
 }
@@ -83,6 +85,7 @@ impl SeedSearch {
             log_interval: Duration::from_secs(*JOIN_LOG_S.start()),
             logged_causes: Vec::new(),
             rejected: BTreeMap::new(),
+            id_holder: None,
             silent,
             services,
         }
@@ -108,6 +111,16 @@ impl SeedSearch {
         self.rejected.insert(by, since_start);
     }
 
+    /// Notes that the seeds ignore this node, because the process at `by` has its ID.
+    pub(crate) fn id_in_use(&mut self, by: SocketAddr, since_start: Duration) {
+        self.id_holder = Some((by, since_start));
+    }
+
+    fn id_holder(&self, since_start: Duration) -> Option<SocketAddr> {
+        let (by, at) = self.id_holder?;
+        (since_start < at + REJECTION_LASTS).then_some(by)
+    }
+
     /// The cause for each seed that cannot be joined, one sentence each.
     pub(crate) fn causes(
         &self,
@@ -115,6 +128,9 @@ impl SeedSearch {
         unresolved: &[Box<str>],
         since_start: Duration,
     ) -> Vec<Box<str>> {
+        if let Some(by) = self.id_holder(since_start).filter(|_| !unmet.is_empty()) {
+            return vec![format!("the process at {by} is still using this node's ID").into()];
+        }
         self.silent.send_if_modified(|silent| {
             let is_news = silent != unmet;
             if is_news {
@@ -151,7 +167,9 @@ impl SeedSearch {
         self.next_log_at = since_start + self.log_interval;
         self.log_interval = (2 * self.log_interval).min(Duration::from_secs(*JOIN_LOG_S.end()));
         self.logged_causes = causes.to_vec();
-        let advice = if since_start < BOOTSTRAP_HINT_AT {
+        let advice = if self.id_holder(since_start).is_some() {
+            "If that process is meant to keep running, give this one a different --node-id"
+        } else if since_start < BOOTSTRAP_HINT_AT {
             "To start a new cluster, start the other nodes now"
         } else {
             "If those nodes will never return, start one node with --bootstrap"
@@ -216,6 +234,7 @@ mod tests {
             log_interval: s(5),
             logged_causes: Vec::new(),
             rejected: BTreeMap::new(),
+            id_holder: None,
             silent: watch::channel(Vec::new()).0,
             services: watch::channel(services).1,
         }

@@ -135,6 +135,10 @@ counters! {
     reads_hedged,
     /// Client requests forwarded to other nodes.
     requests_forwarded,
+    /// Reads and touches among them that were answered.
+    reads_forwarded,
+    /// Reads and touches among them that found an item.
+    hits_forwarded,
     /// Requests for keys whose owners were all down.
     requests_without_owner,
     /// Requests for keys whose owners had been unreachable for long.

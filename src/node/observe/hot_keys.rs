@@ -1,32 +1,37 @@
 //! The keys with the most requests, those with the most traffic, and the key prefixes with the most
 //! reads.
 //!
-//! Each worker samples one request in about a hundred, and keeps the heaviest keys in sketches of
-//! fixed size (Space-Saving). A key that is not in a full sketch replaces the lightest one and
-//! inherits its weight. So a key is never missing if it has more than one in [`KEYS_KEPT`] of the
-//! requests.
+//! Each worker samples its requests, and keeps the heaviest keys of each second in sketches of fixed
+//! size (Space-Saving). A key that is not in a full sketch replaces the lightest one and inherits its
+//! weight. So a key is never missing if it has more than one in [`KEYS_KEPT`] of the requests.
+//!
+//! Rates cover the last five seconds. A key shows its true rate that soon, and is gone as quickly.
 
 use ringcached_protocol::item::{Op, Timestamp, UriEncoded};
 use ringcached_report::{HotKey, KeyPrefix};
 use ringcached_ring::KeyHash;
 use ringcached_sync::Locked;
-use std::collections::BTreeMap;
-use std::sync::Mutex;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, Mutex};
 use xxhash_rust::xxh3::xxh3_64;
 
-/// The average number of requests for each sample.
-pub(crate) const REQUESTS_PER_SAMPLE: u32 = 128;
+/// The average number of requests for each sample on a busy worker.
+const REQUESTS_PER_SAMPLE_MAX: u64 = 128;
+
+/// Each second begins with a sample of every request, and the distance grows by one after this many
+/// samples. So light traffic is measured well, for at most 256 extra samples a second.
+const SAMPLES_PER_DISTANCE: u64 = 4;
 
 const KEYS_KEPT: usize = 256;
 
 /// Keys kept by their traffic, and prefixes. Fewer are of interest, and each sample searches them.
 const OTHERS_KEPT: usize = 64;
 
-/// The least samples of a key that is shown. One alone says nothing of its rate.
-const SAMPLES_MIN: u64 = 2;
+/// The least samples of a key that is shown. Fewer say nothing of its rate.
+const SAMPLES_MIN: u64 = 3;
 
-/// All loads are halved after this time, so that old requests fade.
-const HALF_LIFE_S: u32 = 60;
+/// Rates cover the current second, and this many before it.
+const PAST_SECONDS: u32 = 4;
 
 /// A sampled request.
 #[derive(Clone, Copy, Debug)]
@@ -36,6 +41,8 @@ pub(crate) struct RequestSample<'a> {
     /// The length of the value; none if there is no item.
     pub(crate) value_len: Option<u64>,
     pub(crate) reads: bool,
+    /// The requests that this one stands for: itself, and those since the last sample.
+    pub(crate) requests: u64,
 }
 
 /// The kind of a sampled request.
@@ -53,28 +60,26 @@ impl SampledOp {
     }
 }
 
-/// The hot keys of one worker.
+/// The hot keys of one worker in each of the last seconds, oldest first. A report shares the
+/// sketches instead of copying them, so it hardly holds the worker up.
 #[derive(Debug, Default)]
-pub(crate) struct HotKeys(Mutex<HotKeySketches>);
+pub(crate) struct HotKeys(Mutex<VecDeque<Arc<HotKeySketches>>>);
 
+/// The samples of one second.
 #[derive(Clone, Debug, Default)]
 struct HotKeySketches {
+    unix_s: u32,
     by_requests: Sketch,
     by_bytes: Sketch,
     by_prefix: Sketch,
-    /// The samples of all keys.
     samples: u64,
-    /// When the loads were halved last, in seconds since 1970.
-    halved_s: u32,
-    /// The time before that which the loads cover, halved with them.
-    covered_s: f64,
 }
 
-/// The requests of one key.
+/// The requests of one key, as estimated from some samples.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct KeyLoad {
+    samples: u64,
     requests: u64,
-    reads: u64,
     hits: u64,
     bytes: u64,
 }
@@ -82,19 +87,10 @@ struct KeyLoad {
 impl KeyLoad {
     fn and(self, other: Self) -> Self {
         Self {
+            samples: self.samples + other.samples,
             requests: self.requests + other.requests,
-            reads: self.reads + other.reads,
             hits: self.hits + other.hits,
             bytes: self.bytes + other.bytes,
-        }
-    }
-
-    fn halved(self) -> Self {
-        Self {
-            requests: self.requests / 2,
-            reads: self.reads / 2,
-            hits: self.hits / 2,
-            bytes: self.bytes / 2,
         }
     }
 }
@@ -136,154 +132,115 @@ impl Sketch {
         }
     }
 
-    fn halve(&mut self) {
-        self.weights.iter_mut().for_each(|weight| *weight /= 2);
-        self.loads.iter_mut().for_each(|load| *load = load.halved());
-    }
-
-    fn loads(self) -> impl Iterator<Item = (Vec<u8>, KeyLoad)> {
-        self.keys.into_iter().zip(self.loads)
+    fn loads(&self) -> impl Iterator<Item = (&[u8], KeyLoad)> {
+        self.keys.iter().map(Vec::as_slice).zip(self.loads.iter().copied())
     }
 }
 
 impl HotKeys {
-    /// Adds a sampled request. A key's prefix ends before the first `delimiter`.
-    pub(crate) fn add(&self, sample: RequestSample<'_>, delimiter: u8, now: Timestamp) {
-        let RequestSample { hash, key, value_len, reads } = sample;
-        let reads = u64::from(reads);
-        let bytes = value_len.unwrap_or(0);
-        let hits = reads * u64::from(value_len.is_some());
-        let load = KeyLoad { requests: 1, reads, hits, bytes };
-        let mut sketches = self.0.locked();
-        sketches.fade(now);
-        sketches.samples += 1;
-        sketches.by_requests.add(KEYS_KEPT, hash, key, 1, load);
-        if bytes > 0 {
-            sketches.by_bytes.add(OTHERS_KEPT, hash, key, bytes, load);
+    /// Adds a sampled request, and returns the average number of requests for the next sample. A
+    /// key's prefix ends before the first `delimiter`.
+    pub(crate) fn add(&self, sample: RequestSample<'_>, delimiter: u8, now: Timestamp) -> u32 {
+        let mut seconds = self.0.locked();
+        let unix_s = now.unix_s();
+        if seconds.back().is_none_or(|last| last.unix_s < unix_s) {
+            seconds.retain(|second| second.is_recent(now));
+            seconds.push_back(Arc::new(HotKeySketches { unix_s, ..HotKeySketches::default() }));
         }
-        if let Some(end) = key.iter().position(|&byte| byte == delimiter).filter(|_| reads > 0) {
-            let prefix = &key[..end];
-            let hash = KeyHash(xxh3_64(prefix));
-            sketches.by_prefix.add(OTHERS_KEPT, hash, prefix, 1, load);
-        }
+        let last = seconds.len() - 1;
+        let current = Arc::make_mut(&mut seconds[last]);
+        current.add(sample, delimiter);
+        (1 + current.samples / SAMPLES_PER_DISTANCE).min(REQUESTS_PER_SAMPLE_MAX) as u32
+    }
+
+    fn recent(&self, now: Timestamp) -> Vec<Arc<HotKeySketches>> {
+        self.0.locked().iter().filter(|second| second.is_recent(now)).cloned().collect()
     }
 }
 
 impl HotKeySketches {
-    fn fade(&mut self, now: Timestamp) {
-        let passed_s = now.unix_s().saturating_sub(self.halved_s);
-        if self.halved_s == 0 {
-            self.halved_s = now.unix_s();
-        } else if passed_s / HALF_LIFE_S >= u64::BITS {
-            // Nothing is left of what was there.
-            *self = Self { halved_s: now.unix_s(), ..Self::default() };
-        } else {
-            for _ in 0..passed_s / HALF_LIFE_S {
-                self.halved_s += HALF_LIFE_S;
-                self.covered_s = f64::midpoint(self.covered_s, f64::from(HALF_LIFE_S));
-                self.samples /= 2;
-                self.by_requests.halve();
-                self.by_bytes.halve();
-                self.by_prefix.halve();
-            }
-        }
+    fn is_recent(&self, now: Timestamp) -> bool {
+        now.unix_s().saturating_sub(self.unix_s) <= PAST_SECONDS
     }
 
-    /// The requests per second that one sample stands for.
-    fn rate_per_sample(&self, now: Timestamp) -> f64 {
-        let covered_s = self.covered_s + f64::from(now.unix_s().saturating_sub(self.halved_s));
-        f64::from(REQUESTS_PER_SAMPLE) / covered_s.max(1.0)
+    fn add(&mut self, sample: RequestSample<'_>, delimiter: u8) {
+        let RequestSample { hash, key, value_len, reads, requests } = sample;
+        let bytes = requests * value_len.unwrap_or(0);
+        let hits = if reads && value_len.is_some() { requests } else { 0 };
+        let load = KeyLoad { samples: 1, requests, hits, bytes };
+        self.samples += 1;
+        self.by_requests.add(KEYS_KEPT, hash, key, requests, load);
+        if bytes > 0 {
+            self.by_bytes.add(OTHERS_KEPT, hash, key, bytes, load);
+        }
+        if reads && let Some(end) = key.iter().position(|&byte| byte == delimiter) {
+            let prefix = &key[..end];
+            self.by_prefix.add(OTHERS_KEPT, KeyHash(xxh3_64(prefix)), prefix, requests, load);
+        }
     }
 }
 
 /// The hot keys of a node.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct HeavyKeys {
-    /// The requests per second for all keys.
-    pub(crate) requests_per_s: f64,
     /// The keys with the most requests or the most bytes, the former first.
     pub(crate) keys: Vec<HotKey>,
     /// The prefixes with the most reads.
     pub(crate) prefixes: Vec<KeyPrefix>,
 }
 
-/// The rates of a key, per second.
-#[derive(Clone, Copy, Debug, Default)]
-struct KeyRates {
-    /// The samples behind these rates.
-    samples: u64,
-    requests: f64,
-    reads: f64,
-    hits: f64,
-    bytes: f64,
-}
-
 /// The heaviest keys and prefixes of all workers together, at most `count` by each order.
 pub(crate) fn heaviest(workers: &[HotKeys], count: usize, now: Timestamp) -> HeavyKeys {
-    let mut keys = BTreeMap::new();
-    let mut prefixes = BTreeMap::new();
-    let mut all_per_s = 0.0;
-    for worker in workers {
-        let mut worker = worker.0.locked();
-        worker.fade(now);
-        let rate = worker.rate_per_sample(now);
-        let sketches = worker.clone();
-        drop(worker);
-        all_per_s += sketches.samples as f64 * rate;
-        // A key that is in both sketches has the greater load in the one that it entered first.
-        let mut own: BTreeMap<Vec<u8>, KeyLoad> = sketches.by_bytes.loads().collect();
-        for (key, load) in sketches.by_requests.loads() {
-            let known = own.entry(key).or_default();
-            *known = if load.requests >= known.requests { load } else { *known };
-        }
-        add_rates(&mut keys, own, rate);
-        add_rates(&mut prefixes, sketches.by_prefix.loads(), rate);
+    let seconds: Vec<_> = workers.iter().flat_map(|worker| worker.recent(now)).collect();
+    let covered_s = f64::from(PAST_SECONDS) + (now.unix_ms() % 1000) as f64 / 1000.0;
+    let rate = |amount: u64| amount as f64 / covered_s;
+    let mut keys = total_loads(seconds.iter().map(|second| &second.by_requests));
+    // A key in both sketches has the greater load in the one that has kept it longer.
+    for (key, load) in total_loads(seconds.iter().map(|second| &second.by_bytes)) {
+        let known = keys.entry(key).or_default();
+        *known = if load.requests > known.requests { load } else { *known };
     }
-    keys.retain(|_, rates| rates.samples >= SAMPLES_MIN);
-    let mut heavy = heaviest_by(&keys, |rates| rates.requests, count);
-    for (key, rates) in heaviest_by(&keys, |rates| rates.bytes, count) {
+    let mut heavy = heaviest_by(&keys, |load| load.requests, count);
+    for (key, load) in heaviest_by(&keys, |load| load.bytes, count) {
         if !heavy.iter().any(|(known, _)| *known == key) {
-            heavy.push((key, rates));
+            heavy.push((key, load));
         }
     }
-    let keys = heavy.into_iter().map(|(key, rates)| HotKey {
+    let keys = heavy.into_iter().map(|(key, load)| HotKey {
         key: UriEncoded(key).to_string(),
-        requests_per_s: rates.requests,
-        bytes_per_s: rates.bytes,
+        requests_per_s: rate(load.requests),
+        bytes_per_s: rate(load.bytes),
     });
-    let prefixes = heaviest_by(&prefixes, |rates| rates.reads, count);
-    let prefixes = prefixes.into_iter().map(|(prefix, rates)| KeyPrefix {
+    let prefixes = total_loads(seconds.iter().map(|second| &second.by_prefix));
+    let prefixes = heaviest_by(&prefixes, |load| load.requests, count);
+    let prefixes = prefixes.into_iter().map(|(prefix, load)| KeyPrefix {
         prefix: UriEncoded(prefix).to_string(),
-        reads_per_s: rates.reads,
-        hits_per_s: rates.hits,
+        reads_per_s: rate(load.requests),
+        hits_per_s: rate(load.hits),
     });
-    HeavyKeys { requests_per_s: all_per_s, keys: keys.collect(), prefixes: prefixes.collect() }
+    HeavyKeys { keys: keys.collect(), prefixes: prefixes.collect() }
 }
 
-fn add_rates(
-    all: &mut BTreeMap<Vec<u8>, KeyRates>,
-    loads: impl IntoIterator<Item = (Vec<u8>, KeyLoad)>,
-    rate: f64,
-) {
-    for (key, load) in loads {
-        let rates = all.entry(key).or_default();
-        rates.samples += load.requests;
-        rates.requests += load.requests as f64 * rate;
-        rates.reads += load.reads as f64 * rate;
-        rates.hits += load.hits as f64 * rate;
-        rates.bytes += load.bytes as f64 * rate;
+/// The load of each key that was sampled often enough, over all these sketches.
+fn total_loads<'a>(sketches: impl Iterator<Item = &'a Sketch>) -> BTreeMap<&'a [u8], KeyLoad> {
+    let mut totals: BTreeMap<&[u8], KeyLoad> = BTreeMap::new();
+    for (key, load) in sketches.flat_map(Sketch::loads) {
+        let total = totals.entry(key).or_default();
+        *total = total.and(load);
     }
+    totals.retain(|_, load| load.samples >= SAMPLES_MIN);
+    totals
 }
 
-/// The keys with the greatest rates of one kind.
-fn heaviest_by(
-    all: &BTreeMap<Vec<u8>, KeyRates>,
-    kind: impl Fn(&KeyRates) -> f64,
+/// The keys with the greatest loads of one kind.
+fn heaviest_by<'a>(
+    all: &BTreeMap<&'a [u8], KeyLoad>,
+    kind: impl Fn(&KeyLoad) -> u64,
     count: usize,
-) -> Vec<(&[u8], KeyRates)> {
-    let keys = all.iter().filter(|(_, rates)| kind(rates) > 0.0);
-    let mut keys: Vec<(&[u8], KeyRates)> = keys.map(|(key, rates)| (&key[..], *rates)).collect();
-    keys.sort_by(|(_, one), (_, other)| kind(other).total_cmp(&kind(one)));
+) -> Vec<(&'a [u8], KeyLoad)> {
+    let keys = all.iter().filter(|(_, load)| kind(load) > 0);
+    let mut keys: Vec<(&[u8], KeyLoad)> = keys.map(|(&key, &load)| (key, load)).collect();
+    keys.sort_by_key(|(_, load)| std::cmp::Reverse(kind(load)));
     keys.truncate(count);
     keys
 }
@@ -294,9 +251,11 @@ mod tests {
 
     const NOW: Timestamp = Timestamp::from_unix_ms(1_800_000_000_000);
 
-    fn sample(number: u32, key: &[u8], value_len: Option<u64>) -> RequestSample<'_> {
-        let hash = KeyHash(u64::from(number).wrapping_mul(0x9e37_79b9_7f4a_7c15));
-        RequestSample { hash, key, value_len, reads: true }
+    /// Adds a read that stands for a hundred, and returns the distance to the next sample.
+    fn add(worker: &HotKeys, key: &str, value_len: Option<u64>, now: Timestamp) -> u32 {
+        let key = key.as_bytes();
+        let hash = KeyHash(xxh3_64(key));
+        worker.add(RequestSample { hash, key, value_len, reads: true, requests: 100 }, b':', now)
     }
 
     /// Key `n` gets a share of the requests in proportion to `1 / n`.
@@ -304,18 +263,17 @@ mod tests {
     fn the_hottest_of_many_keys_are_found() {
         let workers = [HotKeys::default(), HotKeys::default()];
         let mut state = 1_u64;
-        for number in 0..200_000 {
+        for number in 0..40_000 {
             state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
             let uniform = (state >> 11) as f64 / (1_u64 << 53) as f64;
             let key = 1_000_000_f64.powf(uniform) as u32;
-            let text = key.to_string();
-            workers[number % 2].add(sample(key, text.as_bytes(), Some(10)), b':', NOW);
+            add(&workers[number % 2], &key.to_string(), Some(10), NOW.after_ms(number as u64 / 10));
         }
-        let keys = heaviest(&workers, 10, NOW.after_ms(10_000)).keys;
+        let keys = heaviest(&workers, 10, NOW.after_ms(4000)).keys;
         let numbers = keys.iter().map(|key| key.key.parse::<u32>().unwrap());
         assert!(numbers.take(10).filter(|&key| key <= 10).count() >= 9, "{keys:?}");
-        // A twentieth of the requests, which took ten seconds.
-        let expected = 200_000.0 * f64::from(REQUESTS_PER_SAMPLE) / 10.0 / 1e6_f64.log2();
+        // A twentieth of a million requests per second.
+        let expected = 1e6 / 1e6_f64.log2();
         assert_eq!(keys[0].key, "1");
         assert!((0.9..1.1).contains(&(keys[0].requests_per_s / expected)), "{keys:?}");
         assert_eq!((keys[0].bytes_per_s / keys[0].requests_per_s).round() as u64, 10);
@@ -325,16 +283,19 @@ mod tests {
     fn a_rare_key_with_a_large_value_is_found() {
         let worker = [HotKeys::default()];
         for number in 0..2000 {
-            worker[0].add(sample(number, number.to_string().as_bytes(), Some(1)), b':', NOW);
+            add(&worker[0], &number.to_string(), Some(1), NOW);
         }
-        (0..2).for_each(|_| worker[0].add(sample(9999, b"large", Some(1 << 20)), b':', NOW));
-        (0..3).for_each(|_| worker[0].add(sample(7777, b"hot", None), b':', NOW));
+        for (key, value_len, samples) in [("large", Some(1 << 20), 3), ("hot", None, 4)] {
+            for _ in 0..samples {
+                add(&worker[0], key, value_len, NOW);
+            }
+        }
         let keys = heaviest(&worker, 9, NOW).keys;
         let names: Vec<&str> = keys.iter().map(|key| &*key.key).collect();
         assert_eq!(names, ["hot", "large"], "keys with one sample are left out");
-        let workers = [HotKeys::default(), HotKeys::default()];
+        let workers = [(); 3].map(|()| HotKeys::default());
         for worker in &workers {
-            worker.add(sample(1, b"both", None), b':', NOW);
+            add(worker, "all", None, NOW);
         }
         assert_eq!(heaviest(&workers, 9, NOW).keys.len(), 1, "samples of all workers count");
     }
@@ -343,10 +304,9 @@ mod tests {
     fn prefixes_have_their_hit_ratio() {
         let worker = [HotKeys::default()];
         for number in 0..30 {
-            let found = (number % 3 == 0).then_some(5);
-            worker[0].add(sample(number, format!("user:{number}").as_bytes(), found), b':', NOW);
+            add(&worker[0], &format!("user:{number}"), (number % 3 == 0).then_some(5), NOW);
         }
-        worker[0].add(sample(77, b"no-prefix", Some(1)), b':', NOW);
+        add(&worker[0], "no-prefix", Some(1), NOW);
         let prefixes = heaviest(&worker, 5, NOW).prefixes;
         assert_eq!(prefixes.len(), 1);
         assert_eq!(prefixes[0].prefix, "user");
@@ -354,15 +314,27 @@ mod tests {
     }
 
     #[test]
-    fn old_requests_fade() {
-        let workers = [HotKeys::default()];
-        (0..100).for_each(|_| workers[0].add(sample(1, b"old", Some(1)), b':', NOW));
-        let later = NOW.after_ms(121_000);
-        (0..50).for_each(|_| workers[0].add(sample(2, b"new", Some(1)), b':', later));
-        let keys = heaviest(&workers, 10, later).keys;
-        let names: Vec<&str> = keys.iter().map(|key| &*key.key).collect();
-        assert_eq!(names, ["new", "old"]);
-        assert!(heaviest(&workers, 10, later.after_ms(3_600_000)).keys.is_empty());
-        assert!(heaviest(&workers, 10, later.after_ms(36_000_000)).keys.is_empty());
+    fn a_key_shows_its_rate_within_five_seconds_and_fades_as_fast() {
+        let worker = [HotKeys::default()];
+        let rate = |ms| {
+            let keys = heaviest(&worker, 1, NOW.after_ms(ms)).keys;
+            keys.first().map(|key| key.requests_per_s.round() as u64)
+        };
+        for ms in (600..9600).step_by(25) {
+            if ms >= 5600 {
+                assert_eq!(rate(ms), Some(4000), "after {ms} ms");
+            }
+            add(&worker[0], "hot", None, NOW.after_ms(ms));
+        }
+        assert_eq!((rate(11_000), rate(14_600)), (Some(2600), None));
+        assert_eq!(worker[0].0.locked().len(), 5);
+    }
+
+    #[test]
+    fn samples_thin_out_within_each_second() {
+        let worker = HotKeys::default();
+        let distances: Vec<u32> = (0..1000).map(|_| add(&worker, "k", None, NOW)).collect();
+        assert_eq!((distances[0], distances[999]), (1, 128));
+        assert_eq!(add(&worker, "k", None, NOW.after_ms(1000)), 1);
     }
 }

@@ -2,6 +2,7 @@
 
 pub(crate) mod connections;
 pub(crate) mod counters;
+pub(crate) mod delays;
 pub(crate) mod histogram;
 pub(crate) mod hot_keys;
 pub(crate) mod latency;

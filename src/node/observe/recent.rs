@@ -24,6 +24,10 @@ pub(crate) struct CounterSample {
     pub(crate) at: Duration,
     /// Requests of this node's clients.
     pub(crate) clients: Sums,
+    /// Requests that other nodes forwarded to this one.
+    pub(crate) peers: Sums,
+    /// Grows while the node sends items to other owners, or deletes those that it no longer owns.
+    pub(crate) rebalance_steps: u64,
     pub(crate) store: StoreStats,
     pub(crate) latencies: Vec<CommandLatencies>,
 }
@@ -67,6 +71,8 @@ mod tests {
             recent.add(CounterSample {
                 at,
                 clients: Sums::default(),
+                peers: Sums::default(),
+                rebalance_steps: 0,
                 store: StoreStats::default(),
                 latencies: Vec::new(),
             });

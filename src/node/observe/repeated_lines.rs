@@ -2,6 +2,7 @@
 //! lines are counted and left out, so that no machine can fill the log.
 
 use ringcached_protocol::item::Timestamp;
+use ringcached_report::RejectedPeer;
 use ringcached_sync::Locked;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -23,14 +24,57 @@ pub(crate) const IGNORED_GOSSIP: &str = "ignored gossip from";
 /// Milliseconds between two lines about the same machine and reason.
 const REFUSAL_PAUSE_MS: u64 = 60_000;
 
+/// A machine is still being rejected if it was within this time. Nodes look for each other at least
+/// that often.
+const REJECTION_LASTS_MS: u64 = 20_000;
+
+/// Rejections in a row before a machine is reported. One or two happen when a node restarts.
+const REJECTIONS_REPORTED_MIN: u64 = 3;
+
+/// Maximum machines and reasons in a report.
+const REJECTED_PEERS_MAX: usize = 16;
+
 /// Logs refusals between nodes. A repeated refusal is logged once a minute, with its number.
 #[derive(Debug, Default)]
 pub(crate) struct RefusalLog {
     lines: Mutex<RepeatedLines<REFUSAL_PAUSE_MS>>,
     refused: AtomicU64,
+    rejected: Mutex<BTreeMap<(IpAddr, String), RejectionStreak>>,
+}
+
+#[derive(Debug, Default)]
+struct RejectionStreak {
+    count: u64,
+    ends_at: Timestamp,
 }
 
 impl RefusalLog {
+    /// Logs that this node has turned another machine away, and remembers it for reports.
+    pub(crate) fn reject(&self, what: &str, from: SocketAddr, why: &str, now: Timestamp) {
+        self.warn(what, from, why, now);
+        let mut rejected = self.rejected.locked();
+        rejected.retain(|_, streak| now < streak.ends_at);
+        let key = (from.ip(), why.to_owned());
+        if rejected.len() < REJECTED_PEERS_MAX || rejected.contains_key(&key) {
+            let streak = rejected.entry(key).or_default();
+            streak.count += 1;
+            streak.ends_at = now.after_ms(REJECTION_LASTS_MS);
+        }
+    }
+
+    /// The machines that this node keeps turning away.
+    pub(crate) fn rejected_peers(&self, now: Timestamp) -> Vec<RejectedPeer> {
+        let rejected = self.rejected.locked();
+        let ongoing = rejected
+            .iter()
+            .filter(|(_, streak)| now < streak.ends_at && streak.count >= REJECTIONS_REPORTED_MIN);
+        let peer = |(address, reason): &(IpAddr, String)| RejectedPeer {
+            address: address.to_string(),
+            reason: reason.clone(),
+        };
+        ongoing.map(|(key, _)| peer(key)).collect()
+    }
+
     /// Logs what went wrong with another machine, unless the log said so lately.
     pub(crate) fn warn(&self, what: &str, with: SocketAddr, why: &str, now: Timestamp) {
         self.refused.fetch_add(1, Ordering::Relaxed);
@@ -151,6 +195,19 @@ mod tests {
         }
         assert_eq!(count("it is too old", 10), Some(0));
         assert_eq!(count("the secret differs", PAUSE_MS), Some(9));
+    }
+
+    #[test]
+    fn a_machine_is_reported_while_it_keeps_being_rejected() {
+        let log = RefusalLog::default();
+        let reject = |number: u32, ms| {
+            log.reject(IGNORED_GOSSIP, (Ipv4Addr::from(number), 1).into(), "why", at(ms));
+            log.rejected_peers(at(ms)).len()
+        };
+        assert_eq!([0, 500, 1000].map(|ms| reject(1, ms)), [0, 0, 1]);
+        assert_eq!(log.rejected_peers(at(1000 + REJECTION_LASTS_MS)), []);
+        let many = (0..300).map(|number| reject(number / 3, 60_000));
+        assert_eq!(many.max(), Some(REJECTED_PEERS_MAX));
     }
 
     #[test]

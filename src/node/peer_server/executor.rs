@@ -264,10 +264,25 @@ impl PeerExecutor {
             let waker = self.waker(number);
             if job.sent.completion.is_over(&waker) {
                 self.jobs_bytes -= job.replies.len();
+                self.note_wait(&job.sent);
                 job.send_replies();
             } else {
                 self.jobs.insert(number, job);
             }
+        }
+    }
+
+    /// Remembers a long wait for a replica. The node that forwarded the request cannot see it, and
+    /// its slow log would blame this one.
+    fn note_wait(&self, sent: &SentBatch) {
+        let shared = self.router.shared();
+        let now = shared.now();
+        let waited = now.since(sent.at);
+        if shared.slow_log.is_slow(waited)
+            && let Some(last) = sent.completion.last_ended()
+            && let Some(call) = sent.calls.get(usize::from(last))
+        {
+            shared.delays.note_replica_wait(call.to, waited, now);
         }
     }
 

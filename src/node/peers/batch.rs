@@ -295,6 +295,14 @@ impl OutgoingCall {
         matches!(self.body, CallBody::Execute { executor: ringcached_wire::ExecuteAs::Primary, .. })
     }
 
+    /// Whether this call repeats reads that another node was late with.
+    pub(crate) fn is_hedge(&self) -> bool {
+        matches!(
+            self.body,
+            CallBody::Execute { executor: ringcached_wire::ExecuteAs::HedgedRead, .. }
+        )
+    }
+
     /// The forwarded requests, in order.
     pub(crate) fn requests(&self) -> Vec<ringcached_wire::Request<'_>> {
         let CallBody::Execute { requests, .. } = &self.body else { return Vec::new() };

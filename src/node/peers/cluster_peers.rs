@@ -6,6 +6,7 @@ use super::breaker::Breakers;
 use super::calls::Call;
 use super::completion::{CallOutcome, Completion};
 use super::counters::{FailoverCounters, SyncCounters};
+use super::departures::Departures;
 use super::draining::DrainHandle;
 use super::held_leases::HeldLeases;
 use super::outdated::OutdatedSlots;
@@ -83,6 +84,8 @@ pub(crate) struct ClusterPeers {
     /// All owners had every write with a version before this time, in Unix milliseconds.
     pub(crate) in_sync_until_ms: AtomicU64,
     pub(crate) breakers: Breakers,
+    /// The nodes that have gone, for operators.
+    pub(crate) departures: Mutex<Departures>,
     /// Set once at the start. Tests use the default.
     pub(crate) reply_memory: OnceLock<ReplyMemory>,
     /// The number of this node's lanes, without the one for slot transfers.

@@ -211,6 +211,11 @@ impl Completion {
         self.state.locked().is_complete()
     }
 
+    /// Whether this call is awaited, and has not ended.
+    pub(crate) fn is_open(&self, call: u16) -> bool {
+        matches!(self.state.locked().call_states.get(usize::from(call)), Some(CallState::Open))
+    }
+
     /// The call that ended last.
     pub(crate) fn last_ended(&self) -> Option<u16> {
         self.state.locked().last_ended

@@ -3,7 +3,9 @@
 use super::ClusterPeers;
 use super::completion::CallOutcome;
 use ringcached_protocol::item::Timestamp;
+use ringcached_report::NodeAnswer;
 use ringcached_ring::NodeId;
+use ringcached_sync::Locked;
 use ringcached_wire::{Inspect, Message};
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -15,6 +17,26 @@ use tokio::time::timeout;
 const INSPECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl ClusterPeers {
+    /// Asks nodes for their own reports, and takes over what they know of nodes that have gone.
+    /// `cluster_ms` is the time by the cluster's clock. Returns the answers in the order of the nodes.
+    pub(crate) async fn collect_reports(
+        &self,
+        nodes: &[NodeId],
+        now: Timestamp,
+        cluster_ms: u64,
+    ) -> Vec<Option<NodeAnswer>> {
+        let answers = self.inspect(nodes, None, now).await;
+        // An answer of another version that cannot be read is missing.
+        let decoded = |answer: Option<Arc<[u8]>>| serde_json::from_slice(answer.as_deref()?).ok();
+        let mut answers: Vec<Option<NodeAnswer>> = answers.into_iter().map(decoded).collect();
+        let overview = self.overview();
+        for answer in answers.iter_mut().flatten() {
+            let theirs = std::mem::take(&mut answer.departures);
+            self.departures.locked().merge(theirs, |node| overview.is_up(node), cluster_ms);
+        }
+        answers
+    }
+
     /// Asks nodes for their reports, or for those of a key. Returns the reports in JSON, in the
     /// order of the nodes; none for a node that does not answer in time.
     pub(crate) async fn inspect(

@@ -9,6 +9,7 @@ pub(crate) mod calls;
 pub(crate) mod cluster_peers;
 pub(crate) mod completion;
 pub(crate) mod counters;
+pub(crate) mod departures;
 pub(crate) mod draining;
 pub(crate) mod held_leases;
 pub(crate) mod inspection;

@@ -1,6 +1,6 @@
 //! A snapshot of the cluster for all threads, published by the controller.
 
-use ringcached_cluster::{Members, NodeInfo, NodeState, RingPhase};
+use ringcached_cluster::{Member, Members, NodeInfo, NodeState, RingPhase};
 use ringcached_ring::NodeId;
 use ringcached_sync::Locked;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
@@ -40,6 +40,12 @@ impl ClusterOverview {
     pub(crate) fn name(&self, node: NodeId) -> String {
         let me = self.info.as_ref().filter(|me| me.node == node);
         me.map_or_else(|| self.members.name(node), |me| me.name.to_string())
+    }
+
+    /// Whether a node is this one, or a member that is not down.
+    pub(crate) fn is_up(&self, node: NodeId) -> bool {
+        self.info.as_ref().is_some_and(|me| me.node == node)
+            || self.members.find(node).is_some_and(Member::is_live)
     }
 
     /// The current phase of the ring change. A node that serves alone has no ring change.

@@ -6,7 +6,7 @@ mod sampling;
 pub(crate) mod timing;
 
 use crate::observe::counters::Counters;
-use crate::observe::hot_keys::{REQUESTS_PER_SAMPLE, SampledOp};
+use crate::observe::hot_keys::SampledOp;
 use crate::observe::latency::{Latencies, RequestCounts};
 use crate::observe::watch::Topic;
 use crate::peers::ClusterPeers;
@@ -58,8 +58,11 @@ pub(crate) struct Router {
     pub(crate) discarded_counts: Counters,
     /// The counts of clients' requests when the last batch ended.
     request_counts: Cell<RequestCounts>,
-    /// Requests until the next sample of hot keys, and the state of its random numbers.
+    /// The requests to skip between the last sample of hot keys and the next one.
+    sample_gap: Cell<u32>,
+    /// How many of them are left.
     until_sample: Cell<u32>,
+    /// The state of the random numbers that choose the gaps.
     sample_state: Cell<u32>,
 }
 
@@ -77,7 +80,8 @@ impl Router {
             ready_since: Cell::default(),
             discarded_counts: Counters::default(),
             request_counts: Cell::new(RequestCounts::of(shared.counters(worker))),
-            until_sample: Cell::new(REQUESTS_PER_SAMPLE),
+            sample_gap: Cell::default(),
+            until_sample: Cell::default(),
             sample_state: Cell::new(1),
         }
     }

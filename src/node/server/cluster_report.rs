@@ -6,12 +6,15 @@ use crate::peers::overview::ClusterOverview;
 use crate::settings::BUILD;
 use crate::statistics::node_report;
 use crate::statistics::slots::SlotSummary;
-use ringcached_cluster::{Liveness, Member, NodeInfo, NodeState};
+use ringcached_cluster::{ClusterView, Liveness, Member, NodeInfo, NodeState};
 use ringcached_protocol::item::{Timestamp, UriEncoded};
 use ringcached_report::{
-    ClusterReport, CopyReport, ItemReport, KeyReport, MemberReport, NodeAnswer, RingMap, RingReport,
+    ClusterReport, CopyReport, Departure, Fate, ItemReport, KeyReport, MemberReport, NodeAnswer,
+    RingMap, RingReport,
 };
 use ringcached_ring::NodeId;
+use ringcached_sync::Locked;
+use ringcached_transport::gossip::ClusterTime;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -63,33 +66,24 @@ impl NodeStatus {
         now: Timestamp,
     ) -> ClusterReport {
         let overview = cluster.overview();
-        let mut reader = self.shared.view.reader();
-        // Gossip still tells a new node of those that died before its start.
-        let nodes = reader.view().nodes().to_vec();
-        let is_other = |node, member: &Member| {
-            node != cluster.me && (member.is_live() || nodes.contains(&node))
-        };
-        let others = || overview.members.iter().filter(|&(node, member)| is_other(node, member));
-        let live = others().filter(|(_, member)| member.is_live());
-        let live: Vec<NodeId> = live.map(|(node, _)| node).collect();
-        let answers = cluster.inspect(&live, None, now).await;
-        // An answer of another version that cannot be read is missing.
-        let decoded = |answer: Option<Arc<[u8]>>| serde_json::from_slice(answer.as_deref()?).ok();
-        let answers = live.iter().copied().zip(answers.into_iter().map(decoded));
-        let mut answers: BTreeMap<NodeId, Option<NodeAnswer>> = answers.collect();
+        let others =
+            overview.members.iter().filter(|&(node, it)| node != cluster.me && it.is_live());
+        let others: Vec<NodeId> = others.map(|(node, _)| node).collect();
+        let answers = cluster.collect_reports(&others, now, self.shared.unix_ms()).await;
+        let mut answers: BTreeMap<NodeId, Option<NodeAnswer>> =
+            others.into_iter().zip(answers).collect();
         answers.insert(cluster.me, Some(own));
-        let mut members: BTreeMap<NodeId, MemberReport> =
-            others().map(|(node, member)| (node, other_member(node, member, cluster))).collect();
-        for (&node, member) in &mut members {
-            let explain = |me| overview.members.explain_incompatibility(node, me);
-            member.incompatible = overview.info.as_ref().and_then(explain);
-        }
-        members.extend(overview.info.as_ref().map(|info| (info.node, own_member(info))));
+        // A node that did not answer may have been declared down in the meantime.
+        let overview = cluster.overview();
+        let mut reader = self.shared.view.reader();
         let view = reader.view();
+        let mut members = known_members(cluster, &overview, view);
+        add_departures(&mut members, cluster, view, self.shared.unix_ms());
         let copies = self.shared.settings.layout.copies;
         let slots = SlotSummary::of(view, copies);
         let clocks = cluster.wall_clocks.ahead_ms(cluster.me);
         let mut lists = Vec::new();
+        let mut delays = BTreeMap::new();
         let mut transfers = Vec::new();
         let ring = ring_report(&overview, &slots);
         for (&node, member) in &mut members {
@@ -103,6 +97,7 @@ impl NodeStatus {
             if let Some(answer) = answers.remove(&node).flatten() {
                 member.report = Some(answer.report);
                 lists.push((overview.name(node), answer.lists));
+                delays.insert(overview.name(node), answer.delays);
                 transfers.extend(answer.transfers);
             }
         }
@@ -119,6 +114,7 @@ impl NodeStatus {
             ..ClusterReport::default()
         };
         report.add_up(lists);
+        report.lists.slow_requests.iter_mut().for_each(|request| request.trace(&delays));
         report
     }
 
@@ -184,6 +180,68 @@ impl NodeStatus {
     }
 }
 
+/// This node and the members that gossip knows, without their own reports.
+fn known_members(
+    cluster: &ClusterPeers,
+    overview: &ClusterOverview,
+    view: &ClusterView,
+) -> BTreeMap<NodeId, MemberReport> {
+    // Gossip still tells a new node of those that died before its start.
+    let others = overview.members.iter().filter(|&(node, member)| {
+        node != cluster.me && (member.is_live() || view.index_of(node).is_some())
+    });
+    let others = others.map(|(node, member)| {
+        let explain = |me| overview.members.explain_incompatibility(node, me);
+        let incompatible = overview.info.as_ref().and_then(explain);
+        (node, MemberReport { incompatible, ..other_member(node, member, cluster) })
+    });
+    others.chain(overview.info.as_ref().map(|info| (info.node, own_member(info)))).collect()
+}
+
+/// Adds what became of the nodes that are down. One that died is listed for as long as it is missed,
+/// and any other while it still owns keys.
+fn add_departures(
+    members: &mut BTreeMap<NodeId, MemberReport>,
+    cluster: &ClusterPeers,
+    view: &ClusterView,
+    now_ms: u64,
+) {
+    let departures = cluster.departures.locked().all();
+    for departure in departures {
+        let node = NodeId(departure.node_id);
+        let known = members.get(&node);
+        if known.is_some_and(|it| it.health != "down" || it.generation > departure.generation) {
+            continue;
+        }
+        let Departure { fate, since_ms, .. } = departure;
+        let owns_keys = view.index_of(node).is_some_and(|index| view.is_on_read_ring(index));
+        if fate == Fate::Died || owns_keys || fate == Fate::Stopped && known.is_some() {
+            let member = members.remove(&node).filter(|member| member.name.is_some());
+            let member = MemberReport {
+                stopped: fate == Fate::Stopped,
+                down_for_s: (fate == Fate::Died)
+                    .then(|| now_ms.saturating_sub(since_ms) as f64 / 1000.0),
+                ..member.unwrap_or_else(|| departed_member(departure))
+            };
+            members.insert(node, member);
+        } else {
+            members.remove(&node);
+        }
+    }
+}
+
+fn departed_member(departure: Departure) -> MemberReport {
+    MemberReport {
+        node_id: NodeId(departure.node_id).to_string(),
+        name: Some(departure.name),
+        health: "down".to_owned(),
+        zone: Some(departure.zone),
+        client: Some(departure.client),
+        generation: departure.generation,
+        ..MemberReport::default()
+    }
+}
+
 fn answer_of(item: Option<&[u8]>) -> CopyAnswer {
     serde_json::from_slice(item.ok_or(NoAnswer)?).map_err(|_| NoAnswer)
 }
@@ -242,6 +300,8 @@ fn own_member(info: &NodeInfo) -> MemberReport {
 
 fn other_member(node: NodeId, member: &Member, cluster: &ClusterPeers) -> MemberReport {
     let info = member.info.as_ref().map(member_info).unwrap_or_default();
+    // An impaired node that is down without having withdrawn has died after all.
+    let has_withdrawn = member.current_info().is_some_and(|info| info.fitness.is_withdrawn());
     let peer = cluster.peer(node);
     let linked = peer.as_ref().filter(|peer| peer.is_linked());
     let round_trip_s = linked.map(|peer| peer.round_trip().as_secs_f64());
@@ -253,7 +313,8 @@ fn other_member(node: NodeId, member: &Member, cluster: &ClusterPeers) -> Member
         unreachable: cluster.unreachable_nodes.has(node),
         round_trip_s: round_trip_s.filter(|&round_trip_s| round_trip_s > 0.0),
         calls: linked.map_or(0, |peer| peer.calls() as u64),
-        stale_slots: cluster.stale.count(node).into(),
+        stale_slots: if member.is_live() { cluster.stale.count(node).into() } else { 0 },
+        impairment: info.impairment.clone().filter(|_| member.is_live() || has_withdrawn),
         ..info
     }
 }

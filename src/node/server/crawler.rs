@@ -40,8 +40,10 @@ impl CrawlerThread {
             let pause = Duration::from_secs(1) / ROUNDS_PER_S;
             let mut rounds = 0;
             let mut announced = Version::default();
+            let mut due = shared.now() + pause;
             while let Err(RecvTimeoutError::Timeout) = stop_signal.recv_timeout(pause) {
                 let now = shared.now();
+                shared.delays.note_timer(now.since(due), now);
                 // The panic was already reported. The thread must go on, or expired items would
                 // stay.
                 let outcome = catch_unwind(AssertUnwindSafe(|| {
@@ -59,6 +61,7 @@ impl CrawlerThread {
                 if outcome.is_err() {
                     error!("the crawler continues after a panic");
                 }
+                due = shared.now() + pause;
             }
         };
         let thread = thread::Builder::new().name("crawler".to_owned()).spawn(run)?;

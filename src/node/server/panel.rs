@@ -11,6 +11,8 @@ use ringcached_cluster::NodeState;
 use ringcached_net::Stopper;
 use ringcached_report::TransferReport;
 use ringcached_ring::NodeId;
+use ringcached_sync::Locked;
+use ringcached_transport::gossip::ClusterTime;
 use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -213,6 +215,18 @@ impl NodeStatus {
         }
         draining.begin(HandOverScope::Drain);
         Ok(())
+    }
+
+    /// Stops listing the dead node with this name, and logs the operator's address. The other nodes
+    /// follow within seconds. Returns false if this node misses no such node.
+    #[must_use]
+    pub fn dismiss(&self, name: &str, by: IpAddr) -> bool {
+        let now_ms = self.shared.unix_ms();
+        let was_missed = self.shared.cluster.departures.locked().dismiss(name, now_ms);
+        if was_missed {
+            info!(node = name, "node {name} was dismissed by an operator at {by}");
+        }
+        was_missed
     }
 
     /// Whether the node was asked to hand over its slots.

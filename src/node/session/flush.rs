@@ -10,6 +10,7 @@ use crate::router::Router;
 use ringcached_net::Output;
 use ringcached_protocol::item::{Expiry, Timestamp, Version};
 use ringcached_protocol::memcache::text::{Refusal, reply};
+use ringcached_sync::Locked;
 use tracing::warn;
 
 impl Session {
@@ -78,6 +79,7 @@ impl Session {
                 None => warn!("flush_all by {client}: all items are gone"),
             }
         }
+        *self.shared().last_flush.locked() = Some((at.max(now), self.client_address()));
         let floor = self.shared().store.flush(at.max(now), now);
         floor.filter(|_| self.is_clustered)
     }

@@ -105,10 +105,28 @@ impl Session {
                 outcome
             });
             self.count_forwarded(counted, outcome);
+            if is_forwarded
+                && matches!(counted, CountedRequest::Read { .. } | CountedRequest::Touch)
+            {
+                self.count_forwarded_read(counted, outcome);
+            }
             if let Some(info) = info {
                 self.report_forwarded(&info, protocol, reply.text());
             }
         }
+    }
+
+    /// Counts a read or a touch that another node executed, so that this node can tell its own hit
+    /// ratio from that of its clients.
+    fn count_forwarded_read(&self, counted: CountedRequest, outcome: ReplyOutcome) {
+        let is_answered = !matches!(outcome, ReplyOutcome::NoRoom | ReplyOutcome::Failed);
+        let is_hit = if counted == CountedRequest::Touch {
+            outcome.is_done()
+        } else {
+            outcome == ReplyOutcome::Done
+        };
+        self.counters().reads_forwarded.add(is_answered.into());
+        self.counters().hits_forwarded.add(is_hit.into());
     }
 
     /// Counts a request that fails at once, and answers it.

@@ -77,10 +77,10 @@ impl Session {
     }
 }
 
-/// The answer that ended the wait of a batch.
+/// The call that a batch waited for longest.
 #[derive(Default)]
 struct WaitEnd<'a> {
-    /// The node that gave it.
+    /// The node that was called.
     node: Option<NodeId>,
     /// The first request that this node executed, if it did any.
     request: Option<&'a [u8]>,
@@ -90,6 +90,17 @@ struct WaitEnd<'a> {
 
 impl<'a> WaitEnd<'a> {
     fn of(rounds: &'a [SentBatch], now: Timestamp) -> Self {
+        // Another owner has answered in place of a node that is late, and is not to blame.
+        let late_read = |sent: &'a SentBatch| {
+            let mut calls = (0..).zip(&sent.calls);
+            calls.find(|(number, call)| {
+                call.has_requests() && !call.is_hedge() && sent.completion.is_open(*number)
+            })
+        };
+        if let Some((_, call)) = rounds.iter().find_map(late_read) {
+            let (_, request) = call.request(0);
+            return Self { node: Some(call.to), request: Some(request), copies: Duration::ZERO };
+        }
         let last_ended = |sent: &'a SentBatch| Some((sent, sent.completion.last_ended()?));
         let ended = rounds.iter().filter_map(last_ended);
         // Rounds that ended earlier are gone, so a complete one has ended the wait.
@@ -315,6 +326,23 @@ mod tests {
         unfinished.completion.answer(0, CallOutcome::Accepted);
         rounds.push(unfinished);
         assert_eq!(WaitEnd::of(&rounds, later).node, Some(OTHER));
+    }
+
+    #[test]
+    fn a_hedged_read_blames_the_late_node_and_not_the_one_that_answered() {
+        let now = Timestamp::from_unix_ms(START_MS);
+        let shared = node_of(&[ME, OTHER], &Arc::new(AtomicU64::new(START_MS)));
+        let router = Router::new(&shared, 0);
+        let call = |node, executor| {
+            let mut batch = OutgoingBatch::default();
+            batch.add_request(node, executor, Protocol::Text, true, &[b"get a\r\n"]);
+            SentBatch { completion: Arc::new(Completion::for_all(1)), ..router.send(batch, now) }
+        };
+        for first_answer in 0..2 {
+            let rounds = [call(OTHER, ExecuteAs::Primary), call(NodeId(3), ExecuteAs::HedgedRead)];
+            rounds[first_answer].completion.answer(0, CallOutcome::Accepted);
+            assert_eq!(WaitEnd::of(&rounds, now).node, Some(OTHER));
+        }
     }
 
     #[test]

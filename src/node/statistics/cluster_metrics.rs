@@ -7,6 +7,7 @@ use crate::shared::Shared;
 use metrics::{Label, counter, describe_counter, describe_gauge, gauge};
 use ringcached_cluster::{Member, NodeInfo, RingPhase};
 use ringcached_ring::NodeId;
+use ringcached_sync::Locked;
 
 /// Records these metrics for one scrape.
 pub(super) fn record(shared: &Shared, cluster: &ClusterPeers) {
@@ -129,7 +130,8 @@ fn transfers(cluster: &ClusterPeers) {
 fn members(cluster: &ClusterPeers) {
     describe_gauge!(
         "ringcached_member_up",
-        "Whether this node can reach a member, itself included"
+        "Whether this node can reach a member, itself included; a dead one stays at 0 until it is \
+         replaced or dismissed"
     );
     describe_gauge!("ringcached_member_info", "Health and state of a member; always 1");
     describe_gauge!(
@@ -153,6 +155,10 @@ fn members(cluster: &ClusterPeers) {
     for (node, other) in overview.members.iter().filter(|&(node, _)| node != me.node) {
         let name = overview.members.name(node);
         peer(node, &name, other, cluster);
+    }
+    for dead in cluster.departures.locked().dead().filter(|it| !overview.is_up(NodeId(it.node_id)))
+    {
+        gauge!("ringcached_member_up", "member" => dead.name.clone()).set(0);
     }
     for (node, ahead_ms) in cluster.wall_clocks.ahead_ms(me.node) {
         gauge!("ringcached_member_clock_ahead_seconds", "member" => overview.name(node))

@@ -63,6 +63,11 @@ fn process(shared: &Shared, now: Timestamp) {
     )
     .set(1.0);
     set("ringcached_uptime_seconds", "Time since the start", shared.uptime_s(now) as f64);
+    set(
+        "ringcached_stalled_ratio",
+        "Share of the last ten seconds in which the process did not get to run",
+        shared.delays.stalled_share(now),
+    );
     describe_counter!("process_cpu_seconds_total", "Processor time of the process");
     // The exporter's counters are whole numbers.
     counter!("process_cpu_seconds_total").absolute(Cpu::so_far().seconds() as u64);

@@ -65,7 +65,7 @@ fn connections(shared: &Shared, own_connection: u64, report: &mut StatsWriter<'_
 }
 
 /// Reports the keys with the most requests and the most traffic that this node executed in the last
-/// minutes.
+/// five seconds.
 fn hot_keys(shared: &Shared, now: Timestamp, report: &mut StatsWriter<'_>) {
     for hot in heaviest(&shared.hot_keys, HOT_KEYS_SHOWN, now).keys {
         let key = &hot.key;

@@ -10,9 +10,10 @@ use crate::peers::transfers::TransferProgress;
 use crate::shared::Shared;
 use ringcached_protocol::item::{HashedKey, Key, Timestamp, UriEncoded};
 use ringcached_report::{
-    ActivityLists, Failures, ItemReport, LargeKey, Latency, MemoryReport, Misses, NodeAnswer,
-    NodeReport, Traffic, TransferReport,
+    ActivityLists, Failures, FlushReport, ItemReport, LargeKey, Latency, MemoryReport, Misses,
+    NodeAnswer, NodeReport, Traffic, TransferReport,
 };
+use ringcached_ring::NodeId;
 use ringcached_store::StoreStats;
 use ringcached_sync::Locked;
 use serde::Serialize;
@@ -37,9 +38,11 @@ pub(crate) fn sample_counters(shared: &Shared) {
 }
 
 fn sample(shared: &Shared, store: StoreStats, at: Duration) -> CounterSample {
-    let [clients, _] = shared.totals();
+    let [clients, peers] = shared.totals();
+    let (items_sent, _) = shared.cluster.transfers.counts();
+    let rebalance_steps = items_sent + shared.cluster.purges.steps();
     let latencies = CommandLatencies::all(&shared.latencies).collect();
-    CounterSample { at, clients, store, latencies }
+    CounterSample { at, clients, peers, rebalance_steps, store, latencies }
 }
 
 /// Finds the largest values again, which may take a while.
@@ -70,7 +73,12 @@ pub(crate) fn of_node(shared: &Shared, now: Timestamp) -> NodeAnswer {
         latencies,
         failures: recent.failures(),
         misses: recent.misses(),
-        executed_per_s: heavy.requests_per_s,
+        moves_keys: recent.rebalance_steps > 0,
+        executed_per_s: recent.executed_per_s(),
+        executed_hit_ratio: recent.executed_hit_ratio(),
+        stalled_share: shared.delays.stalled_share(now),
+        last_flush: last_flush(shared, now),
+        rejected_peers: shared.refusals.rejected_peers(now),
         certificate_expires_s: connections.tls.and_then(|tls| tls.certificate_expires_s),
         peer_certificate_expires_s: connections.peer_certificate_expires_s,
         ..NodeReport::default()
@@ -82,11 +90,17 @@ pub(crate) fn of_node(shared: &Shared, now: Timestamp) -> NodeAnswer {
         slow_requests: shared.slow_log.latest(LIST_LEN),
         events: shared.log.as_ref().map(|log| log.events(2 * LIST_LEN)).unwrap_or_default(),
     };
-    match shared.joinable_cluster() {
-        Some(cluster) => {
-            NodeAnswer { report: in_cluster(report, cluster), lists, transfers: transfers(cluster) }
-        }
-        None => NodeAnswer { report, lists, transfers: Vec::new() },
+    let Some(cluster) = shared.joinable_cluster() else {
+        return NodeAnswer { report, lists, ..NodeAnswer::default() };
+    };
+    let overview = cluster.overview();
+    let departures = cluster.departures.locked().all();
+    NodeAnswer {
+        report: in_cluster(report, cluster),
+        lists,
+        transfers: transfers(cluster),
+        delays: shared.delays.latest(now, (shared.wall_ms)(), |node| overview.name(node)),
+        departures,
     }
 }
 
@@ -96,12 +110,29 @@ fn in_cluster(report: NodeReport, cluster: &ClusterPeers) -> NodeReport {
     let silent = live.filter(|&(node, _)| cluster.breakers.is_open(node));
     NodeReport {
         silent_peers: silent.map(|(node, _)| overview.name(node)).collect(),
+        nearest_round_trip_s: nearest_round_trip(cluster).map(|time| time.as_secs_f64()),
         join_troubles: overview.join_troubles.iter().map(ToString::to_string).collect(),
         refuses_writes: cluster.lacks_write_quorum.load(Ordering::Relaxed),
         purge_steps: cluster.purges.steps(),
         transfers_paused: cluster.transfers.is_paused(),
         ..report
     }
+}
+
+/// The shortest round trip to a node in the same zone. Other zones may well be far away.
+fn nearest_round_trip(cluster: &ClusterPeers) -> Option<Duration> {
+    let overview = cluster.overview();
+    let zone = &overview.info.as_ref()?.zone;
+    let is_near =
+        |node: NodeId| overview.members.current_info(node).is_some_and(|it| it.zone == *zone);
+    let near = cluster.peers().into_iter().filter(|peer| peer.is_linked() && is_near(peer.node));
+    near.map(|peer| peer.round_trip()).filter(|time| !time.is_zero()).min()
+}
+
+fn last_flush(shared: &Shared, now: Timestamp) -> Option<FlushReport> {
+    let (at, client) = (*shared.last_flush.locked())?;
+    let client = client.map_or_else(|| "a local client".to_owned(), |address| address.to_string());
+    Some(FlushReport { ago_s: (now.unix_ms() as f64 - at.unix_ms() as f64) / 1000.0, client })
 }
 
 /// The running slot transfers to other nodes.
@@ -138,6 +169,8 @@ pub(crate) fn of_item(shared: &Shared, key: &[u8], now: Timestamp) -> Option<Ite
 struct Recent {
     seconds: f64,
     clients: Sums,
+    peers: Sums,
+    rebalance_steps: u64,
     before: StoreStats,
     after: StoreStats,
     latencies: Vec<CommandLatencies>,
@@ -156,6 +189,8 @@ impl Recent {
         Self {
             seconds: after.at.saturating_sub(before.at).as_secs_f64().max(0.1),
             clients: after.clients.since(&before.clients),
+            peers: after.peers.since(&before.peers),
+            rebalance_steps: after.rebalance_steps.saturating_sub(before.rebalance_steps),
             before: before.store,
             after: after.store,
             latencies: latencies.collect(),
@@ -168,6 +203,21 @@ impl Recent {
 
     fn store_rate(&self, count: impl Fn(&StoreStats) -> u64) -> f64 {
         self.rate(count(&self.after).saturating_sub(count(&self.before)))
+    }
+
+    /// What the node executed for its own clients and for those of other nodes.
+    fn executed(&self, count: impl Fn(&Sums) -> u64, forwarded: u64) -> u64 {
+        count(&self.clients).saturating_sub(forwarded) + count(&self.peers)
+    }
+
+    fn executed_per_s(&self) -> f64 {
+        self.rate(self.executed(Sums::requests, self.clients.requests_forwarded))
+    }
+
+    fn executed_hit_ratio(&self) -> Option<f64> {
+        let reads = self.executed(|it| it.cmd_get + it.cmd_touch, self.clients.reads_forwarded);
+        let hits = self.executed(|it| it.get_hits + it.touch_hits, self.clients.hits_forwarded);
+        (reads > 0).then(|| (hits as f64 / reads as f64).min(1.0))
     }
 
     fn latencies(&self) -> Vec<Latency> {

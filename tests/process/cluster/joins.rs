@@ -1,6 +1,7 @@
 //! Nodes that join others, fail to join, or were not told to.
 
 use crate::support::cluster::{listed, wait_until_all_serve};
+use crate::support::incident::{problems, wait_for_status};
 use crate::support::node::{Node, program, wait_until};
 
 const KEYS: usize = 300;
@@ -50,12 +51,12 @@ fn joining_a_client_port_suggests_the_peer_port() {
 /// A copied unit file is enough to cause this.
 #[test]
 fn a_duplicate_node_id_is_refused() {
-    let first = Node::start("joins-id-1", "-t 1 --node-id seed");
+    let first = Node::start("joins-id-1", "-t 1 --profile local --node-id seed");
     let join = first.ready["peer"].as_str().unwrap().to_owned();
-    let flags = format!("-t 1 --node-id twin --join {join}");
+    let flags = format!("-t 1 --profile local --node-id twin --join {join}");
     let twin = Node::start("joins-id-2", &flags);
     wait_until_all_serve(&[&first, &twin]);
-    let (status, log) = Node::begin_as("joins-id-3", &format!("-p 0 {flags}")).end();
+    let (status, log) = Node::begin_as("joins-id-3", &format!("-p 0 --grace 1s {flags}")).end();
     assert_eq!(status.code(), Some(1), "{log}");
     let by = twin.ready["peer"].as_str().unwrap();
     let expected = format!("node ID \"twin\" is already in use by {by}");
@@ -65,6 +66,24 @@ fn a_duplicate_node_id_is_refused() {
     let back = Node::start("joins-id-4", &flags);
     wait_until_all_serve(&[&first, &back]);
     assert_eq!(listed(&first), 2);
+}
+
+/// After a forced delete, Kubernetes starts the new pod while the old one is still running.
+#[test]
+fn a_successor_waits_for_the_process_that_has_its_node_id() {
+    let first = Node::start("joins-successor-1", "-t 1 --profile local --node-id seed");
+    let join = first.ready["peer"].as_str().unwrap().to_owned();
+    let flags = format!("-t 1 --profile local --node-id pod --join {join}");
+    let old = Node::start("joins-successor-2", &flags);
+    wait_until_all_serve(&[&first, &old]);
+    let mut new = Node::begin_as("joins-successor-3", &format!("-p 0 {flags}"));
+    let by = old.ready["peer"].as_str().unwrap();
+    new.wait_for_log(&format!("the process at {by} is still using this node's ID"));
+    let log = old.stop();
+    assert!(!log.contains("taken over"), "{log}");
+    new.become_ready();
+    // The warnings of its wait are history now.
+    assert_eq!(problems(&wait_for_status(&new, "HEALTHY", " 2 members ")), [""; 0]);
 }
 
 /// Somebody started a node again elsewhere while its first process stalled.

@@ -24,6 +24,7 @@ mod replication;
 mod requests;
 mod restart;
 mod scaling;
+mod status;
 mod top;
 mod transfers;
 mod warm;

@@ -1,6 +1,7 @@
 //! Nodes that are restarted with their own command line, which may name no other node.
 
 use crate::support::cluster::{listed, nodes, on_ring, wait_until_all_serve};
+use crate::support::incident::wait_for_status;
 use crate::support::node::{Node, program, wait_until};
 
 const KEYS: usize = 100;
@@ -56,7 +57,7 @@ fn a_restart_of_the_first_node_after_failover_loses_no_write() {
 }
 
 #[test]
-fn a_restarted_node_does_not_report_one_that_died_before() {
+fn a_restarted_node_learns_from_the_others_which_one_is_missed() {
     let mut nodes = nodes("died-before", 4, "--profile local --grace 1");
     let dead = nodes.pop().unwrap();
     drop(dead);
@@ -71,9 +72,10 @@ fn a_restarted_node_does_not_report_one_that_died_before() {
     nodes.insert(0, first);
     wait_until_all_serve(&nodes);
     let admin = nodes[0].ready["admin"].as_str().unwrap();
-    let output = program(&format!("status --admin {admin}")).output().unwrap();
-    let stdout = String::from_utf8(output.stdout).unwrap();
-    assert!(stdout.starts_with("HEALTHY") && stdout.contains(" 3 members "), "{stdout}");
+    let dismiss = "dismiss cluster-died-before-3";
+    wait_for_status(&nodes[0], "DEGRADED", dismiss);
+    assert!(program(&format!("{dismiss} --admin {admin}")).output().unwrap().status.success());
+    wait_for_status(&nodes[0], "HEALTHY", " 3 members ");
 }
 
 /// The node is not ready, says which seed it waits for, and continues when the seed is there.

@@ -314,12 +314,16 @@ fn a_listener_that_poses_as_a_node_does_not_get_the_token() {
 }
 
 #[test]
-fn an_empty_slow_log_is_explained() {
+fn empty_lists_are_explained() {
     let node = Node::start("admin-fast", "--slow-request 1h");
     let slowlog = format!("slowlog --admin {}", address(&node));
     let (code, _, stderr) = run(&slowlog);
-    assert!(code == 0 && stderr.starts_with("No request was slow: "), "{stderr}");
+    assert!(code == 0 && stderr.starts_with("No slow requests. "), "{stderr}");
     assert_eq!(run(&format!("{slowlog} -o json")).2, "");
+    for list in ["", "--large", "--prefixes"] {
+        let (code, stdout, stderr) = run(&format!("hotkeys {list} --admin {}", address(&node)));
+        assert!(code == 0 && stdout.is_empty() && stderr.starts_with("No "), "{stdout}{stderr}");
+    }
 }
 
 #[test]

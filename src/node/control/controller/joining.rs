@@ -87,6 +87,15 @@ impl Controller {
         self.config.seeds = seeds;
     }
 
+    /// Whether this process should wait for another one that has its node ID, instead of ending. The
+    /// other one may be about to stop, as when Kubernetes starts a pod before the old one is gone.
+    /// Waiting is safe as long as no node has let this one in, and it cannot start a cluster itself.
+    #[must_use]
+    pub fn may_wait_for_id(&self, now: Timestamp) -> bool {
+        let is_outside = !self.has_served() && self.live_others().is_empty();
+        is_outside && self.seeds_met() == SeedsMet::Few && now < self.started + self.config.grace
+    }
+
     /// Handles another process that serves with this node's ID. Returns whether this one must end:
     /// it must if it came second, or was replaced while it stalled.
     pub fn handle_id_in_use(&mut self, other: IdInUse) -> bool {

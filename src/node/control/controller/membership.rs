@@ -2,8 +2,13 @@
 
 use super::state::{ControlEffect, Controller};
 use crate::peers::barrier::Barrier;
-use ringcached_cluster::{Capability, Cause, Member, MemberChange, MemberChangeKind, NodeState};
+use ringcached_cluster::{
+    Capability, Cause, Member, MemberChange, MemberChangeKind, NodeInfo, NodeState,
+};
+use ringcached_report::Fate;
 use ringcached_ring::{NodeId, RingError};
+use ringcached_sync::Locked;
+use ringcached_transport::gossip::ClusterTime;
 use ringcached_wire::gossip::Identity;
 use std::sync::atomic::Ordering;
 
@@ -26,6 +31,7 @@ impl Controller {
             matches!(change.what, MemberChangeKind::Suspected | MemberChangeKind::Cleared)
         });
         for change in changes {
+            self.record_departure(&change);
             self.apply_member_change(&change);
             let member = self.members.find(change.node);
             let name = member.and_then(|member| member.info.as_ref());
@@ -65,6 +71,33 @@ impl Controller {
         self.update_partition_claim();
         self.cluster.timers.end_pauses();
         self.publish_overview();
+    }
+
+    /// Keeps track of which nodes operators should miss.
+    fn record_departure(&self, change: &MemberChange) {
+        let node = change.node;
+        let Some(member) = self.members.find(node) else { return };
+        let now_ms = self.shared.unix_ms();
+        let mut departures = self.cluster.departures.locked();
+        let state = member.current_info().map(|info| info.state);
+        match (change.what, &member.info) {
+            (MemberChangeKind::Down, Some(info)) => {
+                let is_planned = change.cause == Cause::Itself
+                    || state == Some(NodeState::Stopping)
+                    || self.has_shut_down(node);
+                let info = NodeInfo { generation: change.generation, ..info.clone() };
+                if is_planned {
+                    departures.note_down(&info, Fate::Stopped, now_ms);
+                } else if self.ring.rings().is_some_and(|rings| rings.has(node)) {
+                    departures.note_down(&info, Fate::Died, now_ms);
+                }
+            }
+            _ if !member.is_live() => {}
+            (MemberChangeKind::Found, _) => departures.note_found(node),
+            (MemberChangeKind::Returned, _) => departures.note_returned(node),
+            _ if state == Some(NodeState::Serving) => departures.note_serving(node, now_ms),
+            _ => {}
+        }
     }
 
     fn apply_member_change(&mut self, change: &MemberChange) {

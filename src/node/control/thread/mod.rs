@@ -1,6 +1,7 @@
 //! The control thread: it runs gossip, the links for cluster messages, and the controller that
 //! handles both.
 
+mod dismissals;
 mod lanes;
 pub(crate) mod log_lines;
 
@@ -229,7 +230,7 @@ fn reporter(
         match report {
             GossipReport::MembershipChanged(event) => inbox.put(ControlEvent::Member(event)),
             GossipReport::DatagramDropped { from, why, .. } => {
-                inbox.shared.refusals.warn(IGNORED_GOSSIP, from, &why.to_string(), now());
+                inbox.shared.refusals.reject(IGNORED_GOSSIP, from, &why.to_string(), now());
             }
             GossipReport::RejectedBySeed(by) => inbox.put(ControlEvent::Rejected(by)),
             GossipReport::IdInUse(other) => inbox.put(ControlEvent::IdInUse(other)),
@@ -357,6 +358,7 @@ impl ControlLoop {
         let mut tick_at = Instant::now();
         let inbox = Arc::clone(&self.inbox);
         spawn_local(Arc::clone(&inbox.shared).keep_beating(inbox.shared.control_worker()));
+        spawn_local(dismissals::keep_asking(Arc::clone(&inbox.shared)));
         loop {
             tokio::select! {
                 () = inbox.wait() => {
@@ -366,6 +368,7 @@ impl ControlLoop {
                     }
                 }
                 () = sleep_until(tick_at) => {
+                    inbox.shared.delays.note_timer(tick_at.elapsed(), now());
                     self.tick();
                     tick_at = Instant::now() + TICK_IDLE;
                 }
@@ -462,12 +465,15 @@ impl ControlLoop {
                 ControlEvent::Incompatible(instance, why) => self.exclude_node(instance, why),
                 // The process stops already.
                 ControlEvent::IdInUse(_) if self.controller.must_end() => {}
+                ControlEvent::IdInUse(other) if self.controller.may_wait_for_id(now) => {
+                    self.seed_search.id_in_use(other.by, self.started.elapsed());
+                }
                 ControlEvent::IdInUse(other) => {
                     if self.controller.handle_id_in_use(other) {
                         self.end_replaced_process(other.by);
                     } else {
                         let why = "it has the --node-id of this node: stop one of them";
-                        self.inbox.shared.refusals.warn(IGNORED_GOSSIP, other.by, why, now);
+                        self.inbox.shared.refusals.reject(IGNORED_GOSSIP, other.by, why, now);
                     }
                 }
                 ControlEvent::Rejected(by) => self.seed_search.rejected(by, self.started.elapsed()),

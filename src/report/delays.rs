@@ -1,0 +1,118 @@
+//! Traces slow requests to the node that caused them.
+//!
+//! A node only knows whom it waited for. That may be a healthy primary that was itself waiting for a
+//! replica, or nobody at all, if the node stalled while the answer was already there. So each node
+//! also reports when it was held up, and a slow request is matched with those periods by its time.
+
+use super::SlowRequest;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+/// A period in which a node could not answer requests.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Delay {
+    /// The period, in milliseconds since 1970 by the node's wall clock.
+    pub during_ms: Range<u64>,
+    /// The name of the replica that the node waited for. None if the node itself stalled.
+    pub replica: Option<String>,
+}
+
+impl SlowRequest {
+    /// Moves the time that the request waited to its real cause, given the latest delays of each
+    /// node by name. A cause counts if it covers at least half of the wait.
+    pub fn trace(&mut self, delays: &BTreeMap<String, Vec<Delay>>) {
+        let waited_s = self.primary_s + self.copies_s;
+        let period_ms =
+            self.time_ms.saturating_sub((waited_s * 1000.0).round() as u64)..self.time_ms;
+        let cause_on = |node: &String| main_cause(delays.get(node)?, &period_ms);
+        if cause_on(&self.node).is_some_and(|delay| delay.replica.is_none()) {
+            self.queue_s += waited_s;
+            self.primary_s = 0.0;
+            self.copies_s = 0.0;
+            self.waited_for = None;
+        } else if self.primary_s > self.copies_s
+            && let Some(delay) = self.waited_for.as_ref().and_then(cause_on)
+            && let Some(replica) = &delay.replica
+        {
+            self.primary_s = 0.0;
+            self.copies_s = waited_s;
+            self.waited_for = Some(replica.clone());
+        }
+    }
+}
+
+/// One of the delays that together explain most of a wait. A node's own stalls come first, because
+/// a stalled node also seems to wait for its replicas.
+fn main_cause<'a>(delays: &'a [Delay], wait_ms: &Range<u64>) -> Option<&'a Delay> {
+    let mut covered: BTreeMap<Option<&str>, (u64, &Delay)> = BTreeMap::new();
+    for delay in delays {
+        let from_ms = delay.during_ms.start.max(wait_ms.start);
+        let overlap_ms = delay.during_ms.end.min(wait_ms.end).saturating_sub(from_ms);
+        let (covered_ms, _) = covered.entry(delay.replica.as_deref()).or_insert((0, delay));
+        *covered_ms = covered_ms.saturating_add(overlap_ms);
+    }
+    let half_ms = (wait_ms.end - wait_ms.start).div_ceil(2).max(1);
+    covered.into_values().find(|&(ms, _)| ms >= half_ms).map(|(_, delay)| delay)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn stall(during_ms: Range<u64>) -> Delay {
+        Delay { during_ms, replica: None }
+    }
+
+    fn wait_for(replica: &str, during_ms: Range<u64>) -> Delay {
+        Delay { during_ms, replica: Some(replica.to_owned()) }
+    }
+
+    /// A request to node a that waited for the primary b from 1000 to 1500 ms.
+    fn request() -> SlowRequest {
+        SlowRequest {
+            time_ms: 1500,
+            node: "a".to_owned(),
+            total_s: 0.5,
+            primary_s: 0.5,
+            waited_for: Some("b".to_owned()),
+            ..SlowRequest::default()
+        }
+    }
+
+    fn traced(node: &str, delays: Vec<Delay>) -> SlowRequest {
+        let mut request = request();
+        request.trace(&BTreeMap::from([(node.to_owned(), delays)]));
+        request
+    }
+
+    #[test]
+    fn a_primary_that_waited_for_a_replica_is_not_blamed() {
+        let expected = SlowRequest {
+            primary_s: 0.0,
+            copies_s: 0.5,
+            waited_for: Some("d".to_owned()),
+            ..request()
+        };
+        let delays = vec![wait_for("c", 1000..1020), wait_for("d", 1001..1499)];
+        assert_eq!(traced("b", delays), expected);
+    }
+
+    #[test]
+    fn a_node_that_stalled_blames_nobody_else() {
+        let expected = SlowRequest { queue_s: 0.5, primary_s: 0.0, waited_for: None, ..request() };
+        assert_eq!(traced("a", vec![stall(1000..1200), stall(1300..1500)]), expected);
+    }
+
+    #[test]
+    fn a_primary_that_stalled_does_not_pass_the_blame_on() {
+        assert_eq!(traced("b", vec![wait_for("c", 999..1500), stall(1000..1499)]), request());
+    }
+
+    #[test]
+    fn unrelated_delays_change_nothing() {
+        assert_eq!(traced("b", vec![wait_for("d", 0..1200)]), request());
+        assert_eq!(traced("a", vec![wait_for("d", 1000..1500)]), request());
+        assert_eq!(traced("c", vec![stall(1000..1500)]), request());
+    }
+}

@@ -1,0 +1,241 @@
+//! Decides which nodes are at fault.
+//!
+//! Nodes wait for each other, so one bad node makes its neighbours look bad too, and from where it
+//! stands they all are. A node is therefore blamed by what it reports about itself, or by its
+//! silence. What nodes say about each other only counts if there is no such evidence.
+
+use super::phrases::{agreeing, listed, span};
+use crate::{ClusterReport, MemberReport, MemberState, Problem};
+use std::collections::BTreeMap;
+
+/// A node is slow if it did not run for this share of the last ten seconds. A busy machine stays
+/// well below that, and a node that is frozen half of the time reaches it within five seconds.
+const STALLED_SHARE: f64 = 0.2;
+
+/// A node's network is slow if even its nearest neighbour is this far away, and
+/// [`ROUND_TRIP_FACTOR`] times as far as is usual in the cluster.
+const ROUND_TRIP_SLOW_S: f64 = 0.05;
+const ROUND_TRIP_FACTOR: f64 = 10.0;
+
+/// The fault of a node that is up.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum MemberFault {
+    /// The node says that it cannot do its work, for this reason.
+    Impaired(String),
+    /// The node did not run for this percentage of the time.
+    Stalled(u64),
+    /// The round trip to the nearest node takes this many milliseconds.
+    SlowNetwork(u64),
+    /// The listed nodes get no answers from it in time.
+    Late(String),
+    /// The node answers neither gossip nor the request for its report.
+    Silent,
+    /// Gossip reaches the node, but no link does.
+    Unreachable,
+}
+
+impl ClusterReport {
+    /// Fills in the state of each member, and returns the problems of the members.
+    pub(super) fn diagnose_members(&mut self) -> Vec<Problem> {
+        let faults = self.faults();
+        for (member, fault) in self.members.iter_mut().zip(&faults) {
+            member.state = state(member, fault.as_ref());
+        }
+        // Many nodes may fail together, so those with the same kind of fault share one sentence.
+        let mut found: Vec<(MemberFault, &str)> = (faults.into_iter().zip(&self.members))
+            .filter_map(|(fault, member)| Some((fault?, member.display_name())))
+            .collect();
+        found.sort();
+        let mut problems = down_members(&self.members);
+        for alike in found.chunk_by(|(one, _), (other, _)| one.is_like(other)) {
+            let (mildest, _) = &alike[0];
+            let mut names: Vec<&str> = alike.iter().map(|&(_, name)| name).collect();
+            names.sort_unstable();
+            problems.push(Problem::warning(mildest.explain(&names)).about(&names));
+        }
+        let alive = self.members.iter().filter(|member| member.health == "alive");
+        let incompatible = alive.filter_map(|member| member.incompatible.clone());
+        problems.extend(incompatible.map(Problem::warning));
+        problems
+    }
+
+    /// The fault of each member, in their order.
+    fn faults(&self) -> Vec<Option<MemberFault>> {
+        let usual_round_trip_s = usual_round_trip_s(&self.members);
+        let admitted = |member: &MemberReport| admitted_fault(member, usual_round_trip_s);
+        // A node that is in trouble itself cannot tell whether others answer.
+        let can_judge = self.reporter().and_then(admitted).is_none();
+        let fault = |member| admitted(member).or(observed_fault(member).filter(|_| can_judge));
+        let faults: Vec<Option<MemberFault>> = self.members.iter().map(fault).collect();
+        if faults.iter().any(Option::is_some) { faults } else { late_members(&self.members) }
+    }
+}
+
+/// The fault that a node reports about itself.
+fn admitted_fault(member: &MemberReport, usual_round_trip_s: f64) -> Option<MemberFault> {
+    if member.is_down() {
+        return None;
+    }
+    if let Some(why) = &member.impairment {
+        return Some(MemberFault::Impaired(why.clone()));
+    }
+    let report = member.report.as_ref()?;
+    if report.stalled_share >= STALLED_SHARE {
+        return Some(MemberFault::Stalled((report.stalled_share * 100.0).round() as u64));
+    }
+    let slow_s = ROUND_TRIP_SLOW_S.max(ROUND_TRIP_FACTOR * usual_round_trip_s);
+    let round_trip_s = report.nearest_round_trip_s.filter(|&seconds| seconds >= slow_s)?;
+    Some(MemberFault::SlowNetwork((round_trip_s * 1000.0).round() as u64))
+}
+
+/// The median of the nodes' round trips to their nearest neighbours.
+fn usual_round_trip_s(members: &[MemberReport]) -> f64 {
+    let reports = members.iter().filter_map(|member| member.report.as_ref());
+    let mut all: Vec<f64> = reports.filter_map(|report| report.nearest_round_trip_s).collect();
+    all.sort_by(f64::total_cmp);
+    all.get(all.len() / 2).copied().unwrap_or_default()
+}
+
+/// The fault that the reporting node finds when it asks a member.
+fn observed_fault(member: &MemberReport) -> Option<MemberFault> {
+    if member.is_down() || member.incompatible.is_some() {
+        return None;
+    }
+    // A node that is starting or stopping has no link for a moment.
+    let owes_report = member.phase.as_deref() == Some("serving");
+    if member.health == "suspect" {
+        Some(MemberFault::Silent)
+    } else if member.unreachable {
+        Some(MemberFault::Unreachable)
+    } else {
+        (owes_report && member.report.is_none()).then_some(MemberFault::Silent)
+    }
+}
+
+/// Blames the nodes that the most others complain about.
+fn late_members(members: &[MemberReport]) -> Vec<Option<MemberFault>> {
+    let mut complaints: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for member in members {
+        for late in member.report.iter().flat_map(|report| &report.silent_peers) {
+            complaints.entry(late).or_default().push(member.display_name());
+        }
+    }
+    let most = complaints.values().map(Vec::len).max();
+    let fault = |member: &MemberReport| {
+        let waiting = complaints.get(member.display_name())?;
+        let is_late = !member.is_down() && Some(waiting.len()) == most;
+        is_late.then(|| MemberFault::Late(listed(waiting)))
+    };
+    members.iter().map(fault).collect()
+}
+
+fn state(member: &MemberReport, fault: Option<&MemberFault>) -> MemberState {
+    match (fault, member.phase.as_deref()) {
+        _ if member.has_left() => MemberState::Left,
+        _ if member.is_down() && member.stopped => MemberState::Stopped,
+        _ if member.is_down() => MemberState::Down,
+        (Some(MemberFault::Silent | MemberFault::Unreachable), _) => MemberState::Suspect,
+        (Some(_), _) => MemberState::Slow,
+        (None, Some("serving")) => MemberState::Serving,
+        (None, Some("leaving")) => MemberState::Leaving,
+        (None, Some("stopping")) => MemberState::Stopping,
+        (None, _) => MemberState::Joining,
+    }
+}
+
+impl MemberFault {
+    /// Whether two faults differ at most in their degree.
+    fn is_like(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::Stalled(_), Self::Stalled(_)) | (Self::SlowNetwork(_), Self::SlowNetwork(_)) => {
+                true
+            }
+            _ => self == other,
+        }
+    }
+
+    fn explain(&self, names: &[&str]) -> String {
+        let nodes = listed(names);
+        let is = agreeing(names, "is", "are");
+        let its = agreeing(names, "its", "their");
+        let at_least = agreeing(names, "", "at least ");
+        match self {
+            Self::Impaired(why) if names.len() == 1 => format!("{nodes} cannot do its work: {why}"),
+            Self::Impaired(why) => format!("{nodes} cannot do their work. Each reports that {why}"),
+            Self::Stalled(percent) => format!(
+                "{nodes} {is} slow: stalled for {at_least}{percent}% of the last 10 s. Check {its} \
+                 {} for a CPU limit, swapping or other load",
+                agreeing(names, "machine", "machines")
+            ),
+            Self::SlowNetwork(ms) => format!(
+                "{nodes} {is} slow: a round trip to the nearest node takes {at_least}{ms} ms. \
+                 Check {its} network, or set --zone if the distance is intended"
+            ),
+            Self::Late(waiting) => format!(
+                "{nodes} {is} slow: requests from {waiting} are timing out. Check {its} load and \
+                 network"
+            ),
+            Self::Silent => format!(
+                "{nodes} {is} not responding, and may be frozen, overloaded or cut off. Writes to \
+                 {its} keys are delayed"
+            ),
+            Self::Unreachable => format!(
+                "there is no link to {nodes}: check {its} log, and make sure that no firewall blocks \
+                 the UDP ports"
+            ),
+        }
+    }
+}
+
+/// The nodes that went down unannounced. The advice depends on whether they still own keys.
+fn down_members(members: &[MemberReport]) -> Vec<Problem> {
+    let mut problems = Vec::new();
+    let mut owners = Vec::new();
+    let mut removed = Vec::new();
+    let mut newcomers = Vec::new();
+    let mut shortest_s = f64::INFINITY;
+    for member in members.iter().filter(|member| member.state == MemberState::Down) {
+        let name = member.display_name();
+        if let Some(why) = &member.impairment {
+            let message = format!(
+                "{name} is down: it withdrew because {why}. It will rejoin by itself once that is fixed"
+            );
+            problems.push(Problem::warning(message).about(&[name]));
+        } else if !member.is_removed() {
+            owners.push(name);
+        } else if let Some(down_for_s) = member.down_for_s {
+            removed.push(name);
+            shortest_s = shortest_s.min(down_for_s);
+        } else {
+            newcomers.push(name);
+        }
+    }
+    if !newcomers.is_empty() {
+        let logs = agreeing(&newcomers, "its log", "their logs");
+        let message = format!("{} went down while joining: check {logs}", listed(&newcomers));
+        problems.push(Problem::warning(message).about(&newcomers));
+    }
+    if !owners.is_empty() {
+        let advice = agreeing(
+            &owners,
+            "is down: restart it if you can. After --grace, its keys move to other nodes",
+            "are down: restart them if you can. After --grace, their keys move to other nodes",
+        );
+        problems.push(Problem::warning(format!("{} {advice}", listed(&owners))).about(&owners));
+    }
+    let time = span(shortest_s);
+    let message = match removed[..] {
+        [] => return problems,
+        [name] => format!(
+            "{name} is down, and has been for {time}: restart it, start a new node in its place, or \
+             run `ringcached dismiss {name}`"
+        ),
+        _ => format!(
+            "{} are down, and have been for at least {time}: restart them, start new nodes in their \
+             place, or run `ringcached dismiss` with their names",
+            listed(&removed)
+        ),
+    };
+    problems.push(Problem::warning(message).about(&removed));
+    problems
+}

@@ -1,0 +1,254 @@
+//! Finds out what is wrong with a cluster, from what its nodes report.
+//!
+//! Every problem describes the present and says what to do about it. Things that are over, or that
+//! need no action, belong in the events. `docs/troubleshooting.md` explains each message.
+
+mod members;
+mod phrases;
+#[cfg(test)]
+mod tests;
+mod traffic;
+
+use super::{
+    ClusterReport, EventLevel, Health, MemberReport, MemberState, NodeReport, Problem, RingReport,
+    Severity,
+};
+use phrases::{agreeing, listed, percent, span};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Difference in milliseconds between a machine's clock and that of most others from which
+/// operators are warned.
+pub const CLOCK_OFF_MS: u64 = 2000;
+
+/// How long an error in a node's log is mentioned, and how many of them at most.
+const ERROR_SHOWN_MS: u64 = 600_000;
+const ERRORS_SHOWN: usize = 3;
+
+/// How long before its expiry a certificate is mentioned: time enough to get a new one.
+const CERTIFICATE_NOTICE_S: i64 = 14 * 86_400;
+
+impl ClusterReport {
+    /// Fills in the states of the members, the problems and the health, which all follow from the
+    /// rest of the report.
+    pub fn diagnose(&mut self, now_ms: u64) {
+        // Causes come before their effects: a dead node before the copies that are missing.
+        let mut problems = self.diagnose_members();
+        problems.extend(self.refusals_to_serve());
+        problems.extend(self.ring.iter().flat_map(|ring| self.ring_problems(ring)));
+        problems.extend(self.traffic_problems());
+        problems.extend(self.rejected_peers());
+        problems.extend(self.logged_errors(now_ms));
+        problems.extend(self.paused_transfers());
+        problems.extend(self.wrong_clocks());
+        problems.extend(self.expiring_certificates(now_ms));
+        problems.extend(self.mixed_versions());
+        problems.sort_by_key(|problem| std::cmp::Reverse(problem.severity));
+        self.health = match problems.first().map(|problem| problem.severity) {
+            Some(Severity::Critical) => Health::Critical,
+            Some(Severity::Warning) => Health::Degraded,
+            _ if self.is_changing() => Health::Rebalancing,
+            _ => Health::Healthy,
+        };
+        self.problems = problems;
+    }
+
+    /// The member that made this report.
+    fn reporter(&self) -> Option<&MemberReport> {
+        self.members.iter().find(|member| member.node_id == self.node_id)
+    }
+
+    /// The name and the report of each member that has sent one.
+    fn reports(&self) -> impl Iterator<Item = (&str, &NodeReport)> {
+        self.members.iter().filter_map(|it| Some((it.display_name(), it.report.as_ref()?)))
+    }
+
+    fn names_reporting(&self, is_meant: impl Fn(&NodeReport) -> bool) -> Vec<&str> {
+        self.reports().filter(|(_, report)| is_meant(report)).map(|(name, _)| name).collect()
+    }
+
+    /// Whether a planned change is in progress: a node joins, leaves, restarts or catches up.
+    fn is_changing(&self) -> bool {
+        let is_changing = |member: &MemberReport| match member.state {
+            MemberState::Serving => member.stale_slots > 0,
+            MemberState::Joining
+            | MemberState::Leaving
+            | MemberState::Stopping
+            | MemberState::Stopped => true,
+            MemberState::Slow | MemberState::Suspect | MemberState::Down | MemberState::Left => {
+                false
+            }
+        };
+        self.ring.as_ref().is_some_and(|ring| ring.phase != "settled")
+            || self.members.iter().any(is_changing)
+    }
+
+    fn refusals_to_serve(&self) -> Vec<Problem> {
+        let outside = self.reports().filter(|(_, report)| !report.join_troubles.is_empty());
+        let outside = outside.map(|(name, report)| {
+            let why = report.join_troubles.join("; ");
+            Problem::critical(format!("{name} cannot join the cluster: {why}")).about(&[name])
+        });
+        let mut problems: Vec<Problem> = outside.collect();
+        let read_only = self.names_reporting(|report| report.refuses_writes);
+        if !read_only.is_empty() {
+            let message = format!(
+                "{} {} writes because fewer than --min-nodes-for-writes nodes are up",
+                listed(&read_only),
+                agreeing(&read_only, "rejects", "reject")
+            );
+            problems.push(Problem::critical(message).about(&read_only));
+        }
+        problems
+    }
+
+    fn ring_problems(&self, ring: &RingReport) -> Vec<Problem> {
+        let mut problems = Vec::new();
+        let share = |slots: u64| percent(slots as f64 / ring.slots.max(1) as f64);
+        if ring.slots_without_copy > 0 {
+            problems.push(Problem::critical(format!(
+                "{} of keys have no live copy: they will miss until they are written again, or a node \
+                 comes back with its data",
+                share(ring.slots_without_copy)
+            )));
+        }
+        let short = ring.slots_with_too_few_copies.saturating_sub(ring.slots_without_copy);
+        let is_planned =
+            self.is_changing() && !self.members.iter().any(MemberReport::is_dead_owner);
+        if short > 0 && !is_planned {
+            problems.push(Problem::warning(format!(
+                "{} of keys have too few copies, so another failure could lose them",
+                share(short)
+            )));
+        }
+        // A phase rightly takes as long as there is data to move.
+        let has_reason = self.reports().any(|(_, it)| it.moves_keys || it.transfers_paused);
+        let awaited: Vec<&str> = ring.waits_for.iter().map(String::as_str).collect();
+        if !awaited.is_empty() && !has_reason {
+            let message = format!(
+                "rebalancing is stuck waiting for {}: check {}",
+                listed(&awaited),
+                agreeing(&awaited, "its log", "their logs")
+            );
+            problems.push(Problem::warning(message).about(&awaited));
+        }
+        problems.extend(self.stopped_members());
+        problems.extend(self.too_few_members());
+        problems
+    }
+
+    fn stopped_members(&self) -> Option<Problem> {
+        let stopped = self.members.iter().filter(|member| member.state == MemberState::Stopped);
+        let stopped: Vec<&str> = stopped.map(MemberReport::display_name).collect();
+        let rest = agreeing(
+            &stopped,
+            "was stopped. Unless it is back within --grace, its keys will get new owners",
+            "were stopped. Unless they are back within --grace, their keys will get new owners",
+        );
+        let message =
+            format!("{} {rest}. Wait for HEALTHY before stopping another node", listed(&stopped));
+        (!stopped.is_empty()).then(|| Problem::notice(message).about(&stopped))
+    }
+
+    fn too_few_members(&self) -> Option<Problem> {
+        let members = self.members.iter().filter(|member| !member.has_left()).count() as u64;
+        let copies = self.copies;
+        let peer = self.reporter().filter(|me| me.copies_share > Some(0.0))?.peer.as_ref()?;
+        (members < copies).then(|| {
+            Problem::notice(format!(
+                "each key has only {members} of {copies} copies: start another node with --join {peer}"
+            ))
+        })
+    }
+
+    /// Machines that keep knocking in vain, each with the nodes that turn it away.
+    fn rejected_peers(&self) -> impl Iterator<Item = Problem> {
+        let mut rejecting: BTreeMap<(&str, &str), Vec<&str>> = BTreeMap::new();
+        for (name, report) in self.reports() {
+            for peer in &report.rejected_peers {
+                rejecting.entry((&peer.address, &peer.reason)).or_default().push(name);
+            }
+        }
+        rejecting.into_iter().take(ERRORS_SHOWN).map(|((address, reason), names)| {
+            let keeps = agreeing(&names, "keeps", "keep");
+            Problem::notice(format!(
+                "{} {keeps} rejecting a node at {address}: {reason}. Fix that node's options, or stop it",
+                listed(&names)
+            ))
+        })
+    }
+
+    /// Recent errors in the logs. A node logs one only if a part of it has failed, which nothing
+    /// else in its report shows.
+    fn logged_errors(&self, now_ms: u64) -> impl Iterator<Item = Problem> {
+        let mut seen = BTreeSet::new();
+        let errors = self.lists.events.iter().filter(move |event| {
+            event.level == EventLevel::Error
+                && now_ms.saturating_sub(event.time_ms) <= ERROR_SHOWN_MS
+                && seen.insert(event.message.clone())
+        });
+        errors.take(ERRORS_SHOWN).map(move |event| {
+            let ago = span(now_ms.saturating_sub(event.time_ms) as f64 / 1000.0);
+            let message = format!("{} logged an error {ago} ago: {}", event.node, event.message);
+            Problem::notice(message).about(&[&event.node])
+        })
+    }
+
+    fn paused_transfers(&self) -> Option<Problem> {
+        let paused = self.names_reporting(|report| report.transfers_paused);
+        let message = format!(
+            "rebalancing is paused on {}: run `ringcached rebalance resume` to continue",
+            listed(&paused)
+        );
+        (!paused.is_empty()).then(|| Problem::notice(message).about(&paused))
+    }
+
+    /// Clocks are compared through messages, so a node that sends or reads them late only seems to
+    /// have a wrong one.
+    fn wrong_clocks(&self) -> impl Iterator<Item = Problem> {
+        let is_prompt = |it: &MemberReport| it.report.is_some() && it.state != MemberState::Slow;
+        let can_judge = self.reporter().is_some_and(is_prompt);
+        self.members.iter().filter(move |it| can_judge && is_prompt(it)).filter_map(wrong_clock)
+    }
+
+    /// The certificate that expires first, if that is soon.
+    fn expiring_certificates(&self, now_ms: u64) -> Option<Problem> {
+        let expires_s = |report: &NodeReport| {
+            report.certificate_expires_s.into_iter().chain(report.peer_certificate_expires_s).min()
+        };
+        let first_s = self.reports().filter_map(|(_, report)| expires_s(report)).min()?;
+        let names = self.names_reporting(|report| expires_s(report) == Some(first_s));
+        let certificate = format!("a certificate on {}", listed(&names));
+        let advice = "renew it, then run `ringcached reload`";
+        let problem = match first_s.saturating_sub((now_ms / 1000) as i64) {
+            ..=0 => Problem::warning(format!("{certificate} has expired: {advice}")),
+            left_s @ 1..=CERTIFICATE_NOTICE_S => Problem::notice(format!(
+                "{certificate} expires in {}: {advice}",
+                span(left_s as f64)
+            )),
+            _ => return None,
+        };
+        Some(problem.about(&names))
+    }
+
+    fn mixed_versions(&self) -> Option<Problem> {
+        let mut nodes: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+        for member in self.members.iter().filter(|member| member.health == "alive") {
+            if let Some(build) = &member.build {
+                nodes.entry(build).or_default().push(member.display_name());
+            }
+        }
+        let versions = nodes.iter().map(|(build, names)| format!("{build} on {}", listed(names)));
+        let versions: Vec<String> = versions.collect();
+        let message = format!("an upgrade is not finished: {}", versions.join("; "));
+        (versions.len() > 1).then(|| Problem::notice(message))
+    }
+}
+
+fn wrong_clock(member: &MemberReport) -> Option<Problem> {
+    let ahead_s = member.clock_ahead_s.filter(|it| it.abs() * 1000.0 >= CLOCK_OFF_MS as f64)?;
+    let name = member.display_name();
+    let way = if ahead_s > 0.0 { "ahead" } else { "behind" };
+    let off = span(ahead_s.abs().round());
+    let message = format!("the clock on {name} is {off} {way}: correct it, then restart the node");
+    Some(Problem::notice(message).about(&[name]))
+}

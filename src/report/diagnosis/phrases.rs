@@ -1,0 +1,65 @@
+//! Names and numbers as they appear in a sentence.
+
+/// The most names that one sentence lists.
+const NAMES_LISTED: usize = 5;
+
+/// The names as in "a, b and c". A long list ends with the number of the others.
+pub(super) fn listed(names: &[&str]) -> String {
+    match names {
+        [] => String::new(),
+        [only] => (*only).to_owned(),
+        [first @ .., last] if first.len() <= NAMES_LISTED => {
+            format!("{} and {last}", first.join(", "))
+        }
+        _ => {
+            let others = names.len() - NAMES_LISTED;
+            format!("{} and {others} others", names[..NAMES_LISTED].join(", "))
+        }
+    }
+}
+
+/// The word that agrees with a list of names: the singular or the plural.
+pub(super) fn agreeing<'a>(names: &[&str], singular: &'a str, plural: &'a str) -> &'a str {
+    if names.len() == 1 { singular } else { plural }
+}
+
+pub(super) fn percent(share: f64) -> String {
+    match share.min(1.0) * 100.0 {
+        percent if percent < 1.0 => "less than 1%".to_owned(),
+        percent => format!("{percent:.0}%"),
+    }
+}
+
+pub(super) fn rate(per_s: f64) -> String {
+    if per_s < 10.0 { format!("{per_s:.1}") } else { format!("{per_s:.0}") }
+}
+
+/// A length of time in the one unit that suits it.
+pub(super) fn span(seconds: f64) -> String {
+    match seconds as u64 {
+        seconds @ ..120 => format!("{seconds} s"),
+        seconds @ 120..7200 => format!("{} min", seconds / 60),
+        seconds @ 7200..172_800 => format!("{} h", seconds / 3600),
+        seconds => format!("{} days", seconds / 86_400),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_lists_are_cut() {
+        let names = ["a", "b", "c", "d", "e", "f", "g"];
+        let lists = [1, 2, 6, 7].map(|len| listed(&names[..len]));
+        assert_eq!(lists, ["a", "a and b", "a, b, c, d, e and f", "a, b, c, d, e and 2 others"]);
+    }
+
+    #[test]
+    fn times_use_one_unit() {
+        assert_eq!(
+            [119.9, 120.0, 7200.0, 172_800.0].map(span),
+            ["119 s", "2 min", "2 h", "2 days"]
+        );
+    }
+}

@@ -1,0 +1,341 @@
+use crate::{
+    ClusterReport, Event, EventLevel, FlushReport, Health, HotKey, MemberReport, MemberState,
+    NodeReport, RejectedPeer, RingReport, Traffic,
+};
+use Health::{Critical, Degraded, Healthy, Rebalancing};
+
+const NOW_MS: u64 = 1_800_000_000_000;
+
+fn member(name: &str, health: &str, phase: &str) -> MemberReport {
+    MemberReport {
+        node_id: format!("id-{name}"),
+        name: Some(name.to_owned()),
+        health: health.to_owned(),
+        phase: Some(phase.to_owned()),
+        zone: Some(String::new()),
+        peer: Some("10.0.0.1:7946".to_owned()),
+        copies_share: Some(0.7),
+        linked: true,
+        report: (health == "alive").then(NodeReport::default),
+        ..MemberReport::default()
+    }
+}
+
+/// Three healthy nodes, of which the first makes the report, after a change.
+fn diagnosed(change: impl FnOnce(&mut ClusterReport)) -> ClusterReport {
+    let ring = RingReport { phase: "settled".to_owned(), slots: 1000, ..RingReport::default() };
+    let mut cluster = ClusterReport {
+        node_id: "id-a".to_owned(),
+        copies: 2,
+        ring: Some(ring),
+        members: ["a", "b", "c"].map(|name| member(name, "alive", "serving")).into(),
+        ..ClusterReport::default()
+    };
+    change(&mut cluster);
+    cluster.diagnose(NOW_MS);
+    cluster
+}
+
+fn report(cluster: &mut ClusterReport, member: usize) -> &mut NodeReport {
+    cluster.members[member].report.as_mut().unwrap()
+}
+
+fn ring(cluster: &mut ClusterReport) -> &mut RingReport {
+    cluster.ring.as_mut().unwrap()
+}
+
+/// Expects this verdict after a change, and exactly the problems that begin with these texts.
+/// Returns the states of the members.
+#[track_caller]
+fn expect(
+    health: Health,
+    beginnings: &[&str],
+    change: impl FnOnce(&mut ClusterReport),
+) -> Vec<MemberState> {
+    let cluster = diagnosed(change);
+    let problems = &cluster.problems;
+    assert_eq!((cluster.health, problems.len()), (health, beginnings.len()), "{problems:?}");
+    for (problem, beginning) in problems.iter().zip(beginnings) {
+        assert!(problem.message.starts_with(beginning), "{problems:?}");
+    }
+    cluster.members.iter().map(|member| member.state).collect()
+}
+
+#[test]
+fn a_healthy_cluster_has_no_notices() {
+    assert_eq!(expect(Healthy, &[], |_| ()), [MemberState::Serving; 3]);
+    expect(Healthy, &[], |it| it.members.iter_mut().for_each(|it| it.zone = Some("x".into())));
+    expect(Healthy, &[], |it| {
+        it.copies = 1;
+        it.members.truncate(1);
+    });
+}
+
+#[test]
+fn a_join_is_no_problem() {
+    expect(Rebalancing, &[], |it| ring(it).phase = "fill".to_owned());
+    expect(Rebalancing, &[], |it| {
+        it.members[2] = MemberReport { report: None, ..member("c", "alive", "joining") };
+    });
+    expect(Rebalancing, &[], |it| {
+        it.members[2].stale_slots = 9;
+        ring(it).slots_with_too_few_copies = 500;
+    });
+}
+
+#[test]
+fn a_long_ring_change_is_a_problem_only_if_nothing_moves() {
+    let waits = |it: &mut ClusterReport| {
+        ring(it).phase = "fill".to_owned();
+        ring(it).waits_for = vec!["b".to_owned()];
+    };
+    expect(Degraded, &["rebalancing is stuck waiting for b"], waits);
+    expect(Rebalancing, &[], |it| {
+        waits(it);
+        report(it, 1).moves_keys = true;
+    });
+}
+
+#[test]
+fn a_planned_stop_is_no_failure() {
+    let stopped = MemberReport { stopped: true, ..member("c", "down", "joining") };
+    let states = expect(Rebalancing, &["c was stopped"], |it| {
+        it.members[2] = stopped.clone();
+        ring(it).slots_with_too_few_copies = 670;
+    });
+    assert_eq!(states[2], MemberState::Stopped);
+    for gone in [stopped, member("c", "down", "leaving")] {
+        let left = MemberReport { copies_share: Some(0.0), ..gone };
+        assert_eq!(expect(Healthy, &[], |it| it.members[2] = left)[2], MemberState::Left);
+    }
+}
+
+#[test]
+fn a_planned_stop_does_not_hide_a_failure() {
+    expect(Degraded, &["b is down", "67% of keys have too few copies", "c was stopped"], |it| {
+        it.members[1] = member("b", "down", "serving");
+        it.members[2] = MemberReport { stopped: true, ..member("c", "down", "joining") };
+        ring(it).slots_with_too_few_copies = 670;
+    });
+}
+
+#[test]
+fn a_dead_node_is_reported_even_after_its_keys_have_moved() {
+    for phase in ["serving", "leaving"] {
+        let dead = member("c", "down", phase);
+        expect(Degraded, &["c is down: restart it"], |it| it.members[2] = dead);
+    }
+    let message = "c is down, and has been for 5 min: restart it, start a new node in its place, or \
+                   run `ringcached dismiss c`";
+    let states = expect(Degraded, &[message], |it| {
+        it.members[2] = member("c", "down", "serving");
+        it.members[2].copies_share = Some(0.0);
+        it.members[2].down_for_s = Some(300.0);
+    });
+    assert_eq!(states[2], MemberState::Down);
+    expect(Degraded, &["c, c, c, c, c and 3 others are down: restart them"], |it| {
+        it.members = vec![member("c", "down", "serving"); 8];
+    });
+}
+
+#[test]
+fn a_stalling_node_is_the_only_one_blamed() {
+    let states = expect(Degraded, &["c is slow: stalled for 50% of the last 10 s"], |it| {
+        it.traffic.p99_s = Some(0.4);
+        report(it, 0).silent_peers = vec!["b".to_owned()];
+        report(it, 2).silent_peers = vec!["a".to_owned(), "b".to_owned()];
+        report(it, 2).stalled_share = 0.5;
+        it.members[2].clock_ahead_s = Some(-3.0);
+    });
+    assert_eq!(states, [MemberState::Serving, MemberState::Serving, MemberState::Slow]);
+    expect(Healthy, &[], |it| report(it, 2).stalled_share = 0.1);
+    expect(Degraded, &["b and c are slow: stalled for at least 30%"], |it| {
+        report(it, 1).stalled_share = 0.4;
+        report(it, 2).stalled_share = 0.3;
+    });
+}
+
+#[test]
+fn a_node_in_trouble_does_not_blame_the_others() {
+    expect(Degraded, &["a is slow"], |it| {
+        report(it, 0).stalled_share = 0.5;
+        it.members[1].report = None;
+        it.members[2].health = "suspect".to_owned();
+    });
+    expect(Degraded, &["a cannot do its work: it hangs"], |it| {
+        it.members[0].impairment = Some("it hangs".to_owned());
+        it.members[1..].iter_mut().for_each(|it| it.unreachable = true);
+    });
+}
+
+#[test]
+fn a_silent_node_is_blamed_instead_of_those_that_wait_for_it() {
+    let states = expect(Degraded, &["c is not responding"], |it| {
+        report(it, 0).silent_peers = vec!["b".to_owned(), "c".to_owned()];
+        it.members[2].report = None;
+    });
+    assert_eq!(states[2], MemberState::Suspect);
+}
+
+#[test]
+fn without_better_evidence_the_most_complaints_decide() {
+    expect(Degraded, &["c is slow: requests from a and b are timing out"], |it| {
+        report(it, 0).silent_peers = vec!["b".to_owned(), "c".to_owned()];
+        report(it, 1).silent_peers = vec!["c".to_owned()];
+    });
+}
+
+#[test]
+fn a_slow_network_is_blamed_on_the_node_that_is_far_from_all_others() {
+    let round_trips = |all: [f64; 3]| {
+        move |it: &mut ClusterReport| {
+            (0..3).for_each(|at| report(it, at).nearest_round_trip_s = Some(all[at]));
+        }
+    };
+    let message = "c is slow: a round trip to the nearest node takes 200 ms";
+    expect(Degraded, &[message], round_trips([0.001, 0.001, 0.2]));
+    expect(Healthy, &[], round_trips([0.08, 0.08, 0.2]));
+    expect(Healthy, &[], round_trips([0.0001, 0.0001, 0.01]));
+}
+
+#[test]
+fn a_node_that_cannot_do_its_work_is_named() {
+    expect(Degraded, &["b is down: it withdrew because it hangs"], |it| {
+        it.members[1] = member("b", "down", "joining");
+        it.members[1].impairment = Some("it hangs".to_owned());
+    });
+    expect(Degraded, &["a, b and c cannot do their work. Each reports that it starves"], |it| {
+        it.members.iter_mut().for_each(|it| it.impairment = Some("it starves".to_owned()));
+    });
+}
+
+#[test]
+fn failures_are_rated_by_what_clients_notice() {
+    expect(Degraded, &["50% of keys have too few copies"], |it| {
+        ring(it).slots_with_too_few_copies = 500;
+    });
+    expect(Critical, &["less than 1% of keys have no live copy"], |it| {
+        ring(it).slots_with_too_few_copies = 1;
+        ring(it).slots_without_copy = 1;
+    });
+    expect(Degraded, &["there is no link to b"], |it| it.members[1].unreachable = true);
+    expect(Degraded, &["b has another --copies"], |it| {
+        it.members[1].incompatible = Some("b has another --copies".to_owned());
+        it.members[1].report = None;
+        it.members[1].unreachable = true;
+    });
+    expect(Critical, &["a rejects writes"], |it| report(it, 0).refuses_writes = true);
+    expect(Critical, &["a cannot join the cluster: x; y"], |it| {
+        report(it, 0).join_troubles = vec!["x".to_owned(), "y".to_owned()];
+    });
+}
+
+#[test]
+fn failed_requests_are_critical_unless_they_are_rare() {
+    let fail = |errors_per_s, requests_per_s| {
+        move |it: &mut ClusterReport| {
+            it.traffic = Traffic { requests_per_s, errors_per_s, ..Traffic::default() };
+        }
+    };
+    expect(Degraded, &["5.0 requests per second are failing"], fail(5.0, 1000.0));
+    expect(Critical, &["50 requests per second are failing"], fail(50.0, 1000.0));
+    expect(Degraded, &["0.1 requests per second are failing"], fail(0.1, 0.0));
+    expect(Critical, &["9.0 requests per second are failing: memory is full"], |it| {
+        fail(9.0, 0.0)(it);
+        it.failures.no_memory_per_s = 9.0;
+    });
+}
+
+#[test]
+fn trouble_with_the_traffic_leaves_the_cluster_healthy() {
+    expect(Healthy, &["3.0 requests per second are rejected"], |it| {
+        it.failures.rate_limit_per_s = 3.0;
+    });
+    expect(Healthy, &["3.0 requests per second are invalid"], |it| it.failures.invalid_per_s = 3.0);
+    expect(Healthy, &["memory is full on a: 10% of reads"], |it| {
+        it.traffic.reads_per_s = 1000.0;
+        it.misses.evicted_per_s = 100.0;
+        report(it, 0).misses.evicted_per_s = 100.0;
+    });
+    expect(Healthy, &["1% of requests take longer than 80 ms"], |it| it.traffic.p99_s = Some(0.08));
+    expect(Healthy, &[], |it| {
+        it.traffic.p99_s = Some(0.08);
+        it.members[1].round_trip_s = Some(0.07);
+    });
+    let hot = |requests_per_s: f64| {
+        move |it: &mut ClusterReport| {
+            report(it, 0).executed_per_s = 10_000.0;
+            it.lists.hot_keys =
+                vec![HotKey { key: "a%3Ab".into(), requests_per_s, bytes_per_s: 0.0 }];
+        }
+    };
+    expect(Healthy, &["the key a:b gets 3000 requests per second, 30% of"], hot(3000.0));
+    expect(Healthy, &[], hot(1000.0));
+}
+
+#[test]
+fn the_latest_flush_is_named_for_ten_minutes() {
+    let flushes = |ago_s: [f64; 2]| {
+        move |it: &mut ClusterReport| {
+            for (at, ago_s) in ago_s.into_iter().enumerate() {
+                report(it, at).last_flush = Some(FlushReport { ago_s, client: "x:1".to_owned() });
+            }
+        }
+    };
+    expect(
+        Healthy,
+        &["the cache was emptied 2 s ago (flush_all by x:1 on b)"],
+        flushes([9.0, 2.0]),
+    );
+    expect(Healthy, &["the cache will be emptied in 30 s"], flushes([-30.0, 2.0]));
+    expect(Healthy, &[], flushes([600.0, 700.0]));
+}
+
+#[test]
+fn chores_leave_the_cluster_healthy() {
+    expect(Healthy, &["each key has only 1 of 2 copies"], |it| it.members.truncate(1));
+    expect(Healthy, &["an upgrade is not finished: 0.1.0 on a and b; 0.2.0 on c"], |it| {
+        for (member, build) in it.members.iter_mut().zip(["0.1.0", "0.1.0", "0.2.0"]) {
+            member.build = Some(build.to_owned());
+        }
+    });
+    expect(Healthy, &["the clock on b is 3 s behind"], |it| {
+        it.members[1].clock_ahead_s = Some(-3.0);
+    });
+    expect(Healthy, &["rebalancing is paused on a"], |it| report(it, 0).transfers_paused = true);
+    expect(Healthy, &["a and b keep rejecting a node at 10.0.0.9: the secret differs"], |it| {
+        let peer = RejectedPeer { address: "10.0.0.9".into(), reason: "the secret differs".into() };
+        (0..2).for_each(|at| report(it, at).rejected_peers = vec![peer.clone()]);
+    });
+}
+
+#[test]
+fn certificates_are_mentioned_two_weeks_before_they_expire() {
+    let expires_in = |days: i64| {
+        move |it: &mut ClusterReport| {
+            report(it, 1).peer_certificate_expires_s = Some(NOW_MS as i64 / 1000 + days * 86_400);
+        }
+    };
+    expect(Healthy, &[], expires_in(15));
+    expect(Healthy, &["a certificate on b expires in 14 days"], expires_in(14));
+    expect(Degraded, &["a certificate on b has expired"], expires_in(0));
+}
+
+#[test]
+fn only_recent_errors_of_the_log_are_repeated() {
+    let event = |level, minutes_ago: u64, message: &str| Event {
+        time_ms: NOW_MS - minutes_ago * 60_000,
+        node: "b".to_owned(),
+        level,
+        message: message.to_owned(),
+        ..Event::default()
+    };
+    expect(Healthy, &["b logged an error 2 min ago: it broke"], |it| {
+        it.lists.events = vec![
+            event(EventLevel::Warning, 1, "not in a cluster yet"),
+            event(EventLevel::Error, 2, "it broke"),
+            event(EventLevel::Error, 3, "it broke"),
+            event(EventLevel::Error, 11, "long ago"),
+        ];
+    });
+}

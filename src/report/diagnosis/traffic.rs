@@ -1,0 +1,139 @@
+//! Problems that show in the requests of clients: errors, misses, hot keys and latency.
+
+use super::phrases::{listed, percent, rate, span};
+use crate::{ClusterReport, Failures, MemberReport, MemberState, Problem};
+use ringcached_protocol::item::readable_key;
+
+/// A key is hot if it gets this share of all requests, and at least [`HOT_REQUESTS_PER_S`].
+const HOT_SHARE: f64 = 0.2;
+const HOT_REQUESTS_PER_S: f64 = 1000.0;
+
+/// A 99th percentile is worth a look if it exceeds this, and [`ROUND_TRIPS_EXPECTED`] of the longest
+/// round trips. So a cluster that spans continents is not reported for its size.
+const SLOW_S: f64 = 0.05;
+const ROUND_TRIPS_EXPECTED: f64 = 4.0;
+
+/// Errors are critical from this share of all requests on, and at least [`ERRORS_PER_S`].
+const ERROR_SHARE: f64 = 0.01;
+const ERRORS_PER_S: f64 = 1.0;
+
+/// Memory is too small if more than this share of the reads misses because of evictions.
+const EVICTED_SHARE: f64 = 0.01;
+
+/// How long a flush is mentioned as the likely reason for misses.
+const FLUSH_SHOWN_S: f64 = 600.0;
+
+impl ClusterReport {
+    /// The problems of the traffic, with those that cost clients the most first.
+    pub(super) fn traffic_problems(&self) -> impl Iterator<Item = Problem> {
+        let notices = [
+            self.latest_flush(),
+            self.full_memory(),
+            self.hot_key(),
+            self.high_latency(),
+            self.rate_limited_requests(),
+            self.invalid_requests(),
+        ];
+        self.errors().into_iter().chain(notices.into_iter().flatten().map(Problem::notice))
+    }
+
+    fn errors(&self) -> Option<Problem> {
+        let errors_per_s = Some(self.traffic.errors_per_s).filter(|&per_s| per_s > 0.0)?;
+        let causes = failure_causes(&self.failures);
+        let message = format!("{} requests per second are failing{causes}", rate(errors_per_s));
+        let is_rare = errors_per_s < ERRORS_PER_S.max(ERROR_SHARE * self.traffic.requests_per_s);
+        Some(if is_rare { Problem::warning(message) } else { Problem::critical(message) })
+    }
+
+    fn latest_flush(&self) -> Option<String> {
+        let flushes = self.reports().filter_map(|(name, it)| Some((name, it.last_flush.as_ref()?)));
+        let recent = flushes.filter(|(_, flush)| flush.ago_s < FLUSH_SHOWN_S);
+        let (name, flush) =
+            recent.min_by(|(_, one), (_, other)| one.ago_s.total_cmp(&other.ago_s))?;
+        let command = format!("flush_all by {} on {name}", flush.client);
+        let time = span(flush.ago_s.abs());
+        Some(if flush.ago_s < 0.0 {
+            format!("the cache will be emptied in {time} ({command})")
+        } else {
+            format!("the cache was emptied {time} ago ({command}): expect misses until it refills")
+        })
+    }
+
+    fn full_memory(&self) -> Option<String> {
+        let share = self.misses.evicted_per_s / self.traffic.reads_per_s;
+        let full = self.reports().filter(|(_, report)| report.misses.evicted_per_s > 0.0);
+        let full: Vec<&str> = full.map(|(name, _)| name).collect();
+        (share > EVICTED_SHARE).then(|| {
+            format!(
+                "memory is full on {}: {} of reads miss because the key was evicted. Add a node, or \
+                 raise -m",
+                listed(&full),
+                percent(share)
+            )
+        })
+    }
+
+    fn hot_key(&self) -> Option<String> {
+        let executed_per_s: f64 = self.reports().map(|(_, report)| report.executed_per_s).sum();
+        let hottest = self.lists.hot_keys.first()?;
+        let is_hot = hottest.requests_per_s >= HOT_REQUESTS_PER_S.max(HOT_SHARE * executed_per_s);
+        is_hot.then(|| {
+            format!(
+                "the key {} gets {} requests per second, {} of the total. Cache it in the client, or \
+                 spread its reads with --read-from nearest",
+                readable_key(&hottest.key),
+                rate(hottest.requests_per_s),
+                percent(hottest.requests_per_s / executed_per_s)
+            )
+        })
+    }
+
+    /// A high latency, unless a faulty node explains it.
+    fn high_latency(&self) -> Option<String> {
+        let is_faulty = |member: &MemberReport| {
+            matches!(member.state, MemberState::Slow | MemberState::Suspect)
+                || member.is_dead_owner()
+        };
+        let round_trips = self.members.iter().filter_map(|member| member.round_trip_s);
+        let slow_s = SLOW_S.max(ROUND_TRIPS_EXPECTED * round_trips.fold(0.0, f64::max));
+        let p99_s = self.traffic.p99_s.filter(|&p99_s| p99_s > slow_s)?;
+        (!self.members.iter().any(is_faulty)).then(|| {
+            format!(
+                "1% of requests take longer than {:.0} ms: `ringcached slowlog` shows why",
+                p99_s * 1000.0
+            )
+        })
+    }
+
+    fn rate_limited_requests(&self) -> Option<String> {
+        let per_s = Some(self.failures.rate_limit_per_s).filter(|&per_s| per_s > 0.0)?;
+        Some(format!(
+            "{} requests per second are rejected because clients exceed a rate limit",
+            rate(per_s)
+        ))
+    }
+
+    fn invalid_requests(&self) -> Option<String> {
+        let per_s = Some(self.failures.invalid_per_s).filter(|&per_s| per_s > 0.0)?;
+        Some(format!(
+            "{} requests per second are invalid: check your clients' logs for errors",
+            rate(per_s)
+        ))
+    }
+}
+
+/// The end of a sentence about failing requests, with the most frequent cause first.
+fn failure_causes(failures: &Failures) -> String {
+    let mut causes = [
+        (failures.owners_down_per_s, "all nodes that own their keys are down"),
+        (failures.owners_unreachable_per_s, "the nodes that own their keys are unreachable"),
+        (failures.too_few_nodes_per_s, "too few nodes are up to accept writes, or a node stalled"),
+        (failures.timeout_per_s, "calls to other nodes time out"),
+        (failures.unacknowledged_per_s, "replicas do not acknowledge writes"),
+        (failures.no_memory_per_s, "memory is full (add a node, or raise -m)"),
+    ];
+    causes.sort_by(|one, other| other.0.total_cmp(&one.0));
+    let known = causes.iter().filter(|(per_s, _)| *per_s > 0.0);
+    let known: Vec<&str> = known.map(|&(_, cause)| cause).collect();
+    if known.is_empty() { String::new() } else { format!(": {}", known.join("; ")) }
+}

@@ -1,0 +1,122 @@
+//! What `status` and its relatives say about nodes that die, stop or stall, and about hot keys.
+
+use crate::support::cluster::{nodes, start_another};
+use crate::support::http::get;
+use crate::support::incident::{Repeating, output_of, problems, wait_for_status};
+use crate::support::metrics::{scrape, value};
+use crate::support::node::{Node, program, wait_until};
+use serde_json::Value;
+
+fn member(node: &Node, name: &str) -> Value {
+    let members = get(node, "/v1/cluster").body["members"].take();
+    let mut members = members.as_array().unwrap().iter();
+    members.find(|member| member["name"] == name).cloned().unwrap_or_default()
+}
+
+fn member_up(node: &Node, name: &str) -> Option<f64> {
+    value(&scrape(node), &format!(r#"ringcached_member_up{{member="{name}"}}"#))
+}
+
+/// The exit code and the message of `dismiss`.
+fn dismiss(node: &Node, name: &str) -> (i32, String) {
+    let output = program(&format!("dismiss {name} --server {}", node.address())).output().unwrap();
+    (output.status.code().unwrap(), String::from_utf8(output.stderr).unwrap())
+}
+
+#[test]
+fn a_dead_node_stays_listed_until_it_is_dismissed() {
+    let mut nodes = nodes("dismissed", 3, "--profile local --grace 1s");
+    let dead = "cluster-dismissed-2";
+    drop(nodes.pop());
+    for node in &nodes {
+        wait_for_status(node, "DEGRADED", &format!("run `ringcached dismiss {dead}`"));
+        assert_eq!(member(node, dead)["state"], "down");
+        assert_eq!(member_up(node, dead), Some(0.0));
+    }
+    for (name, advice) in [("cluster-dismissed-1", "ringcached drain"), ("nobody", dead)] {
+        let (code, message) = dismiss(&nodes[0], name);
+        assert!(code == 2 && message.contains(advice), "{message}");
+    }
+    assert_eq!(dismiss(&nodes[0], dead), (0, format!("Dismissed {dead}\n")));
+    wait_until("the other node learns of it by itself", || member_up(&nodes[1], dead).is_none());
+    for node in &nodes {
+        wait_for_status(node, "HEALTHY", " 2 members ");
+    }
+}
+
+#[test]
+fn a_new_node_replaces_a_dead_one() {
+    let flags = "--profile local --grace 1s";
+    let mut nodes = nodes("replaced", 3, flags);
+    drop(nodes.pop());
+    wait_for_status(&nodes[0], "DEGRADED", "ringcached dismiss");
+    nodes.push(start_another(&nodes, "replaced", 3, flags));
+    for node in &nodes {
+        wait_for_status(node, "HEALTHY", " 3 members ");
+        assert_eq!(member_up(node, "cluster-replaced-2"), None);
+    }
+}
+
+#[test]
+fn a_dead_node_is_not_catching_up() {
+    let mut nodes = nodes("behind", 3, "--profile local");
+    drop(nodes.pop());
+    wait_for_status(&nodes[0], "DEGRADED", "cluster-behind-2 is down");
+    let mut client = nodes[0].connect();
+    for key in 0..50 {
+        client.ask(&format!("set key-{key} 0 0 1\r\nx\r\n"), "STORED\r\n");
+    }
+    assert_eq!(member(&nodes[0], "cluster-behind-2")["stale_slots"], 0);
+}
+
+#[test]
+fn a_planned_scale_in_is_no_failure() {
+    let mut nodes = nodes("scale-in", 3, "--profile local --grace 3s");
+    assert_eq!(problems(&wait_for_status(&nodes[0], "HEALTHY", "")), [""; 0]);
+    nodes.pop().unwrap().stop();
+    wait_for_status(&nodes[0], "REBALANCING", "cluster-scale-in-2 was stopped");
+    wait_until("the smaller cluster is healthy", || {
+        let status = output_of("status", &nodes[0]);
+        assert!(!status.contains("is down") && !status.contains("too few copies"), "{status}");
+        status.starts_with("HEALTHY") && status.contains(" 2 members ")
+    });
+}
+
+#[test]
+fn a_node_that_is_frozen_half_of_the_time_is_the_only_one_blamed() {
+    let nodes = nodes("frozen", 4, "--slow-request 200ms");
+    let frozen = "cluster-frozen-3";
+    let writes =
+        || (0..50).map(|key| format!("ms key-{key} 1\r\nx\r\nmg key-{key}0\r\n")).collect();
+    let _load = [0, 1, 3].map(|node| Repeating::requests(&nodes[node], writes()));
+    let _freezes = Repeating::freezes(&nodes[3]);
+    for node in [&nodes[0], &nodes[3]] {
+        let status = wait_for_status(node, "DEGRADED", &format!("{frozen} is slow: stalled for"));
+        assert!(problems(&status).iter().all(|problem| problem.contains(frozen)), "{status}");
+    }
+    let slowlog = output_of("slowlog", &nodes[0]);
+    let mut requests = slowlog.lines().skip(1).peekable();
+    assert!(requests.peek().is_some(), "no request was slow");
+    assert!(requests.all(|request| request.contains(&format!("{frozen} ("))), "{slowlog}");
+}
+
+#[test]
+fn a_hot_key_and_the_work_for_it_show_where_it_is_executed() {
+    let nodes = nodes("celebrity", 3, "--profile local");
+    nodes[0].connect().ask("set celebrity 0 0 1\r\nx\r\n", "STORED\r\n");
+    let copies = get(&nodes[0], "/v1/keys/celebrity").body["copies"].take();
+    let primary = copies[0]["node"].as_str().unwrap();
+    let other = &nodes[usize::from(primary == "cluster-celebrity-0")];
+    let load = Repeating::requests(other, vec!["mg celebrity\r\n".repeat(300)]);
+    wait_for_status(other, "HEALTHY", "the key celebrity gets");
+    wait_until("the key shows its 3,000 requests per second", || {
+        let per_s = get(other, "/v1/cluster").body["hot_keys"][0]["requests_per_s"].as_f64();
+        per_s.is_some_and(|per_s| (2850.0..3150.0).contains(&per_s))
+    });
+    let report = &member(other, primary)["report"];
+    let executed_per_s = report["executed_per_s"].as_f64().unwrap();
+    let received_per_s = report["traffic"]["requests_per_s"].as_f64().unwrap();
+    assert!(executed_per_s > 1000.0 && received_per_s < 1.0, "{report}");
+    assert_eq!(report["executed_hit_ratio"], 1.0);
+    drop(load);
+}

@@ -1,0 +1,88 @@
+//! Trouble that goes on in the background while a test looks at `status`.
+
+use crate::support::http::address;
+use crate::support::node::{Node, program, send_signal};
+use std::io::{BufRead, Write};
+use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
+
+/// Every incident must be named within this time.
+pub(crate) const NAMED_WITHIN: Duration = Duration::from_secs(10);
+
+/// Something that happens again and again, until this is dropped.
+pub(crate) struct Repeating {
+    stop: Option<Sender<()>>,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl Repeating {
+    /// Freezes a node for half of each second.
+    pub(crate) fn freezes(node: &Node) -> Self {
+        let pid = node.child.id();
+        Self::every(Duration::from_secs(1), move || {
+            send_signal("STOP", pid);
+            thread::sleep(Duration::from_millis(500));
+            send_signal("CONT", pid);
+        })
+    }
+
+    /// Sends a node the next of these batches ten times a second, and discards the replies.
+    pub(crate) fn requests(node: &Node, batches: Vec<String>) -> Self {
+        let mut client = node.connect().0;
+        let mut batches = batches.into_iter().cycle();
+        Self::every(Duration::from_millis(100), move || {
+            let batch = batches.next().unwrap() + "mn\r\n";
+            client.get_mut().write_all(batch.as_bytes()).unwrap();
+            assert!((&mut client).lines().any(|line| line.unwrap() == "MN"));
+        })
+    }
+
+    fn every(period: Duration, mut act: impl FnMut() + Send + 'static) -> Self {
+        let (stop, stopped) = channel();
+        let mut due = Instant::now();
+        let thread = thread::spawn(move || {
+            while stopped.recv_timeout(due.saturating_duration_since(Instant::now()))
+                == Err(RecvTimeoutError::Timeout)
+            {
+                act();
+                due += period;
+            }
+        });
+        Self { stop: Some(stop), thread: Some(thread) }
+    }
+}
+
+impl Drop for Repeating {
+    fn drop(&mut self) {
+        self.stop = None;
+        let ended = self.thread.take().unwrap().join();
+        assert!(ended.is_ok() || thread::panicking());
+    }
+}
+
+/// The output of a command such as `status` that asks this node.
+pub(crate) fn output_of(command: &str, node: &Node) -> String {
+    let output = program(&format!("{command} --admin {}", address(node))).output().unwrap();
+    String::from_utf8(output.stdout).unwrap()
+}
+
+/// Waits until `status` begins with a verdict and contains a text, and returns its output.
+#[track_caller]
+pub(crate) fn wait_for_status(node: &Node, verdict: &str, text: &str) -> String {
+    let started = Instant::now();
+    loop {
+        let status = output_of("status", node);
+        if status.starts_with(verdict) && status.contains(text) {
+            return status;
+        }
+        assert!(started.elapsed() < NAMED_WITHIN, "expected {verdict} and `{text}`:\n{status}");
+        // Each report costs all nodes some work.
+        thread::sleep(Duration::from_millis(100));
+    }
+}
+
+/// The problems in the output of `status`, each with its severity.
+pub(crate) fn problems(status: &str) -> Vec<&str> {
+    status.lines().filter_map(|line| line.strip_prefix("  ")).collect()
+}
