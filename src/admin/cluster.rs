@@ -1,11 +1,12 @@
 //! Endpoints that show the whole cluster, and parts of it.
 
-use super::{AdminState, answer, guard};
+use super::{AdminState, answer, guard, history};
 use axum::extract::{Request, State};
 use axum::http::{StatusCode, Uri};
 use axum::response::Response;
 use ringcached_protocol::item::{Key, readable_key, uri_decoded};
 use ringcached_report::ClusterReport;
+use ringcached_sync::Locked;
 use std::sync::Arc;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
@@ -16,7 +17,7 @@ pub(super) struct LastReport(Mutex<Option<(Instant, Arc<ClusterReport>)>>);
 
 impl AdminState {
     /// The present report of the cluster. Requests that wait at the same time share one, so many
-    /// readers cost the nodes little more than one.
+    /// readers cost the nodes little more than one. Each new report goes into the history.
     pub(super) async fn cluster_report(&self) -> Arc<ClusterReport> {
         let asked = Instant::now();
         let mut last = self.last_report.0.lock().await;
@@ -25,6 +26,7 @@ impl AdminState {
             _ => {
                 let began = Instant::now();
                 let report = Arc::new(self.status.cluster_report().await);
+                self.history.locked().record(&report, history::now_ms());
                 *last = Some((began, Arc::clone(&report)));
                 report
             }

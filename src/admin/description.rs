@@ -16,7 +16,7 @@ pub(super) async fn openapi() -> Response {
 #[cfg(test)]
 mod tests {
     use super::OPENAPI;
-    use crate::{cluster, dismiss, drain, events, health, metrics, rebalance, reload};
+    use crate::{cluster, dismiss, drain, events, health, history, metrics, rebalance, reload};
     use utoipa::OpenApi;
 
     /// All endpoints, as their own code describes them.
@@ -32,6 +32,8 @@ mod tests {
             cluster::ring,
             cluster::key,
             events::events,
+            history::hour,
+            history::day,
             rebalance::state,
             rebalance::pause,
             rebalance::resume,

@@ -1,7 +1,7 @@
 //! The admin interface: an HTTP server for health checks, the cluster's state and commands to a
 //! node. It has its own thread, so it never delays clients of the cache.
 //!
-//! It contains no logic of its own: all answers come from the node's [`NodeStatus`].
+//! All answers come from the node's [`NodeStatus`]. The server itself keeps only their history.
 
 mod answer;
 mod cluster;
@@ -12,6 +12,7 @@ mod drain;
 mod events;
 mod guard;
 mod health;
+mod history;
 mod listener;
 mod metrics;
 mod rebalance;
@@ -27,6 +28,7 @@ pub use serve::{ADMIN_CONNECTIONS_MAX, ADMIN_HEAD_BYTES_MAX, ADMIN_REQUEST_MS, A
 pub use token::{CHALLENGE_HEADER, Token};
 
 use cluster::LastReport;
+use history::History;
 
 use axum::Router;
 use axum::middleware::from_fn_with_state;
@@ -34,7 +36,7 @@ use axum::routing::{get, post};
 use ringcached_node::NodeStatus;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 use tokio::net::TcpListener;
@@ -52,6 +54,7 @@ struct AdminState {
     local_access: LocalAccess,
     drain_report: watch::Sender<DrainReport>,
     last_report: Arc<LastReport>,
+    history: Arc<Mutex<History>>,
     reload: Reload,
 }
 
@@ -95,7 +98,10 @@ impl Admin {
         let drain_reports = drain_report.subscribe();
         let status = Arc::new(status);
         let last_report = Arc::default();
-        let state = AdminState { status, token, local_access, drain_report, last_report, reload };
+        let history = Arc::default();
+        let state =
+            AdminState { status, token, local_access, drain_report, last_report, history, reload };
+        runtime.spawn(history::keep_recording(state.clone()));
         let routes = routes(state);
         let run = move || runtime.block_on(serve::serve(listener, routes, stopped, drain_reports));
         let thread = thread::Builder::new().name("admin".to_owned()).spawn(run)?;
@@ -138,6 +144,8 @@ fn routes(state: AdminState) -> Router {
         .route("/v1/ring", get(cluster::ring))
         .route("/v1/keys/{*key}", get(cluster::key))
         .route("/v1/events", get(events::events))
+        .route("/v1/history/hour", get(history::hour))
+        .route("/v1/history/day", get(history::day))
         .route("/v1/openapi.json", get(description::openapi))
         .route("/v1/rebalance", get(rebalance::state))
         .route("/v1/reload", post(reload::reload))

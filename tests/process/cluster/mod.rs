@@ -10,6 +10,7 @@ mod client_faults;
 mod demo;
 mod failover;
 mod flush;
+mod history;
 mod incompatible;
 mod joins;
 mod large_values;

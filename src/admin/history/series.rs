@@ -1,0 +1,209 @@
+//! The figures of the cluster over time, at a fixed resolution.
+
+use ringcached_report::{ClusterReport, Health, MemberState, NodeReport};
+use serde::Serialize;
+use std::collections::VecDeque;
+use std::time::Duration;
+
+/// At most one point for each step of a span of time. Older points are dropped.
+#[derive(Debug)]
+pub(super) struct TimeSeries {
+    step_ms: u64,
+    span_ms: u64,
+    /// Oldest first, and each in a later step than the one before.
+    points: VecDeque<HistoryPoint>,
+    /// The time that the reports in the last point stand for.
+    last_weight: Duration,
+}
+
+/// The cluster during one step. Rates and sizes are averages. The 99th percentile, the node counts
+/// and the health are the worst that were seen, so that a short incident still shows a day later.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub(super) struct HistoryPoint {
+    /// The time of the first report in the step, in milliseconds since 1970.
+    time_ms: u64,
+    /// Whether the node was stalled before this point, and recorded nothing.
+    follows_gap: bool,
+    /// The health of the cluster.
+    health: Health,
+    /// Nodes that were running.
+    nodes_up: usize,
+    /// Nodes that had failed. Those that were stopped on purpose do not count.
+    nodes_down: usize,
+    /// Requests per second. Each key counts.
+    requests_per_s: f64,
+    /// Requests per second that ended with an error.
+    errors_per_s: f64,
+    /// Reads per second.
+    reads_per_s: f64,
+    /// Reads per second that found an item.
+    hits_per_s: f64,
+    /// Items per second that were evicted to make room.
+    evictions_per_s: f64,
+    /// The median latency. Null without requests.
+    p50_s: Option<f64>,
+    /// The 99th percentile of the latency. Null without requests.
+    p99_s: Option<f64>,
+    /// Items on all nodes, replicas included.
+    items: f64,
+    /// The memory that those items use.
+    used_bytes: f64,
+    /// The memory that they may use.
+    limit_bytes: f64,
+}
+
+impl TimeSeries {
+    pub(super) fn new(step: Duration, span: Duration) -> Self {
+        Self {
+            step_ms: step.as_millis() as u64,
+            span_ms: span.as_millis() as u64,
+            points: VecDeque::new(),
+            last_weight: Duration::ZERO,
+        }
+    }
+
+    /// Adds a point that stands for the time `weight`, which must not be zero.
+    pub(super) fn add(&mut self, point: HistoryPoint, weight: Duration) {
+        let step_ms = self.step_ms;
+        let step = |point: &HistoryPoint| point.time_ms / step_ms;
+        // Points lie in the future if the clock was set back.
+        let kept = self.start_ms(point.time_ms)..(step(&point) + 1) * step_ms;
+        self.points.retain(|old| kept.contains(&old.time_ms));
+        match self.points.back_mut().filter(|last| step(last) == step(&point)) {
+            Some(last) => {
+                self.last_weight += weight;
+                *last = last.merged(point, weight.div_duration_f64(self.last_weight));
+            }
+            None => {
+                self.last_weight = weight;
+                self.points.push_back(point);
+            }
+        }
+    }
+
+    /// The beginning of the span that ends now.
+    pub(super) fn start_ms(&self, now_ms: u64) -> u64 {
+        now_ms.saturating_sub(self.span_ms)
+    }
+
+    pub(super) fn since(&self, since_ms: u64) -> Vec<HistoryPoint> {
+        self.points.iter().filter(|point| point.time_ms >= since_ms).copied().collect()
+    }
+}
+
+impl HistoryPoint {
+    pub(super) fn of(report: &ClusterReport, time_ms: u64) -> Self {
+        let members = || report.members.iter();
+        let sum = |figure: fn(&NodeReport) -> u64| {
+            let reports = members().filter_map(|member| member.report.as_ref());
+            reports.map(|report| figure(report) as f64).sum()
+        };
+        let traffic = &report.traffic;
+        Self {
+            time_ms,
+            follows_gap: false,
+            health: report.health,
+            nodes_up: members().filter(|member| member.health != "down").count(),
+            nodes_down: members().filter(|member| member.state == MemberState::Down).count(),
+            requests_per_s: traffic.requests_per_s,
+            errors_per_s: traffic.errors_per_s,
+            reads_per_s: traffic.reads_per_s,
+            hits_per_s: traffic.hits_per_s,
+            evictions_per_s: traffic.evictions_per_s,
+            p50_s: traffic.p50_s,
+            p99_s: traffic.p99_s,
+            items: sum(|node| node.items),
+            used_bytes: sum(|node| node.memory.used_bytes),
+            limit_bytes: sum(|node| node.memory.limit_bytes),
+        }
+    }
+
+    pub(super) fn after_gap(self) -> Self {
+        Self { follows_gap: true, ..self }
+    }
+
+    /// Combines this point with a later one, which makes up `share` of the result.
+    fn merged(self, later: Self, share: f64) -> Self {
+        let mean = |old: f64, new: f64| old + (new - old) * share;
+        Self {
+            time_ms: self.time_ms,
+            follows_gap: self.follows_gap || later.follows_gap,
+            health: self.health.max(later.health),
+            nodes_up: self.nodes_up.min(later.nodes_up),
+            nodes_down: self.nodes_down.max(later.nodes_down),
+            requests_per_s: mean(self.requests_per_s, later.requests_per_s),
+            errors_per_s: mean(self.errors_per_s, later.errors_per_s),
+            reads_per_s: mean(self.reads_per_s, later.reads_per_s),
+            hits_per_s: mean(self.hits_per_s, later.hits_per_s),
+            evictions_per_s: mean(self.evictions_per_s, later.evictions_per_s),
+            p50_s: self.p50_s.into_iter().chain(later.p50_s).reduce(mean),
+            p99_s: self.p99_s.into_iter().chain(later.p99_s).reduce(f64::max),
+            items: mean(self.items, later.items),
+            used_bytes: mean(self.used_bytes, later.used_bytes),
+            limit_bytes: mean(self.limit_bytes, later.limit_bytes),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    fn minute_in_steps_of_ten_seconds() -> TimeSeries {
+        TimeSeries::new(10 * SECOND, 60 * SECOND)
+    }
+
+    fn at(time_ms: u64) -> HistoryPoint {
+        HistoryPoint { time_ms, ..HistoryPoint::default() }
+    }
+
+    fn times(series: &TimeSeries) -> Vec<u64> {
+        series.since(0).iter().map(|point| point.time_ms).collect()
+    }
+
+    #[test]
+    fn rates_are_averaged_by_time_and_not_by_the_number_of_reports() {
+        let mut series = minute_in_steps_of_ten_seconds();
+        series.add(HistoryPoint { requests_per_s: 100.0, ..at(6000) }, 6 * SECOND);
+        series.add(HistoryPoint { requests_per_s: 500.0, ..at(8000) }, 2 * SECOND);
+        assert_eq!(series.since(0), [HistoryPoint { requests_per_s: 200.0, ..at(6000) }]);
+    }
+
+    #[test]
+    fn a_short_incident_is_not_averaged_away() {
+        let calm = HistoryPoint { nodes_up: 3, p99_s: Some(0.001), ..at(0) };
+        let incident = HistoryPoint {
+            health: Health::Degraded,
+            nodes_up: 2,
+            nodes_down: 1,
+            p99_s: Some(0.5),
+            ..at(0)
+        };
+        let mut series = minute_in_steps_of_ten_seconds();
+        for point in [calm, incident, calm] {
+            series.add(point, SECOND);
+        }
+        assert_eq!(series.since(0), [incident]);
+    }
+
+    #[test]
+    fn old_points_are_dropped() {
+        let mut series = minute_in_steps_of_ten_seconds();
+        for time_ms in [0, 10_000, 70_000] {
+            series.add(at(time_ms), SECOND);
+        }
+        assert_eq!(times(&series), [10_000, 70_000]);
+    }
+
+    #[test]
+    fn points_stay_in_order_when_the_clock_is_set_back() {
+        let mut series = minute_in_steps_of_ten_seconds();
+        for time_ms in [0, 30_000, 40_000, 20_000] {
+            series.add(at(time_ms), SECOND);
+        }
+        assert_eq!(times(&series), [0, 20_000]);
+    }
+}
