@@ -12,11 +12,12 @@ use axum::routing::get;
 
 const HTML: &str = "text/html; charset=utf-8";
 const CSS: &str = "text/css; charset=utf-8";
+const SVG: &str = "image/svg+xml";
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 
 /// The page may run only its own scripts, and talk only to its own node.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; \
-                      connect-src 'self'; img-src 'self' data:; base-uri 'none'; \
+                      connect-src 'self'; img-src 'self'; base-uri 'none'; \
                       form-action 'none'; frame-ancestors 'none'";
 
 macro_rules! files {
@@ -29,20 +30,25 @@ const PAGE: &str = include_str!("console/index.html");
 
 const FILES: &[(&str, &str, &str)] = files![
     "console.css" CSS,
+    "logo.svg" SVG,
     "activity.js" SCRIPT,
     "api.js" SCRIPT,
     "bars.js" SCRIPT,
+    "chart.js" SCRIPT,
     "console.js" SCRIPT,
     "dom.js" SCRIPT,
     "events.js" SCRIPT,
-    "figures.js" SCRIPT,
     "format.js" SCRIPT,
+    "history.js" SCRIPT,
     "keys.js" SCRIPT,
     "members.js" SCRIPT,
+    "metrics.js" SCRIPT,
     "nodes.js" SCRIPT,
+    "pages.js" SCRIPT,
     "ring.js" SCRIPT,
     "slow.js" SCRIPT,
     "table.js" SCRIPT,
+    "totals.js" SCRIPT,
     "verdict.js" SCRIPT,
 ];
 
@@ -83,7 +89,7 @@ mod tests {
         let loaded: BTreeSet<String> = texts
             .flat_map(|text| text.split(['"', '\'']))
             .filter_map(|word| word.strip_prefix("./").or(word.strip_prefix("console/")))
-            .filter(|word| matches!(word.rsplit_once('.'), Some((_, "js" | "css"))))
+            .filter(|word| matches!(word.rsplit_once('.'), Some((_, "js" | "css" | "svg"))))
             .map(|word| format!("/console/{word}"))
             .collect();
         let served: BTreeSet<String> =

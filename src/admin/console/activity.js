@@ -3,29 +3,28 @@
 import { PartsBar, PartsLegend, showBar } from "./bars.js";
 import { byId, setText, showValue } from "./dom.js";
 import { bytes, key as readable, latency, percent, rate, span } from "./format.js";
-import { showNode } from "./nodes.js";
-import { Table, keyColumn, valueColumn } from "./table.js";
+import { Table, keyColumn, nodeColumn, valueColumn } from "./table.js";
 
 const PHASES = {
-    settled: "The ring is settled: no keys move.",
-    write: "Step 1 of 4: new owners get every write too.",
-    fill: "Step 2 of 4: new owners receive the existing data.",
-    hand_over: "Step 3 of 4: new owners take over.",
-    commit: "Step 4 of 4: new owners serve, and old ones still get every write.",
+    settled: "A node is catching up on the writes that it missed.",
+    write: "Step 1 of 4: the new owners start receiving writes.",
+    fill: "Step 2 of 4: existing items are being copied to the new owners.",
+    hand_over: "Step 3 of 4: the new owners are taking over.",
+    commit: "Step 4 of 4: the new owners are serving, and the old ones still receive writes.",
 };
 
 const TRANSFERS = [
-    { label: "From", className: "node", show: (cell, { from }) => showNode(cell, from) },
-    { label: "To", className: "node", show: (cell, { to }) => showNode(cell, to) },
+    nodeColumn("From", "from"),
+    nodeColumn("To", "to"),
     {
-        label: "Done",
+        label: "Progress",
         className: "wide",
         show: (cell, { share_done }) => showBar(cell, share_done, percent(share_done)),
     },
     valueColumn("Sent", ({ bytes: sent }) => bytes(sent), "number sent"),
     valueColumn("Rate", ({ bytes_per_s }) => `${bytes(bytes_per_s)}/s`),
     {
-        label: "Left",
+        label: "Time left",
         className: "number",
         show: (cell, { left_s }) => showValue(cell, span(left_s), "no estimate yet"),
     },
@@ -35,13 +34,12 @@ export class Transfers {
     #table = new Table(byId("transfers"), TRANSFERS, { keyOf: ({ from, to }) => `${from} ${to}` });
 
     update({ ring }) {
-        const waits =
-            ring?.waits_for.length > 0 ? ` It waits for ${ring.waits_for.join(", ")}.` : "";
-        setText(
-            byId("phase"),
-            ring ? (PHASES[ring.phase] ?? ring.phase) + waits : "This node has no ring yet.",
-        );
-        this.#table.update(ring?.transfers ?? []);
+        const isIdle = !ring || (ring.phase === "settled" && ring.transfers.length === 0);
+        byId("rebalancing").hidden = isIdle;
+        if (isIdle) return;
+        const waits = ring.waits_for.length > 0 ? ` Waiting for ${ring.waits_for.join(", ")}.` : "";
+        setText(byId("phase"), (PHASES[ring.phase] ?? ring.phase) + waits);
+        this.#table.update(ring.transfers);
     }
 }
 
@@ -50,32 +48,32 @@ const REASONS = [
     {
         field: "lost_per_s",
         label: "lost with failed nodes",
-        advice: "Most missing keys are lost, because all nodes that kept them failed. More copies prevent that.",
+        advice: "Most misses are for keys that were lost when all their owners failed. Keeping more copies prevents that.",
     },
     {
         field: "evicted_per_s",
         label: "evicted",
-        advice: "Most missing keys were evicted, because memory is full. Add a node, or memory with -m.",
+        advice: "Most misses are for keys that were evicted because memory is full. Add a node, or raise -m.",
     },
     {
         field: "flushed_per_s",
         label: "flushed",
-        advice: "Most missing keys were removed by flush_all. The events say which client sent it.",
+        advice: "Most misses are for keys that a flush_all removed. The events show which client sent it.",
     },
     {
         field: "expired_per_s",
         label: "expired",
-        advice: "Most missing keys had expired. A longer time to live keeps them.",
+        advice: "Most misses are for keys that have expired. A longer TTL would keep them.",
     },
     {
         field: "absent_per_s",
-        label: "absent",
-        advice: "Most missing keys were never written, or were deleted.",
+        label: "never written or deleted",
+        advice: "Most misses are for keys that were never written or have been deleted.",
     },
     {
         field: "unknown_per_s",
         label: "unknown",
-        advice: "The reason of most misses is not known.",
+        advice: "The cause of most misses is unknown.",
     },
 ];
 
@@ -96,8 +94,8 @@ export class MissReasons {
         const total = reasons.reduce((sum, { perSecond }) => sum + perSecond, 0);
         const [first] = reasons.toSorted((one, other) => other.perSecond - one.perSecond);
         const none = members.some(({ report }) => report)
-            ? "No reads miss."
-            : "No node reports its misses.";
+            ? "There were no misses in the last 10 seconds."
+            : "No node is reporting.";
         setText(byId("misses-text"), total > 0 ? first.advice : none);
         byId("misses-text").classList.toggle("note", total === 0);
         this.#bar.element.hidden = total === 0;
@@ -111,7 +109,7 @@ export class MissReasons {
 const HOT_KEYS = [
     keyColumn(),
     valueColumn("Requests/s", ({ requests_per_s }) => rate(requests_per_s)),
-    valueColumn("Values/s", ({ bytes_per_s }) => bytes(bytes_per_s)),
+    valueColumn("Traffic", ({ bytes_per_s }) => `${bytes(bytes_per_s)}/s`),
 ];
 
 const LARGE_KEYS = [keyColumn(), valueColumn("Size", ({ bytes: size }) => bytes(size))];
@@ -131,11 +129,12 @@ const PREFIXES = [
 ];
 
 const LATENCIES = [
-    { label: "Command", show: (cell, { command, path }) => setText(cell, `${command}, ${path}`) },
-    valueColumn("Per second", ({ requests_per_s }) => rate(requests_per_s)),
+    valueColumn("Command", ({ command }) => command, ""),
+    valueColumn("Involves", ({ path }) => (path === "local" ? "one node" : "other nodes"), ""),
+    valueColumn("Requests/s", ({ requests_per_s }) => rate(requests_per_s)),
     valueColumn("Median", ({ p50_s }) => latency(p50_s)),
     valueColumn("p99", ({ p99_s }) => latency(p99_s)),
-    valueColumn("p99.9", ({ p999_s }) => latency(p999_s)),
+    valueColumn("p99.9", ({ p999_s }) => latency(p999_s), "number p999"),
 ];
 
 /** The tables that show a list of the report as it is. */
@@ -146,15 +145,15 @@ export class Lists {
     });
     #large = new Table(byId("large-keys"), LARGE_KEYS, {
         keyOf: ({ key }) => key,
-        empty: "No large values.",
+        empty: "No large values found.",
     });
     #prefixes = new Table(byId("prefixes"), PREFIXES, {
         keyOf: ({ prefix }) => prefix,
-        empty: "No reads of keys with a prefix.",
+        empty: "No keys with a prefix are being read.",
     });
     #latencies = new Table(byId("latencies"), LATENCIES, {
         keyOf: ({ command, path }) => `${command} ${path}`,
-        empty: "No requests in the last seconds.",
+        empty: "No requests in the last 10 seconds.",
     });
 
     update({ hot_keys, large_keys, prefixes, latencies }) {

@@ -2,34 +2,43 @@
 
 import { Lists, MissReasons, Transfers } from "./activity.js";
 import { hasToken, keepToken, request } from "./api.js";
-import { byId, element, setText } from "./dom.js";
+import { byId, setText } from "./dom.js";
 import { Events } from "./events.js";
-import { Figures } from "./figures.js";
 import { time } from "./format.js";
-import { RingPanel } from "./keys.js";
+import { History } from "./history.js";
+import { KeySearch } from "./keys.js";
 import { Members } from "./members.js";
-import { byName, nameOf } from "./nodes.js";
+import { Metrics } from "./metrics.js";
+import { byName, consoleLink } from "./nodes.js";
+import { startNavigation } from "./pages.js";
+import { Ring } from "./ring.js";
 import { SlowRequests } from "./slow.js";
-import { Verdict } from "./verdict.js";
+import { Totals } from "./totals.js";
+import { Verdict, showBadge } from "./verdict.js";
 
 const INTERVAL_MS = 2000;
 
-/** The links to other nodes that replace one that does not answer. */
+/** How many other nodes are suggested when this one does not respond. */
 const OTHERS_MAX = 5;
 
-const ring = new RingPanel();
+const ring = new Ring();
+const metrics = new Metrics();
+const events = new Events();
+const search = new KeySearch();
 
-/** The ring comes first, because it gives the nodes their colours. */
 const panels = [
-    ring,
     new Verdict(),
-    new Figures(),
+    new Totals(),
     new Members(),
+    ring,
+    metrics,
     new Transfers(),
     new MissReasons(),
     new Lists(),
     new SlowRequests(),
-    new Events(),
+    new History((history) => {
+        for (const panel of [ring, metrics, events]) panel.showHistory(history);
+    }),
 ];
 
 /** The last report and when it came. */
@@ -56,18 +65,19 @@ function showReport({ report, at }) {
     document.body.classList.remove("stale");
     byId("trouble").hidden = true;
     document.querySelector("main").hidden = false;
-    setText(byId("cluster"), report.cluster ? `cluster ${report.cluster}` : "");
-    setText(byId("updated"), `seen by ${report.name} at ${time(at)}`);
-    for (const panel of panels) panel.update(report, at);
+    const cluster = report.cluster ? `Cluster ${report.cluster}, ` : "";
+    setText(byId("source"), `${cluster}via ${report.name} at ${time(at)}`);
+    for (const panel of panels) panel.update(report);
 }
 
-/** Keeps the last report in sight, but grey, and names other nodes to ask. */
+/** Keeps the last report on screen, but greyed out, and suggests other nodes. */
 function showTrouble(error) {
     const name = last?.report.name ?? location.host;
-    const reason = error.status ? `answers with an error: ${error.message}.` : "does not answer.";
-    const old = last ? ` This page shows its last report, of ${time(last.at)}.` : "";
-    setText(byId("trouble-text"), `${name} ${reason}${old} Trying again.`);
-    document.title = `NO ANSWER · ${name} · ringcached`;
+    const reason = error.status ? `returned an error: ${error.message}.` : "is not responding.";
+    const old = last ? ` You are looking at its last report, from ${time(last.at)}.` : "";
+    setText(byId("trouble-text"), `${name} ${reason}${old} Retrying…`);
+    showBadge({ word: "offline", level: "critical" });
+    document.title = `OFFLINE · ${name} · ringcached`;
     document.body.classList.toggle("stale", last !== null);
     if (byId("trouble").hidden) byId("other-consoles").replaceChildren(...otherConsoles());
     byId("trouble").hidden = false;
@@ -79,16 +89,12 @@ function otherConsoles() {
     const others = members.filter(
         ({ node_id, admin, health }) => node_id !== asked && admin && health === "alive",
     );
-    const links = others.slice(0, OTHERS_MAX).map((member) => {
-        const link = element("a", "", nameOf(member));
-        link.href = `http://${member.admin}/`;
-        return [" ", link];
-    });
-    return links.length > 0 ? ["Other nodes of the cluster:", ...links.flat()] : [];
+    const links = others.slice(0, OTHERS_MAX).flatMap((member) => [" ", consoleLink(member)]);
+    return links.length > 0 ? ["Try another node:", ...links] : [];
 }
 
 function askForToken() {
-    setText(byId("token-refused"), hasToken() ? "The node refuses this token." : "");
+    setText(byId("token-refused"), hasToken() ? "The node did not accept that token." : "");
     byId("token-form").hidden = false;
     byId("trouble").hidden = true;
     document.querySelector("main").hidden = true;
@@ -114,8 +120,9 @@ document.addEventListener("pointerover", highlight);
 document.addEventListener("focusin", highlight);
 document.addEventListener("click", ({ target }) => {
     const key = target.closest("[data-key]")?.dataset.key;
-    if (key !== undefined) ring.find(key);
+    if (key !== undefined) search.find(key);
 });
 document.addEventListener("visibilitychange", ask);
+startNavigation();
 setInterval(ask, INTERVAL_MS);
 ask();

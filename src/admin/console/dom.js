@@ -10,6 +10,14 @@ export function element(tag, className = "", ...children) {
     return created;
 }
 
+/** Creates an SVG element. */
+export function svg(tag, attributes = {}, ...children) {
+    const created = document.createElementNS("http://www.w3.org/2000/svg", tag);
+    for (const [name, value] of Object.entries(attributes)) created.setAttribute(name, value);
+    created.append(...children);
+    return created;
+}
+
 /** Changes a text, and leaves the page alone if it is the same. */
 export function setText(node, text) {
     if (node.textContent !== text) node.textContent = text;

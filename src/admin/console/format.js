@@ -5,7 +5,11 @@ const decimal = new Intl.NumberFormat("en-US", {
     maximumFractionDigits: 1,
     minimumFractionDigits: 1,
 });
-const clock = new Intl.DateTimeFormat("en-GB", { timeStyle: "medium" });
+const short = new Intl.NumberFormat("en-US", { notation: "compact" });
+const clocks = {
+    seconds: new Intl.DateTimeFormat("en-GB", { timeStyle: "medium" }),
+    minutes: new Intl.DateTimeFormat("en-GB", { timeStyle: "short" }),
+};
 const day = new Intl.DateTimeFormat("en-GB", { dateStyle: "medium" });
 const minute = new Intl.DateTimeFormat("en-GB", {
     day: "numeric",
@@ -18,6 +22,9 @@ const optional = (format) => (number) => (Number.isFinite(number) ? format(numbe
 
 /** `90,298` */
 export const count = optional((number) => integer.format(number));
+
+/** `90K` */
+export const compact = optional((number) => short.format(number));
 
 /** `90,298`, or `3.4` below ten. */
 export const rate = optional((number) =>
@@ -40,13 +47,6 @@ export const bytes = optional((number) => {
     const value = number / 1024 ** unit;
     return `${unit > 0 && value < 99.95 ? decimal.format(value) : integer.format(value)} ${BYTES[unit]}`;
 });
-
-/** `3.1 of 4.0 GiB` */
-export function bytesOf(used, limit) {
-    const [part, whole] = [bytes(used), bytes(limit)];
-    const unit = whole.slice(whole.indexOf(" "));
-    return `${part.endsWith(unit) ? part.slice(0, -unit.length) : part} of ${whole}`;
-}
 
 /** A latency: `212 µs`, `3.2 ms` or `1.4 s`. */
 export const latency = optional((seconds) => {
@@ -77,10 +77,10 @@ export const span = optional((seconds) => {
 });
 
 /** `12:03:08` in the browser's time zone, or `4 Mar, 12:03` if that was another day. */
-export const time = optional((milliseconds) => {
+export function time(milliseconds, precision = "seconds") {
     const isToday = day.format(milliseconds) === day.format(Date.now());
-    return (isToday ? clock : minute).format(milliseconds);
-});
+    return (isToday ? clocks[precision] : minute).format(milliseconds);
+}
 
 /** `4 Mar 2027` */
 export const date = optional((milliseconds) => day.format(milliseconds));

@@ -2,25 +2,24 @@
 
 import { showBar } from "./bars.js";
 import { KeyedList, byId, element, setText, showValue } from "./dom.js";
-import { hitRatio } from "./figures.js";
-import { bytes, bytesOf, count, date, latency, percent, rate, span } from "./format.js";
-import { nameOf, showLevel, showNode, stateOf, stateOrder } from "./nodes.js";
+import { bytes, count, date, latency, percent, plural, rate, span } from "./format.js";
+import { nameOf, showLevel, stateOf, stateOrder } from "./nodes.js";
 import { Table } from "./table.js";
 
 /** A clock that is off by less does no harm. */
 const CLOCK_OFF_S = 2;
 
-/** A column with a value of the node's own report. */
-const reported = (label, value, text, className = "number") => ({
+const SILENT = "the node is not reporting";
+
+/** A column with a value from the node's own report. */
+const reported = (label, value, text, className) => ({
     label,
-    className,
+    className: `number ${className}`,
     show: (cell, { report }) =>
         showValue(cell, report && text(value(report)), report ? "no requests" : SILENT),
     order: ({ report }) => (report ? value(report) : null),
     direction: -1,
 });
-
-const SILENT = "the node does not report itself";
 
 const COLUMNS = [
     { label: "Node", className: "node", show: showName, order: nameOf },
@@ -38,11 +37,20 @@ const COLUMNS = [
         order: ({ report }) => (report ? memoryShare(report) : null),
         direction: -1,
     },
-    reported("Items", ({ items }) => items, count, "number items"),
-    reported("Requests/s", ({ traffic }) => traffic.requests_per_s, rate),
-    reported("Hit ratio", ({ traffic }) => hitRatio(traffic), percent, "number hits"),
-    reported("p99", ({ traffic }) => traffic.p99_s, latency, "number p99"),
-    reported("Up", ({ uptime_s }) => uptime_s, span, "number up"),
+    reported("Items", ({ items }) => items, count, "items"),
+    {
+        ...reported("Executed/s", ({ executed_per_s }) => executed_per_s, rate, "executed"),
+        hint: "Requests that this node executes, whichever node the client is connected to",
+    },
+    {
+        ...reported("Received/s", ({ traffic }) => traffic.requests_per_s, rate, "received"),
+        hint: "Requests from the clients that are connected to this node",
+    },
+    {
+        ...reported("p99", ({ traffic }) => traffic.p99_s, latency, "p99"),
+        hint: "The 99th percentile of the latency for the clients that are connected to this node",
+    },
+    reported("Uptime", ({ uptime_s }) => uptime_s, span, "uptime"),
 ];
 
 export class Members {
@@ -50,7 +58,7 @@ export class Members {
         keyOf: ({ node_id }) => node_id,
         nodeOf: nameOf,
         details: () => new Details(),
-        rows: 15,
+        rows: 8,
     });
 
     constructor() {
@@ -58,26 +66,29 @@ export class Members {
     }
 
     update({ members, node_id: asked }) {
+        const zones = new Set(members.map(({ zone }) => zone).filter(Boolean));
+        byId("members").classList.toggle("one-zone", zones.size < 2);
         this.#table.update(
             members.map((member) => ({ ...member, isAsked: member.node_id === asked })),
         );
     }
 }
 
-/** The name, and below it what is unusual about the node. */
+/** The name, and below it anything unusual about the node. */
 function showName(cell, member) {
-    if (!cell.firstElementChild) cell.append(element("span"), element("span", "remarks"));
+    if (!cell.firstElementChild) cell.append(element("span", "name"), element("span", "remarks"));
     const [name, remarks] = cell.children;
-    showNode(name, nameOf(member));
+    setText(name, nameOf(member));
     setText(remarks, remarksOn(member).join(", "));
 }
 
-function remarksOn({ health, clock_ahead_s, stale_slots, report }) {
+function remarksOn({ health, down_for_s, clock_ahead_s, stale_slots, report }) {
+    if (health === "down") return down_for_s ? [`down for ${span(down_for_s)}`] : [];
     const remarks = [];
-    if (health === "alive" && !report) remarks.push("no report");
+    if (!report) remarks.push("not reporting");
     if (Math.abs(clock_ahead_s) >= CLOCK_OFF_S) remarks.push(`clock ${clockError(clock_ahead_s)}`);
-    if (stale_slots > 0) remarks.push(`catches up in ${count(stale_slots)} slots`);
-    if (report?.refuses_writes) remarks.push("rejects writes");
+    if (stale_slots > 0) remarks.push(`catching up on ${plural(stale_slots, "slot")}`);
+    if (report?.refuses_writes) remarks.push("rejecting writes");
     if (report?.transfers_paused) remarks.push("transfers paused");
     return remarks;
 }
@@ -88,14 +99,15 @@ function clockError(ahead_s) {
 
 function showMemory(cell, { report }) {
     if (!report) return showValue(cell, null, SILENT);
-    const { used_bytes, limit_bytes } = report.memory;
     cell.classList.remove("missing");
-    showBar(cell, memoryShare(report), bytesOf(used_bytes, limit_bytes));
+    showBar(cell, memoryShare(report), percent(memoryShare(report)));
+    cell.title = memoryUse(report);
 }
 
+const memoryUse = ({ memory }) => `${bytes(memory.used_bytes)} of ${bytes(memory.limit_bytes)}`;
 const memoryShare = ({ memory }) => memory.used_bytes / memory.limit_bytes;
 
-/** A fact about the way from the node that sent the report, which has none to itself. */
+/** A fact about the connection from the node that serves this page, which has none to itself. */
 const fromAsked = (value) => (member) => (member.isAsked ? undefined : value(member));
 
 /** When a certificate expires; nothing if there is none. */
@@ -107,24 +119,26 @@ const FACTS = [
     ["Peer address", ({ peer }) => peer],
     ["Admin address", ({ admin }) => admin],
     ["Node ID", ({ node_id }) => node_id],
-    ["Build", ({ build }) => build],
+    ["Version", ({ build }) => build],
     ["Zone", ({ zone }) => zone ?? undefined],
     ["Weight", ({ weight }) => count(weight)],
-    ["Primary of", ({ primary_share }) => percent(primary_share)],
-    ["Copies of", ({ copies_share }) => percent(copies_share)],
-    ["Link from the asked node", fromAsked(({ linked }) => (linked ? "yes" : "no"))],
-    ["Round trip", fromAsked(({ round_trip_s }) => latency(round_trip_s))],
-    ["Requests that wait for it", fromAsked(({ calls }) => count(calls))],
+    ["Keys it is the primary for", ({ primary_share }) => percent(primary_share)],
+    ["Keys it has a copy of", ({ copies_share }) => percent(copies_share)],
+    ["Connected to this node", fromAsked(({ linked }) => (linked ? "yes" : "no"))],
+    ["Round trip from this node", fromAsked(({ round_trip_s }) => latency(round_trip_s))],
+    ["Pending requests from this node", fromAsked(({ calls }) => count(calls))],
     [
         "Clock",
         ({ clock_ahead_s }) =>
             clock_ahead_s &&
             `${latency(Math.abs(clock_ahead_s))} ${clock_ahead_s > 0 ? "ahead" : "behind"}`,
     ],
-    ["Up", ({ report }) => report && span(report.uptime_s)],
+    ["Uptime", ({ report }) => report && span(report.uptime_s)],
+    ["Memory", ({ report }) => report && memoryUse(report)],
     ["Items", ({ report }) => report && count(report.items)],
-    ["Hit ratio", ({ report }) => report && percent(hitRatio(report.traffic))],
-    ["Latency, p99", ({ report }) => report && latency(report.traffic.p99_s)],
+    ["Received per second", ({ report }) => report && rate(report.traffic.requests_per_s)],
+    ["Hit ratio", ({ report }) => report && percent(report.executed_hit_ratio)],
+    ["p99 latency", ({ report }) => report && latency(report.traffic.p99_s)],
     ["Evictions per second", ({ report }) => report && rate(report.traffic.evictions_per_s)],
     ["Errors per second", ({ report }) => report && rate(report.traffic.errors_per_s)],
     [
@@ -132,11 +146,11 @@ const FACTS = [
         ({ report }) =>
             report && `${count(report.connections)} of ${count(report.connections_max)}`,
     ],
-    ["Memory of the process", ({ report }) => report && bytes(report.memory.process_bytes)],
-    ["No timely answers from", ({ report }) => report?.silent_peers?.join(", ") || undefined],
+    ["Process memory", ({ report }) => report && bytes(report.memory.process_bytes)],
+    ["Timeouts from", ({ report }) => report?.silent_peers?.join(", ") || undefined],
     ["Cannot join", ({ report }) => report?.join_troubles?.join("; ") || undefined],
-    ["Certificate expires", ({ report }) => expiry(report?.certificate_expires_s)],
-    ["Certificate for nodes expires", ({ report }) => expiry(report?.peer_certificate_expires_s)],
+    ["Client certificate expires", ({ report }) => expiry(report?.certificate_expires_s)],
+    ["Peer certificate expires", ({ report }) => expiry(report?.peer_certificate_expires_s)],
 ];
 
 class Details {

@@ -1,51 +1,6 @@
-// What all parts of the page show of a node: its name, state and colour.
+// What all pages show of a node: its name and its state.
 
 import { element, setText } from "./dom.js";
-import { plural } from "./format.js";
-
-/** Colours in `console.css`. People with colour blindness can tell them apart. */
-const COLOURS = 12;
-
-/** Nodes with the same colour have different numbers of stripes, up to this one. */
-const STRIPES_MAX = 3;
-
-const numbers = new Map();
-
-/** Gives each node a colour of its own for as long as it is a member. */
-export function assignColours(names) {
-    for (const name of numbers.keys()) if (!names.includes(name)) numbers.delete(name);
-    const taken = new Set(numbers.values());
-    let next = 0;
-    for (const name of names) {
-        if (numbers.has(name)) continue;
-        while (taken.has(next)) next += 1;
-        taken.add(next);
-        numbers.set(name, next);
-    }
-}
-
-/** The CSS variable with the colour of a node, and its number of stripes. */
-export function colourOf(name) {
-    const number = numbers.get(name);
-    if (number === undefined) return { variable: "--muted", stripes: 0 };
-    const stripes = Math.floor(number / COLOURS) % (STRIPES_MAX + 1);
-    return { variable: `--node-${number % COLOURS}`, stripes };
-}
-
-/** Shows a node's name beside its colour on the ring. */
-export function showNode(cell, name) {
-    let [swatch, label] = cell.children;
-    if (!swatch?.classList.contains("swatch")) {
-        swatch = element("span", "swatch");
-        label = element("span", "name");
-        cell.replaceChildren(swatch, label);
-    }
-    const { variable, stripes } = colourOf(name);
-    swatch.style.setProperty("--colour", `var(${variable})`);
-    swatch.dataset.stripes = stripes;
-    setText(label, name);
-    label.title = name;
-}
 
 export function nameOf(member) {
     return member.name ?? member.node_id;
@@ -56,21 +11,33 @@ export function byName(one, other) {
     return nameOf(one).localeCompare(nameOf(other), "en", { numeric: true });
 }
 
-/** The copies that each key has. There are never more than nodes that own keys. */
-export function copiesOf(copies, owners) {
-    return plural(Math.min(copies, owners), "copy", "copies");
+/** A link to the same page in the console of another node. */
+export function consoleLink(member) {
+    const link = element("a", "", nameOf(member));
+    link.href = `http://${member.admin}/${location.hash}`;
+    return link;
 }
 
-/** A node's state in one word, and how much it should alarm. */
-export function stateOf(member) {
-    const { health, phase, report } = member;
-    if (health === "down") {
-        const hasLeft = phase === "leaving" && !member.copies_share;
-        return hasLeft ? { word: "left", level: "none" } : { word: "down", level: "critical" };
-    }
-    if (health === "suspect" || !report) return { word: phase ?? health, level: "warning" };
-    if (phase === "serving") return { word: phase, level: "good" };
-    return { word: phase ?? "unknown", level: phase ? "busy" : "none" };
+export const isDown = ({ health }) => health === "down";
+
+/** The members of a report, without those that were removed on purpose. */
+export function currentMembers({ members }) {
+    return members.filter(({ state }) => state !== "left");
+}
+
+const STATE_LEVELS = {
+    serving: "good",
+    joining: "busy",
+    leaving: "busy",
+    stopping: "busy",
+    slow: "warning",
+    suspect: "warning",
+    down: "critical",
+};
+
+/** A node's state, and how alarming it is. */
+export function stateOf({ state }) {
+    return { word: state, level: STATE_LEVELS[state] ?? "none" };
 }
 
 const LEVELS = ["critical", "warning", "busy", "none", "good"];

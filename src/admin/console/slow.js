@@ -3,33 +3,32 @@
 import { PartsBar, PartsLegend } from "./bars.js";
 import { byId, element, setText } from "./dom.js";
 import { latency, time } from "./format.js";
-import { showNode } from "./nodes.js";
-import { Table, keyColumn, valueColumn } from "./table.js";
+import { Table, keyColumn, nodeColumn, valueColumn } from "./table.js";
 
 /** The parts of a request's time. What none of them explains is the rest. */
 const PARTS = [
-    { field: "queue_s", label: "waiting for its thread" },
+    { field: "queue_s", label: "queued" },
     { field: "lock_s", label: "waiting for a lock" },
     { field: "execute_s", label: "executing" },
     { field: "primary_s", label: "waiting for the primary", isRemote: true },
-    { field: "copies_s", label: "waiting for copies", isRemote: true },
+    { field: "copies_s", label: "waiting for replicas", isRemote: true },
     { field: "rest_s", label: "other" },
 ];
 
 const COLUMNS = [
     valueColumn("Time", ({ time_ms }) => time(time_ms), "time"),
-    { label: "Node", className: "node", show: (cell, { node }) => showNode(cell, node) },
+    nodeColumn("Node", "node"),
     valueColumn("Client", ({ client }) => client || null, "client"),
     valueColumn("Command", ({ command }) => command, ""),
     keyColumn(),
-    valueColumn("Took", ({ total_s }) => latency(total_s)),
+    valueColumn("Duration", ({ total_s }) => latency(total_s)),
     { label: "Where the time went", className: "breakdown", show: showBreakdown },
 ];
 
 export class SlowRequests {
     #table = new Table(byId("slow"), COLUMNS, {
         keyOf: ({ time_ms, node, client, key }) => `${time_ms} ${node} ${client} ${key}`,
-        empty: "No slow requests.",
+        empty: "No request has been slow so far.",
     });
     #legend = new PartsLegend(byId("slow-parts"));
 

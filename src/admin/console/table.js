@@ -10,6 +10,7 @@ const ROWS = 10;
  * A table with a row for each item, as soon as somebody wants to see all. A column has:
  * - `label`: its heading;
  * - `show(cell, item)`: fills in a cell;
+ * - `hint`: explains the heading, optional;
  * - `className`: for its cells, optional;
  * - `order(item)`: a number or text by which people can sort, optional;
  * - `direction`: -1 if the greatest comes first then, optional.
@@ -27,7 +28,7 @@ export class Table {
     /**
      * - `keyOf(item)`: what stays the same when the item changes;
      * - `empty`: the text that replaces a table without rows;
-     * - `nodeOf(item)`: a node whose slots are highlighted with the row, optional;
+     * - `nodeOf(item)`: a node whose arc of the ring is highlighted with the row, optional;
      * - `details()`: creates an entry for what opens below a row, optional;
      * - `rows`: the number of rows until somebody wants to see all, optional.
      */
@@ -90,6 +91,7 @@ export class Table {
         const cells = this.#columns.map((column) => {
             const cell = element("th", column.className);
             cell.scope = "col";
+            if (column.hint) cell.title = column.hint;
             cell.append(column.order ? this.#sortButton(column) : column.label);
             return cell;
         });
@@ -171,7 +173,10 @@ export const valueColumn = (label, text, className = "number") => ({
     show: (cell, item) => showValue(cell, text(item)),
 });
 
-/** A column with a key, which a click puts on the ring. */
+/** A column with the name of a node, which is in this field of an item. */
+export const nodeColumn = (label, field) => valueColumn(label, (item) => item[field], "node");
+
+/** A column with a key, which a click looks up. */
 export const keyColumn = ({ label = "Key", className = "key" } = {}) => ({
     label,
     className,
@@ -180,7 +185,7 @@ export const keyColumn = ({ label = "Key", className = "key" } = {}) => ({
         const button = cell.firstElementChild;
         button.type = "button";
         button.dataset.key = key;
-        button.title = `Find ${readable(key)} on the ring`;
+        button.title = `Look up ${readable(key)}`;
         setText(button, readable(key));
     },
 });

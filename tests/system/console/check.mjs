@@ -8,19 +8,23 @@
 //
 // | command | the page shows |
 // |---|---|
-// | expect-ring | a drawn ring |
+// | expect-arc NAME LOOK | the node's arc of the ring with this look, such as `down` or `new` |
+// | expect-mark TEXT | a chart with a line, both axes, and a mark with this label |
+// | expect-event-once TEXT | exactly one event that contains this text |
 // | expect-verdict WORD | this verdict, such as `HEALTHY` |
 // | expect-members NUMBER | so many members |
 // | expect-health NAME WORD... | the node in one of these states, such as `suspect` or `down` |
-// | expect-share NAME | that the node owns keys |
+// | expect-executing NAME | that the node executes requests, though it receives none |
 // | expect-in-sight TEXT | this text, without scrolling |
-// | expect-no-answer | that the node does not answer |
+// | expect-no-overflow | nothing that is cut off or scrolls sideways, on any of its pages |
+// | expect-no-answer | that the node is not responding |
 // | expect-smooth | each report fast enough, also the first one |
-// | find KEY | the key with equal copies |
+// | find KEY | the key with identical copies |
 //
 // | command | effect |
 // |---|---|
 // | open URL | goes to the page of another node |
+// | click TEXT | clicks the link or button with this text |
 // | multiply-members NUMBER | adds copies of the real members, until there are so many |
 // | screenshot PATH LIGHT\|DARK WIDTH | writes a picture of the whole page |
 //
@@ -99,16 +103,11 @@ async function eventually(read, holds) {
     }
 }
 
-/** The number of colours on the canvas, without the transparent background. */
-function countColours(canvas) {
-    const { width, height } = canvas;
-    const { data } = canvas.getContext("2d").getImageData(0, 0, width, height);
-    const colours = new Set();
-    for (let at = 0; at < data.length; at += 4) {
-        if (data[at + 3] === 255)
-            colours.add((data[at] << 16) | (data[at + 1] << 8) | data[at + 2]);
-    }
-    return colours.size;
+/** The panels whose content is wider than they are, and the page itself if it is too wide. */
+function findOverflow() {
+    const boxes = document.querySelectorAll("html, .panel, .scroll");
+    const tooWide = [...boxes].filter((box) => box.scrollWidth > box.clientWidth);
+    return tooWide.map((box) => box.innerText.slice(0, 40));
 }
 
 /** Whether the page shows all of a text: it is not outside the window, clipped or covered. */
@@ -160,6 +159,7 @@ function changeFigures(report) {
     memory.used_bytes = Math.floor(Math.random() * memory.limit_bytes);
     report.items = Math.floor(memory.used_bytes / 100);
     traffic.requests_per_s = Math.random() * 100_000;
+    report.executed_per_s = Math.random() * 100_000;
 }
 
 /** A report with so many members: the real ones and copies of them. */
@@ -178,19 +178,6 @@ function multiplyMembers(report, number) {
     return { ...report, members: Array.from({ length: number }, copy) };
 }
 
-/** A ring map in which all these members own slots. */
-function multiplyOwners(map, number) {
-    const { nodes, owners } = map;
-    const groups = Math.ceil(number / nodes.length);
-    return {
-        ...map,
-        nodes: Array.from({ length: number }, (_, at) => nodes[0].replace(/\d+$/, at)),
-        owners: owners.map((copies, slot) =>
-            copies.map((node) => (node + nodes.length * (slot % groups)) % number),
-        ),
-    };
-}
-
 const browser = await chromium.launch({ executablePath: findChromium(), args: FLAGS });
 const page = await openPage(browser);
 
@@ -198,11 +185,39 @@ const page = await openPage(browser);
 const texts = (selector) => page.locator(selector).allInnerTexts();
 
 const commands = {
-    async "expect-ring"() {
+    async "expect-arc"(name, look) {
         await eventually(
-            () => page.locator("#ring").evaluate(countColours),
-            (count) => count > 1,
+            () => page.locator(`#ring circle[data-node="${name}"]`).getAttribute("data-look"),
+            (shown) => shown === look,
         );
+    },
+
+    async "expect-mark"(...words) {
+        const chart = page.locator(".chart:visible").first();
+        const parts = [".event", ".line[d^=M]", ".value-tick", ".time-tick"];
+        await eventually(
+            () => Promise.all(parts.map((part) => chart.locator(part).allTextContents())),
+            ([labels, ...others]) =>
+                labels.includes(words.join(" ")) && others.every((found) => found.length > 0),
+        );
+    },
+
+    async "expect-event-once"(...words) {
+        await eventually(
+            () => texts("#events td.message:visible"),
+            (events) => events.filter((event) => event.includes(words.join(" "))).length === 1,
+        );
+    },
+
+    async "expect-no-overflow"() {
+        for (const link of (await page.locator("nav a").all()).toReversed()) {
+            await link.click();
+            await link.and(page.locator("[aria-current]")).waitFor();
+            await eventually(
+                () => page.evaluate(findOverflow),
+                (tooWide) => tooWide.length === 0,
+            );
+        }
     },
 
     async "expect-verdict"(word) {
@@ -226,10 +241,10 @@ const commands = {
         );
     },
 
-    async "expect-share"(name) {
+    async "expect-executing"(name) {
         await eventually(
-            () => texts(`#legend tbody[data-node="${name}"] td`),
-            ([share]) => parseFloat(share) > 0,
+            () => texts(`#members tbody[data-node="${name}"] td:is(.executed, .received)`),
+            ([executed, received]) => parseFloat(executed) > 0 && received === "0",
         );
     },
 
@@ -256,6 +271,11 @@ const commands = {
         await page.goto(url);
     },
 
+    async click(...words) {
+        const text = words.join(" ");
+        await page.locator(`:is(a, button):text-is("${text}"):visible`).click();
+    },
+
     async "multiply-members"(number) {
         const change = (path, multiply) =>
             page.route(path, async (route) => {
@@ -264,10 +284,10 @@ const commands = {
                 await route.fulfill({ response, json });
             });
         await change("**/v1/cluster", multiplyMembers);
-        await change("**/v1/ring", multiplyOwners);
     },
 
     async find(key) {
+        await commands.click("Keys");
         const submit = async (key) => {
             await page.fill("#key", key);
             await page.press("#key", "Enter");
@@ -277,20 +297,22 @@ const commands = {
             await submit(key);
             return found;
         };
-        const isGood = (state) => ["primary", "equal"].includes(state);
+        const isGood = (state) => ["primary", "in sync"].includes(state);
         // An empty search removes what an earlier one has found.
         await submit("");
         await eventually(
             search,
             ([text, ...states]) =>
-                text?.startsWith(`${key}: `) && states.length > 0 && states.every(isGood),
+                text?.startsWith(`${key} belongs to slot`) &&
+                states.length > 0 &&
+                states.every(isGood),
         );
     },
 
     async "expect-no-answer"() {
         await eventually(
             () => texts("#trouble-text"),
-            ([text]) => text.includes("does not answer"),
+            ([text]) => text.includes("is not responding"),
         );
     },
 

@@ -2,29 +2,47 @@
 
 use crate::browser::Browser;
 use crate::support::cluster::{listed, nodes, start_another};
+use crate::support::http::address;
 use crate::support::node::wait_until;
 
 #[test]
 #[ignore = "needs chromium, node and playwright-core"]
-fn the_console_shows_the_ring_a_key_a_death_and_a_join() {
+fn the_console_shows_a_key_a_death_and_a_join() {
     // The key has all its copies again only after the grace period of the dead node.
     let options = "--profile local --grace 10s";
     let mut nodes = nodes("console", 3, options);
     let mut browser = Browser::open(&nodes[0]);
-    nodes[0].connect().ask("set user:7 0 0 5\r\nvalue\r\n", "STORED\r\n");
-    browser.expect("expect-ring");
     browser.expect("expect-verdict HEALTHY");
     browser.expect("expect-members 3");
+    browser.expect("expect-arc cluster-console-0 serving");
+    let mut client = nodes[0].connect();
+    client.ask("set user:7 0 0 5\r\nvalue\r\n", "STORED\r\n");
+    let reads = (0..300).map(|key| format!("mg {key}\r\n")).collect::<Vec<_>>().concat();
+    client.ask(&reads, &"EN\r\n".repeat(300));
+    browser.expect("expect-executing cluster-console-1");
+    browser.take_picture("light", "LIGHT", 1440);
     browser.expect("find user:7");
-    for (scheme, width) in [("LIGHT", 1440), ("DARK", 1440), ("LIGHT", 390)] {
-        browser.take_picture(&format!("{scheme}-{width}"), scheme, width);
-    }
+
     drop(nodes.remove(2));
-    browser.expect("expect-health cluster-console-2 suspect down");
+    browser.expect("click Overview");
+    browser.expect("expect-health cluster-console-2 down");
     browser.expect("expect-verdict DEGRADED");
+    browser.expect("expect-arc cluster-console-2 down");
+    browser.expect("expect-mark cluster-console-2 down");
+    browser.take_picture("phone", "LIGHT", 390);
+    browser.expect("expect-no-overflow");
+    browser.take_picture("dark", "DARK", 1440);
+    browser.expect("click Events");
+    browser.expect("expect-event-once cluster-console-2 is down");
+
     nodes.push(start_another(&nodes, "console", 3, options));
-    browser.expect("expect-share cluster-console-3");
     wait_until("the new node serves", || listed(&nodes[0]) == 3);
+    // A page that is opened later still shows what happened.
+    browser.expect(&format!("open http://{}/", address(&nodes[0])));
+    browser.expect("expect-arc cluster-console-3 new");
+    browser.expect("click Metrics");
+    browser.expect("click Last day");
+    browser.expect("expect-mark cluster-console-2 down");
     browser.expect("find user:7");
     drop(nodes);
     browser.expect("expect-no-answer");
@@ -36,8 +54,8 @@ fn the_console_stays_responsive_with_a_hundred_members() {
     let nodes = nodes("console-many", 3, "--profile local");
     let mut browser = Browser::open(&nodes[0]);
     browser.expect("multiply-members 100");
-    browser.expect("expect-in-sight Nodes: 100 serving");
+    browser.expect("expect-in-sight All 100 nodes are up");
     browser.expect("expect-smooth");
-    browser.expect("expect-ring");
+    browser.expect("expect-arc cluster-console-many-99 serving");
     browser.take_picture("many", "LIGHT", 1440);
 }
