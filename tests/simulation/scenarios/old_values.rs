@@ -300,6 +300,41 @@ fn fallback_nodes_serve_no_old_value_when_the_first_owner_dies_again() {
     assert_eq!(old_copies(&world, UNCHANGED), 0);
 }
 
+#[test]
+fn fallback_nodes_serve_no_old_value_when_they_are_cut_off() {
+    let mut world = with_one_owner_back();
+    write(&mut world, 0, UNCHANGED, short_lived);
+    advance(&mut world, 14_000);
+    let cut_off = oldest_node(&world);
+    world.partition(|node| node == cut_off || node == 4);
+    advance(&mut world, 12_000);
+    let reads: Vec<String> = UNCHANGED.map(|number| format!("get key-{number}\r\n")).collect();
+    assert!(!ask(&mut world, &mut Client::new(cut_off), &reads.concat()).contains("old"));
+    control_transfers(&world, Transfers::resume);
+    advance(&mut world, 3000);
+    world.heal();
+    wait_until_settled(&mut world, 1, "at the end");
+    assert_eq!(old_copies(&world, UNCHANGED), 0);
+}
+
+/// The fallback nodes drop their outdated items, but they have missed no write of other nodes.
+#[test]
+fn the_first_owner_keeps_its_items_when_fallback_nodes_take_over_again() {
+    let mut world = with_one_owner_back();
+    world.stall(3, 8000);
+    advance(&mut world, 10_000);
+    control_transfers(&world, Transfers::resume);
+    wait_until_settled(&mut world, 1, "at the end");
+    assert_eq!(old_copies(&world, UNCHANGED), 2 * UNCHANGED.len());
+}
+
+/// The node that is the primary of all slots without an owner.
+fn oldest_node(world: &World) -> usize {
+    let mut reader = world.nodes[2].up.as_ref().unwrap().shared.view.reader();
+    let view = reader.view();
+    (0..world.nodes.len()).find(|&node| view.is_fallback_primary(id(node))).unwrap()
+}
+
 /// Each fallback node is away for a while in turn, so that no node has seen all their writes.
 #[test]
 fn a_value_does_not_come_back_when_the_fallback_nodes_have_lost_the_newer_one() {
@@ -374,6 +409,28 @@ fn the_only_complete_owner_keeps_its_items_over_a_stall() {
     }
     wait_until_settled(&mut world, 1, "at the end");
     assert_eq!(old_copies(&world, UNCHANGED), 2 * UNCHANGED.len());
+}
+
+/// When the partition ends, the last that the node has heard of the other owner is that it is empty.
+#[test]
+fn a_node_keeps_its_items_if_the_other_owner_finished_its_restart_out_of_sight() {
+    for seed in 1..=4 {
+        let mut world = World::new(seed, &THREE);
+        wait_until_settled(&mut world, seed, "at the start");
+        write(&mut world, 0, UNCHANGED, |key| format!("set {key} 0 0 3\r\nold\r\n"));
+        let slow = Arc::clone(&world.nodes[0].up.as_ref().unwrap().shared);
+        slow.transfers().unwrap().pause();
+        world.kill(1);
+        world.start(1, true);
+        advance(&mut world, 2000);
+        world.partition(|node| node == AWAY);
+        slow.transfers().unwrap().resume();
+        advance(&mut world, 12_000);
+        world.heal();
+        wait_until_settled(&mut world, seed, "at the end");
+        assert_eq!(stat(&mut world, AWAY, "items_unconfirmed"), 0, "seed {seed}");
+        assert_eq!(old_copies(&world, UNCHANGED), 2 * UNCHANGED.len(), "seed {seed}");
+    }
 }
 
 #[test]

@@ -62,12 +62,16 @@ impl Controller {
         if self.lifecycle.executes() && self.cluster.may_execute(self.shared.now()) {
             // In a minority, the nodes that seem down are those that have continued.
             let has_majority = self.has_majority(Member::is_live);
-            let is_idle = |&(index, _): &(u16, &NodeId)| {
-                !view.executes(index) && (has_majority || view.keeps_copies(index))
+            let idle_peer = |(index, &node): (u16, &NodeId)| {
+                let peer = if has_majority || view.keeps_copies(index) {
+                    IdlePeer { last: LastService::of(&self.members, node), is_out_of_sight: false }
+                } else {
+                    IdlePeer { is_out_of_sight: true, ..*self.idle_peers.get(&node)? }
+                };
+                Some((node, peer))
             };
-            let idle = (0..).zip(view.nodes()).filter(is_idle);
-            self.idle_peers =
-                idle.map(|(_, &node)| (node, LastService::of(&self.members, node))).collect();
+            let idle = (0..).zip(view.nodes()).filter(|&(index, _)| !view.executes(index));
+            self.idle_peers = idle.filter_map(idle_peer).collect();
         }
     }
 
@@ -78,8 +82,7 @@ impl Controller {
             return;
         };
         let is_idle = |node| {
-            let present = LastService::of(&self.members, node);
-            self.idle_peers.get(&node).is_some_and(|&idle| present.is_unchanged_since(idle))
+            self.idle_peers.get(&node).is_some_and(|peer| peer.is_still_idle(&self.members, node))
         };
         let memory = |node: NodeId| {
             let member = self.members.find(node).filter(|member| member.is_live());
@@ -112,9 +115,27 @@ impl Controller {
     }
 }
 
+/// A peer that did not execute when this node last knew of it for certain.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct IdlePeer {
+    last: LastService,
+    /// This node has since been in a minority without it, so it may have served on the other side.
+    is_out_of_sight: bool,
+}
+
+impl IdlePeer {
+    /// A live peer reports its own service before this node serves again. One that has died out of
+    /// sight may never have been heard.
+    fn is_still_idle(self, members: &Members, node: NodeId) -> bool {
+        let is_live = members.find(node).is_some_and(Member::is_live);
+        (is_live || !self.is_out_of_sight)
+            && LastService::of(members, node).is_unchanged_since(self.last)
+    }
+}
+
 /// A node's generation, and when it last began to serve. Neither changes while the node stays idle.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct LastService {
+struct LastService {
     generation: u64,
     since: u64,
 }

@@ -98,8 +98,8 @@ impl Controller {
     pub(super) fn update_fallback_slots(&mut self, view: &ClusterView) {
         let me = self.info.node;
         let now = self.shared.store.version_time(self.shared.now());
-        let reclaimed = self.reclaim_outdated(view);
-        self.fallback.missing.extend(reclaimed.iter());
+        // An owner has served these since, so this node starts afresh, and is not late for them.
+        self.retire(&self.reclaim_outdated(view));
         let change = self.fallback.update(view, me, Version::start_of(now));
         self.retire(&change.outdated);
         if !self.fallback.serving.is_empty() {

@@ -7,7 +7,7 @@
 
 use super::state::Controller;
 use crate::peers::slots::SlotSet;
-use ringcached_cluster::{ClusterView, Member, RingPhase};
+use ringcached_cluster::{ClusterView, RingPhase};
 use ringcached_sync::Locked;
 
 /// The remaining work for the slots that this node has given up.
@@ -66,7 +66,7 @@ impl Controller {
     }
 
     /// Handles the outdated slots that this node keeps again in the next view. Returns those that it
-    /// serves as a fallback node, and whose items it must not use.
+    /// serves as a fallback node. An owner may have overwritten their items since.
     pub(super) fn reclaim_outdated(&self, view: &ClusterView) -> SlotSet {
         let me = self.info.node;
         let mut outdated = self.cluster.outdated.locked();
@@ -78,11 +78,7 @@ impl Controller {
             let owned = outdated.slots().filter(|&it| view.receives_slot_writes(it, me)).collect();
             outdated.remove(&owned);
         }
-        let served = view.fallback_slots(me).into_iter();
-        let served = served.filter(|&slot| outdated.find(slot).is_some()).collect();
-        outdated.remove(&served);
-        // In a minority, clients continue with what they wrote here.
-        if self.has_majority(Member::is_live) { served } else { SlotSet::default() }
+        view.fallback_slots(me).into_iter().filter(|&slot| outdated.find(slot).is_some()).collect()
     }
 
     /// Hides the items of these slots, and forgets that this node has served them.

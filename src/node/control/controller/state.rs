@@ -1,6 +1,6 @@
 //! The state of the controller, and the effects that its caller carries out.
 
-use super::catching_up::LastService;
+use super::catching_up::IdlePeer;
 use super::coordinator::{Coordinator, PhaseWait};
 use super::fallback::Fallback;
 use super::lifecycle::Lifecycle;
@@ -114,7 +114,7 @@ pub struct Controller {
     pub(super) witnesses: Option<Witnesses>,
     /// The nodes that did not execute when this one last did, each with its generation and the time at
     /// which it had last begun to serve.
-    pub(super) idle_peers: BTreeMap<NodeId, LastService>,
+    pub(super) idle_peers: BTreeMap<NodeId, IdlePeer>,
     pub(super) leases: PrimaryLeases,
     pub(super) rediscovery: Rediscovery,
     pub(super) config: ControllerConfig,
