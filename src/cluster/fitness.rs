@@ -25,8 +25,8 @@ pub enum Fitness {
 pub enum Impairment {
     /// The process hardly runs.
     Starved,
-    /// A worker does not run, while the control thread does.
-    HungWorker,
+    /// A worker or the transfer thread does not run, while the control thread does.
+    HungThread,
     /// Gossip gets through, but full-size packets on links do not.
     BlockedLinks,
 }
@@ -52,7 +52,7 @@ impl fmt::Display for Impairment {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Starved => "it gets too little CPU time",
-            Self::HungWorker => "one of its worker threads hangs",
+            Self::HungThread => "one of its threads hangs",
             Self::BlockedLinks => "an MTU black hole or a firewall blocks its links",
         })
     }
@@ -193,8 +193,9 @@ pub struct StarvationMeter {
 /// container that has used up its CPU quota stands still for up to 100 ms.
 const GAP_MIN: Duration = Duration::from_millis(75);
 
-/// No gap counts for more, because a single stall is a case for the failure detector.
-const GAP_COUNTED_MAX: Duration = Duration::from_millis(600);
+/// No gap fills the bucket alone, because a single stall is a case for the failure detector. But one
+/// counts for enough that stalls add up if each is just too short for that detector.
+const GAP_COUNTED_MAX: Duration = Duration::from_millis(1500);
 
 /// The size of the bucket. A node is starved from when it is full until it is empty.
 const LOST_MAX: Duration = Duration::from_secs(2);
@@ -313,6 +314,7 @@ mod tests {
     fn only_a_node_that_mostly_stands_still_is_starved() {
         assert!(starves(20, 380, 3000));
         assert!(starves(5, 95, 3000), "a CPU quota of 5 %");
+        assert!(starves(250, 2250, 6000), "stalls that are too short to be declared down");
         assert!(!starves(150, 350, 600_000), "a busy machine");
         assert!(!starves(5, 45, 600_000), "short waits");
         assert!(!starves(1000, 60_000, 600_000), "single stalls");

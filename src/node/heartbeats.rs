@@ -13,18 +13,21 @@ pub(crate) const HEARTBEAT_PERIOD: Duration = Duration::from_millis(500);
 
 /// A thread hangs if it has not beaten for this long. Every request that waited for it has failed by
 /// then.
-const HUNG_AFTER: Duration = Duration::from_secs(6);
+pub(crate) const HUNG_AFTER: Duration = Duration::from_secs(6);
 
 /// The last heartbeat of each worker, of the control thread and of the transfer thread, by worker number.
 #[derive(Debug)]
 pub struct Heartbeats {
     /// Unix milliseconds; zero for a thread that has not started.
     last_ms: Box<[AtomicU64]>,
+    /// When each thread was last found stuck while others ran, in Unix milliseconds.
+    found_stuck_ms: Box<[AtomicU64]>,
 }
 
 impl Heartbeats {
     pub(crate) fn new(threads: usize) -> Self {
-        Self { last_ms: (0..threads).map(|_| AtomicU64::new(0)).collect() }
+        let zeros = || (0..threads).map(|_| AtomicU64::new(0)).collect();
+        Self { last_ms: zeros(), found_stuck_ms: zeros() }
     }
 
     /// Notes that a thread runs. It is watched from its first heartbeat on.
@@ -41,6 +44,19 @@ impl Heartbeats {
     pub(crate) fn longest_silence(&self, threads: Range<usize>, now: Timestamp) -> Duration {
         let last = self.last().filter(|(thread, _)| threads.contains(thread));
         last.map(|(_, at)| now.since(at)).max().unwrap_or_default()
+    }
+
+    /// Notes which threads have been silent for this long, although the caller has been running.
+    pub(crate) fn note_stuck(&self, silence: Duration, now: Timestamp) {
+        for (thread, _) in self.last().filter(|&(_, at)| now >= at + silence) {
+            self.found_stuck_ms[thread].store(now.unix_ms(), Ordering::Release);
+        }
+    }
+
+    /// When a thread was last noted as stuck; the start of time if it never was.
+    #[inline]
+    pub(crate) fn found_stuck_at(&self, thread: usize) -> Timestamp {
+        Timestamp::from_unix_ms(self.found_stuck_ms[thread].load(Ordering::Acquire))
     }
 
     fn last(&self) -> impl Iterator<Item = (usize, Timestamp)> {

@@ -62,7 +62,7 @@ enum EncodedFitness {
 #[derive(Encode, Decode)]
 enum EncodedImpairment {
     Starved,
-    HungWorker,
+    HungThread,
     BlockedLinks,
 }
 
@@ -183,7 +183,7 @@ impl From<Impairment> for EncodedImpairment {
     fn from(why: Impairment) -> Self {
         match why {
             Impairment::Starved => Self::Starved,
-            Impairment::HungWorker => Self::HungWorker,
+            Impairment::HungThread => Self::HungThread,
             Impairment::BlockedLinks => Self::BlockedLinks,
         }
     }
@@ -193,7 +193,7 @@ impl From<EncodedImpairment> for Impairment {
     fn from(why: EncodedImpairment) -> Self {
         match why {
             EncodedImpairment::Starved => Self::Starved,
-            EncodedImpairment::HungWorker => Self::HungWorker,
+            EncodedImpairment::HungThread => Self::HungThread,
             EncodedImpairment::BlockedLinks => Self::BlockedLinks,
         }
     }
@@ -219,7 +219,7 @@ mod tests {
             serves_since: 4,
             flush_floor: Version(9),
             build: "b".into(),
-            fitness: Fitness::Withdrawn(Impairment::HungWorker),
+            fitness: Fitness::Withdrawn(Impairment::HungThread),
             newer_fields: Box::default(),
         }
     }

@@ -2,14 +2,16 @@
 //! [`FitnessJudge`](ringcached_cluster::FitnessJudge) to decide.
 //!
 //! Waits are counted in checks, not in seconds, so that a stall of the whole process is not mistaken
-//! for a hung worker or for blocked links.
+//! for a hung thread or for blocked links.
 
+use crate::heartbeats::HUNG_AFTER;
 use crate::peers::ClusterPeers;
 use crate::peers::completion::Completion;
 use crate::shared::Shared;
 use ringcached_cluster::{Impairment, StarvationMeter};
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::NodeId;
+use ringcached_transport::peers::CALL_MS;
 use ringcached_wire::{Message, PathProbe};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -40,7 +42,7 @@ const NEIGHBOURS_PER_SIDE: usize = 2;
 pub(crate) struct Symptoms {
     starvation: StarvationMeter,
     next_check_at: Timestamp,
-    /// Checks in a row that found a silent worker.
+    /// Checks in a row that found a silent thread.
     silent_checks: u32,
     probes: BTreeMap<NodeId, NeighbourProbe>,
     /// The checks for which a probe may stay unanswered.
@@ -80,12 +82,15 @@ impl Symptoms {
 
     /// Checks whether the threads of this node run.
     pub(crate) fn check_threads(&mut self, shared: &Shared, now: Timestamp) -> Option<Impairment> {
-        // Clients do not wait for the transfer thread, which has a low priority.
-        let is_silent =
-            shared.heartbeats.longest_silence(0..shared.control_worker(), now) >= WORKER_SILENCE;
+        let silence = |threads| shared.heartbeats.longest_silence(threads, now);
+        let transfer = shared.transfer_worker();
+        // The transfer thread has a low priority, and only nodes that catch up wait for it.
+        let is_silent = silence(0..shared.control_worker()) >= WORKER_SILENCE
+            || silence(transfer..transfer + 1) >= HUNG_AFTER;
         self.silent_checks = if is_silent { self.silent_checks.saturating_add(1) } else { 0 };
         if self.silent_checks >= WORKER_CHECKS {
-            return Some(Impairment::HungWorker);
+            shared.heartbeats.note_stuck(Duration::from_millis(CALL_MS), now);
+            return Some(Impairment::HungThread);
         }
         self.starvation.is_starved().then_some(Impairment::Starved)
     }
@@ -143,6 +148,61 @@ fn neighbours(me: NodeId, others: &[NodeId]) -> Vec<NodeId> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::router::Router;
+    use crate::test_nodes::{START_MS, node_of};
+    use std::sync::atomic::{AtomicU64, Ordering};
+
+    /// A node on which one thread has stopped after its first heartbeat.
+    struct HungNode {
+        shared: Arc<Shared>,
+        clock_ms: Arc<AtomicU64>,
+        symptoms: Symptoms,
+    }
+
+    impl HungNode {
+        fn new(thread: impl Fn(&Shared) -> usize) -> Self {
+            let clock_ms = Arc::new(AtomicU64::new(START_MS));
+            let shared = node_of(&[NodeId(1)], &clock_ms);
+            shared.heartbeats.beat(thread(&shared), shared.now());
+            Self { shared, clock_ms, symptoms: Symptoms::new(Duration::from_secs(3)) }
+        }
+
+        /// Lets the control thread run for this long, and returns what it found last.
+        fn run(&mut self, ms: u64) -> Option<Impairment> {
+            let mut found = None;
+            for _ in 0..ms / CHECK_MS {
+                self.clock_ms.fetch_add(CHECK_MS, Ordering::Relaxed);
+                found = self.symptoms.check_threads(&self.shared, self.shared.now());
+            }
+            found
+        }
+
+        fn refuses_writes(&self, worker: usize) -> bool {
+            let router = Router::new(&self.shared, worker);
+            router.check_age();
+            router.refuses_writes_after_stall()
+        }
+    }
+
+    #[test]
+    fn a_hung_transfer_thread_impairs_the_node() {
+        let mut node = HungNode::new(Shared::transfer_worker);
+        assert_eq!(node.run(5900), None);
+        assert_eq!(node.run(600), Some(Impairment::HungThread));
+        assert!(!node.refuses_writes(0), "the worker has not hung");
+    }
+
+    #[test]
+    fn a_worker_refuses_the_writes_that_waited_for_it_past_their_deadline() {
+        let mut node = HungNode::new(|_| 0);
+        assert_eq!(node.run(4000), Some(Impairment::HungThread));
+        assert!(!node.refuses_writes(0));
+        node.run(2000);
+        node.shared.heartbeats.beat(0, node.shared.now());
+        assert!(node.refuses_writes(0));
+        assert_eq!(node.run(300), None);
+        assert!(!node.refuses_writes(0));
+    }
 
     #[test]
     fn neighbours_probe_each_other() {

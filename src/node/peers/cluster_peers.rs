@@ -420,11 +420,12 @@ impl ClusterPeers {
         ticked == 0 || now.unix_ms().saturating_sub(ticked) < STALL_MS
     }
 
-    /// Whether requests may have waited here while this node stalled, and others took over. Their
-    /// clients have given up on them by now, and may have written newer values elsewhere.
-    pub(crate) fn may_have_old_requests(&self, now: Timestamp) -> bool {
+    /// Whether requests may have waited for a worker while it was stuck, or while this node stalled
+    /// and others took over. Their clients have given up on them by now, and may have written newer
+    /// values elsewhere.
+    pub(crate) fn may_have_old_requests(&self, stuck_at: Timestamp, now: Timestamp) -> bool {
         let replaced = Timestamp::from_unix_ms(self.replaced_ms.load(Ordering::Acquire));
-        now < replaced.after_ms(OLD_REQUESTS_MS) || self.has_lost_leases(now)
+        now < replaced.max(stuck_at).after_ms(OLD_REQUESTS_MS) || self.has_lost_leases(now)
     }
 
     /// Whether leases of this node have ended in a stall, so that others may have taken over.

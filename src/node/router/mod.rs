@@ -272,7 +272,8 @@ impl Router {
     /// are executed.
     #[inline]
     pub(crate) fn check_age(&self) {
-        self.has_old_requests.set(self.shared.cluster.may_have_old_requests(self.now()));
+        let stuck_at = self.shared.heartbeats.found_stuck_at(self.worker);
+        self.has_old_requests.set(self.shared.cluster.may_have_old_requests(stuck_at, self.now()));
     }
 }
 

@@ -11,7 +11,7 @@ use ringcached_cluster::{Fitness, Impairment, Member};
 const COUNTERS: usize = 12;
 
 const ALL: [Impairment; 3] =
-    [Impairment::Starved, Impairment::HungWorker, Impairment::BlockedLinks];
+    [Impairment::Starved, Impairment::HungThread, Impairment::BlockedLinks];
 
 /// A cluster with a fault, and one client for each counter, which increments it through nodes 1
 /// and 2.
@@ -56,7 +56,7 @@ impl Scene {
                 self.world.stall(node, 380);
             }
             if let Some(up) = &self.world.nodes[node].up
-                && fault != Some(Impairment::HungWorker)
+                && fault != Some(Impairment::HungThread)
             {
                 up.shared.heartbeats.beat(1, self.world.now_at(node));
             }
@@ -179,7 +179,7 @@ fn a_starved_node_returns_when_the_others_are_gone() {
 fn a_node_that_has_withdrawn_fails_its_clients_and_stops_at_once() {
     let mut scene = Scene::new(6, &Plan::DEFAULT);
     scene.work(10);
-    scene.set_fault(Some(Impairment::HungWorker));
+    scene.set_fault(Some(Impairment::HungThread));
     scene.work_until(6000, |scene| !scene.is_live(0));
     scene.work(200);
     let result = Client::new(0).begin(&mut scene.world, "set key 0 0 1\r\nx\r\n");
