@@ -23,7 +23,7 @@ thin         Connections are spread over all nodes and request any key, so two o
 WAIT each    `WAIT 1 0` after every set, so that each is acknowledged once a replica
              has it, as with --write-ack all. A set's latency includes its WAIT.
 WAIT batch   One `WAIT 1 0` after all sets of a batch, for clients that can afford
-             to wait. Reported for reference, without a goal.
+             to wait.
 """
 
 import argparse
@@ -46,24 +46,23 @@ BATCH = "--pipeline 16"
 RING = "--ring=primary"
 THIN = "--ring=any"
 
-# Name, our side and its load options, their side and its load options, and the highest acceptable CPU ratio.
+# Name, our side and its load options, their side and its load options.
 ROWS = [
-    ("90/10 pipelined 16, one / asynchronous", "one", f"{RING} {BATCH}", "redis", f"{RING} {BATCH}", 0.6),
-    ("90/10 pipelined 16, all / WAIT each", "all", f"{RING} {BATCH}", "redis", f"{RING} {BATCH} --wait each", 0.6),
-    ("90/10 pipelined 16, all / WAIT batch", "all", f"{RING} {BATCH}", "redis", f"{RING} {BATCH} --wait batch", None),
+    ("90/10 pipelined 16, one / asynchronous", "one", f"{RING} {BATCH}", "redis", f"{RING} {BATCH}"),
+    ("90/10 pipelined 16, all / WAIT each", "all", f"{RING} {BATCH}", "redis", f"{RING} {BATCH} --wait each"),
+    ("90/10 pipelined 16, all / WAIT batch", "all", f"{RING} {BATCH}", "redis", f"{RING} {BATCH} --wait batch"),
     ("set pipelined 16, all / WAIT each", "all", f"{RING} {BATCH} --reads 0%", "redis",
-     f"{RING} {BATCH} --reads 0% --wait each", 0.3),
+     f"{RING} {BATCH} --reads 0% --wait each"),
     ("set pipelined 16, all / WAIT batch", "all", f"{RING} {BATCH} --reads 0%", "redis",
-     f"{RING} {BATCH} --reads 0% --wait batch", None),
-    ("set, no pipeline, all / WAIT each", "all", f"{RING} --reads 0%", "redis", f"{RING} --reads 0% --wait each", 0.8),
-    ("get, no pipeline, thin / nutcracker", "all", f"{THIN} --reads 100%", "proxy", "--reads 100%", 1.0),
-    ("get pipelined 16, thin / nutcracker", "all", f"{THIN} {BATCH} --reads 100%", "proxy", f"{BATCH} --reads 100%", 0.7),
+     f"{RING} {BATCH} --reads 0% --wait batch"),
+    ("set, no pipeline, all / WAIT each", "all", f"{RING} --reads 0%", "redis", f"{RING} --reads 0% --wait each"),
+    ("get, no pipeline, thin / nutcracker", "all", f"{THIN} --reads 100%", "proxy", "--reads 100%"),
+    ("get pipelined 16, thin / nutcracker", "all", f"{THIN} {BATCH} --reads 100%", "proxy", f"{BATCH} --reads 100%"),
     ("multiget of 100, thin / nutcracker", "all", f"{THIN} --reads 100% --multiget 100",
-     "proxy", "--reads 100% --multiget 100", None),
+     "proxy", "--reads 100% --multiget 100"),
     ("multiget of 100 pipelined 16, thin / nutcracker", "all", f"{THIN} {BATCH} --reads 100% --multiget 100",
-     "proxy", f"{BATCH} --reads 100% --multiget 100", 0.7),
+     "proxy", f"{BATCH} --reads 100% --multiget 100"),
 ]
-FORWARDED_US = 150
 ATTEMPTS_MAX = 3
 
 
@@ -250,9 +249,8 @@ def compare(options):
                 except Failed as error:
                     # Carry on, because the remaining rows are still useful.
                     note(str(error))
-                    goal = f"{row[-1]:.2f}" if row[-1] else ""
-                    rows.append([row[0], "gave up", "", "", goal, "", "", "", ""])
-        columns = ["load", "CPU us/op", "baseline", "CPU ratio", "goal", "throughput ratio", "p50 us", "p99 us", "p99.9 us"]
+                    rows.append([row[0], "gave up", "", "", "", "", "", ""])
+        columns = ["load", "CPU us/op", "baseline", "CPU ratio", "throughput ratio", "p50 us", "p99 us", "p99.9 us"]
         if rows:
             table("CPU of the whole cluster, ringcached / baseline", columns, rows)
         if not words or "forwarded" in words:
@@ -261,7 +259,7 @@ def compare(options):
 
 
 def measure_row(options, sides, row, timing):
-    name, our_side, our_line, their_side, their_line, goal = row
+    name, our_side, our_line, their_side, their_line = row
     rounds = []
     for number in range(options.rounds):
         pair = [(our_side, our_line), (their_side, their_line)]
@@ -278,7 +276,7 @@ def measure_row(options, sides, row, timing):
     cost = "server_cpu_us_per_op"
     ours, theirs = (f"{median(runs, cost):.2f}" for runs in zip(*rounds))
     latencies = [both(field) for field in ("p50_us", "p99_us", "p999_us")]
-    return [name, ours, theirs, ratio(cost), f"{goal:.2f}" if goal else "", ratio("ops_per_s"), *latencies]
+    return [name, ours, theirs, ratio(cost), ratio("ops_per_s"), *latencies]
 
 
 def median(runs, field):
@@ -298,7 +296,7 @@ def measure_forwarding(options, side, timing):
     rows = [[name, *(f"{median(runs, field):.0f}" for field in fields)]
             for name, runs in zip(["local", "forwarded"], zip(*rounds))]
     extra_us = [spread([other[field] - local[field] for local, other in rounds], 0) for field in fields]
-    table(f"Get latency on one connection, local and forwarded, in microseconds (goal: at most {FORWARDED_US} more at p50)",
+    table("Get latency on one connection, local and forwarded, in microseconds",
           ["key", "p50", "p99", "p99.9"], [*rows, ["forwarded minus local", *extra_us]])
 
 

@@ -1,9 +1,9 @@
 #!/usr/bin/env python3
-"""Compares ringcached with Debian's memcached and redis-server on this machine.
+"""Compares ringcached with memcached and redis-server in detail, over loopback.
 
     cargo build --release --workspace
     benches/compare.py                   # everything, about half an hour
-    benches/compare.py --quick           # one short round, under a minute, for CI
+    benches/compare.py --quick           # one short round, under a minute
     benches/compare.py --only cpu,idle   # selected parts
 
 Every server gets the same load from `ringcached-bench load`, in interleaved runs.
@@ -47,15 +47,15 @@ from measure import Failed, merge_options, note, spread, table
 
 MIB = 1 << 20
 
-# Name, load generator options, and the goal: the highest acceptable CPU ratio.
+# Name and load generator options.
 CPU_ROWS = [
-    ("90/10, no pipeline", "--reads 90%", 1.0),
-    ("get pipelined 16", "--reads 100% --pipeline 16", 0.55),
-    ("mg pipelined 16", "--protocol meta --reads 100% --pipeline 16", 0.55),
-    ("set pipelined 16", "--reads 0% --pipeline 16", 0.65),
-    ("90/10 pipelined 16", "--reads 90% --pipeline 16", 0.5),
-    ("multiget of 100", "--reads 100% --multiget 100", 0.45),
-    ("100 KiB values", "--reads 90% --key-prefix big: --keys 1k --value-bytes 100KiB", 1.0),
+    ("90/10, no pipeline", "--reads 90%"),
+    ("get pipelined 16", "--reads 100% --pipeline 16"),
+    ("mg pipelined 16", "--protocol meta --reads 100% --pipeline 16"),
+    ("set pipelined 16", "--reads 0% --pipeline 16"),
+    ("90/10 pipelined 16", "--reads 90% --pipeline 16"),
+    ("multiget of 100", "--reads 100% --multiget 100"),
+    ("100 KiB values", "--reads 90% --key-prefix big: --keys 1k --value-bytes 100KiB"),
 ]
 CHURN_PHASES = ["50-150", "800-1200", "100-4000", "10000-60000", "20-60", "50-150"]
 HIT_ROWS = [("zipf 0.99", "zipf:0.99", 0), ("zipf 1.0", "zipf:1.0", 0), ("zipf 0.99, 10 % scan", "zipf:0.99", 10),
@@ -193,16 +193,16 @@ def cpu_rows(options, title, settings, line, load_cores):
     keys = "10k" if options.quick else "100k"
     rows = []
     with Servers(options, memory_mb=1024, **settings) as servers:
-        for name, extra, goal in CPU_ROWS:
+        for name, extra in CPU_ROWS:
             note(f"{title}: {name}")
             load_options = f"--keys {keys} {line} {extra}"
             if not rows or "--key-prefix" in extra:
                 for server in servers.values():
                     server.bench(options, f"{load_options} --preload --requests 64", load_cores)
             rounds = cpu_rounds(options, servers, load_options, load_cores)
-            rows.append(cpu_row(name, goal, rounds))
+            rows.append(cpu_row(name, rounds))
     redis = ["redis CPU us/op"] if "redis" in options.kinds else []
-    columns = ["load", "CPU us/op", "memcached", "CPU ratio", "goal", "throughput ratio", "p50 ratio", "p99 ratio"]
+    columns = ["load", "CPU us/op", "memcached", "CPU ratio", "throughput ratio", "p50 ratio", "p99 ratio"]
     table(title, columns + ["p99 us, ringcached / memcached"] + redis, rows)
 
 
@@ -217,7 +217,7 @@ def cpu_rounds(options, servers, load_options, load_cores):
     return rounds
 
 
-def cpu_row(name, goal, rounds):
+def cpu_row(name, rounds):
     def ratio(field):
         return spread([run["ringcached"][field] / run["memcached"][field] for run in rounds])
 
@@ -226,7 +226,7 @@ def cpu_row(name, goal, rounds):
 
     cost = "server_cpu_us_per_op"
     tails = f"{median('ringcached', 'p99_us', 0)} / {median('memcached', 'p99_us', 0)}"
-    row = [name, median("ringcached", cost, 2), median("memcached", cost, 2), ratio(cost), f"{goal:.2f}"]
+    row = [name, median("ringcached", cost, 2), median("memcached", cost, 2), ratio(cost)]
     row += [ratio("ops_per_s"), ratio("p50_us"), ratio("p99_us"), tails]
     return row + ([median("redis", cost, 2)] if "redis" in rounds[0] else [])
 
@@ -245,7 +245,7 @@ def compare_memory(options):
         row.insert(3, f"{overheads['ringcached'] / overheads['memcached']:.2f}")
         rows.append(row)
     others = ["redis"] if "redis" in options.kinds else []
-    columns = ["values", "ringcached", "memcached", "ratio (goal 0.60)"] + others
+    columns = ["values", "ringcached", "memcached", "ratio"] + others
     table(f"Overhead per item in bytes, {items:,} items with keys of {KEY_BYTES} bytes", columns, rows)
 
 
@@ -361,7 +361,7 @@ def compare_churn(options):
             ratios[kind].append(server.status("VmHWM") / (memory_mb * MIB))
     for number, sizes in enumerate([*CHURN_PHASES, "peak of all"]):
         rows.append([sizes] + [f"{ratios[kind][number]:.3f}" for kind in options.kinds])
-    table(f"RSS / -m {memory_mb} after each phase of value sizes (goal 1.10)", ["bytes", *options.kinds], rows)
+    table(f"RSS / -m {memory_mb} after each phase of value sizes", ["bytes", *options.kinds], rows)
 
 
 def compare_idle(options):

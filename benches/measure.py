@@ -29,9 +29,10 @@ class Failed(Exception):
 class Process:
     """A server process, which is stopped at the end of a `with` block."""
 
-    def __init__(self, command, port=None, cores=None):
+    def __init__(self, command, port=None, cores=None, address="127.0.0.1"):
         self.command = command
         self.port = port
+        self.endpoint = (address, port)
         pin = (lambda: os.sched_setaffinity(0, cores)) if cores else None
         # Log to a file, because a pipe that nobody reads would block the server once it is full.
         self.log_file = tempfile.TemporaryFile()
@@ -45,7 +46,7 @@ class Process:
 
     def is_ready(self):
         try:
-            socket.create_connection(("127.0.0.1", self.port), 1).close()
+            socket.create_connection(self.endpoint, 1).close()
             return True
         except OSError:
             return False
