@@ -277,10 +277,9 @@ fn demo(arguments: &[String]) -> Result<(), String> {
     let mut command = program("");
     command.args(arguments).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());
     let mut child = command.spawn().unwrap();
-    let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
-    let listed =
-        (0..3).filter_map(|_| lines.next()?.ok()).filter(|line| line.contains(" clients "));
-    let listed = listed.count();
+    let mut lines = BufReader::new(child.stdout.take().unwrap()).lines().map_while(Result::ok);
+    let introduction = lines.by_ref().take_while(|line| !line.starts_with("Console:"));
+    let listed = introduction.filter(|line| line.contains(" clients ")).count();
     terminate(&child);
     let status = child.wait().unwrap();
     let is_ok = listed == 3 && status.success();
