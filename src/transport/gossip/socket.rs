@@ -28,8 +28,9 @@ const RECEIVE_BATCH: usize = 2048;
 /// The time limit for leaving the cluster.
 const LEAVE_MAX: Duration = Duration::from_secs(1);
 
-/// The shortest interval between two reports of one kind of refusal.
-const REFUSAL_PAUSE: Duration = Duration::from_secs(10);
+/// The shortest interval between two reports of one kind of refusal. It is short enough for the node
+/// to tell within seconds whether a sender keeps trying.
+const REFUSAL_PAUSE: Duration = Duration::from_secs(1);
 
 /// The shortest interval between two messages that only send the time.
 const SEND_TIME_PAUSE: Duration = Duration::from_millis(10);
