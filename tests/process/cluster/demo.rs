@@ -5,6 +5,14 @@ use std::fs::{self, File};
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
+use std::thread;
+use std::time::{Duration, Instant};
+
+/// Transfers run at low priority, so on a busy machine a join under traffic can take most of a minute.
+const STEP_TIMEOUT: Duration = Duration::from_secs(90);
+
+/// The demo itself only checks its nodes this often.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A running demo whose output goes to a file.
 struct Demo {
@@ -36,7 +44,11 @@ impl Demo {
     /// Waits for this text, after whatever was expected before.
     #[track_caller]
     fn expect(&mut self, wanted: &str) {
-        wait_until(wanted, || self.text()[self.seen..].contains(wanted));
+        let started = Instant::now();
+        while !self.text()[self.seen..].contains(wanted) {
+            assert!(started.elapsed() < STEP_TIMEOUT, "the demo never printed: {wanted}");
+            thread::sleep(POLL_INTERVAL);
+        }
         self.seen += self.text()[self.seen..].find(wanted).unwrap() + wanted.len();
     }
 
