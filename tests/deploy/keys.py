@@ -7,6 +7,7 @@
 It exits with 1 if a read misses or returns an old value, or if a request fails at every attempt.
 """
 
+import contextlib
 import itertools
 import signal
 import socket
@@ -69,8 +70,9 @@ class Client:
         if not self.stream:
             with socket.create_connection(next(self.addresses), CONNECT_TIMEOUT_S) as connection:
                 connection.settimeout(REPLY_TIMEOUT_S)
-                self.stream = connection.makefile("rwb", buffering=0)
+                self.stream = connection.makefile("rwb")
         self.stream.write(request.encode())
+        self.stream.flush()
         match self.stream.readline().decode().split():
             case ["HD" | "EN"]:
                 return None
@@ -80,8 +82,10 @@ class Client:
                 raise ConnectionError(" ".join(reply) or "the connection was closed")
 
     def disconnect(self):
-        if self.stream:
-            self.stream.close()
+        # Closing tries once more to send a request that has failed.
+        with contextlib.suppress(OSError):
+            if self.stream:
+                self.stream.close()
         self.stream = None
 
 
