@@ -150,8 +150,8 @@ fn min_nodes_for_writes_is_validated() {
         assert_eq!(output.status.code(), Some(2));
         String::from_utf8(output.stderr).unwrap()
     };
-    assert!(wrong("-p 0 --min-nodes-for-writes 2", "").contains("has no cluster"));
+    assert!(wrong("-p 0 --min-nodes-for-writes 2", "").contains("not in a cluster"));
     assert!(wrong("-p 0 --cluster a --min-nodes-for-writes 70000", "").contains("at most"));
     assert!(wrong("-p 0 --cluster a", "two").contains("invalid value 'two'"));
-    assert!(wrong("-p 0", "2").contains("has no cluster"));
+    assert!(wrong("-p 0", "2").contains("not in a cluster"));
 }
