@@ -438,7 +438,7 @@ fn commands_run_while_they_hold_a_lock() {
     );
     let (code, second, stderr) = run("lead", "--ttl 2s", &script);
     assert_eq!(code, Some(0), "{stderr}");
-    assert!(stderr.contains("the lock `job` is lost"), "{stderr}");
+    assert!(stderr.contains("lost the lock `job`"), "{stderr}");
     let token = |text: String| text.trim().parse::<u64>().unwrap();
     assert!(token(second) > token(first));
     let held = "add job 0 0 1\r\nx\r\n";

@@ -104,7 +104,7 @@ fn a_typed_password_is_not_shown() {
     let mut terminal = Terminal::open();
     let before = format!("{:?}", tcgetattr(&terminal.program_end).unwrap());
     let mut program = terminal.run(&["hash-password"]);
-    for question in ["Password: ", "Repeat it: "] {
+    for question in ["Password: ", "Repeat password: "] {
         terminal.expect(question);
         terminal.press("secret word\n");
     }

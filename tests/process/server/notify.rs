@@ -102,7 +102,7 @@ fn systemd_is_told_why_a_start_failed() {
     let file = path("notify-fails.toml");
     fs::write(&file, "tls = 5\n").unwrap();
     for (flags, why) in [
-        ("-t 0".to_owned(), "-t: from 1 to 1024 threads".to_owned()),
+        ("-t 0".to_owned(), "-t: must be from 1 to 1024".to_owned()),
         (
             format!("--config {}", file.display()),
             format!("{}:1: expected true or false", file.display()),
