@@ -268,7 +268,21 @@ const commands = {
     },
 
     async open(url) {
-        await page.goto(url);
+        // Chromium aborts its requests when another test adds or removes a network interface.
+        let wasAborted;
+        const note = (request) => {
+            wasAborted ||= request.failure().errorText.includes("ERR_NETWORK_CHANGED");
+        };
+        page.on("requestfailed", note);
+        const end = Date.now() + DEADLINE_MS;
+        do {
+            if (wasAborted) await page.goto("about:blank");
+            wasAborted = false;
+            await page.goto(url).catch((error) => {
+                if (!wasAborted) throw error;
+            });
+        } while (wasAborted && Date.now() < end);
+        page.off("requestfailed", note);
     },
 
     async click(...words) {
