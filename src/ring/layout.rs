@@ -58,7 +58,7 @@ pub struct Layout {
 }
 
 impl Default for Layout {
-    /// The values chosen by the measurements in `docs/benchmarks.md`.
+    /// The values chosen by the measurements in `docs/ring-benchmark.md`.
     fn default() -> Self {
         Self { seed: 0, slot_bits: 16, vnodes: 2048, bound: Bound::Permille(50), copies: 2 }
     }

@@ -280,8 +280,8 @@ proptest! {
     }
 }
 
-/// Checks the documented figures with sizes and seeds that suit a test; `docs/benchmarks.md` has
-/// all of them.
+/// Checks the documented figures with sizes and seeds that suit a test; `docs/ring-benchmark.md`
+/// has all of them.
 #[test]
 fn joins_move_close_to_the_minimum() {
     const SEEDS: u64 = 8;
