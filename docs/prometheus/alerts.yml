@@ -7,7 +7,7 @@ groups:
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} does not answer"
+          summary: "{{ $labels.instance }} is not responding to scrapes"
 
       # A dead node keeps this series until it returns, is replaced or is dismissed.
       - alert: RingcachedMemberMissing
@@ -29,14 +29,14 @@ groups:
         for: 30s
         labels: { severity: critical }
         annotations:
-          summary: "all copies of some keys are down: reads of them miss"
+          summary: "some keys have no live copy, so reads of them miss"
 
       - alert: RingcachedTooFewCopies
         expr: ringcached_slots_with_too_few_copies > 0
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "one more failure can lose data"
+          summary: "some keys are under-replicated, so another failure could lose data"
 
       - alert: RingcachedRequestsFail
         expr: >
@@ -45,7 +45,7 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "requests to {{ $labels.instance }} fail: {{ $labels.reason }}"
+          summary: "requests to {{ $labels.instance }} are failing: {{ $labels.reason }}"
 
       - alert: RingcachedHitRatioFell
         expr: >
@@ -56,7 +56,7 @@ groups:
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "the hit ratio is a fifth lower than an hour ago"
+          summary: "the hit ratio is more than 20% lower than an hour ago"
 
       - alert: RingcachedSlowRequests
         expr: >
@@ -65,27 +65,27 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "one in a hundred requests to {{ $labels.instance }} takes more than 50 ms"
+          summary: "p99 latency on {{ $labels.instance }} is above 50 ms"
 
       - alert: RingcachedPeerSlow
         expr: increase(ringcached_breakers_opened_total[5m]) > 0
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} got no timely answers from another node"
+          summary: "{{ $labels.instance }} has had reads to another node time out"
 
       - alert: RingcachedClockWrong
         expr: abs(ringcached_member_clock_ahead_seconds) > 2
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "the clock of {{ $labels.member }} differs from the others"
+          summary: "the clock on {{ $labels.member }} is out of sync with the other nodes"
 
       - alert: RingcachedTransfersPaused
         expr: ringcached_transfers_paused == 1
         for: 30m
         labels: { severity: warning }
         annotations:
-          summary: "transfers of {{ $labels.instance }} are paused: joins do not finish"
+          summary: "transfers on {{ $labels.instance }} are paused, so joins cannot finish"
 
       - alert: RingcachedMemoryFull
         expr: >
@@ -94,13 +94,13 @@ groups:
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "more than 1% of the reads miss because memory is full"
+          summary: "more than 1% of reads miss because memory is full"
 
       - alert: RingcachedFlushed
         expr: increase(ringcached_flushes_total[10m]) > 0
         labels: { severity: warning }
         annotations:
-          summary: "a client of {{ $labels.instance }} deleted all items"
+          summary: "a client of {{ $labels.instance }} flushed the cache"
 
       - alert: RingcachedHotKey
         expr: >
@@ -110,17 +110,17 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "one key gets more than a fifth of all requests"
+          summary: "a single key is getting more than 20% of all requests"
 
       - alert: RingcachedNodeRefused
         expr: increase(ringcached_peers_refused_total[10m]) > 0
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} refuses other nodes, as with another secret"
+          summary: "{{ $labels.instance }} is rejecting other nodes, possibly because of a wrong secret"
 
       - alert: RingcachedCertificateExpires
         expr: ringcached_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         labels: { severity: warning }
         annotations:
-          summary: "the certificate of {{ $labels.instance }} for {{ $labels.use }} expires within two weeks"
+          summary: "the certificate that {{ $labels.instance }} presents to {{ $labels.use }} expires within two weeks"

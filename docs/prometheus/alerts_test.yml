@@ -19,7 +19,7 @@ tests:
         alertname: RingcachedNodeDown
         exp_alerts:
           - exp_labels: { severity: warning, job: ringcached, instance: a }
-            exp_annotations: { summary: "a does not answer" }
+            exp_annotations: { summary: "a is not responding to scrapes" }
       - eval_time: 12m
         alertname: RingcachedMemberMissing
         exp_alerts:
@@ -36,28 +36,28 @@ tests:
         alertname: RingcachedKeysWithoutCopy
         exp_alerts:
           - exp_labels: { severity: critical, instance: b }
-            exp_annotations: { summary: "all copies of some keys are down: reads of them miss" }
+            exp_annotations: { summary: "some keys have no live copy, so reads of them miss" }
       - { eval_time: 7m, alertname: RingcachedTooFewCopies, exp_alerts: [] }
       - eval_time: 20m
         alertname: RingcachedTooFewCopies
         exp_alerts:
           - exp_labels: { severity: warning, instance: b }
-            exp_annotations: { summary: "one more failure can lose data" }
+            exp_annotations: { summary: "some keys are under-replicated, so another failure could lose data" }
       - eval_time: 8m
         alertname: RingcachedPeerSlow
         exp_alerts:
           - exp_labels: { severity: warning, instance: b }
-            exp_annotations: { summary: "b got no timely answers from another node" }
+            exp_annotations: { summary: "b has had reads to another node time out" }
       - eval_time: 10m
         alertname: RingcachedClockWrong
         exp_alerts:
           - exp_labels: { severity: warning, instance: b, member: a }
-            exp_annotations: { summary: "the clock of a differs from the others" }
+            exp_annotations: { summary: "the clock on a is out of sync with the other nodes" }
       - eval_time: 35m
         alertname: RingcachedTransfersPaused
         exp_alerts:
           - exp_labels: { severity: warning, instance: b }
-            exp_annotations: { summary: "transfers of b are paused: joins do not finish" }
+            exp_annotations: { summary: "transfers on b are paused, so joins cannot finish" }
 
   - interval: 1m
     input_series:
@@ -80,18 +80,18 @@ tests:
         alertname: RingcachedRequestsFail
         exp_alerts:
           - exp_labels: { severity: warning, instance: a, reason: owners_unreachable }
-            exp_annotations: { summary: "requests to a fail: owners_unreachable" }
+            exp_annotations: { summary: "requests to a are failing: owners_unreachable" }
       - eval_time: 20m
         alertname: RingcachedSlowRequests
         exp_alerts:
           - exp_labels: { severity: warning, instance: a }
-            exp_annotations: { summary: "one in a hundred requests to a takes more than 50 ms" }
+            exp_annotations: { summary: "p99 latency on a is above 50 ms" }
       - { eval_time: 75m, alertname: RingcachedHitRatioFell, exp_alerts: [] }
       - eval_time: 100m
         alertname: RingcachedHitRatioFell
         exp_alerts:
           - exp_labels: { severity: warning }
-            exp_annotations: { summary: "the hit ratio is a fifth lower than an hour ago" }
+            exp_annotations: { summary: "the hit ratio is more than 20% lower than an hour ago" }
 
   - interval: 1m
     input_series:
@@ -106,26 +106,26 @@ tests:
         alertname: RingcachedMemoryFull
         exp_alerts:
           - exp_labels: { severity: warning }
-            exp_annotations: { summary: "more than 1% of the reads miss because memory is full" }
+            exp_annotations: { summary: "more than 1% of reads miss because memory is full" }
       - { eval_time: 9m, alertname: RingcachedFlushed, exp_alerts: [] }
       - eval_time: 15m
         alertname: RingcachedFlushed
         exp_alerts:
           - exp_labels: { severity: warning, instance: a }
-            exp_annotations: { summary: "a client of a deleted all items" }
+            exp_annotations: { summary: "a client of a flushed the cache" }
       - eval_time: 15m
         alertname: RingcachedHotKey
         exp_alerts:
           - exp_labels: { severity: warning }
-            exp_annotations: { summary: "one key gets more than a fifth of all requests" }
+            exp_annotations: { summary: "a single key is getting more than 20% of all requests" }
       - { eval_time: 9m, alertname: RingcachedNodeRefused, exp_alerts: [] }
       - eval_time: 15m
         alertname: RingcachedNodeRefused
         exp_alerts:
           - exp_labels: { severity: warning, instance: a }
-            exp_annotations: { summary: "a refuses other nodes, as with another secret" }
+            exp_annotations: { summary: "a is rejecting other nodes, possibly because of a wrong secret" }
       - eval_time: 15m
         alertname: RingcachedCertificateExpires
         exp_alerts:
           - exp_labels: { severity: warning, instance: a, use: nodes }
-            exp_annotations: { summary: "the certificate of a for nodes expires within two weeks" }
+            exp_annotations: { summary: "the certificate that a presents to nodes expires within two weeks" }
