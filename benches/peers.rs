@@ -53,7 +53,11 @@ impl PeerHandler for Echo {
     }
 
     fn unlinked(&self, link: &Arc<Link>) {
-        assert_eq!(link.why_ended().map(|why| why.contains("node ends")), Some(true), "{link:?}");
+        assert_eq!(
+            link.why_ended().map(|why| why.contains("shutting down")),
+            Some(true),
+            "{link:?}"
+        );
     }
 
     fn refused(&self, addr: SocketAddr, why: &LinkRefusal) {

@@ -50,5 +50,5 @@ pub(super) async fn method_not_allowed() -> Response {
 }
 
 pub(super) async fn not_found() -> Response {
-    refusal(StatusCode::NOT_FOUND, "unknown path: /v1/openapi.json describes all that there are")
+    refusal(StatusCode::NOT_FOUND, "unknown path: see /v1/openapi.json for the list")
 }

@@ -77,16 +77,17 @@ pub(super) async fn ring(State(state): State<AdminState>) -> Response {
 #[cfg_attr(test, utoipa::path(
     get,
     path = "/v1/keys/{key}",
-    params(("key" = String, Path, description = "The key, encoded as in a URI")),
-    responses((status = 200, body = ringcached_report::KeyReport), (status = 400, description = "No valid key"))
+    params(("key" = String, Path, description = "The key, percent-encoded")),
+    responses((status = 200, body = ringcached_report::KeyReport), (status = 400, description = "The key is invalid"))
 ))]
 pub(super) async fn key(State(state): State<AdminState>, uri: Uri) -> Response {
     let key = uri.path().strip_prefix(KEYS_PATH).and_then(uri_decoded);
     match key.filter(|key| Key::new(key).is_ok()) {
         Some(key) => answer::json(StatusCode::OK, &state.status.key_report(&key).await),
-        None => {
-            answer::refusal(StatusCode::BAD_REQUEST, "a key has 1 to 250 bytes, without spaces")
-        }
+        None => answer::refusal(
+            StatusCode::BAD_REQUEST,
+            "a key must be 1 to 250 bytes long, with no spaces",
+        ),
     }
 }
 

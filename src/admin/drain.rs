@@ -27,7 +27,7 @@ pub(super) struct DrainStatus {
 #[cfg_attr(test, utoipa::path(
     post,
     path = "/v1/drain",
-    responses((status = 202, body = DrainStatus), (status = 409, description = "It cannot"))
+    responses((status = 202, body = DrainStatus), (status = 409, description = "The node cannot drain"))
 ))]
 pub(super) async fn begin(
     State(state): State<AdminState>,
@@ -53,7 +53,7 @@ pub(super) async fn begin(
 #[cfg_attr(test, utoipa::path(
     get,
     path = "/v1/drain",
-    params(("wait_ms" = Option<u64>, Query, description = "Waits so long for the end")),
+    params(("wait_ms" = Option<u64>, Query, description = "How long to wait for the drain to finish")),
     responses((status = 200, body = DrainStatus))
 ))]
 pub(super) async fn state(State(state): State<AdminState>, RawQuery(query): RawQuery) -> Response {

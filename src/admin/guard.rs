@@ -36,12 +36,12 @@ impl Caller {
     }
 }
 
-const NOT_LOCAL: &str = "the Host header must be an IP address or localhost, as a protection \
-                         against DNS rebinding";
+const NOT_LOCAL: &str =
+    "the Host header must be an IP address or localhost, to protect against DNS rebinding";
 
-const NO_TOKEN: &str = "changes, reads from another machine, and the keys of a node with users \
-                        require the header `Authorization: Bearer TOKEN`; \
-                        `ringcached admin-token` prints the token";
+const NO_TOKEN: &str = "this request needs the header `Authorization: Bearer TOKEN`, because it \
+    changes something, comes from another machine, or asks for keys on a node with users; \
+    `ringcached admin-token` prints the token";
 
 const NO_BODY: &str = "the request must not have a body";
 

@@ -31,7 +31,7 @@ pub(super) async fn state(State(state): State<AdminState>) -> Response {
 #[cfg_attr(test, utoipa::path(
     post,
     path = "/v1/rebalance/pause",
-    responses((status = 200, body = RebalanceStatus), (status = 409, description = "No cluster"))
+    responses((status = 200, body = RebalanceStatus), (status = 409, description = "The node is not in a cluster"))
 ))]
 pub(super) async fn pause(
     State(state): State<AdminState>,
@@ -44,7 +44,7 @@ pub(super) async fn pause(
 #[cfg_attr(test, utoipa::path(
     post,
     path = "/v1/rebalance/resume",
-    responses((status = 200, body = RebalanceStatus), (status = 409, description = "No cluster"))
+    responses((status = 200, body = RebalanceStatus), (status = 409, description = "The node is not in a cluster"))
 ))]
 pub(super) async fn resume(
     State(state): State<AdminState>,
@@ -56,7 +56,7 @@ pub(super) async fn resume(
 fn changed(state: &AdminState, transfers: Option<&Transfers>) -> Response {
     match transfers {
         Some(_) => rebalance_status(state),
-        None => answer::refusal(StatusCode::CONFLICT, "this node belongs to no cluster"),
+        None => answer::refusal(StatusCode::CONFLICT, "this node is not in a cluster"),
     }
 }
 

@@ -62,7 +62,7 @@ impl fmt::Display for SecretError {
             Self::TooShort => write!(
                 f,
                 "the cluster's secret has fewer than {SECRET_BYTES_MIN} bytes, so clients could \
-                 guess it: make one with `openssl rand -base64 32`"
+                 guess it: generate one with `openssl rand -base64 32`"
             ),
             Self::TooLong => {
                 write!(f, "the cluster's secret has more than {SECRET_BYTES_MAX} bytes")

@@ -24,9 +24,9 @@ use x509_cert::ext::pkix::SubjectAltName;
 use x509_cert::ext::pkix::name::GeneralName;
 
 /// The error for a private key that rustls cannot use, such as one of the curve P-521.
-const UNSUPPORTED_KEY: &str = "unsupported private key: use RSA, P-256, P-384 or Ed25519; \
-     `openssl ecparam -name prime256v1 -genkey -noout -out key.pem` makes a key, for which you \
-     need a new certificate";
+const UNSUPPORTED_KEY: &str = "unsupported private key: use RSA, P-256, P-384 or Ed25519; `openssl \
+    ecparam -name prime256v1 -genkey -noout -out key.pem` generates a suitable key, which will \
+    need a new certificate";
 
 /// How long before its certificate expires a node warns.
 const EXPIRY_WARNING: Duration = Duration::from_secs(14 * 24 * 3600);
@@ -216,7 +216,7 @@ pub(super) fn warn_of_expiry(expires_s: Option<i64>, path: &Path) {
 fn expiry_warning(expires_s: i64, now: SystemTime) -> Option<String> {
     let expires = UNIX_EPOCH + Duration::from_secs(expires_s.try_into().ok()?);
     match expires.duration_since(now) {
-        Err(_) => Some("has expired, and is refused. Renew it, then send SIGHUP".to_owned()),
+        Err(_) => Some("has expired, and is being rejected. Renew it, then send SIGHUP".to_owned()),
         Ok(left) if left < EXPIRY_WARNING => {
             let hours = left.as_secs() / 3600;
             Some(format!("expires in {hours} hours: renew it, then send SIGHUP"))
@@ -305,7 +305,7 @@ impl ClientFiles {
         let mut roots = RootCertStore::empty();
         // The system's certificate store may contain some that rustls cannot parse.
         if roots.add_parsable_certificates(certificates(&self.ca)?).0 == 0 {
-            return Err(file_error(&self.ca, &"no certificate of an authority in it"));
+            return Err(file_error(&self.ca, &"it contains no CA certificate"));
         }
         let builder = ClientConfig::builder_with_provider(default_provider().into());
         let builder =
@@ -325,7 +325,7 @@ pub(super) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, 
     let text = bytes(path)?;
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&text).collect();
     match found {
-        Ok(found) if found.is_empty() => Err(file_error(path, &"no certificate in it")),
+        Ok(found) if found.is_empty() => Err(file_error(path, &"it contains no certificate")),
         Ok(found) => Ok(found),
         Err(error) => Err(file_error(path, &error)),
     }

@@ -132,14 +132,14 @@ mod tests {
     #[test]
     fn what_several_nodes_log_is_one_event() {
         let lines = [
-            line(1, "c", "this node serves"),
-            line(2, "a", "node c serves"),
+            line(1, "c", "this node is serving"),
+            line(2, "a", "node c is serving"),
             line(3, "a", "node c is down: its process has ended"),
             line(4, "b", "node c is down: another node says so"),
         ];
         assert_eq!(
             record(&mut EventLog::default(), &lines),
-            ["node c serves (c a)", "node c is down: its process has ended (a b)"]
+            ["node c is serving (c a)", "node c is down: its process has ended (a b)"]
         );
     }
 
@@ -170,7 +170,7 @@ mod tests {
     fn memory_is_bounded_however_many_nodes_come_and_go() {
         let mut log = EventLog::default();
         for number in 0..2 * EVENTS_MAX as u64 {
-            log.add(&line(number, &format!("node-{number}"), "this node serves"));
+            log.add(&line(number, &format!("node-{number}"), "this node is serving"));
             log.taken.insert(format!("node-{number}"), number);
         }
         assert_eq!(record(&mut log, &[]).len(), EVENTS_MAX);

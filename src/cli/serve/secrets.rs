@@ -88,11 +88,11 @@ impl Secrets {
         Ok(|| {
             let tls = tls.map(|renew| {
                 renew();
-                "new connections get the new certificates".to_owned()
+                "new connections will use the new certificates".to_owned()
             });
             let peers = peers.map(|renew| {
                 renew();
-                "new links to other nodes get the new certificates".to_owned()
+                "new links to other nodes will use the new certificates".to_owned()
             });
             let users = users.zip(self.users.as_ref()).map(|(renew, file)| {
                 renew();

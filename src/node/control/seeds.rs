@@ -143,14 +143,14 @@ impl SeedSearch {
             let rejected = self.rejected.get(seed);
             if rejected.is_some_and(|&at| since_start < at + REJECTION_LASTS) {
                 format!(
-                    "{seed}: the node there has another secret or cluster name (--secret-file, \
+                    "{seed}: that node has a different secret or cluster name (--secret-file, \
                      --cluster)"
                 )
             } else {
                 silence(*seed, services.get(seed))
             }
         };
-        let names = unresolved.iter().map(|name| format!("{name}: the name has no address"));
+        let names = unresolved.iter().map(|name| format!("{name}: the name does not resolve"));
         unmet.iter().map(cause).chain(names).map(Into::into).collect()
     }
 
@@ -184,13 +184,13 @@ fn silence(seed: SocketAddr, service: Option<&TcpService>) -> String {
     match service {
         None => format!("{seed}: no node answers"),
         Some(TcpService::Memcached(Some(peer))) => {
-            format!("{seed}: this is a port for clients; join that node at {peer}")
+            format!("{seed}: this is a client port; join that node at {peer}")
         }
-        Some(TcpService::Memcached(None)) => format!(
-            "{seed}: this is a port for memcached clients; name the node's --peer-listen address"
-        ),
+        Some(TcpService::Memcached(None)) => {
+            format!("{seed}: this is a memcached client port; use the node's --peer-listen address")
+        }
         Some(TcpService::Other) => format!(
-            "{seed}: no node answers, and another service takes TCP there; name the node's \
+            "{seed}: no node answers, and another service is using that TCP port; use the node's \
              --peer-listen address"
         ),
     }
@@ -253,7 +253,7 @@ mod tests {
             "another service",
             "secret",
             "no node",
-            "no address",
+            "does not resolve",
         ];
         assert_eq!(causes.len(), expected.len());
         for (cause, expected) in causes.iter().zip(expected) {

@@ -284,8 +284,8 @@ impl ClusterPeers {
             let name = self.overview().members.name(node);
             warn!(
                 node = name,
-                "node {name} did not answer {BREAKER_FAILURES} requests in a row: other copies \
-                 answer reads"
+                "node {name} did not answer {BREAKER_FAILURES} requests in a row: sending its \
+                 reads to other replicas"
             );
         }
     }
@@ -293,7 +293,7 @@ impl ClusterPeers {
     fn close_breaker(&self, node: NodeId) {
         if self.breakers.clear(node) {
             let name = self.overview().members.name(node);
-            info!(node = name, "node {name} answers reads again");
+            info!(node = name, "node {name} is answering reads again");
         }
     }
 

@@ -59,7 +59,7 @@ impl CrawlerThread {
                 }));
                 rounds = (rounds + 1) % ROUNDS_PER_SEARCH;
                 if outcome.is_err() {
-                    error!("the crawler continues after a panic");
+                    error!("the crawler panicked, and is carrying on");
                 }
                 due = shared.now() + pause;
             }

@@ -160,12 +160,12 @@ impl fmt::Display for StartError {
         match self {
             Self::Taken(address) => write!(
                 f,
-                "port {} of {} is taken: choose another one, or 0 for any that is free",
+                "port {} of {} is taken: choose another one, or use 0 for any free port",
                 address.port(),
                 address.ip()
             ),
-            Self::Address(address, error) => write!(f, "cannot listen at {address}: {error}"),
-            Self::Path(path, error) => write!(f, "cannot listen at {}: {error}", path.display()),
+            Self::Address(address, error) => write!(f, "cannot listen on {address}: {error}"),
+            Self::Path(path, error) => write!(f, "cannot listen on {}: {error}", path.display()),
             Self::Tls(error) => write!(f, "TLS: {error}"),
             Self::NoCertificates => f.write_str("TLS needs a certificate and its key"),
             Self::Ring(error) => error.fmt(f),
@@ -177,7 +177,7 @@ impl fmt::Display for StartError {
                 address.ip()
             ),
             Self::PeerAddress(address, error) => {
-                write!(f, "cannot listen for other nodes at {address}: {error}")
+                write!(f, "cannot listen for other nodes on {address}: {error}")
             }
             Self::WarmFile(path, error) => write!(f, "warm file {}: {error}", path.display()),
         }

@@ -118,7 +118,7 @@ fn certificate_refresher(
         let tls = tls.as_deref().map(Tls::renewal).transpose();
         let renewals = tls.and_then(|tls| Ok((tls, peers?)));
         if let Err(error) = &renewals {
-            warn!("refresh_certs: the old certificates stay: {error}");
+            warn!("refresh_certs: keeping the old certificates: {error}");
         }
         renewals.is_ok_and(|(tls, peers)| {
             if let Some(renew) = tls {

@@ -71,17 +71,17 @@ impl Session {
             return b"Error TLS not enabled\r\n";
         };
         if refresh() {
-            self.log_change("refresh_certs", "new connections get the new certificates");
+            self.log_change("refresh_certs", "new connections will use the new certificates");
             return reply::OK;
         }
-        self.log_change("refresh_certs", "the old certificates stay");
-        b"Error loading the certificates; those in use stay\r\n"
+        self.log_change("refresh_certs", "keeping the old certificates");
+        b"Error loading the certificates; keeping the current ones\r\n"
     }
 
     pub(super) fn set_verbosity(&self, level: u64) {
         let level = u8::try_from(level).unwrap_or(u8::MAX);
         self.shared().set_verbosity(level);
-        self.log_change("verbosity", format_args!("the log has level {level}"));
+        self.log_change("verbosity", format_args!("the log level is now {level}"));
     }
 
     fn limit_memory(&self, mebibytes: u32) -> &'static [u8] {
@@ -99,7 +99,7 @@ impl Session {
             return b"MEMLIMIT_ADJUST_FAILED too little for the largest items\r\n";
         }
         self.shared().limit_memory(bytes);
-        self.log_change("cache_memlimit", format_args!("items may use {mebibytes} MiB"));
+        self.log_change("cache_memlimit", format_args!("the memory limit is now {mebibytes} MiB"));
         reply::OK
     }
 
@@ -110,10 +110,8 @@ impl Session {
             return RequestStep::Done(used);
         }
         let (shutdown_mode, effect) = match mode {
-            None => (ShutdownMode::Now, "the node stops at once"),
-            Some(b"graceful") => {
-                (ShutdownMode::Graceful, "the node finishes open requests and stops")
-            }
+            None => (ShutdownMode::Now, "stopping immediately"),
+            Some(b"graceful") => (ShutdownMode::Graceful, "stopping after the requests in flight"),
             Some(_) => {
                 answer(false, b"CLIENT_ERROR invalid shutdown mode\r\n", out);
                 return RequestStep::Done(used);

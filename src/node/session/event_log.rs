@@ -32,7 +32,7 @@ impl Shared {
                 debug!("client {peer} refused: {max} connections are open");
             }
             ConnectionEvent::Shortage(error) => {
-                debug!("accepting clients is paused: {error}");
+                debug!("not accepting new clients for now: {error}");
             }
         }
     }
@@ -60,7 +60,7 @@ impl Shared {
     pub(crate) fn log_first_eviction(&self) {
         if !self.logged_first_eviction.load(Ordering::Relaxed) && self.store.stats().evicted > 0 {
             self.logged_first_eviction.store(true, Ordering::Relaxed);
-            info!("memory is full: from now on the least used items are evicted");
+            info!("memory is full: the least used items will be evicted from now on");
         }
     }
 }

@@ -122,8 +122,8 @@ fn groups_of_stats(mut args: Tokens<'_>) -> CommandGroups {
 impl fmt::Display for Denial {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Commands(group) => write!(f, "it needs the right `{}`", group.name()),
-            Self::Key => f.write_str("no right to this key"),
+            Self::Commands(group) => write!(f, "it needs the `{}` permission", group.name()),
+            Self::Key => f.write_str("no access to this key"),
         }
     }
 }

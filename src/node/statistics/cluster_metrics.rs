@@ -18,7 +18,7 @@ pub(super) fn record(shared: &Shared, cluster: &ClusterPeers) {
     members(cluster);
     count(
         "ringcached_peers_refused_total",
-        "Connections and gossip refused, as from nodes with another secret",
+        "Connections and gossip packets refused, for example from nodes with the wrong secret",
         shared.refusals.count(),
     );
 }
@@ -28,29 +28,26 @@ fn slots(shared: &Shared, cluster: &ClusterPeers) {
     let view = reader.view();
     let copies = shared.settings.layout.copies;
     let summary = SlotSummary::of(view, copies);
-    set("ringcached_slots", "Slots of the hash ring", summary.slots.into());
+    set("ringcached_slots", "Slots in the hash ring", summary.slots.into());
     set(
         "ringcached_slots_with_too_few_copies",
-        "Slots that one more failure could lose",
+        "Under-replicated slots, which one more failure could lose",
         summary.too_few_copies.into(),
     );
     set(
         "ringcached_slots_without_copy",
-        "Slots without a live copy: reads of their keys miss",
+        "Slots with no live copy, whose keys miss",
         summary.without_copy.into(),
     );
     let me = view.index_of(cluster.me);
     let (primary, all) = me.map_or((0, 0), |me| summary.owned[usize::from(me)]);
     let name = "ringcached_slots_owned";
-    describe_gauge!(name, "Slots that this node owns, as the primary or with any copy");
+    describe_gauge!(name, "Slots that this node owns, by role");
     gauge!(name, "role" => "primary").set(primary);
     gauge!(name, "role" => "any").set(all);
     let fair = fair_share(cluster.me, view, &cluster.overview(), copies);
     let name = "ringcached_slots_fair";
-    describe_gauge!(
-        name,
-        "Slots that this node should own by its weight, as the primary or with any copy"
-    );
+    describe_gauge!(name, "This node's fair share of the slots according to its weight, by role");
     gauge!(name, "role" => "primary").set(fair.primaries * f64::from(summary.slots));
     gauge!(name, "role" => "any").set(fair.copies * f64::from(summary.slots));
 }
@@ -59,17 +56,17 @@ fn failovers(cluster: &ClusterPeers) {
     let (failovers, last_wait) = cluster.failovers.counts();
     count(
         "ringcached_failovers_total",
-        "Times that this node took over slots of nodes that had failed or stopped",
+        "Failovers in which this node took over slots from a failed or stopped node",
         failovers,
     );
     set(
         "ringcached_last_failover_duration_seconds",
-        "Time from noticing a failed node to serving its keys, at the last failover",
+        "Time from detecting a failed node to serving its keys, in the most recent failover",
         last_wait.as_secs_f64(),
     );
     set(
         "ringcached_slots_in_failover",
-        "Slots of failed nodes that this one does not serve yet: requests for their keys wait",
+        "Slots that this node is still taking over from failed nodes, whose requests are waiting",
         cluster.held_back.len().into(),
     );
 }
@@ -78,7 +75,7 @@ fn ring_change(cluster: &ClusterPeers) {
     let current = cluster.overview().ring_phase();
     set(
         "ringcached_ring_changing",
-        "Whether slots move to new owners",
+        "Whether a ring change is in progress",
         u8::from(current.is_some_and(|phase| phase != RingPhase::Settled)).into(),
     );
     let name = "ringcached_ring_phase";
@@ -89,7 +86,7 @@ fn ring_change(cluster: &ClusterPeers) {
     let shares_done = cluster.transfers.progress().into_iter().map(|transfer| transfer.share_done);
     set(
         "ringcached_transfer_progress_ratio",
-        "Part that is done of this node's slowest transfer to another one; 1 without any",
+        "Progress of this node's slowest outgoing transfer, from 0 to 1; 1 if there is none",
         shares_done.fold(1.0, f64::min),
     );
 }
@@ -98,14 +95,18 @@ fn transfers(cluster: &ClusterPeers) {
     let (items, bytes) = cluster.transfers.counts();
     count(
         "ringcached_transferred_items_total",
-        "Items sent to nodes that lacked them, in ring changes and repairs",
+        "Items sent to other nodes for rebalancing and repair",
         items,
     );
-    count("ringcached_transferred_bytes_total", "Bytes of those items", bytes);
+    count(
+        "ringcached_transferred_bytes_total",
+        "Bytes sent to other nodes for rebalancing and repair",
+        bytes,
+    );
     let (opened, _) = cluster.breakers.counts();
     count(
         "ringcached_breakers_opened_total",
-        "Times that reads began to avoid another node, because it did not answer",
+        "Times a circuit breaker opened because another node did not answer reads",
         opened,
     );
     let is_paused = u8::from(cluster.transfers.is_paused());
@@ -117,7 +118,7 @@ fn transfers(cluster: &ClusterPeers) {
     count("ringcached_slots_differing_total", "Compared slots that differed", differing);
     count(
         "ringcached_items_repaired_total",
-        "Items that the periodic check sent to owners that lacked them",
+        "Items that anti-entropy sent to owners that were missing them",
         syncs.items_repaired,
     );
     count(
@@ -130,24 +131,27 @@ fn transfers(cluster: &ClusterPeers) {
 fn members(cluster: &ClusterPeers) {
     describe_gauge!(
         "ringcached_member_up",
-        "Whether this node can reach a member, itself included; a dead one stays at 0 until it is \
+        "Whether this node can reach a member, including itself; a dead one stays at 0 until it is \
          replaced or dismissed"
     );
     describe_gauge!("ringcached_member_info", "Health and state of a member; always 1");
     describe_gauge!(
         "ringcached_member_clock_ahead_seconds",
-        "Clock of a member beside most others"
+        "How far a member's clock is ahead of most others"
     );
-    describe_gauge!("ringcached_peer_round_trip_seconds", "Round trip to another node");
-    describe_gauge!("ringcached_peer_calls", "Requests that wait for another node");
+    describe_gauge!("ringcached_peer_round_trip_seconds", "Round-trip time to another node");
+    describe_gauge!("ringcached_peer_calls", "Requests in flight to another node");
     describe_counter!(
         "ringcached_peer_calls_failed_total",
         "Messages that another node refused or did not answer"
     );
-    describe_gauge!("ringcached_peer_stale_slots", "Slots of which another node missed a write");
+    describe_gauge!(
+        "ringcached_peer_stale_slots",
+        "Slots in which another node has missed a write"
+    );
     describe_gauge!(
         "ringcached_peer_breaker_open",
-        "Whether reads avoid another node, because it did not answer"
+        "Whether the circuit breaker for another node is open, so that reads skip it"
     );
     let overview = cluster.overview();
     let Some(me) = &overview.info else { return };

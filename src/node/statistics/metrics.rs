@@ -62,17 +62,17 @@ fn process(shared: &Shared, now: Timestamp) {
         "memcached_version" => VERSION
     )
     .set(1.0);
-    set("ringcached_uptime_seconds", "Time since the start", shared.uptime_s(now) as f64);
+    set("ringcached_uptime_seconds", "Time since the node started", shared.uptime_s(now) as f64);
     set(
         "ringcached_stalled_ratio",
         "Share of the last ten seconds in which the process did not get to run",
         shared.delays.stalled_share(now),
     );
-    describe_counter!("process_cpu_seconds_total", "Processor time of the process");
+    describe_counter!("process_cpu_seconds_total", "CPU time used by the process");
     // The exporter's counters are whole numbers.
     counter!("process_cpu_seconds_total").absolute(Cpu::so_far().seconds() as u64);
     if let Some(bytes) = resident_bytes() {
-        set("process_resident_memory_bytes", "Memory of the process", bytes as f64);
+        set("process_resident_memory_bytes", "Resident memory of the process", bytes as f64);
     }
 }
 
@@ -81,8 +81,8 @@ fn requests(shared: &Shared, now: Timestamp) {
     let name = "ringcached_requests_total";
     describe_counter!(
         name,
-        "Requests of this node's clients, by outcome; each key counts. The label path of \
-         ringcached_request_duration_seconds_count tells which ones waited for other nodes"
+        "Requests from this node's clients, by outcome, counting each key. The path label of \
+         ringcached_request_duration_seconds_count shows which ones involved other nodes"
     );
     for (command, outcome, value) in [
         ("get", "hit", clients.get_hits),
@@ -108,7 +108,7 @@ fn requests(shared: &Shared, now: Timestamp) {
     failures(&clients);
     count(
         "ringcached_requests_forwarded_total",
-        "Requests of this node's clients that another node executed",
+        "Requests from this node's clients that were forwarded to another node",
         clients.requests_forwarded,
     );
     count(
@@ -118,25 +118,25 @@ fn requests(shared: &Shared, now: Timestamp) {
     );
     count(
         "ringcached_reads_hedged_total",
-        "Reads that also went to other owners, because the primary was late",
+        "Hedged reads, which also went to other owners because the primary was slow",
         clients.reads_hedged,
     );
-    count("ringcached_flushes_total", "Flushes of all items by clients", clients.flushes);
+    count("ringcached_flushes_total", "Times a client flushed the cache", clients.flushes);
     let hottest = heaviest(&shared.hot_keys, 1, now).keys.into_iter().next();
     set(
         "ringcached_hottest_key_requests_per_second",
-        "Requests for the key that gets most of them on this node; `ringcached hotkeys` names it",
+        "Request rate of the hottest key on this node; `ringcached hotkeys` names it",
         hottest.map_or(0.0, |key| key.requests_per_s),
     );
     let name = "ringcached_client_bytes_total";
-    describe_counter!(name, "Traffic with clients");
+    describe_counter!(name, "Bytes exchanged with clients");
     counter!(name, "direction" => "received").absolute(clients.bytes_read);
     counter!(name, "direction" => "sent").absolute(clients.bytes_written);
 }
 
 fn failures(clients: &Sums) {
     let name = "ringcached_requests_failed_total";
-    describe_counter!(name, "Failed requests of this node's clients, by reason");
+    describe_counter!(name, "Failed requests from this node's clients, by reason");
     for (reason, value) in [
         ("owners_down", clients.requests_without_owner),
         ("owners_unreachable", clients.requests_unreachable),
@@ -157,7 +157,7 @@ fn failures(clients: &Sums) {
 fn connections(shared: &Shared, open: &ConnectionCount) {
     set("ringcached_connections", "Open client connections", open.current as f64);
     let max = shared.settings.connections_max as f64;
-    set("ringcached_connections_max", "Most client connections that the node accepts", max);
+    set("ringcached_connections_max", "Maximum number of client connections", max);
     count("ringcached_connections_accepted_total", "Accepted client connections", open.total);
     count(
         "ringcached_connections_rejected_total",
@@ -166,13 +166,13 @@ fn connections(shared: &Shared, open: &ConnectionCount) {
     );
     count(
         "ringcached_connections_out_of_memory_total",
-        "Client connections closed because the memory for requests was full",
+        "Client connections closed because the memory for request buffers ran out",
         open.out_of_memory,
     );
     let name = "ringcached_certificate_expiry_timestamp_seconds";
     describe_gauge!(
         name,
-        "When the certificate for clients or for other nodes expires, in seconds since 1970"
+        "Expiry time of the certificate for clients or for other nodes, as a Unix timestamp"
     );
     let for_clients = open.tls.and_then(|tls| tls.certificate_expires_s);
     for (purpose, expires_s) in
@@ -191,9 +191,9 @@ fn memory(shared: &Shared, open: &ConnectionCount, stored: &StoreStats) {
     let limit = "ringcached_memory_limit_bytes";
     describe_gauge!(
         used,
-        "Memory of the items with their overhead, and of requests and replies in progress"
+        "Memory used by items, including overhead, and by requests and replies in flight"
     );
-    describe_gauge!(limit, "Memory that items, or requests and replies in progress, may use");
+    describe_gauge!(limit, "Memory limit for items, and for requests and replies in flight");
     for (purpose, (used_bytes, limit_bytes)) in [("items", items), ("buffers", buffers)] {
         gauge!(used, "use" => purpose).set(used_bytes as f64);
         gauge!(limit, "use" => purpose).set(limit_bytes as f64);

@@ -82,7 +82,7 @@ fn each_group_allows_its_commands() {
             let reply = client.ask(&format!("{command}\r\n"));
             let missing = needed.iter().find(|&&needed| needed != group);
             let denied = missing
-                .map(|missing| format!("{DENIED}it needs the right `{}`\r\n", missing.name()));
+                .map(|missing| format!("{DENIED}it needs the `{}` permission\r\n", missing.name()));
             match denied {
                 Some(denied) => assert_eq!(reply, denied, "{command} by {}", group.name()),
                 None => assert!(!reply.contains(DENIED), "{command} by {}: {reply}", group.name()),
@@ -96,7 +96,7 @@ fn every_key_must_match_an_allowed_prefix() {
     let both = &[CommandGroup::Read, CommandGroup::Write];
     let (mut client, _) = client_of([restricted("app", both, &["app:", "s:"])]);
     log_in(&mut client, "app");
-    let denied = &format!("{DENIED}no right to this key\r\n");
+    let denied = &format!("{DENIED}no access to this key\r\n");
     transcript(
         &mut client,
         &[
@@ -130,7 +130,7 @@ fn a_user_who_may_not_write_does_not_win_a_recache() {
 fn denied_values_are_skipped() {
     let (mut client, _) = client_of([restricted("app", &[CommandGroup::Read], &[""])]);
     log_in(&mut client, "app");
-    let denied = &format!("{DENIED}it needs the right `write`\r\n");
+    let denied = &format!("{DENIED}it needs the `write` permission\r\n");
     let large = format!("set k 0 0 200000\r\n{}\r\nmn\r\n", "v".repeat(200_000));
     transcript(
         &mut client,
@@ -191,7 +191,7 @@ fn clients_without_a_login_have_the_rights_of_the_default_user() {
                 "set public:1 0 0 1\r\n1\r\nget public:1\r\n",
                 "STORED\r\nVALUE public:1 0 1\r\n1\r\nEND\r\n",
             ),
-            ("get k\r\n", &format!("{DENIED}no right to this key; log in first\r\n")),
+            ("get k\r\n", &format!("{DENIED}no access to this key; log in first\r\n")),
             // The key `auth` always means a login. So does a `set` that cannot be meant otherwise.
             ("set auth 0 0 9\r\nann wrong\r\nget auth\r\n", &format!("{failed}END\r\n")),
             ("set k 0 0 9\r\nann wrong\r\nget public:2\r\n", &format!("{failed}END\r\n")),
@@ -208,7 +208,7 @@ fn clients_without_a_login_have_the_rights_of_the_default_user() {
 fn denied_anonymous_clients_are_told_to_log_in() {
     let readers = default_user(&[CommandGroup::Read], &[""]);
     let (mut client, _) = client_of([readers, user("ann", "secret")]);
-    let denied = &format!("{DENIED}it needs the right `write`; log in first\r\n");
+    let denied = &format!("{DENIED}it needs the `write` permission; log in first\r\n");
     let large = format!("set k 0 0 5000\r\n{}\r\nget k\r\n", "v ".repeat(2500));
     transcript(
         &mut client,
@@ -242,7 +242,7 @@ fn user_changes_apply_to_open_connections() {
     let (mut client, users) = client_of([restricted("app", &[CommandGroup::Read], &[""])]);
     log_in(&mut client, "app");
     let mut watcher = client.another();
-    let needs_admin = format!("{DENIED}it needs the right `admin`\r\n");
+    let needs_admin = format!("{DENIED}it needs the `admin` permission\r\n");
     assert_eq!(watcher.ask("get k\r\n"), "CLIENT_ERROR unauthenticated\r\n");
     log_in(&mut watcher, "app");
     assert_eq!(watcher.ask("watch\r\n"), needs_admin);
@@ -250,7 +250,7 @@ fn user_changes_apply_to_open_connections() {
     let groups = [CommandGroup::Read, CommandGroup::Admin];
     users.replace([restricted("app", &groups, &["a"])]);
     assert_eq!(watcher.ask("watch\r\n"), "OK\r\n");
-    assert_eq!(client.ask("get b\r\n"), format!("{DENIED}no right to this key\r\n"));
+    assert_eq!(client.ask("get b\r\n"), format!("{DENIED}no access to this key\r\n"));
     assert_eq!(client.ask("get a\r\n"), "END\r\n");
 
     users.replace([restricted("app", &[CommandGroup::Read], &["a"])]);
@@ -277,7 +277,7 @@ fn rights_are_enforced_after_a_logout_during_a_multiget() {
     users.replace([guest()]);
     assert_eq!(client.ask(""), "CLIENT_ERROR unauthenticated\r\n");
     log_in(&mut client, "guest");
-    assert_eq!(client.ask("mg b\r\n"), format!("{DENIED}no right to this key\r\n"));
+    assert_eq!(client.ask("mg b\r\n"), format!("{DENIED}no access to this key\r\n"));
 }
 
 #[test]

@@ -51,7 +51,10 @@ impl CheckQueue {
         match thread::Builder::new().name("passwords".to_owned()).spawn(move || queue.run()) {
             Ok(_) => waiting.is_running = true,
             Err(why) => {
-                warn!("a login failed, because no thread can check its password: {why}");
+                warn!(
+                    "a login failed because no thread could be started to check its password: \
+                     {why}"
+                );
                 waiting.clients.clear();
             }
         }

@@ -72,10 +72,14 @@ impl fmt::Debug for Password {
 impl fmt::Display for PasswordHashError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Invalid => f.write_str("not a hash by argon2id"),
+            Self::Invalid => f.write_str("not an argon2id hash"),
             Self::TooCostly => {
                 let mib = PASSWORD_HASH_KIB_MAX >> 10;
-                write!(f, "memory times passes of this hash exceeds {mib} MiB")
+                write!(
+                    f,
+                    "this hash is too expensive: its memory cost times its passes exceeds {mib} \
+                     MiB"
+                )
             }
         }
     }

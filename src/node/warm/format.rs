@@ -100,10 +100,10 @@ impl fmt::Display for ReadError {
                 f.write_str("it belongs to another cluster, or the secret or --copies has changed")
             }
             Self::RanAlone => f.write_str(
-                "the node ran alone: its items come into a cluster only if it starts first, without \
-                 --join, and the others join it",
+                "the node ran alone: to bring its items into a cluster, start it first, without \
+                 --join, and let the others join it",
             ),
-            Self::OtherNode => f.write_str("it belongs to a node with another --node-id"),
+            Self::OtherNode => f.write_str("it belongs to a node with a different --node-id"),
             Self::Io(why) => why.fmt(f),
         }
     }

@@ -159,7 +159,7 @@ impl WarmRestart {
         let (summary, disposal) = match outcome {
             Ok(summary) => (summary, Some(Disposal::Remove)),
             Err(why @ ReadError::NotAWarmFile) => {
-                let end = "it is left as it is, and this node writes no warm file";
+                let end = "leaving it untouched, so this node will not write a warm file";
                 (format!("warm file {shown} refused: {why}; {end}"), None)
             }
             Err(why) => {

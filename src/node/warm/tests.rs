@@ -316,7 +316,7 @@ fn a_stop_without_waiting_writes_no_file() {
     let store = mixed();
     let mut bytes = Vec::new();
     let outcome = write(&store, &header(&store), NOW, NOW, |_| true, || true, &mut bytes);
-    assert_eq!(outcome.unwrap_err().to_string(), "the node must stop at once");
+    assert_eq!(outcome.unwrap_err().to_string(), "the node was told to stop immediately");
     assert!(read_again(&bytes, NOW, &empty()).is_err());
 }
 
@@ -430,7 +430,7 @@ fn a_file_of_another_kind_is_left_as_it_is() {
     fs::write(folder.file(), "somebody's notes").unwrap();
     let begun = folder.begin().unwrap();
     assert!(
-        begun.summary.contains("it is not a warm file; it is left as it is"),
+        begun.summary.contains("it is not a warm file; leaving it untouched"),
         "{}",
         begun.summary
     );

@@ -121,7 +121,7 @@ impl<W: Write, C: Fn() -> bool> Writing<W, C> {
     /// Writes a chunk with this many items. A chunk without bytes ends the file.
     fn chunk_of(&mut self, items: u32, parts: &[&[u8]]) -> io::Result<()> {
         if (self.is_cut_short)() {
-            return Err(io::Error::other("the node must stop at once"));
+            return Err(io::Error::other("the node was told to stop immediately"));
         }
         // An item has 1 GiB at most, and a chunk is full long before that, so the sum fits.
         let bytes = parts.iter().map(|part| part.len() as u32).sum();

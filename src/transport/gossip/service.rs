@@ -76,7 +76,7 @@ async fn ask(server: SocketAddr, service: &str) -> io::Result<Vec<String>> {
     }
     let answer = Packet::parse(&answer).map_err(invalid)?;
     if answer.id() != id || !matches!(answer.rcode(), RCODE::NoError | RCODE::NameError) {
-        return Err(io::Error::other("the name server refuses"));
+        return Err(io::Error::other("the name server refused the query"));
     }
     let host = |record: &RData<'_>| match record {
         RData::SRV(record) => Some(format!("{}:{}", record.target, record.port)),

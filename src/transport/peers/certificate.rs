@@ -182,7 +182,7 @@ fn check_signature(
                 CertificateError::UnknownIssuer | CertificateError::BadSignature,
             )) => {
                 let ca = files.ca.display();
-                return Err(wrong(format!("no certificate in {ca} has signed it")));
+                return Err(wrong(format!("it is not signed by any certificate in {ca}")));
             }
             Err(why) => return Err(wrong(why.to_string())),
         }

@@ -7,7 +7,7 @@ use std::fmt;
 use tokio_rustls::rustls::AlertDescription;
 
 /// The reason that a node gives for closing connections while it stops.
-pub(super) const STOPPING: &str = "this node ends";
+pub(super) const STOPPING: &str = "this node is shutting down";
 
 /// The reason why two nodes could not connect.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -59,9 +59,10 @@ impl fmt::Display for LinkRefusal {
             Self::Outdated { generation, known } => {
                 write!(f, "outdated generation {generation}; the current one is {known}")
             }
-            Self::OursToDial => {
-                f.write_str("unexpected connection: this node has the smaller id and dials")
-            }
+            Self::OursToDial => f.write_str(
+                "unexpected connection: this node has the lower ID, so it should be the one to \
+                 connect",
+            ),
             Self::OtherLane => f.write_str("wrong port for this kind of link"),
             Self::ByPeer(why) => write!(f, "refused by the peer: {why}"),
             Self::Unreachable(why) => write!(f, "unreachable: {why}"),

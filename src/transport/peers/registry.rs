@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex};
 use tokio::sync::{Notify, watch};
 
 const RESTARTED: &str = "the node has restarted";
-const MOVED: &str = "the node has another address now";
+const MOVED: &str = "the node's address has changed";
 
 /// Wakes the task that dials a node. The `Arc` also identifies the task.
 pub(super) type Wakeup = Arc<Notify>;

@@ -201,7 +201,10 @@ fn a_drain_under_load_fails_no_request() {
     assert_no_failures("one of four is drained", &report);
     for node in &nodes {
         assert_has_all_writes(node, &report);
-        assert!(!node.stderr().contains("is removed"), "the others did not wait for the drain");
+        assert!(
+            !node.stderr().contains("has been down for too long"),
+            "the others did not wait for the drain"
+        );
     }
 }
 

@@ -101,7 +101,7 @@ fn events_arrive_once_and_in_order() {
     };
     let (first, mut seen) = ask("");
     let mut all = data(&first);
-    assert!(first.contains("this node serves"), "{first}");
+    assert!(first.contains("this node is serving"), "{first}");
     // Another node logs this one.
     nodes[1].connect().ask("flush_all\r\n", "OK\r\n");
     while !all.iter().any(|event| event.contains("flush_all by 127.0.0.1")) {

@@ -28,5 +28,5 @@ fn reads_bypass_a_stalled_node() {
     });
     nodes[0].wait_for_log("WARN node cluster-breaker-2 did not answer 4 requests in a row");
     nodes[2].signal("CONT");
-    nodes[0].wait_for_log("INFO node cluster-breaker-2 answers reads again");
+    nodes[0].wait_for_log("INFO node cluster-breaker-2 is answering reads again");
 }

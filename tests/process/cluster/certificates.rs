@@ -104,7 +104,7 @@ fn peer_certificates_are_reloaded() {
     let mut nodes = nodes("renewed", 2, &files.flags());
     files.renew();
     nodes[0].signal("HUP");
-    nodes[0].wait_for_log("SIGHUP: new links to other nodes get the new certificates");
+    nodes[0].wait_for_log("SIGHUP: new links to other nodes will use the new certificates");
     nodes[1].connect().ask("refresh_certs\r\n", "OK\r\n");
     let third = start_another(&nodes, "renewed", 2, &files.flags());
     nodes.push(third);
@@ -127,8 +127,8 @@ fn invalid_peer_certificates_are_refused() {
     let key = fs::read_to_string(path("peers-good-key.pem")).unwrap();
     let cert = fs::read_to_string(path("peers-good-cert.pem")).unwrap();
     let wrongs = [
-        ("cert", "nothing".to_owned(), "peers-good-cert.pem: no certificate in it"),
-        ("ca", others.issuer.pem(), "peers-good-ca.pem has signed it"),
+        ("cert", "nothing".to_owned(), "peers-good-cert.pem: it contains no certificate"),
+        ("ca", others.issuer.pem(), "is not signed by any certificate in"),
         ("key", KeyPair::generate().unwrap().serialize_pem(), "peers-good-key.pem: "),
     ];
     for (what, text, why) in wrongs {
@@ -140,7 +140,7 @@ fn invalid_peer_certificates_are_refused() {
             "{log}"
         );
         node.connect().ask("refresh_certs\r\n", "Error loading the certificates");
-        let log = node.wait_for_log("refresh_certs: the old certificates stay: ");
+        let log = node.wait_for_log("refresh_certs: keeping the old certificates: ");
         assert!(!log.contains("new certificates"), "{log}");
         files.put("ca", &files.issuer.pem());
         files.put("cert", &cert);
@@ -166,6 +166,6 @@ fn an_expiring_peer_certificate_logs_a_warning() {
     assert_eq!(expires_s(), in_a_week.unix_timestamp());
     files.write();
     nodes[0].signal("HUP");
-    nodes[0].wait_for_log("SIGHUP: new links to other nodes get the new certificates");
+    nodes[0].wait_for_log("SIGHUP: new links to other nodes will use the new certificates");
     assert!(expires_s() > in_a_week.unix_timestamp());
 }

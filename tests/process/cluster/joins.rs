@@ -80,7 +80,7 @@ fn a_successor_waits_for_the_process_that_has_its_node_id() {
     let by = old.ready["peer"].as_str().unwrap();
     new.wait_for_log(&format!("the process at {by} is still using this node's ID"));
     let log = old.stop();
-    assert!(!log.contains("taken over"), "{log}");
+    assert!(!log.contains("took over"), "{log}");
     new.become_ready();
     // The warnings of its wait are history now.
     assert_eq!(problems(&wait_for_status(&new, "HEALTHY", " 2 members ")), [""; 0]);
@@ -98,7 +98,7 @@ fn a_process_that_was_replaced_while_it_stalled_stops() {
     let replacement = Node::start("joins-stalled-3", &flags);
     stalled.signal("CONT");
     let by = replacement.ready["peer"].as_str().unwrap();
-    stalled.wait_for_log(&format!("the process at {by} has taken over this node's ID"));
+    stalled.wait_for_log(&format!("the process at {by} took over this node's ID"));
     assert_eq!(stalled.end().0.code(), Some(0));
     wait_until_all_serve(&[&first, &replacement]);
 }

@@ -73,7 +73,7 @@ fn a_node_with_the_wrong_secret_cannot_join() {
     let outside = start("the-other-and-not-the-one", &format!("--join {join}"));
     inside.wait_for_log("ignored gossip from 127.0.0.1: ");
     // The node learns that it was refused, but not which setting differs.
-    let log = outside.wait_for_log("another secret or cluster name");
+    let log = outside.wait_for_log("a different secret or cluster name");
     assert!(log.contains(join) && !outside.ready_file.exists(), "{log}");
     assert_eq!(listed(&inside), 1);
     // The refusal is logged once, however often the node tries.

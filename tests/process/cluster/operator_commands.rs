@@ -163,11 +163,11 @@ fn events_and_a_drain_by_name_are_seen_from_any_node() {
     let mut watch = watch.stdout(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(watch.stdout.take().unwrap()).lines();
     let mut wait_for = |text: &str| lines.any(|line| line.unwrap().contains(text));
-    assert!(wait_for("INFO   cluster-watched-2  this node serves"));
+    assert!(wait_for("INFO   cluster-watched-2  this node is serving"));
     assert_eq!(ask("drain --node cluster-watched-2 --wait", &nodes[0]).0, 0);
     let (status, log) = nodes.pop().unwrap().end();
     assert_eq!(status.code(), Some(0), "{log}");
-    assert!(wait_for("node cluster-watched-2 hands over all keys"));
+    assert!(wait_for("node cluster-watched-2 is draining"));
     watch.kill().unwrap();
     watch.wait().unwrap();
     assert_eq!(ask("drain --node nobody", &nodes[0]).0, 2);

@@ -14,7 +14,7 @@ fn killing_a_node_loses_no_item() {
     wait_until("the node is marked down", || listed(&nodes[0]) == 2 && listed(&nodes[1]) == 2);
     // The node logs the death by itself, with its cause.
     let log = nodes[0].wait_for_log("WARN node cluster-kill-2 is down: ");
-    for what in ["INFO node cluster-kill-2 joins\n", "INFO node cluster-kill-2 serves\n"] {
+    for what in ["INFO node cluster-kill-2 is joining\n", "INFO node cluster-kill-2 is serving\n"] {
         assert!(log.contains(what), "{what}: {log}");
     }
     for node in &nodes {
@@ -47,7 +47,7 @@ fn copies_are_restored_when_slots_are_reassigned() {
         is("STAT ring_phase settled") && is("STAT slots_with_too_few_copies 0")
     };
     for node in &nodes {
-        node.wait_for_log("is removed: its keys get new owners");
+        node.wait_for_log("has been down for too long: its keys are moving");
         wait_until("it has a copy of each", || holds_all(node));
         wait_until("it owns each", || owns_all(node));
     }

@@ -87,7 +87,7 @@ fn a_node_without_a_quorum_refuses_writes() {
     nodes.push(start_another(&nodes, "few", 1, flags));
     wait_until_all_serve(&nodes);
     for node in &nodes {
-        node.wait_for_log("writes are accepted: 2 nodes serve");
+        node.wait_for_log("writes are accepted: 2 nodes are serving");
         assert_eq!(stat(node, "takes_writes"), "yes");
         wait_until("writes are accepted", || {
             (0..50).all(|number| is_stored(&mut node.connect(), number))

@@ -123,9 +123,9 @@ fn clients_that_change_a_node_are_named() {
     let (_, log) = node.end();
     for line in [
         "WARN flush_all by ADDRESS: all items are gone",
-        "INFO cache_memlimit by ADDRESS: items may use 64 MiB",
-        "INFO verbosity by ADDRESS: the log has level 0",
-        "INFO shutdown by ADDRESS: the node finishes open requests and stops",
+        "INFO cache_memlimit by ADDRESS: the memory limit is now 64 MiB",
+        "INFO verbosity by ADDRESS: the log level is now 0",
+        "INFO shutdown by ADDRESS: stopping after the requests in flight",
     ] {
         let line = line.replace("ADDRESS", &address.to_string());
         assert_eq!(log.matches(&line).count(), 1, "{line}: {log}");
@@ -148,7 +148,7 @@ fn eviction_is_logged_once() {
     for number in 0..200 {
         client.ask(&format!("set {number} 0 0 100000\r\n{value}\r\n"), "STORED\r\n");
     }
-    node.wait_for_log("memory is full: from now on the least used items are evicted");
+    node.wait_for_log("memory is full: the least used items will be evicted from now on");
     let log = node.stop();
     assert_eq!(log.matches("memory is full").count(), 1, "{log}");
 }

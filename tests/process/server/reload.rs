@@ -195,7 +195,7 @@ fn certificates_are_reloaded() {
     certificate.renew();
     certificate.ask(&node, "mn").unwrap_err();
     node.signal("HUP");
-    node.wait_for_log("SIGHUP: new connections get the new certificates");
+    node.wait_for_log("SIGHUP: new connections will use the new certificates");
     assert_eq!(certificate.ask(&node, "mn").unwrap(), "MN\r\n");
 
     let stats = certificate.ask(&node, "stats").unwrap();

@@ -23,7 +23,7 @@ fn hash(password: &str, kib: u32) -> String {
     argon2.hash_password(password.as_bytes()).unwrap().to_string()
 }
 
-const NO_KEY: &str = "CLIENT_ERROR permission denied: no right to this key\r\n";
+const NO_KEY: &str = "CLIENT_ERROR permission denied: no access to this key\r\n";
 
 #[test]
 fn rights_are_reloaded() {
@@ -42,7 +42,7 @@ fn rights_are_reloaded() {
     );
     client.ask("set auth 0 0 10\r\napp secret\r\nget a:1\r\n", "STORED\r\nEND\r\n");
     client.ask("get b:1\r\nget b:2\r\nmn\r\n", &format!("{NO_KEY}{NO_KEY}MN\r\n"));
-    let log = node.wait_for_log(" as user app was denied: no right to this key");
+    let log = node.wait_for_log(" as user app was denied: no access to this key");
     assert_eq!(
         log.matches("WARN get by 127.0.0.1:").count(),
         1,
@@ -106,9 +106,9 @@ fn certificates_log_in() {
     };
     let [billing, web, stranger] = &known;
     assert_eq!(ask("set k v", billing), "");
-    assert!(ask("get k", billing).contains("needs the right `read`"));
+    assert!(ask("get k", billing).contains("needs the `read` permission"));
     assert_eq!(ask("get k", web), "");
-    assert!(ask("set k v", web).contains("needs the right `write`"));
+    assert!(ask("set k v", web).contains("needs the `write` permission"));
     assert!(ask("get k", stranger).contains("requires a login"));
 }
 

@@ -122,7 +122,7 @@ fn a_file_of_another_node_is_refused() {
     };
     let cluster = "--peer-listen 127.0.0.1:0";
     refused("--node-id a", "does not exist");
-    refused("--node-id b", "it belongs to a node with another --node-id");
+    refused("--node-id b", "it belongs to a node with a different --node-id");
     let begins_cluster = start("foreign", &format!("--node-id b {cluster}"));
     begins_cluster.connect().ask("get k\r\n", "VALUE k 0 1\r\nv\r\nEND\r\n");
     begins_cluster.stop();
@@ -192,7 +192,7 @@ fn an_immediate_shutdown_writes_no_file() {
     client.0.get_mut().write_all(b"shutdown\r\n").unwrap();
     let (status, log) = node.end();
     assert_eq!(status.code(), Some(0));
-    assert!(log.contains("not written: the node must stop at once"), "{log}");
+    assert!(log.contains("not written: the node was told to stop immediately"), "{log}");
     wait_until("its draft is gone", || !file.with_extension("warm.new").exists());
     assert!(!file.exists());
 }

@@ -71,8 +71,8 @@ pub(super) fn bind_lanes(
         .or_else(|| Some(listen_tcp(address.ip(), [address.port()])?.1));
     if watch_listener.is_none() {
         warn!(
-            "other nodes cannot watch this process, because TCP port {address} is taken: if it is \
-             killed, writes of its keys wait longer"
+            "other nodes cannot watch this process, because TCP port {address} is taken: if it \
+             crashes, failover will take longer"
         );
     }
     Ok(BoundLanes {

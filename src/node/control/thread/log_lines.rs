@@ -53,12 +53,12 @@ impl NodeLog {
             // The lines about its fitness say why it has stepped down.
             NodeState::Joining if info.fitness != Fitness::Fit => {}
             NodeState::Joining if is_back => warn!(
-                "this node was out of contact: it stalled, or was cut off. It serves again when it \
-                 has what it missed"
+                "this node was out of contact: it stalled or was cut off. It will serve again once \
+                 it has caught up"
             ),
             NodeState::Joining => info!("joining the cluster"),
             NodeState::Synced => debug!("received all data"),
-            NodeState::Serving => info!("this node serves"),
+            NodeState::Serving => info!("this node is serving"),
             // Whatever stops the node logs this with its reason.
             NodeState::Leaving | NodeState::Stopping => {}
         }
@@ -75,8 +75,8 @@ impl NodeLog {
         let is_new = before.is_none();
         let new_state = info.filter(|info| self.is_new_state(info)).map(|info| info.state);
         match what {
-            MemberChangeKind::Suspected => debug!(node = name, "node {name} does not answer"),
-            MemberChangeKind::Cleared => debug!(node = name, "node {name} answers again"),
+            MemberChangeKind::Suspected => debug!(node = name, "node {name} is not responding"),
+            MemberChangeKind::Cleared => debug!(node = name, "node {name} is responding again"),
             MemberChangeKind::Down if *cause == Cause::Itself => {
                 info!(node = name, "node {name} has stopped");
             }
@@ -89,10 +89,12 @@ impl NodeLog {
         match new_state {
             // A node that stops no longer executes, which it announces like a join.
             Some(NodeState::Joining) if stops => {}
-            Some(NodeState::Joining | NodeState::Synced) => info!(node = name, "node {name} joins"),
+            Some(NodeState::Joining | NodeState::Synced) => {
+                info!(node = name, "node {name} is joining");
+            }
             Some(NodeState::Serving) if is_new => info!(node = name, "found node {name}"),
-            Some(NodeState::Serving) => info!(node = name, "node {name} serves"),
-            Some(NodeState::Leaving) => info!(node = name, "node {name} hands over all keys"),
+            Some(NodeState::Serving) => info!(node = name, "node {name} is serving"),
+            Some(NodeState::Leaving) => info!(node = name, "node {name} is draining"),
             Some(NodeState::Stopping) => info!(node = name, "node {name} is about to stop"),
             None => {}
         }
@@ -104,7 +106,7 @@ impl NodeLog {
             NodeState::Leaving => info!(node = name, "node {name} has left the cluster"),
             _ => info!(
                 node = name,
-                "node {name} was down for too long, and is removed: its keys get new owners"
+                "node {name} has been down for too long: its keys are moving to other nodes"
             ),
         }
     }
@@ -113,7 +115,9 @@ impl NodeLog {
     pub(super) fn log_ring_phase(&mut self, phase: RingPhase, epoch: u64) {
         let has_begun = std::mem::replace(&mut self.is_ring_changing, phase != RingPhase::Settled);
         match phase {
-            RingPhase::Write if !has_begun => info!("ring change: keys move to new owners"),
+            RingPhase::Write if !has_begun => {
+                info!("ring change started: keys are moving to new owners");
+            }
             RingPhase::Settled if has_begun => info!("ring change done"),
             _ => debug!(epoch, "ring phase: {phase}"),
         }
@@ -149,19 +153,19 @@ fn log_down(name: &str, cause: &Cause, before: Option<LoggedNode>, members: &Mem
         return info!(node = name, "node {name} has stopped");
     }
     if !before.has_served {
-        return info!(node = name, "node {name} went down before it served");
+        return info!(node = name, "node {name} went down before it started serving");
     }
     let cause = match cause {
-        Cause::ReportedBy(by) => format!("node {} reports it", members.name(*by)),
+        Cause::ReportedBy(by) => format!("reported by node {}", members.name(*by)),
         cause => cause.to_string(),
     };
-    warn!(node = name, "node {name} is down: {cause}. Other nodes take over its keys");
+    warn!(node = name, "node {name} is down: {cause}. Other nodes are taking over its keys");
     let live = 1 + members.iter().filter(|(_, it)| it.is_live()).count();
     let all = 1 + members.len();
     if 2 * live < all {
         warn!(
-            "this node sees only {live} of {all} nodes: the others are down, or it is cut off \
-             from the network. It keeps serving"
+            "this node sees only {live} of {all} nodes: either the others are down, or it is cut \
+             off from the network. It will keep serving"
         );
     }
 }
@@ -172,48 +176,49 @@ pub(super) fn log_unlinked(node: NodeId, members: &Members) {
     let name = members.name(node);
     warn!(
         node = name,
-        "no link to node {name} at {address}, though gossip reaches it: look for refused links in \
-         both logs, and for a firewall that blocks UDP to this port and the next ones"
+        "no link to node {name} at {address}, though gossip reaches it: check both logs for \
+         refused connections, and that the firewall allows UDP to this port and the ones after it"
     );
 }
 
 /// Logs that this percentage of the keys has lost all live copies.
 pub(super) fn log_lost_keys(percent: usize) {
     warn!(
-        "{percent}% of the keys have no live copy: reads of them miss until they are written again, \
-         or a node returns with its data"
+        "{percent}% of keys have no live copy: they will miss until they are written again, or a \
+         node comes back with its data"
     );
 }
 
 pub(super) fn log_unconfirmed(percent: usize) {
     warn!(
-        "this node drops its old items for {percent} % of the keys: they may have been overwritten \
-         while it was away, and all their other owners are down or have restarted. Reads of them miss"
+        "this node is dropping its old items for {percent}% of keys: they may have been \
+         overwritten while it was away, and all their other owners are down or have restarted. \
+         Those keys will miss"
     );
 }
 
 pub(super) fn log_fitness(fitness: Fitness) {
     match fitness {
-        Fitness::Fit => info!("this node sees no more trouble with its work"),
+        Fitness::Fit => info!("this node has recovered"),
         Fitness::Impaired(why) => warn!(
-            "this node cannot do its work, because {why}. Writes are slow or fail, so it withdraws \
-             if other nodes can take over"
+            "this node cannot do its work, because {why}. Writes are slow or failing, so it will \
+             withdraw if other nodes can take over"
         ),
         Fitness::Withdrawn(why) => warn!(
-            "this node has withdrawn, because {why}. Its clients must use other nodes. It joins \
-             again when it can"
+            "this node has withdrawn, because {why}. Its clients must use other nodes until it \
+             rejoins"
         ),
     }
 }
 
 pub(super) fn log_clock(ahead_ms: Option<i64>) {
     let Some(ahead_ms) = ahead_ms else {
-        return info!("this machine's clock agrees with those of the other nodes again");
+        return info!("this machine's clock is back in sync with the other nodes");
     };
     let way = if ahead_ms > 0 { "ahead of" } else { "behind" };
     warn!(
-        "this machine's clock is {} s {way} those of most nodes. No data is lost, but items with an \
-         absolute expiry may expire at the wrong time: set the clock, then restart this node",
+        "this machine's clock is {} s {way} most other nodes. No data is lost, but items with an \
+         absolute expiry time may expire early or late: correct the clock, then restart this node",
         ahead_ms.unsigned_abs() / 1000
     );
 }

@@ -216,7 +216,7 @@ const SEED_CHECK_PERIOD: Duration = Duration::from_millis(50);
 
 /// Logged when a node steps down because it cannot call most of the others.
 const STEPPED_DOWN: &str = "this node stopped serving: it has no links to most serving nodes, \
-                            though gossip reaches them. It joins again when it has links";
+    though gossip reaches them. It will rejoin once the links are back";
 
 /// Passes on what gossip reports. If the task of gossip panics, the node stops.
 fn reporter(
@@ -472,7 +472,7 @@ impl ControlLoop {
                     if self.controller.handle_id_in_use(other) {
                         self.end_replaced_process(other.by);
                     } else {
-                        let why = "it has the --node-id of this node: stop one of them";
+                        let why = "it has the same --node-id as this node: stop one of them";
                         self.inbox.shared.refusals.reject(IGNORED_GOSSIP, other.by, why, now);
                     }
                 }
@@ -499,7 +499,10 @@ impl ControlLoop {
     /// ended by its start, with an error.
     fn end_replaced_process(&self, by: SocketAddr) {
         if self.controller.has_served() {
-            error!("stopping: the process at {by} has taken over this node's ID while it stalled");
+            error!(
+                "stopping: the process at {by} took over this node's ID while this node was \
+                 stalled"
+            );
             (self.inbox.shared.on_shutdown)(ShutdownMode::Graceful);
         }
     }
@@ -570,10 +573,13 @@ impl ControlLoop {
                 }
                 ControlEffect::LogRingPhase(phase, epoch) => self.log.log_ring_phase(phase, epoch),
                 ControlEffect::LogWritesAccepted(true, seen) => {
-                    info!("writes are accepted: {seen} nodes serve");
+                    info!("writes are accepted: {seen} nodes are serving");
                 }
                 ControlEffect::LogWritesAccepted(false, seen) => {
-                    warn!("writes are refused: only {seen} nodes serve (--min-nodes-for-writes)");
+                    warn!(
+                        "writes are refused: only {seen} nodes are serving \
+                         (--min-nodes-for-writes)"
+                    );
                 }
                 ControlEffect::LogPhaseWait(waits) => warn!("{}", waits_line(&waits)),
                 ControlEffect::LogRefusedPlan(epoch, flaw) => {

@@ -245,7 +245,7 @@ fn a_dial_from_the_larger_id_is_refused() {
         payload
     });
     let why = raw.close_reason(&connection);
-    assert!(why.contains("this node has the smaller id"), "{why}");
+    assert!(why.contains("this node has the lower ID"), "{why}");
     assert_link_intact(&one, &two);
 }
 

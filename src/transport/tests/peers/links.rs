@@ -170,7 +170,7 @@ fn a_stopping_node_notifies_its_peers() {
     two.stop();
     one.events.wait_until("still linked", |seen| seen.links.is_empty());
     let why = link.why_ended().unwrap().to_owned();
-    assert!(why.contains("this node ends"), "{why}");
+    assert!(why.contains("this node is shutting down"), "{why}");
 }
 
 #[test]
