@@ -110,6 +110,12 @@ const memoryShare = ({ memory }) => memory.used_bytes / memory.limit_bytes;
 /** A fact about the connection from the node that serves this page, which has none to itself. */
 const fromAsked = (value) => (member) => (member.isAsked ? undefined : value(member));
 
+function clockOffset(ahead_s) {
+    if (ahead_s === null) return null;
+    if (ahead_s === 0) return "in sync";
+    return `${latency(Math.abs(ahead_s))} ${ahead_s > 0 ? "ahead" : "behind"}`;
+}
+
 /** When a certificate expires; nothing if there is none. */
 const expiry = (seconds) => (seconds ? date(seconds * 1000) : undefined);
 
@@ -120,19 +126,14 @@ const FACTS = [
     ["Admin address", ({ admin }) => admin],
     ["Node ID", ({ node_id }) => node_id],
     ["Version", ({ build }) => build],
-    ["Zone", ({ zone }) => zone ?? undefined],
+    ["Zone", ({ zone }) => zone || undefined],
     ["Weight", ({ weight }) => count(weight)],
     ["Keys it is the primary for", ({ primary_share }) => percent(primary_share)],
     ["Keys it has a copy of", ({ copies_share }) => percent(copies_share)],
     ["Connected to this node", fromAsked(({ linked }) => (linked ? "yes" : "no"))],
     ["Round trip from this node", fromAsked(({ round_trip_s }) => latency(round_trip_s))],
     ["Pending requests from this node", fromAsked(({ calls }) => count(calls))],
-    [
-        "Clock",
-        ({ clock_ahead_s }) =>
-            clock_ahead_s &&
-            `${latency(Math.abs(clock_ahead_s))} ${clock_ahead_s > 0 ? "ahead" : "behind"}`,
-    ],
+    ["Clock", ({ clock_ahead_s }) => clockOffset(clock_ahead_s)],
     ["Uptime", ({ report }) => report && span(report.uptime_s)],
     ["Memory", ({ report }) => report && memoryUse(report)],
     ["Items", ({ report }) => report && count(report.items)],
