@@ -206,7 +206,7 @@ fn certificate_reload_keeps_connections_open() {
 
     fs::write(authority.folder.join("chain.pem"), "no certificate").unwrap();
     let refused = tls.renewal().map(drop).unwrap_err().to_string();
-    assert!(refused.contains("chain.pem: no certificate"), "{refused}");
+    assert!(refused.contains("chain.pem: it contains no certificate"), "{refused}");
     let mut after_failed_reload =
         connect(&server, "new.test", authority.client_config(None)).unwrap();
     after_failed_reload.ask("echo c\n", "c\n");
