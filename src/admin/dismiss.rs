@@ -22,8 +22,8 @@ pub(super) struct Dismissal {
 #[cfg_attr(test, utoipa::path(
     post,
     path = "/v1/members/{name}/dismiss",
-    params(("name" = String, Path, description = "The node's name, encoded as in a URI")),
-    responses((status = 200, body = Dismissal), (status = 409, description = "No such node is missed"))
+    params(("name" = String, Path, description = "The node's name, percent-encoded")),
+    responses((status = 200, body = Dismissal), (status = 409, description = "No dead node has this name"))
 ))]
 pub(super) async fn dismiss(
     State(state): State<AdminState>,
