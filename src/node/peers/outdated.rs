@@ -14,34 +14,44 @@ pub(crate) struct OutdatedSlots(Vec<Outdated>);
 
 /// Slots that were given up at the same time.
 #[derive(Clone, Debug)]
-pub(crate) struct Outdated {
+struct Outdated {
     slots: SlotSet,
     since: Timestamp,
     /// The nodes that have been live since then.
     witnesses: BTreeSet<NodeId>,
 }
 
-impl Outdated {
-    pub(crate) fn since(&self) -> Timestamp {
-        self.since
-    }
-
-    /// Whether a node that catches up has had the newer writes.
-    pub(crate) fn is_witness(&self, node: NodeId) -> bool {
-        self.witnesses.contains(&node)
-    }
-}
-
 impl OutdatedSlots {
     /// Adds the slots that are not outdated yet.
     pub(crate) fn add(&mut self, slots: &SlotSet, since: Timestamp, live: BTreeSet<NodeId>) {
-        let slots: SlotSet = slots.iter().filter(|&slot| self.find(slot).is_none()).collect();
+        let slots: SlotSet = slots.iter().filter(|&slot| !self.contains(slot)).collect();
         if !slots.is_empty() {
             self.0.push(Outdated { slots, since, witnesses: live });
         }
     }
 
-    pub(crate) fn find(&self, slot: u32) -> Option<&Outdated> {
+    /// The time until which an item that is sent to a node was current. That is `known_at` at the
+    /// latest. Returns none if the node must not get the item: it cannot tell what has replaced it,
+    /// and `has_other_source` says that it gets the slot from the owner that serves it.
+    pub(crate) fn current_until(
+        &self,
+        slot: u32,
+        to: NodeId,
+        known_at: Timestamp,
+        has_other_source: impl FnOnce() -> bool,
+    ) -> Option<Timestamp> {
+        match self.find(slot) {
+            None => Some(known_at),
+            Some(outdated) if !outdated.witnesses.contains(&to) && has_other_source() => None,
+            Some(outdated) => Some(outdated.since.min(known_at)),
+        }
+    }
+
+    pub(crate) fn contains(&self, slot: u32) -> bool {
+        self.find(slot).is_some()
+    }
+
+    fn find(&self, slot: u32) -> Option<&Outdated> {
         self.0.iter().find(|outdated| outdated.slots.contains(slot))
     }
 
@@ -82,10 +92,35 @@ mod tests {
         outdated.remove_witness(first);
         let describe = |slot| {
             let it = outdated.find(slot).unwrap();
-            (it.since(), it.is_witness(first), it.is_witness(second))
+            (it.since, it.witnesses.contains(&first), it.witnesses.contains(&second))
         };
         assert_eq!([1, 2].map(describe), [(at(100), false, false), (at(200), false, true)]);
         outdated.remove(&(0..3).collect());
         assert_eq!(outdated.slots().collect::<Vec<_>>(), [3]);
+    }
+
+    const OWNER: NodeId = NodeId(2);
+    const GIVEN_UP_AT: Timestamp = Timestamp::from_unix_ms(1000);
+    const NOW: Timestamp = Timestamp::from_unix_ms(5000);
+
+    fn with_slot_7() -> OutdatedSlots {
+        let mut outdated = OutdatedSlots::default();
+        outdated.add(&[7].into_iter().collect(), GIVEN_UP_AT, BTreeSet::from([OWNER]));
+        outdated
+    }
+
+    #[test]
+    fn items_are_sent_as_of_the_time_when_their_slot_was_given_up() {
+        let outdated = with_slot_7();
+        assert_eq!(outdated.current_until(7, OWNER, NOW, || true), Some(GIVEN_UP_AT));
+        assert_eq!(outdated.current_until(8, OWNER, NOW, || true), Some(NOW));
+    }
+
+    #[test]
+    fn an_owner_that_was_away_gets_them_only_if_no_other_owner_serves() {
+        let mut outdated = with_slot_7();
+        outdated.remove_witness(OWNER);
+        assert_eq!(outdated.current_until(7, OWNER, NOW, || true), None);
+        assert_eq!(outdated.current_until(7, OWNER, NOW, || false), Some(GIVEN_UP_AT));
     }
 }

@@ -309,11 +309,10 @@ impl Pass {
             self.ahead_bytes -= entry.bytes;
             let Some(part) = self.parts.get(&by) else { continue };
             let slot = store.slot(entry.hash);
-            let current_until = match outdated.find(slot) {
-                None => known_at,
-                // Such a node gets the slot from the owner that serves it.
-                Some(it) if !it.is_witness(by) && router.catches_up_on(by, slot) => continue,
-                Some(it) => it.since().min(known_at),
+            let has_other_source = || router.catches_up_on(by, slot);
+            let Some(current_until) = outdated.current_until(slot, by, known_at, has_other_source)
+            else {
+                continue;
             };
             let batch = batches
                 .entry(current_until)

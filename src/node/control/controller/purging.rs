@@ -78,7 +78,7 @@ impl Controller {
             let owned = outdated.slots().filter(|&it| view.receives_slot_writes(it, me)).collect();
             outdated.remove(&owned);
         }
-        view.fallback_slots(me).into_iter().filter(|&slot| outdated.find(slot).is_some()).collect()
+        view.fallback_slots(me).into_iter().filter(|&slot| outdated.contains(slot)).collect()
     }
 
     /// Hides the items of these slots, and forgets that this node has served them.
