@@ -27,9 +27,9 @@ pub use hello::{
 pub use info::{NODE_INFO_BYTES_MAX, NodeInfoError, decode_info, encode_info};
 pub use message::{
     Ack, Announce, ApplyPhase, ClientProtocol, Clocks, CompareDigests, CompareItems, Confirm,
-    Execute, ExecuteAs, Executed, Flush, Inspect, Inspected, LeaseRequest, Message, PathProbe,
-    PhaseApplied, RecentReads, ReplicaBody, ReplicaItem, Replicate, Reply, Request, SyncAnswer,
-    SyncDone,
+    Execute, ExecuteAs, Executed, Flush, Inspect, Inspected, LeaseRequest, Message, NeverServed,
+    PathProbe, PhaseApplied, RecentReads, ReplicaBody, ReplicaItem, Replicate, Reply, Request,
+    SyncAnswer, SyncDone,
 };
 pub use rings::{RingDecodeError, decode_rings, encode_rings};
 pub use sync::{ForgottenSlot, ListedItem, SYNC_ENTRIES_MAX, Verdict};

@@ -44,6 +44,8 @@ pub enum Message<'a> {
     Inspected(Inspected<'a>),
     /// Tests whether a link carries full-size packets.
     PathProbe(PathProbe<'a>),
+    /// The sender has not served since its process started.
+    NeverServed(NeverServed),
 }
 
 /// Client requests to be executed in order.
@@ -316,6 +318,15 @@ pub struct PathProbe<'a> {
     pub call: u32,
     /// Bytes without a meaning.
     pub padding: &'a [u8],
+}
+
+/// The first message on each link of a node that has not served since its process started. Gossip
+/// says the same, but a node that returns from a stall cannot tell how old gossip is. There is no
+/// answer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
+pub struct NeverServed {
+    /// The generation of the receiver. A later one must not rely on the message.
+    pub receiver_generation: u64,
 }
 
 /// Removes all items up to a version. The answer is an [`Ack`], once the receiver has applied the

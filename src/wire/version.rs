@@ -5,7 +5,8 @@
 //!
 //! | version | release | new in it |
 //! |---|---|---|
-//! | 5 | 0.1.0 | everything: earlier versions were in no release |
+//! | 5 | none | everything: the upgrade test starts from this version |
+//! | 6 | 0.1.0 | [`NeverServed`](super::NeverServed) |
 //!
 //! Whatever a release writes, the release before it must understand:
 //!
@@ -22,13 +23,13 @@
 use std::fmt;
 
 /// The newest version of the node protocol that this program speaks.
-pub const PROTOCOL_VERSION: u16 = 5;
+pub const PROTOCOL_VERSION: u16 = 6;
 
 /// The oldest version of the node protocol that this program speaks: that of the previous release.
 const PROTOCOL_VERSION_MIN: u16 = 5;
 
 /// Versions that added messages, each with the number of all its messages.
-pub const MESSAGES: [(u16, u8); 1] = [(5, 19)];
+pub const MESSAGES: [(u16, u8); 2] = [(5, 19), (6, 20)];
 
 /// A range of protocol versions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -26,7 +26,7 @@ use ringcached_transport::gossip::ClusterTime;
 use ringcached_transport::peers::Link;
 use ringcached_wire::{
     Ack, Announce, ApplyPhase, CompareDigests, CompareItems, Confirm, Execute, Executed, Inspect,
-    Inspected, LeaseRequest, Message, PhaseApplied, RecentReads, Replicate, Reply,
+    Inspected, LeaseRequest, Message, NeverServed, PhaseApplied, RecentReads, Replicate, Reply,
     SYNC_ENTRIES_MAX, SyncAnswer, SyncDone,
 };
 use smallvec::SmallVec;
@@ -72,6 +72,8 @@ pub(crate) enum ControlMessage {
     ApplyPhase(Option<u32>, RingState),
     /// The sender was granted a primary lease of this length.
     LeaseRequest(Duration),
+    /// The sender has not served since its process started.
+    NeverServed(NeverServed),
 }
 
 /// The state of a node that has synced another one.
@@ -252,6 +254,7 @@ impl PeerExecutor {
                 let term = Duration::from_millis(term_ms.into());
                 accepted.then_some(ControlMessage::LeaseRequest(term))
             }
+            Message::NeverServed(message) => Some(ControlMessage::NeverServed(message)),
             _ => None,
         })
     }
@@ -397,7 +400,7 @@ impl PeerExecutor {
                 hashes.extend(items.iter().map(|item| KeyHash::new(seed, item.key)));
                 self.router.shared().store.prefetch(&hashes);
                 for (item, &hash) in items.iter().zip(&hashes) {
-                    accepted &= self.store_copy(hash, source, item, now);
+                    accepted &= self.store_copy(link.node(), hash, source, item, now);
                 }
             }
         }
@@ -457,6 +460,7 @@ impl PeerExecutor {
 
     fn store_copy(
         &self,
+        from: NodeId,
         hash: KeyHash,
         source: CopySource,
         item: &ringcached_wire::ReplicaItem<'_>,
@@ -464,8 +468,12 @@ impl PeerExecutor {
     ) -> bool {
         let Ok(key) = Key::new(item.key) else { return false };
         let key = HashedKey { key, hash };
-        let merged = self.router.merge(key, &to_replicated_item(item, now), source, now);
-        matches!(merged, None | Some(MergeOutcome::Stored | MergeOutcome::Outdated))
+        match self.router.merge(key, &to_replicated_item(item, now), source, now) {
+            Some(outcome) => matches!(outcome, MergeOutcome::Stored | MergeOutcome::Outdated),
+            // An owner sends needless copies at the end of a ring change. Any other sender stands in
+            // for owners that this node still takes for live, and counts on this copy.
+            None => self.router.receives_writes(hash, from),
+        }
     }
 }
 

@@ -108,11 +108,15 @@ impl Router {
         self.view.borrow_mut().view().slots_taken_over(dead, self.me())
     }
 
+    /// Whether the view sends a node the writes of a key.
+    pub(crate) fn receives_writes(&self, hash: KeyHash, node: NodeId) -> bool {
+        self.view.borrow_mut().view().receives_writes(hash, node)
+    }
+
     /// Stores another node's copy of an item, unless the copy is of no use.
     ///
     /// It is of no use if this node is up to date and its rings send it no writes of the key. The
-    /// sender then still uses older rings. The copy would go stale here, and would be served once
-    /// this node owns the slot again.
+    /// copy would go stale here, and would be served once this node owns the slot again.
     pub(crate) fn merge(
         &self,
         key: HashedKey<'_>,
@@ -120,11 +124,7 @@ impl Router {
         source: CopySource,
         now: Timestamp,
     ) -> Option<MergeOutcome> {
-        let mut reader = self.view.borrow_mut();
-        let view = reader.view();
-        let is_receiver = view.receives_writes(key.hash, self.me());
-        drop(reader);
-        let accepts = is_receiver || !self.is_up_to_date(now);
+        let accepts = self.receives_writes(key.hash, self.me()) || !self.is_up_to_date(now);
         let outcome = accepts.then(|| self.shared.store.merge_from(key, now, copied, source));
         self.announce_change(key, accepts, now);
         outcome

@@ -3,7 +3,7 @@
 use crate::{
     Ack, Announce, ApplyPhase, ClientProtocol, Clocks, CompareDigests, CompareItems, Confirm,
     DecodeError, EXECUTE_REQUESTS_MAX, Execute, ExecuteAs, Executed, FRAME_BYTES_MAX, Flush,
-    Frames, Hello, Inspect, Inspected, LeaseRequest, Message, PathProbe, PhaseApplied,
+    Frames, Hello, Inspect, Inspected, LeaseRequest, Message, NeverServed, PathProbe, PhaseApplied,
     REPLICATE_ITEMS_MAX, RecentReads, ReplicaBody, ReplicaItem, Replicate, Reply, Request,
     SyncAnswer, SyncDone, append_frame,
 };
@@ -142,6 +142,7 @@ fn golden_sync_and_reports() -> Vec<(Message<'static>, &'static str)> {
             Message::PathProbe(PathProbe { call: 7, padding: b"pad" }),
             r"\x06\x00\x00\x00\x12\x07\x03pad",
         ),
+        (Message::NeverServed(NeverServed { receiver_generation: 7 }), r"\x02\x00\x00\x00\x13\x07"),
     ]
 }
 
@@ -267,6 +268,7 @@ fn heap_bytes(message: &Message<'_>) -> usize {
         | Message::Clocks(_)
         | Message::RecentReads(_)
         | Message::PathProbe(_)
+        | Message::NeverServed(_)
         | Message::Inspect(_)
         | Message::Inspected(_) => 0,
     }

@@ -277,6 +277,14 @@ pub(crate) fn advance(world: &mut World, ms: u64) {
     (0..ms).for_each(|_| world.step());
 }
 
+pub(crate) fn wait_until(world: &mut World, what: &str, condition: impl Fn(&World) -> bool) {
+    let from = world.now_ms();
+    while !condition(world) {
+        world.step();
+        assert!(world.now_ms() < from + 60_000, "timed out waiting for {what}");
+    }
+}
+
 pub(crate) fn ask(world: &mut World, client: &mut Client, request: &str) -> String {
     let result = client.begin(world, request);
     match result.unwrap_or_else(|| wait(world, client, request)) {

@@ -817,6 +817,8 @@ impl World {
                 self.reports.push((self.now_ms(), number, effect.clone()));
             }
             ControlEffect::GossipInfo(info) => {
+                // New links carry the generation with which a node has rejoined.
+                self.nodes[number].generation = info.generation;
                 self.trace(&format!("node-{number} is {:?}, {}", info.state, info.generation));
             }
             ControlEffect::Forget(node) => {

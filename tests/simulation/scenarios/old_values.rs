@@ -2,7 +2,7 @@
 //! The old ones must not come back.
 
 use crate::harness::client::Client;
-use crate::harness::run::{Plan, advance, ask, wait_until_settled};
+use crate::harness::run::{Plan, advance, ask, wait_until, wait_until_settled};
 use crate::harness::snapshot::Snapshot;
 use crate::harness::world::{World, id};
 use crate::scenarios::catch_up::stat;
@@ -193,6 +193,40 @@ fn a_value_does_not_come_back_when_the_other_owner_has_lost_its_memory() {
     }
 }
 
+/// The node that is away has the newer values, but must drop them: for all it knows, the other owner
+/// has served and restarted since. That owner must not keep the old ones instead.
+#[test]
+fn a_value_does_not_come_back_from_a_warm_file_when_its_witness_drops_its_items() {
+    let mut world = World::new(1, &Plan { nodes: 4, ..THREE });
+    wait_until_settled(&mut world, 1, "at the start");
+    write(&mut world, 0, CHANGED, |key| format!("set {key} 0 0 3\r\nold\r\n"));
+    let snapshot = world.snapshot_of(1);
+    world.kill(1);
+    advance(&mut world, 8000);
+    write(&mut world, 0, CHANGED, |key| format!("set {key} 0 0 3\r\nnew\r\n"));
+    world.stall(AWAY, 8000);
+    advance(&mut world, 8000);
+    world.start_with(1, true, &snapshot);
+    advance(&mut world, 3000);
+    wait_until_settled(&mut world, 1, "at the end");
+    assert_eq!(old_copies(&world, CHANGED), 0);
+}
+
+/// Of three owners, one is away, one is dead, and one is empty and would take any item.
+#[test]
+fn a_value_does_not_come_back_through_an_empty_owner_while_the_third_is_down() {
+    for absence in ABSENCES {
+        let mut scene = Scene::new(&FIVE, absence, ABSENCE_MS);
+        write(&mut scene.world, 0, CHANGED, |key| format!("set {key} 0 0 3\r\nnew\r\n"));
+        scene.world.kill(3);
+        scene.world.kill(1);
+        advance(&mut scene.world, 13_900);
+        scene.world.start(1, true);
+        let world = scene.after_return();
+        assert_eq!(old_copies(&world, CHANGED), 0, "{absence:?}");
+    }
+}
+
 /// The third owner is empty, and would take any item that it is offered.
 #[test]
 fn a_value_does_not_come_back_through_an_owner_that_catches_up() {
@@ -362,6 +396,38 @@ fn a_value_does_not_come_back_when_the_fallback_nodes_have_lost_the_newer_one() 
     }
 }
 
+/// The second fallback node hears of the deaths late, and has no use for a copy yet. If the first
+/// one fails too, no other node can warn a returning owner of the write.
+#[test]
+fn a_write_is_not_acknowledged_while_the_second_fallback_node_ignores_it() {
+    let mut world = World::new(1, &Plan { nodes: 7, ..THREE });
+    wait_until_settled(&mut world, 1, "at the start");
+    let mut nodes: Vec<usize> = (0..7).collect();
+    nodes.sort_by_key(|&node| {
+        let info = world.nodes[node].up.as_ref().unwrap().controller.info();
+        (info.serves_since, info.node)
+    });
+    let [first, second, .., owner, other_owner] = nodes[..] else { unreachable!() };
+    let has_owners = |key: &String| {
+        let mut reader = world.nodes[0].up.as_ref().unwrap().shared.view.reader();
+        let view = reader.view();
+        let owners = view.read_owners(view.hash(key.as_bytes()));
+        owners.iter().all(|it| [id(owner), id(other_owner)].contains(&view.node(it)))
+    };
+    let key = (0..1000).map(|number| format!("key-{number}")).find(has_owners).unwrap();
+    world.gossip_delayed.insert(second);
+    for dead in [owner, other_owner] {
+        world.cut(second, dead);
+        world.kill(dead);
+    }
+    advance(&mut world, 100);
+    let set = format!("set {key} 0 0 3\r\nnew\r\n");
+    assert!(ask(&mut world, &mut Client::new(first), &set).starts_with("SERVER_ERROR"));
+    world.gossip_delayed.clear();
+    advance(&mut world, 100);
+    assert_eq!(ask(&mut world, &mut Client::new(first), &set), "STORED\r\n");
+}
+
 /// The second fallback node has seen all writes, so the owners need not drop anything.
 #[test]
 fn owners_keep_their_items_while_one_fallback_node_lasts() {
@@ -427,6 +493,32 @@ fn a_node_keeps_its_items_if_the_other_owner_finished_its_restart_out_of_sight()
         slow.transfers().unwrap().resume();
         advance(&mut world, 12_000);
         world.heal();
+        wait_until_settled(&mut world, seed, "at the end");
+        assert_eq!(stat(&mut world, AWAY, "items_unconfirmed"), 0, "seed {seed}");
+        assert_eq!(old_copies(&world, UNCHANGED), 2 * UNCHANGED.len(), "seed {seed}");
+    }
+}
+
+/// The node wakes up to gossip from the start of a join, and to the ring from its end.
+#[test]
+fn a_node_keeps_its_items_if_another_has_joined_during_its_stall() {
+    for seed in 1..=4 {
+        let mut world = World::new(seed, &THREE);
+        wait_until_settled(&mut world, seed, "at the start");
+        write(&mut world, 0, UNCHANGED, |key| format!("set {key} 0 0 3\r\nold\r\n"));
+        world.add_node();
+        wait_until(&mut world, "gossip about the new node", |world| {
+            let away = world.nodes[AWAY].up.as_ref().unwrap();
+            away.controller.members().current_info(id(3)).is_some()
+        });
+        let generation = world.nodes[AWAY].generation;
+        world.stall(AWAY, 12_000);
+        advance(&mut world, 11_999);
+        // It learns that it was declared down, and then hears only what comes over its links.
+        wait_until(&mut world, "the rejoin", |world| world.nodes[AWAY].generation > generation);
+        world.gossip_delayed.insert(AWAY);
+        advance(&mut world, 200);
+        world.gossip_delayed.clear();
         wait_until_settled(&mut world, seed, "at the end");
         assert_eq!(stat(&mut world, AWAY, "items_unconfirmed"), 0, "seed {seed}");
         assert_eq!(old_copies(&world, UNCHANGED), 2 * UNCHANGED.len(), "seed {seed}");

@@ -2,7 +2,7 @@
 
 use crate::harness::client::{BatchResult, Client};
 use crate::harness::faults::GRACE_MS;
-use crate::harness::run::{Plan, advance, ask, wait_until_settled};
+use crate::harness::run::{Plan, advance, ask, wait_until, wait_until_settled};
 use crate::harness::world::{World, id};
 use ringcached_cluster::{Liveness, NodeState};
 
@@ -34,12 +34,14 @@ fn both_owners_are(world: &World, what: impl Fn(Liveness) -> bool) -> bool {
     [1, 2].into_iter().all(|node| members.find(id(node)).is_none_or(|member| what(member.liveness)))
 }
 
-fn wait_until(world: &mut World, what: &str, condition: impl Fn(&World) -> bool) {
-    let from = world.now_ms();
-    while !condition(world) {
-        world.step();
-        assert!(world.now_ms() < from + 60_000, "timed out waiting for {what}");
-    }
+/// Until then, writes go to the owners, or wait for a fallback node that does not know of its role.
+fn wait_until_all_know_of_the_deaths(world: &mut World) {
+    wait_until(world, "the news of both deaths", |world| {
+        world.nodes.iter().filter_map(|node| node.up.as_ref()).all(|up| {
+            let members = up.controller.members();
+            [1, 2].into_iter().all(|node| !members.find(id(node)).unwrap().is_live())
+        })
+    });
 }
 
 fn requests_without_owner(world: &World) -> u64 {
@@ -226,7 +228,7 @@ fn fallback_nodes_serve_keys_until_an_owner_returns() {
 fn writes_to_fallback_nodes_reach_the_new_owners() {
     for seed in 0..6 {
         let (mut world, keys, mut clients) = without_owners(seed, &FIVE);
-        // The read returns once the owners are known to be down. Until then writes go to them.
+        wait_until_all_know_of_the_deaths(&mut world);
         assert_eq!(ask(&mut world, &mut clients[1], &format!("get {}\r\n", keys[0])), "END\r\n");
         for key in &keys {
             let set = format!("set {key} 0 0 3\r\nnew\r\n");
@@ -255,6 +257,7 @@ fn a_key_deleted_while_its_owners_are_down_stays_deleted() {
         let snapshot = world.snapshot_of(1);
         world.kill(1);
         world.kill(2);
+        wait_until_all_know_of_the_deaths(&mut world);
         assert_eq!(ask(&mut world, &mut clients[0], &format!("get {}\r\n", keys[0])), "END\r\n");
         for key in &keys {
             let reply = ask(&mut world, &mut clients[0], &format!("delete {key}\r\n"));

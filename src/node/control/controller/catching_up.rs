@@ -3,9 +3,12 @@
 
 use super::state::{ControlEffect, Controller};
 use super::witnesses::{OwnerMemory, Witnesses};
+use crate::peer_server::executor::respond;
 use ringcached_cluster::{ClusterView, Member, Members};
 use ringcached_protocol::item::{Timestamp, Version};
 use ringcached_ring::NodeId;
+use ringcached_transport::peers::Link;
+use ringcached_wire::{Message, NeverServed};
 use std::sync::atomic::Ordering;
 
 impl Controller {
@@ -75,28 +78,78 @@ impl Controller {
         }
     }
 
-    /// Looks for slots without a witness. Nodes that seem down may still answer, unless this node is
-    /// about to serve (`is_final`).
-    pub(super) fn check_witnesses(&mut self, is_final: bool) {
-        let (Some(witnesses), Some(_)) = (&mut self.witnesses, self.lifecycle.join()) else {
-            return;
-        };
-        let is_idle = |node| {
-            self.idle_peers.get(&node).is_some_and(|peer| peer.is_still_idle(&self.members, node))
-        };
-        let memory = |node: NodeId| {
-            let member = self.members.find(node).filter(|member| member.is_live());
-            match member.map(Member::current_info) {
-                Some(Some(info)) if info.serves_since > 0 => OwnerMemory::Kept,
-                _ if is_idle(node) => OwnerMemory::Idle,
-                Some(Some(_)) => OwnerMemory::Gone,
-                None if is_final => OwnerMemory::Gone,
-                Some(None) | None => OwnerMemory::Unknown,
+    /// Lets a peer that catches up know that this node is no witness for it.
+    pub(super) fn tell_if_never_served(&self, link: &Link) {
+        if !self.has_served() {
+            let message = NeverServed { receiver_generation: link.generation() };
+            respond(link, &Message::NeverServed(message));
+        }
+    }
+
+    pub(super) fn note_never_served(&mut self, link: &Link, message: NeverServed) {
+        if message.receiver_generation == self.info.generation {
+            self.never_served.insert(link.node(), link.generation());
+            self.check_witnesses();
+        }
+    }
+
+    /// What another node knows of the writes that this one has missed. Gossip is no proof that a node
+    /// is empty: after a stall, it may be from before the node was filled.
+    fn memory_of(&self, node: NodeId) -> OwnerMemory {
+        let member = self.members.find(node).filter(|member| member.is_live());
+        let is_idle = |peer: &IdlePeer| peer.is_still_idle(&self.members, node);
+        match member.and_then(Member::current_info) {
+            Some(info) if info.serves_since > 0 => OwnerMemory::Kept,
+            _ if self.idle_peers.get(&node).is_some_and(is_idle) => OwnerMemory::Idle,
+            Some(info) if self.never_served.get(&node) == Some(&info.generation) => {
+                OwnerMemory::Gone
             }
+            _ => OwnerMemory::Unknown,
+        }
+    }
+
+    /// Returns whether this node may sync others. A node that has lost its memory takes every item
+    /// that it is offered, so this one must first have decided which of its own it drops.
+    pub(super) fn judge_items_before_sync(&mut self, now: Timestamp) -> bool {
+        let has_doubts = self.witnesses.as_ref().is_some_and(Witnesses::may_have_old_items);
+        if !has_doubts || self.lifecycle.join().is_none() || self.ring.rings().is_none() {
+            return true;
+        }
+        let peers = self.required_syncs(now);
+        let has_peer = |memory| peers.iter().any(|&node| self.memory_of(node) == memory);
+        if has_peer(OwnerMemory::Unknown) {
+            return false;
+        }
+        if has_peer(OwnerMemory::Gone) {
+            if self.has_unknown_owners() {
+                return false;
+            }
+            self.give_up_on_silent_witnesses();
+        }
+        true
+    }
+
+    /// Looks for slots without a witness, while nodes that seem down may still answer.
+    pub(super) fn check_witnesses(&mut self) {
+        self.find_lost_slots(OwnerMemory::Unknown);
+    }
+
+    /// Looks for slots without a witness, and no longer counts on nodes that have not answered.
+    pub(super) fn give_up_on_silent_witnesses(&mut self) {
+        self.find_lost_slots(OwnerMemory::Gone);
+    }
+
+    fn find_lost_slots(&mut self, if_unknown: OwnerMemory) {
+        let is_joining = self.lifecycle.join().is_some();
+        let Some(mut witnesses) = self.witnesses.take_if(|_| is_joining) else { return };
+        let memory = |node| match self.memory_of(node) {
+            OwnerMemory::Unknown => if_unknown,
+            known => known,
         };
         let store = &self.shared.store;
         let mut reader = self.shared.view.reader();
-        let slots = witnesses.find_lost_slots(reader.view(), self.info.node, memory);
+        let slots = witnesses.find_lost_slots(reader.view(), self.info.node, store, memory);
+        self.witnesses = Some(witnesses);
         if slots > 0 {
             let percent = (slots as usize * 100).div_ceil(store.slots() as usize);
             self.effects.push_back(ControlEffect::LogUnconfirmed(percent));

@@ -184,7 +184,7 @@ impl Controller {
         {
             witnesses.note_cold_start();
         }
-        self.check_witnesses(false);
+        self.check_witnesses();
         self.ring.barrier = Some(Barrier::begin(&self.cluster, None));
         self.ring.applied_at = self.shared.now();
         if matches!(phase, RingPhase::Settled | RingPhase::Write | RingPhase::Fill) {

@@ -46,7 +46,7 @@ impl Controller {
         let is_safe =
             (is_accepted.is_some() || goal.is_some() && is_synced) && self.is_safe_to_serve();
         if is_safe {
-            self.check_witnesses(true);
+            self.give_up_on_silent_witnesses();
         }
         let is_safe = is_safe && !self.has_unconfirmed_items();
         self.transition(LifecycleInput::Joins { goal, is_synced, is_safe, is_accepted })?;

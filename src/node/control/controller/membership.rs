@@ -44,7 +44,7 @@ impl Controller {
             return Ok(());
         }
         self.publish()?;
-        self.check_witnesses(false);
+        self.check_witnesses();
         // The view comes first: a request that learns here that its call is lost is routed by the
         // new view.
         if !lost.is_empty() {
@@ -127,6 +127,7 @@ impl Controller {
                 self.cluster.forget(node);
                 self.sync.forget(node);
                 self.shut_down.remove(&node);
+                self.never_served.remove(&node);
                 self.begun_syncs.remove(&node);
                 self.effects.push_back(ControlEffect::Forget(node));
             }

@@ -91,6 +91,7 @@ impl Controller {
             failover,
             witnesses: None,
             idle_peers: BTreeMap::new(),
+            never_served: BTreeMap::new(),
             leases,
             rediscovery: Rediscovery::new(config.rediscovery_period),
             self_check: SelfCheck::new(config.detection_time),
@@ -200,6 +201,7 @@ impl Controller {
     /// See [`Controller::handle_event`].
     pub fn handle_linked(&mut self, link: &Arc<Link>) -> Result<(), RingError> {
         self.cluster.linked(link);
+        self.tell_if_never_served(link);
         self.unlinked.next_check_at = Timestamp::default();
         self.check_links()?;
         self.update_link(link.node())?;
@@ -315,6 +317,7 @@ impl Controller {
                 self.coordinator.note_applied(node, version);
             }
             Ok(Some(ControlMessage::LeaseRequest(term))) => self.leases.grant(node, term, now),
+            Ok(Some(ControlMessage::NeverServed(message))) => self.note_never_served(link, message),
             // A node may announce only itself.
             Ok(Some(ControlMessage::Announce(_, info))) if info.node != node => return Ok(false),
             Ok(Some(ControlMessage::Announce(call, info))) => {
@@ -430,8 +433,9 @@ impl Controller {
     }
 
     fn advance_syncs(&mut self, now: Timestamp) {
+        let are_items_judged = self.judge_items_before_sync(now);
         self.drop_unconfirmed();
-        if self.has_unconfirmed_items() {
+        if !are_items_judged || self.has_unconfirmed_items() {
             return;
         }
         self.sync.step(now);

@@ -56,6 +56,7 @@ impl Controller {
     pub(super) fn rejoin_after_partition(&mut self, generation: u64) -> Result<(), RingError> {
         self.note_own_absence();
         self.info.generation = generation;
+        self.never_served.clear();
         self.members.make_down_refutable();
         // The nodes that continued must receive the writes that this node accepted.
         self.begun_syncs.clear();

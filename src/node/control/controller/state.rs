@@ -115,6 +115,9 @@ pub struct Controller {
     /// The nodes that did not execute when this one last did, each with its generation and the time at
     /// which it had last begun to serve.
     pub(super) idle_peers: BTreeMap<NodeId, IdlePeer>,
+    /// Peers that have told the present generation of this node that they have never served, each
+    /// with its own generation.
+    pub(super) never_served: BTreeMap<NodeId, u64>,
     pub(super) leases: PrimaryLeases,
     pub(super) rediscovery: Rediscovery,
     pub(super) config: ControllerConfig,

@@ -75,6 +75,11 @@ impl Witnesses {
         self.was_away = false;
     }
 
+    /// Whether the node has items that may have been overwritten while it was away.
+    pub(super) fn may_have_old_items(&self) -> bool {
+        self.was_away && self.newest > Version::ZERO
+    }
+
     /// Notes that a node which has kept its memory has synced this one.
     pub(super) fn add(&mut self, node: NodeId) {
         self.synced_by.insert(node);
@@ -86,6 +91,7 @@ impl Witnesses {
         &mut self,
         view: &ClusterView,
         me: NodeId,
+        store: &Store,
         memory: impl Fn(NodeId) -> OwnerMemory,
     ) -> u32 {
         let Some(me) = view.index_of(me).filter(|_| self.was_away) else { return 0 };
@@ -105,6 +111,8 @@ impl Witnesses {
                 && others().any(|memory| memory == OwnerMemory::Gone);
             if is_lost && !self.lost.contains(slot) {
                 self.lost.insert(slot);
+                // Another owner may be back with a warm file, and have items that these replaced.
+                store.forgotten().raise(slot, self.newest);
                 found += 1;
             }
         }

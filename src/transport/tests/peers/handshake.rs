@@ -41,11 +41,12 @@ fn a_different_cluster_name_is_refused() {
 fn an_incompatible_protocol_version_is_refused() {
     let newer = NodeSpec { versions: Versions { min: 70, max: 71 }, ..NodeSpec::of(2) };
     let refusal = "no common protocol version: this node speaks";
+    let ours = Versions::OURS;
     assert_both_refuse(
         &NodeSpec::of(1),
         &newer,
-        &format!(r#"{refusal} {PROTOCOL_VERSION}, and node "node-2" 70 to 71"#),
-        &format!(r#"{refusal} 70 to 71, and node "node-1" {PROTOCOL_VERSION}"#),
+        &format!(r#"{refusal} {ours}, and node "node-2" 70 to 71"#),
+        &format!(r#"{refusal} 70 to 71, and node "node-1" {ours}"#),
     );
 }
 
