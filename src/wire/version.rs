@@ -5,8 +5,7 @@
 //!
 //! | version | release | new in it |
 //! |---|---|---|
-//! | 5 | none | everything: the upgrade test starts from this version |
-//! | 6 | 0.1.0 | [`NeverServed`](super::NeverServed) |
+//! | 6 | 0.1.0 | everything: earlier versions were in no release |
 //!
 //! Whatever a release writes, the release before it must understand:
 //!
@@ -26,10 +25,10 @@ use std::fmt;
 pub const PROTOCOL_VERSION: u16 = 6;
 
 /// The oldest version of the node protocol that this program speaks: that of the previous release.
-const PROTOCOL_VERSION_MIN: u16 = 5;
+const PROTOCOL_VERSION_MIN: u16 = 6;
 
 /// Versions that added messages, each with the number of all its messages.
-pub const MESSAGES: [(u16, u8); 2] = [(5, 19), (6, 20)];
+pub const MESSAGES: [(u16, u8); 1] = [(6, 20)];
 
 /// A range of protocol versions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

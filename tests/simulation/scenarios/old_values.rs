@@ -227,6 +227,35 @@ fn a_value_does_not_come_back_through_an_empty_owner_while_the_third_is_down() {
     }
 }
 
+/// As above, but the empty owner has been catching up since before the absence.
+#[test]
+fn a_value_does_not_come_back_through_an_owner_that_has_been_empty_all_along() {
+    let mut world = World::new(1, &FIVE);
+    wait_until_settled(&mut world, 1, "at the start");
+    write(&mut world, 0, CHANGED, |key| format!("set {key} 0 0 3\r\nold\r\n"));
+    let shared =
+        [0, AWAY, 3, 4].map(|node| Arc::clone(&world.nodes[node].up.as_ref().unwrap().shared));
+    let transfers = shared.each_ref().map(|shared| shared.transfers().unwrap());
+    for transfers in transfers {
+        transfers.pause();
+    }
+    world.kill(1);
+    world.start(1, true);
+    advance(&mut world, 1000);
+    world.stall(AWAY, ABSENCE_MS);
+    advance(&mut world, 8000);
+    write(&mut world, 0, CHANGED, short_lived);
+    advance(&mut world, 8000);
+    world.kill(3);
+    advance(&mut world, ABSENCE_MS - 16_000);
+    for transfers in transfers {
+        transfers.resume();
+    }
+    advance(&mut world, 3000);
+    wait_until_settled(&mut world, 1, "at the end");
+    assert_eq!(old_copies(&world, CHANGED), 0);
+}
+
 /// The third owner is empty, and would take any item that it is offered.
 #[test]
 fn a_value_does_not_come_back_through_an_owner_that_catches_up() {

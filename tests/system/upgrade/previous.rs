@@ -6,7 +6,7 @@ use std::process::Command;
 use std::{env, fs};
 
 /// The commit of the previous release.
-const PREVIOUS: &str = "a93aaf64ac37477b0101a24ce13d8a03c2819f83";
+const PREVIOUS: &str = "9860df04f6c7f0272d30df8e9a5b90861112dd58";
 
 /// This variable names a program to use instead.
 const READY_PROGRAM: &str = "PREVIOUS_RINGCACHED";

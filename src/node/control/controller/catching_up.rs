@@ -112,21 +112,35 @@ impl Controller {
     /// that it is offered, so this one must first have decided which of its own it drops.
     pub(super) fn judge_items_before_sync(&mut self, now: Timestamp) -> bool {
         let has_doubts = self.witnesses.as_ref().is_some_and(Witnesses::may_have_old_items);
-        if !has_doubts || self.lifecycle.join().is_none() || self.ring.rings().is_none() {
-            return true;
-        }
+        let is_catching_up = has_doubts && self.lifecycle.join().is_some();
+        let Some(rings) = self.ring.rings().filter(|_| is_catching_up) else { return true };
         let peers = self.required_syncs(now);
-        let has_peer = |memory| peers.iter().any(|&node| self.memory_of(node) == memory);
-        if has_peer(OwnerMemory::Unknown) {
+        let is_unknown = |node| self.memory_of(node) == OwnerMemory::Unknown;
+        if peers.iter().any(|&node| is_unknown(node)) {
             return false;
         }
-        if has_peer(OwnerMemory::Gone) {
-            if self.has_unknown_owners() {
+        let has_empty_peer = peers.iter().any(|&node| self.memory_of(node) != OwnerMemory::Kept);
+        let mut owners = rings.read_nodes().iter().filter(|node| node.id != self.info.node);
+        if has_empty_peer && owners.any(|node| is_unknown(node.id)) {
+            if !self.has_heard_of_all_live_nodes() {
                 return false;
             }
             self.give_up_on_silent_witnesses();
         }
         true
+    }
+
+    /// A peer that serves lists the live nodes at the end of its sync. Without such a peer, they have
+    /// a while to answer.
+    fn has_heard_of_all_live_nodes(&self) -> bool {
+        let has_reported =
+            |&node: &NodeId| self.can_execute(node) && self.synced_by(node).is_some();
+        let has_list = if self.has_no_serving_peer() {
+            !self.may_hear_from_lost_nodes()
+        } else {
+            self.live_others().iter().any(has_reported)
+        };
+        has_list && !self.has_unknown_owners() && !self.is_in_doubt()
     }
 
     /// Looks for slots without a witness, while nodes that seem down may still answer.

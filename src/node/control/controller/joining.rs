@@ -183,7 +183,7 @@ impl Controller {
 
     /// Whether the other side of a partition may have continued: one of its nodes has not sent its
     /// info yet, or serves and has not applied the ring of this node.
-    fn is_in_doubt(&self) -> bool {
+    pub(super) fn is_in_doubt(&self) -> bool {
         let may_differ = |(node, member): (NodeId, &Member)| {
             let follows = || self.coordinator.has_applied(node, member.generation);
             let is_known = member.current_info().is_some();
@@ -230,7 +230,7 @@ impl Controller {
 
     /// Whether nodes that this one considered down during a partition still have time to answer. A
     /// serving peer would know which of them are live.
-    fn may_hear_from_lost_nodes(&self) -> bool {
+    pub(super) fn may_hear_from_lost_nodes(&self) -> bool {
         let join = self.lifecycle.join();
         join.is_some_and(|join| self.shared.now() < join.since + self.config.detection_time)
     }
