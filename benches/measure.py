@@ -15,7 +15,8 @@ import time
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
-READY_TIMEOUT_S = 10
+# A node is ready once it has joined, which is slow when dozens of nodes share a few cores.
+READY_TIMEOUT_S = 60
 STOP_TIMEOUT_S = 10
 RUN_TIMEOUT_S = 900
 LOAD_GENERATOR = "ringcached-bench"

@@ -56,10 +56,12 @@ class Load:
         """Enough for hundreds of items, and little enough to fill in seconds."""
         return 64 if self.value_bytes < 100_000 else 256
 
-    def data(self):
+    def keys(self):
         fitting = self.memory_mb() * MIB / (KEY_BYTES + self.value_bytes + OVERHEAD_BYTES_MIN)
-        keys = int(fitting * KEYS_PER_FITTING_KEY)
-        return f"--keys {keys} --key-bytes {KEY_BYTES} --value-bytes {self.value_bytes} --ttl 1h --dist zipf:0.99"
+        return int(fitting * KEYS_PER_FITTING_KEY)
+
+    def data(self):
+        return f"--keys {self.keys()} --key-bytes {KEY_BYTES} --value-bytes {self.value_bytes} --ttl 1h --dist zipf:0.99"
 
 
 SMALL = Load("100 B values", 100)
@@ -176,10 +178,11 @@ class Side:
         self._generator = generator
         self._empty_rss_bytes = sum(server.rss_bytes() for server in servers)
 
-    def fill(self, load, seconds):
-        """Writes every key, then lets the server learn which keys are popular."""
+    def fill(self, load):
+        """Writes every key, then lets the server learn which keys are popular. A slower side must get
+        as many requests for that as a faster one, or its hit ratio would be lower."""
         pipeline = 16 if load.value_bytes < 100_000 else 1
-        self._send(f"{load.data()} --preload --cache-aside --pipeline {pipeline} --duration {2 * seconds}s")
+        self._send(f"{load.data()} --preload --cache-aside --pipeline {pipeline} --requests {2 * load.keys()}")
         if not all(server.evictions() for server in self._servers):
             raise Failed(f"{self.name} evicts nothing, although its memory should be full")
 
@@ -240,7 +243,7 @@ class Comparison:
                 sides = [Side(servers, generator) for servers in self._start(machines, loads[0].memory_mb(), running)]
                 for side in sides:
                     note(f"filling {side.name} with values of {value_bytes:,} bytes")
-                    side.fill(loads[0], seconds)
+                    side.fill(loads[0])
                 self.bytes_per_item[value_bytes] = {side.name: side.bytes_per_item() for side in sides}
                 for load in loads:
                     self._measure_load(sides, load, rounds, seconds)
@@ -322,7 +325,7 @@ def chart(single, cluster):
         "Server CPU time per request, relative to memcached",
         "Shorter is better. Full memory, skewed keys, 90 % reads, packets of 1,500 bytes. The two panels have different scales.",
         {kind.name: kind.colour for kind in KINDS},
-        [single.panel("One server"), cluster.panel("Three nodes with two copies, or three memcacheds")],
+        [single.panel("One server"), cluster.panel("Three servers (ringcached keeps two copies)")],
     )
 
 
