@@ -118,6 +118,8 @@ enum ReadmeCommand {
     Operator(Vec<String>),
     /// Starts a demo cluster with these arguments.
     Demo(Vec<String>),
+    /// Runs the ring benchmark with these arguments.
+    RingBenchmark(String),
     /// Sends these bytes to a node.
     Netcat(Vec<u8>),
     /// Runs the tests, which include this one.
@@ -136,6 +138,16 @@ impl ReadmeCommand {
         match words[..] {
             ["cargo", "test"] => Ok(Self::Tests),
             ["cargo", "run", "--release"] => Ok(Self::Node(Vec::new())),
+            [
+                "cargo",
+                "run",
+                "--release",
+                "--bin",
+                "ringcached-bench",
+                "--",
+                "ring",
+                ref rest @ ..,
+            ] => Ok(Self::RingBenchmark(rest.join(" "))),
             ["cargo", "run", "--release", "--", "demo", ref rest @ ..] => {
                 Ok(Self::Demo(owned(["demo"].iter().chain(rest))))
             }
@@ -226,6 +238,7 @@ impl Reader {
                 require_output(&run(&arguments)?)
             }
             ReadmeCommand::Demo(arguments) => demo(&arguments),
+            ReadmeCommand::RingBenchmark(arguments) => ring_benchmark(&arguments),
             ReadmeCommand::Netcat(bytes) => {
                 let answer = self.node()?.ask(&bytes)?;
                 if answer.contains("ERROR") {
@@ -284,6 +297,16 @@ fn demo(arguments: &[String]) -> Result<(), String> {
     let status = child.wait().unwrap();
     let is_ok = listed == 3 && status.success();
     if is_ok { Ok(()) } else { Err(format!("{listed} nodes, and then {status}")) }
+}
+
+/// Checks that the benchmark draws its overview. Fewer keys keep an unoptimised build quick.
+fn ring_benchmark(arguments: &str) -> Result<(), String> {
+    let folder = empty_folder("ring");
+    let mut command = bench_program(&format!("ring {arguments} --keys 10k --repeat 1"));
+    let output = command.current_dir(&folder).output().unwrap();
+    let has_drawn = folder.join("ring-charts/overview.svg").exists();
+    fs::remove_dir_all(folder).unwrap();
+    if output.status.success() && has_drawn { Ok(()) } else { Err(format!("{output:?}")) }
 }
 
 fn terminate(child: &Child) {
