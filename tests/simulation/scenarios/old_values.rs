@@ -2,10 +2,12 @@
 //! The old ones must not come back.
 
 use crate::harness::client::Client;
+use crate::harness::conditions::Conditions;
 use crate::harness::run::{Plan, advance, ask, wait_until, wait_until_settled};
 use crate::harness::snapshot::Snapshot;
 use crate::harness::world::{World, id};
 use crate::scenarios::catch_up::stat;
+use crate::scenarios::circuit_breaker::key_owned_by;
 use crate::{FIVE, THREE};
 use ringcached_cluster::NodeState;
 use ringcached_node::Transfers;
@@ -90,21 +92,22 @@ fn short_lived(key: &str) -> String {
 
 /// The old values among these keys, in the memory of any node.
 fn old_copies(world: &World, keys: Range<usize>) -> usize {
-    let nodes =
-        (0..world.nodes.len()).filter_map(|node| Some((node, world.nodes[node].up.as_ref()?)));
+    (0..world.nodes.len()).map(|node| old_copies_on(world, node, keys.clone())).sum()
+}
+
+fn old_copies_on(world: &World, node: usize, keys: Range<usize>) -> usize {
+    let Some(up) = &world.nodes[node].up else { return 0 };
     let mut count = 0;
-    for (node, up) in nodes {
-        for key in keys.clone().map(|number| format!("key-{number}")) {
-            let hash = up.shared.view.reader().view().hash(key.as_bytes());
-            let mut value = Vec::new();
-            let now = world.now_at(node);
-            up.shared.store.find(hash, now, |_, item| {
-                if !item.meta().expiry.has_passed(now) {
-                    item.append_value(&mut value);
-                }
-            });
-            count += usize::from(value == b"old");
-        }
+    for key in keys.map(|number| format!("key-{number}")) {
+        let hash = up.shared.view.reader().view().hash(key.as_bytes());
+        let mut value = Vec::new();
+        let now = world.now_at(node);
+        up.shared.store.find(hash, now, |_, item| {
+            if !item.meta().expiry.has_passed(now) {
+                item.append_value(&mut value);
+            }
+        });
+        count += usize::from(value == b"old");
     }
     count
 }
@@ -230,15 +233,10 @@ fn a_value_does_not_come_back_through_an_empty_owner_while_the_third_is_down() {
 /// As above, but the empty owner has been catching up since before the absence.
 #[test]
 fn a_value_does_not_come_back_through_an_owner_that_has_been_empty_all_along() {
-    let mut world = World::new(1, &FIVE);
+    let mut world = World::new(1, &Plan { conditions: Conditions::Expiring, ..FIVE });
     wait_until_settled(&mut world, 1, "at the start");
     write(&mut world, 0, CHANGED, |key| format!("set {key} 0 0 3\r\nold\r\n"));
-    let shared =
-        [0, AWAY, 3, 4].map(|node| Arc::clone(&world.nodes[node].up.as_ref().unwrap().shared));
-    let transfers = shared.each_ref().map(|shared| shared.transfers().unwrap());
-    for transfers in transfers {
-        transfers.pause();
-    }
+    control_transfers(&world, [0, AWAY, 3, 4], Transfers::pause);
     world.kill(1);
     world.start(1, true);
     advance(&mut world, 1000);
@@ -248,10 +246,12 @@ fn a_value_does_not_come_back_through_an_owner_that_has_been_empty_all_along() {
     advance(&mut world, 8000);
     world.kill(3);
     advance(&mut world, ABSENCE_MS - 16_000);
-    for transfers in transfers {
-        transfers.resume();
+    control_transfers(&world, [0, AWAY, 4], Transfers::resume);
+    // The empty owner must never hold an old value, not even until a later sync removes it.
+    for _ in 0..300 {
+        advance(&mut world, 10);
+        assert_eq!(old_copies_on(&world, 1, CHANGED), 0);
     }
-    advance(&mut world, 3000);
     wait_until_settled(&mut world, 1, "at the end");
     assert_eq!(old_copies(&world, CHANGED), 0);
 }
@@ -313,33 +313,37 @@ fn with_one_owner_back() -> World {
     world.kill(4);
     advance(&mut world, 8000);
     write(&mut world, 0, UNCHANGED, |key| format!("set {key} 0 0 3\r\nold\r\n"));
-    control_transfers(&world, Transfers::pause);
+    control_transfers(&world, 0..3, Transfers::pause);
     advance(&mut world, 5000);
     world.start(4, true);
     advance(&mut world, 2000);
-    control_transfers(&world, Transfers::resume);
+    control_transfers(&world, 0..3, Transfers::resume);
     let state =
         |world: &World, node: usize| world.nodes[node].up.as_ref().unwrap().controller.info().state;
     while state(&world, 3) != NodeState::Serving {
         world.step();
         assert!(world.now_ms() < 30_000, "{}", world.describe());
     }
-    control_transfers(&world, Transfers::pause);
+    control_transfers(&world, 0..3, Transfers::pause);
     advance(&mut world, 100);
     assert_eq!(state(&world, 4), NodeState::Joining);
     world
 }
 
-fn control_transfers<R>(world: &World, control: impl Fn(&Transfers) -> R) {
-    for node in &world.nodes[..3] {
-        control(node.up.as_ref().unwrap().shared.transfers().unwrap());
+fn control_transfers<R>(
+    world: &World,
+    nodes: impl IntoIterator<Item = usize>,
+    control: impl Fn(&Transfers) -> R,
+) {
+    for node in nodes {
+        control(world.nodes[node].up.as_ref().unwrap().shared.transfers().unwrap());
     }
 }
 
 #[test]
 fn the_second_owner_gets_the_writes_of_fallback_nodes_too() {
     let mut world = with_one_owner_back();
-    control_transfers(&world, Transfers::resume);
+    control_transfers(&world, 0..3, Transfers::resume);
     wait_until_settled(&mut world, 1, "at the end");
     assert_eq!(old_copies(&world, UNCHANGED), 2 * UNCHANGED.len());
 }
@@ -349,7 +353,7 @@ fn fallback_nodes_send_no_value_that_the_first_owner_has_overwritten() {
     let mut world = with_one_owner_back();
     write(&mut world, 0, UNCHANGED, short_lived);
     advance(&mut world, 14_000);
-    control_transfers(&world, Transfers::resume);
+    control_transfers(&world, 0..3, Transfers::resume);
     wait_until_settled(&mut world, 1, "at the end");
     assert_eq!(old_copies(&world, UNCHANGED), 0);
 }
@@ -373,7 +377,7 @@ fn fallback_nodes_serve_no_old_value_when_they_are_cut_off() {
     advance(&mut world, 12_000);
     let reads: Vec<String> = UNCHANGED.map(|number| format!("get key-{number}\r\n")).collect();
     assert!(!ask(&mut world, &mut Client::new(cut_off), &reads.concat()).contains("old"));
-    control_transfers(&world, Transfers::resume);
+    control_transfers(&world, 0..3, Transfers::resume);
     advance(&mut world, 3000);
     world.heal();
     wait_until_settled(&mut world, 1, "at the end");
@@ -386,7 +390,7 @@ fn the_first_owner_keeps_its_items_when_fallback_nodes_take_over_again() {
     let mut world = with_one_owner_back();
     world.stall(3, 8000);
     advance(&mut world, 10_000);
-    control_transfers(&world, Transfers::resume);
+    control_transfers(&world, 0..3, Transfers::resume);
     wait_until_settled(&mut world, 1, "at the end");
     assert_eq!(old_copies(&world, UNCHANGED), 2 * UNCHANGED.len());
 }
@@ -437,13 +441,7 @@ fn a_write_is_not_acknowledged_while_the_second_fallback_node_ignores_it() {
         (info.serves_since, info.node)
     });
     let [first, second, .., owner, other_owner] = nodes[..] else { unreachable!() };
-    let has_owners = |key: &String| {
-        let mut reader = world.nodes[0].up.as_ref().unwrap().shared.view.reader();
-        let view = reader.view();
-        let owners = view.read_owners(view.hash(key.as_bytes()));
-        owners.iter().all(|it| [id(owner), id(other_owner)].contains(&view.node(it)))
-    };
-    let key = (0..1000).map(|number| format!("key-{number}")).find(has_owners).unwrap();
+    let key = key_owned_by(&world, owner, other_owner);
     world.gossip_delayed.insert(second);
     for dead in [owner, other_owner] {
         world.cut(second, dead);
@@ -489,19 +487,13 @@ fn the_only_complete_owner_keeps_its_items_over_a_stall() {
     let mut world = World::new(1, &THREE);
     wait_until_settled(&mut world, 1, "at the start");
     write(&mut world, 0, UNCHANGED, |key| format!("set {key} 0 0 3\r\nold\r\n"));
-    let sources = [0, AWAY].map(|node| Arc::clone(&world.nodes[node].up.as_ref().unwrap().shared));
-    let transfers = sources.each_ref().map(|source| source.transfers().unwrap());
-    for transfers in transfers {
-        transfers.pause();
-    }
+    control_transfers(&world, [0, AWAY], Transfers::pause);
     world.kill(1);
     world.start(1, true);
     advance(&mut world, 1000);
     world.stall(AWAY, 8000);
     advance(&mut world, 9000);
-    for transfers in transfers {
-        transfers.resume();
-    }
+    control_transfers(&world, [0, AWAY], Transfers::resume);
     wait_until_settled(&mut world, 1, "at the end");
     assert_eq!(old_copies(&world, UNCHANGED), 2 * UNCHANGED.len());
 }
@@ -536,10 +528,7 @@ fn a_node_keeps_its_items_if_another_has_joined_during_its_stall() {
         wait_until_settled(&mut world, seed, "at the start");
         write(&mut world, 0, UNCHANGED, |key| format!("set {key} 0 0 3\r\nold\r\n"));
         world.add_node();
-        wait_until(&mut world, "gossip about the new node", |world| {
-            let away = world.nodes[AWAY].up.as_ref().unwrap();
-            away.controller.members().current_info(id(3)).is_some()
-        });
+        // It stalls before it has heard of the new node, or it would count that node as idle.
         let generation = world.nodes[AWAY].generation;
         world.stall(AWAY, 12_000);
         advance(&mut world, 11_999);
@@ -578,13 +567,7 @@ fn the_last_writes_survive_a_restart_of_all_nodes() {
 fn a_write_is_not_executed_after_its_client_was_told_that_it_failed() {
     let mut world = World::new(1, &Plan { nodes: 4, ..THREE });
     wait_until_settled(&mut world, 1, "at the start");
-    let has_owners = |key: &String| {
-        let mut reader = world.nodes[0].up.as_ref().unwrap().shared.view.reader();
-        let view = reader.view();
-        let owners = view.read_owners(view.hash(key.as_bytes())).iter().map(|it| view.node(it));
-        owners.eq([1, 2].map(id))
-    };
-    let key = (0..1000).map(|number| format!("key-{number}")).find(has_owners).unwrap();
+    let key = key_owned_by(&world, 1, 2);
     world.stall_link(0, 1);
     let failed = ask(&mut world, &mut Client::new(0), &format!("set {key} 0 0 3\r\nold\r\n"));
     assert_eq!(failed, "SERVER_ERROR node does not answer\r\n");

@@ -145,20 +145,23 @@ impl Controller {
 
     /// Looks for slots without a witness, while nodes that seem down may still answer.
     pub(super) fn check_witnesses(&mut self) {
-        self.find_lost_slots(OwnerMemory::Unknown);
+        self.find_lost_slots(|_| true);
     }
 
-    /// Looks for slots without a witness, and no longer counts on nodes that have not answered.
+    /// Looks for slots without a witness, and no longer counts on nodes that have not answered. A
+    /// peer whose sync this node still waits for will answer before this node serves.
     pub(super) fn give_up_on_silent_witnesses(&mut self) {
-        self.find_lost_slots(OwnerMemory::Gone);
+        let mut awaited = self.required_syncs(self.shared.now());
+        awaited.retain(|&node| !self.is_synced_by(node));
+        self.find_lost_slots(|node| awaited.contains(&node));
     }
 
-    fn find_lost_slots(&mut self, if_unknown: OwnerMemory) {
+    fn find_lost_slots(&mut self, may_answer: impl Fn(NodeId) -> bool) {
         let is_joining = self.lifecycle.join().is_some();
         let Some(mut witnesses) = self.witnesses.take_if(|_| is_joining) else { return };
         let memory = |node| match self.memory_of(node) {
-            OwnerMemory::Unknown => if_unknown,
-            known => known,
+            OwnerMemory::Unknown if !may_answer(node) => OwnerMemory::Gone,
+            memory => memory,
         };
         let store = &self.shared.store;
         let mut reader = self.shared.view.reader();
