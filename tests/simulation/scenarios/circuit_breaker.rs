@@ -110,8 +110,9 @@ fn writes_go_to_the_primary_while_the_breaker_is_open() {
         world.step();
         assert_eq!(writer.poll(&world), None);
     }
-    // One of the reads may be the probe, or meet a delay spike.
-    assert!((0..3).any(|_| read(&mut world, &mut client, &key) < HEDGE_MS));
+    // A delay spike would make the read slow, whatever the breaker does.
+    world.has_delay_spikes = false;
+    assert!(read(&mut world, &mut client, &key) < HEDGE_MS);
     world.heal();
     let answer = loop {
         world.step();
