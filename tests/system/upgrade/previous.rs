@@ -48,9 +48,9 @@ fn adapted(manifest: &str) -> String {
     let program = |name: &str| format!("[[bin]]\nname = \"{name}\"");
     let manifest = manifest.replace(&program("ringcached"), &program(NAME));
     let adapt = |line: &str| match line.split_once(" = ") {
-        // With equal versions, cargo would take the crates of one release for those of the other.
+        // With equal versions, cargo would take the crates of one commit for those of another.
         Some(("version", version)) => {
-            format!("version = \"{}+previous\"\n", version.trim_matches('"'))
+            format!("version = \"{}+previous.{PREVIOUS:.8}\"\n", version.trim_matches('"'))
         }
         Some(("default-run", _)) => String::new(),
         // Unoptimised, the crates build in a third of the time, and are fast enough.
