@@ -44,6 +44,20 @@ fn a_dead_node_stays_listed_until_it_is_dismissed() {
     }
 }
 
+/// The metrics are read last, because unlike `status` they ask no other node.
+#[test]
+fn a_dead_node_stays_listed_through_a_rolling_restart() {
+    let flags = "--profile local --grace 1s";
+    let mut nodes = nodes("rolled", 3, flags);
+    drop(nodes.pop());
+    wait_for_status(&nodes[0], "DEGRADED", "ringcached dismiss");
+    for number in 0..2 {
+        nodes.remove(0).stop();
+        nodes.push(start_another(&nodes, "rolled", number, flags));
+    }
+    assert_eq!(member_up(&nodes[1], "cluster-rolled-2"), Some(0.0));
+}
+
 #[test]
 fn a_new_node_replaces_a_dead_one() {
     let flags = "--profile local --grace 1s";

@@ -93,8 +93,11 @@ impl Controller {
                 }
             }
             _ if !member.is_live() => {}
-            (MemberChangeKind::Found, _) => departures.note_found(node),
-            (MemberChangeKind::Returned, _) => departures.note_returned(node),
+            // To a node that has just started, the old members are new too.
+            (MemberChangeKind::Found, _) if self.has_served() => departures.note_found(node),
+            (MemberChangeKind::Found | MemberChangeKind::Returned, _) => {
+                departures.note_returned(node)
+            }
             _ if state == Some(NodeState::Serving) => departures.note_serving(node, now_ms),
             _ => {}
         }

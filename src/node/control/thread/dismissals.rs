@@ -1,4 +1,4 @@
-//! Spreads the dismissal of a dead node, which an operator tells to only one of the others.
+//! Spreads the news of dead nodes: to a node that starts, and when an operator dismisses one.
 
 use crate::shared::Shared;
 use ringcached_ring::NodeId;
@@ -10,6 +10,14 @@ use tokio::time::sleep;
 
 /// How often a node that misses a dead one asks another node about it.
 const ASK_PERIOD: Duration = Duration::from_secs(2);
+
+/// A node that starts asks this many peers, because one of them may have just started too.
+pub(super) const PEERS_ASKED_AT_START: usize = 3;
+
+/// Asks a peer which nodes are dead, or a rolling restart would clear the list.
+pub(super) async fn ask(shared: Arc<Shared>, peer: NodeId) {
+    shared.cluster.collect_reports(&[peer], shared.now(), shared.unix_ms()).await;
+}
 
 /// Asks the other nodes in turn, for as long as this one misses a dead node. Spawn it on the control
 /// thread, so that it sees the same members as the controller.
@@ -28,7 +36,7 @@ pub(super) async fn keep_asking(shared: Arc<Shared>) {
         let linked: Vec<NodeId> = members.filter(|&node| cluster.is_linked(node)).collect();
         turn = turn.wrapping_add(1);
         if let Some(at) = turn.checked_rem(linked.len() as u64) {
-            cluster.collect_reports(&[linked[at as usize]], shared.now(), shared.unix_ms()).await;
+            ask(Arc::clone(&shared), linked[at as usize]).await;
         }
     }
 }

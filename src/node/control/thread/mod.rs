@@ -257,6 +257,8 @@ pub(crate) struct ControlLoop {
     check_seeds_at: Instant,
     /// The next tick begins no earlier.
     rest_until: Instant,
+    /// How many peers this node has asked for the list of dead nodes since it started.
+    peers_asked: usize,
     certificates: Option<Arc<PeerCertificates>>,
     log: NodeLog,
 }
@@ -336,6 +338,7 @@ impl ControlLoop {
             seed_search,
             check_seeds_at: Instant::now(),
             rest_until: Instant::now(),
+            peers_asked: 0,
             certificates: config.certificates,
             log,
         })
@@ -457,6 +460,10 @@ impl ControlLoop {
                 ControlEvent::Linked(link) => {
                     log_failure(self.controller.handle_linked(&link));
                     self.link_lanes(&link);
+                    if self.peers_asked < dismissals::PEERS_ASKED_AT_START {
+                        self.peers_asked += 1;
+                        spawn_local(dismissals::ask(Arc::clone(&self.inbox.shared), link.node()));
+                    }
                 }
                 ControlEvent::Unlinked(link) => log_failure(self.controller.handle_unlinked(&link)),
                 ControlEvent::Ended(instance) => {
