@@ -15,6 +15,7 @@ use super::{
 };
 use phrases::{agreeing, listed, percent, span};
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 
 /// Difference in milliseconds between a machine's clock and that of most others from which
 /// operators are warned.
@@ -153,7 +154,9 @@ impl ClusterReport {
         let members = self.members.iter().filter(|member| !member.has_left()).count() as u64;
         let copies = self.copies;
         let peer = self.reporter().filter(|me| me.copies_share > Some(0.0))?.peer.as_ref()?;
-        (members < copies).then(|| {
+        // A lone node that no other machine can join is being used as a plain memcached.
+        let is_local = peer.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_loopback());
+        (members < copies && !(members == 1 && is_local)).then(|| {
             Problem::notice(format!(
                 "each key has only {members} of {copies} copies: start another node with --join {peer}"
             ))

@@ -72,6 +72,15 @@ fn a_healthy_cluster_has_no_notices() {
 }
 
 #[test]
+fn a_lone_node_asks_for_another_only_if_other_machines_can_join_it() {
+    expect(Healthy, &["each key has only 1 of 2 copies"], |it| it.members.truncate(1));
+    expect(Healthy, &[], |it| {
+        it.members.truncate(1);
+        it.members[0].peer = Some("127.0.0.1:7946".to_owned());
+    });
+}
+
+#[test]
 fn a_join_is_no_problem() {
     expect(Rebalancing, &[], |it| ring(it).phase = "fill".to_owned());
     expect(Rebalancing, &[], |it| {
@@ -219,8 +228,8 @@ fn failures_are_rated_by_what_clients_notice() {
         ring(it).slots_without_copy = 1;
     });
     expect(Degraded, &["there is no link to b"], |it| it.members[1].unreachable = true);
-    expect(Degraded, &["b has another --copies"], |it| {
-        it.members[1].incompatible = Some("b has another --copies".to_owned());
+    expect(Degraded, &["b has a different --copies setting"], |it| {
+        it.members[1].incompatible = Some("b has a different --copies setting".to_owned());
         it.members[1].report = None;
         it.members[1].unreachable = true;
     });

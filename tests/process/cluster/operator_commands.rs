@@ -63,7 +63,8 @@ fn status_hints_at_too_few_nodes_for_all_copies() {
     };
     for owners in [1, 2] {
         wait_until("the cluster is healthy", || is_healthy(&nodes[0]));
-        assert!(has_hint(&nodes[0], owners));
+        // A lone node on a loopback address is taken for a plain memcached.
+        assert_eq!(has_hint(&nodes[0], owners), owners == 2);
         nodes.push(start_another(&nodes, "lack", owners, "--copies 3 --on-sigterm drain"));
         wait_until_all_serve(&nodes);
     }
