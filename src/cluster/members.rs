@@ -184,7 +184,7 @@ impl Members {
         let name = self.name(node);
         Some(match why {
             Incompatibility::Layout => {
-                format!("{name} has another --copies, which must be the same on all nodes")
+                format!("{name} has a different --copies setting; it must be the same on all nodes")
             }
             Incompatibility::Version => {
                 let build = self.current_info(node).map_or("another version", |info| &*info.build);

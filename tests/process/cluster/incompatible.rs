@@ -11,7 +11,7 @@ fn a_node_with_a_different_copy_count_fails_no_write() {
     let join = nodes[0].ready["peer"].as_str().unwrap();
     let flags = format!("-p 0 -t 1 --profile local --copies 3 --node-id strange --join {join}");
     let incompatible = Node::begin_as("cluster-strange-one", &flags);
-    let line = "has another --copies";
+    let line = "has a different --copies setting";
     assert_writes_succeed(&nodes[0], || nodes.iter().all(|node| node.stderr().contains(line)));
     let log = incompatible.wait_for_log(line);
     // Longer than the node would search for others.
