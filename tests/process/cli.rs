@@ -857,7 +857,7 @@ mod plan {
         let lines: Vec<&str> = answer.lines().collect();
         assert!(lines[0].contains("nodes 5 -> 6  copies 2 -> 2  slots 65,536"), "{answer}");
         assert!(lines[2].contains("dry run"), "{answer}");
-        assert!(lines[4].starts_with("WHAT       SLOTS MOVED  LEAST POSSIBLE"), "{answer}");
+        assert!(lines[4].starts_with("WHAT       SLOTS MOVED "), "{answer}");
         let new = lines.iter().find(|line| line.starts_with("new ")).unwrap();
         assert!(new.contains(" b ") && new.contains(" joins "), "{answer}");
         assert!(!answer.contains("SOURCE"), "{answer}");

@@ -19,14 +19,14 @@ use std::io::{self, Write};
 #[command(group = ArgGroup::new("change").required(true).multiple(true)
     .args(["add", "remove", "weight", "to_copies"]))]
 #[command(after_help = "\
-LEAST POSSIBLE is what it takes to bring every node from its old fair share to its new one. Nodes
+IDEAL is what it takes to bring every node from its old fair share to its new one. Nodes
 are close to their fair shares rather than exactly at them, so a ring can move slightly less.
-MISPLACED counts copies that move between two nodes that both stay, as all do after --weight.
+BETWEEN OTHERS counts copies that move between two nodes that both stay, as all do after --weight.
 
 --check accepts these figures:
-  moved, copies_moved  copies moved, divided by the least possible
-  primaries_moved      primaries moved, divided by the least possible
-  misplaced            misplaced copies, as a fraction of all copies
+  moved, copies_moved  copies moved, divided by the ideal
+  primaries_moved      primaries moved, divided by the ideal
+  misplaced            copies moved between others, as a fraction of all copies
   max_over_mean        primaries of the fullest node, divided by its fair share")]
 pub(crate) struct PlanArgs {
     #[command(flatten)]
@@ -237,9 +237,11 @@ impl<'a> Plan<'a> {
         let mut table = TableBuilder::new(&totals);
         table.words("what", |&(what, _)| what.to_owned());
         table.numbers("slots", |(_, total)| total.slots, thousands).headed("SLOTS MOVED");
-        table.numbers("least", |(_, total)| total.least, rounded).headed("LEAST POSSIBLE");
-        table.numbers("ratio", |(_, total)| total.ratio, thousandths).headed("X");
-        table.numbers("misplaced", |(_, total)| total.misplaced, thousands);
+        table.numbers("least", |(_, total)| total.least, rounded).headed("IDEAL");
+        table.numbers("ratio", |(_, total)| total.ratio, thousandths).headed("RATIO");
+        table
+            .numbers("misplaced", |(_, total)| total.misplaced, thousands)
+            .headed("BETWEEN OTHERS");
         table.numbers("keys", |(_, total)| total.keys, thousands);
         table.numbers("value_bytes", |(_, total)| total.value_bytes, binary_bytes);
         table.finish()
@@ -264,7 +266,7 @@ impl<'a> Plan<'a> {
         table.numbers("copies_before", |it| copies(before, it), percent);
         table.numbers("copies_after", |it| copies(after, it), percent).headed("AFTER");
         let ratio = |it: &&NamedNode| Some(after.loads.get(&*it.name)?.1.copies_ratio());
-        table.numbers("copies_ratio_after", ratio, thousandths).headed("X AFTER");
+        table.numbers("copies_ratio_after", ratio, thousandths).headed("VS FAIR");
         table.numbers("slots_fetched", |it| slots(&fetched, it), thousands).headed("FETCHES");
         table.numbers("slots_sent", |it| slots(&sent, it), thousands).headed("SENDS");
         table.finish()

@@ -95,12 +95,12 @@ impl Picture<'_> {
         let fair = |(_, load): &(&NamedNode, Load)| load.primaries_fair / slots;
         table.numbers("primaries_fair", fair, percent).headed("FAIR");
         let ratio = |(_, load): &(&NamedNode, Load)| load.primaries_ratio();
-        table.numbers("primaries_ratio", ratio, thousandths).headed("X");
+        table.numbers("primaries_ratio", ratio, thousandths).headed("RATIO");
         let share = |(_, load): &(&NamedNode, Load)| f64::from(load.copies) / slots;
         table.numbers("copies_share", share, percent).headed("COPIES");
         let fair = |(_, load): &(&NamedNode, Load)| load.copies_fair / slots;
         table.numbers("copies_fair", fair, percent).headed("FAIR");
-        table.numbers("copies_ratio", |(_, load)| load.copies_ratio(), thousandths).headed("X");
+        table.numbers("copies_ratio", |(_, load)| load.copies_ratio(), thousandths).headed("RATIO");
         let primaries = |(_, load): &(&NamedNode, Load)| u64::from(load.primaries);
         table.numbers("primaries_slots", primaries, thousands).only_wide();
         let copies = |(_, load): &(&NamedNode, Load)| u64::from(load.copies);
