@@ -79,7 +79,7 @@ impl DemoNodes {
 
     /// Starts a new node and returns its name. [`Self::poll`] reports when it serves.
     pub(super) fn add(&mut self) -> Result<String, DemoRefusal> {
-        let name = format!("node-{}", self.names_used + 1);
+        let name = format!("demo-{}", self.names_used + 1);
         self.start(&name)?;
         self.names_used += 1;
         Ok(name)

@@ -92,15 +92,15 @@ impl Drop for Demo {
 fn no_read_misses_while_nodes_are_killed_restarted_added_and_drained() {
     let mut demo = Demo::start("tour", "");
     demo.press(b'k');
-    demo.expect("node-3 is dead");
+    demo.expect("demo-3 is dead");
     demo.expect("The cluster is DEGRADED");
     demo.wait_for_all_keys();
     demo.press(b'r');
-    demo.expect("node-3 has its keys");
+    demo.expect("demo-3 has its keys");
     demo.press(b'a');
-    demo.expect("node-4 has its keys");
+    demo.expect("demo-4 has its keys");
     demo.press(b'd');
-    demo.expect("node-4 has handed over its keys");
+    demo.expect("demo-4 has handed over its keys");
     demo.expect("HEALTHY, 3 nodes up");
     demo.press(b'q');
     assert_eq!(demo.end(), Some(0));
