@@ -115,6 +115,11 @@ python_clients() {
         clients+=("$name")
         shared_commands[$name]="$python shared.py"
     done
+    # The README's example, with its last line turned into an assertion.
+    sed -n '/^```python$/,/^```$/{/^```/d;p}' ../../README.md |
+        sed -E "s/11211/$PORT/; s/^(.*)  # (b'.*')$/assert \1 == \2; print('its example')/" >"$work/readme.py"
+    grep -q '^assert' "$work/readme.py" || missing "the README has no Python example with a result"
+    check README - "$python" "$work/readme.py"
 }
 
 node_clients() {

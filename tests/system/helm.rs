@@ -25,6 +25,30 @@ fn the_chart_renders_the_manifest() {
     assert!(refused.contains("/options/memory"), "the container's limit ignores it: {refused}");
 }
 
+#[test]
+#[ignore = "needs helm"]
+fn the_values_of_the_loki_guide_are_valid() {
+    require("helm");
+    let guide = Path::new(ROOT).join("docs/guides/loki-mimir-thanos.md");
+    let guide = fs::read_to_string(guide).unwrap();
+    let (text, _) = guide.split_once("```yaml\n").unwrap().1.split_once("```").unwrap();
+    let values = path("loki-values.yaml");
+    fs::write(&values, text).unwrap();
+    let secret = "secret=correct horse battery staple";
+    let chart = ["template", "ringcached", "docs/deploy/helm", "--set", secret, "--values"];
+    let made = output("helm", &[&chart[..], &[values.to_str().unwrap()]].concat());
+    let objects = YamlLoader::load_from_str(&made).unwrap();
+    let set = objects.iter().find(|it| it["kind"].as_str() == Some("StatefulSet")).unwrap();
+    let arguments = set["spec"]["template"]["spec"]["containers"][0]["args"].as_vec().unwrap();
+    let arguments = arguments.iter().map(|argument| argument.as_str().unwrap());
+    let shown = program("config show").args(arguments).output().unwrap();
+    let shown = String::from_utf8(shown.stdout).unwrap();
+    assert!(
+        shown.lines().any(|it| it.starts_with("connections") && it.contains("16384")),
+        "{shown}"
+    );
+}
+
 /// The loader refuses a chart that writes a key twice.
 #[test]
 #[ignore = "needs helm"]
