@@ -265,7 +265,9 @@ class Comparison:
 
     def panel(self, title):
         def bars(load):
-            return {name: statistics.median(self.ratios(load, name)) for name in self.runs[load]}
+            # From the same medians as the README's tables, so that the chart never contradicts them.
+            cpu_us = self.cpu_us(load)
+            return {name: us / cpu_us[Memcached.name] for name, us in cpu_us.items()}
 
         return bar_chart.Panel(title, {load.name: bars(load) for load in self.runs})
 
@@ -290,7 +292,7 @@ def summary(single, cluster):
     ]
     return "\n\n".join([
         markdown_table(["One server: CPU per request", *(kind.name for kind in KINDS)], rows),
-        markdown_table(["Three servers: CPU per request", "ringcached, two copies", "sharded memcached", "ratio (range)"], cluster_rows),
+        markdown_table(["Three servers: CPU per request", "ringcached, two copies", "sharded memcached", "ratio in a round (range)"], cluster_rows),
         conditions(),
     ])
 
@@ -305,7 +307,7 @@ def details(single, cluster):
             return [load.name, *ratios, " / ".join(f"{100 * it:.0f}" for it in hits) if any(hits) else "–"]
 
         _, *peers = next(iter(comparison.runs.values()))
-        return markdown_table([title, *(f"over {peer}" for peer in peers), "hit ratios, %"], map(row, comparison.runs))
+        return markdown_table([title, *(f"CPU vs. {peer}" for peer in peers), "hit ratios, %"], map(row, comparison.runs))
 
     return "\n\n".join([table("One node", single), table("Three nodes", cluster), conditions()])
 
