@@ -271,6 +271,18 @@ def death(start):
             cluster.shut_down()
 
 
+def only_copy(start):
+    cluster = start(nodes=3, copies=1, profile="lan")
+    fill(cluster)
+    first, *others = cluster.members
+    requesters = [Requester(member, cycle_keys(read)) for member in others]
+    time.sleep(1)
+    first.signal(signal.SIGSTOP)
+    time.sleep(10)
+    yield "a node frozen, `--copies 1`: slowest read", slowest([requester.stop() for requester in requesters])
+    first.kill()
+
+
 def replace(start):
     cluster = start(nodes=3)
     fill(cluster, b"x" * 10_000)
@@ -317,7 +329,7 @@ def failover(start):
     yield f"SIGTERM, three copies of {MANY:,} items: slowest write, failed writes", f"{slowest(requesters)}, {failure_rate(requesters)}"
 
 
-PARTS = {part.__name__: part for part in (memory, partition, alone, full, clocks, dead, death, replace, restart, failover)}
+PARTS = {part.__name__: part for part in (memory, partition, alone, full, clocks, dead, death, only_copy, replace, restart, failover)}
 
 
 def run_part(part, program):
