@@ -208,7 +208,7 @@ def main():
         raise
     if harm and arguments.ringcached:
         stack.print_logs()
-    sys.exit(harm > 0)
+        sys.exit(1)
 
 
 if __name__ == "__main__":
