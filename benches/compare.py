@@ -112,11 +112,11 @@ class Server(measure.Process):
                 reply += part
         return reply
 
-    def bench(self, options, line, cores=None):
+    def bench(self, options, line, cores=None, **limits):
         """Runs the load once, records the results as JSON and returns them."""
         line = merge_options(line, "--protocol redis" if self.kind == "redis" else "")
         where = f"--server 127.0.0.1:{self.port} --pid {self.pid}"
-        results = measure.bench(options.load, self.kind, f"{where} {line}", cores)
+        results = measure.bench(options.load, self.kind, f"{where} {line}", cores, **limits)
         options.record({"server": self.kind, "memory_mb": self.memory_mb, "line": line, **results})
         return results
 
@@ -356,7 +356,8 @@ def compare_churn(options):
                 low, high = map(int, sizes.split("-"))
                 requests = int(turnovers * memory_mb * MIB / ((low + high) / 2 + KEY_BYTES + 40))
                 line = f"--reads 0% --dist sequential --keys {requests} --requests {requests}"
-                server.bench(options, f"{line} --value-bytes {sizes} --key-prefix {number}: --pipeline 8")
+                # Redis 8 rejects some writes when the values get larger. That is logged, and the run goes on.
+                server.bench(options, f"{line} --value-bytes {sizes} --key-prefix {number}: --pipeline 8", error_share_max=0.5)
                 ratios[kind].append(server.status("VmRSS") / (memory_mb * MIB))
             ratios[kind].append(server.status("VmHWM") / (memory_mb * MIB))
     for number, sizes in enumerate([*CHURN_PHASES, "peak of all"]):

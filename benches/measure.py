@@ -136,14 +136,14 @@ def memcached_user_flags():
     return ["-u", "nobody"] if os.geteuid() == 0 else []
 
 
-def bench(load, target, line, cores=None):
+def bench(load, target, line, cores=None, error_share_max=0.01):
     """Runs `ringcached-bench load` once and returns its results. `target` names the server in messages."""
     command = [load, "load", "-o", "json", *shlex.split(line)]
     pin = (lambda: os.sched_setaffinity(0, cores)) if cores else None
     result = subprocess.run(command, capture_output=True, text=True, timeout=RUN_TIMEOUT_S, preexec_fn=pin, check=False)
     results = json.loads(result.stdout)["runs"][0] if result.stdout else None
-    # A full memcached occasionally rejects a set as out of memory, so allow 1 % of errors.
-    if results is None or results["errors"] > results["operations"] / 100:
+    # A full memcached occasionally rejects a set as out of memory, so a few errors are always allowed.
+    if results is None or results["errors"] > results["operations"] * error_share_max:
         raise Failed(f"{shlex.join(command)} against {target}: {result.stderr.strip()}")
     if results["errors"]:
         note(f"{target}: {results['errors']} of {results['operations']} requests failed")
