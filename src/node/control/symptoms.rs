@@ -4,17 +4,16 @@
 //! Waits are counted in checks, not in seconds, so that a stall of the whole process is not mistaken
 //! for a hung thread or for blocked links.
 
+use super::controller::effects::EffectQueue;
+use super::controller::transmit::{Answers, ControlCall};
 use crate::heartbeats::HUNG_AFTER;
 use crate::peers::ClusterPeers;
-use crate::peers::completion::Completion;
 use crate::shared::Shared;
 use ringcached_cluster::{Impairment, StarvationMeter};
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::NodeId;
 use ringcached_transport::peers::CALL_MS;
-use ringcached_wire::{Message, PathProbe};
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 /// The shortest time between two checks.
@@ -51,7 +50,7 @@ pub(crate) struct Symptoms {
 
 #[derive(Debug, Default)]
 struct NeighbourProbe {
-    call: Option<Arc<Completion>>,
+    call: Option<Answers>,
     next_at: Timestamp,
     /// Checks since the first probe that has no answer. They go on if the link ends, but a node
     /// that was never linked has not been probed.
@@ -102,11 +101,12 @@ impl Symptoms {
         cluster: &ClusterPeers,
         serving: &[NodeId],
         now: Timestamp,
+        out: &mut EffectQueue,
     ) -> bool {
         let neighbours = neighbours(cluster.me, serving);
         self.probes.retain(|node, _| neighbours.contains(node));
         for node in neighbours {
-            self.probes.entry(node).or_default().check(cluster, node, now);
+            self.probes.entry(node).or_default().check(cluster, node, now, out);
         }
         let is_late =
             |probe: &NeighbourProbe| probe.unanswered_checks > Some(self.probe_checks_max);
@@ -122,13 +122,18 @@ impl Symptoms {
 }
 
 impl NeighbourProbe {
-    fn check(&mut self, cluster: &ClusterPeers, node: NodeId, now: Timestamp) {
+    fn check(
+        &mut self,
+        cluster: &ClusterPeers,
+        node: NodeId,
+        now: Timestamp,
+        out: &mut EffectQueue,
+    ) {
         let ended = self.call.take_if(|call| call.is_complete());
-        let is_answered = ended.is_some_and(|call| call.succeeded(0));
+        let is_answered = ended.is_some_and(|call| call.is_accepted());
         self.unanswered_checks = self.unanswered_checks.filter(|_| !is_answered).map(|it| it + 1);
         if self.call.is_none() && now >= self.next_at && cluster.is_linked(node) {
-            let probe = |call| Message::PathProbe(PathProbe { call, padding: &PROBE_PADDING });
-            self.call = Some(cluster.call_all(&[node], now, probe));
+            self.call = Some(out.call(vec![node], ControlCall::PathProbe(&PROBE_PADDING), now));
             self.next_at = now + PROBE_PERIOD;
             self.unanswered_checks.get_or_insert(0);
         }
@@ -150,6 +155,7 @@ mod tests {
     use super::*;
     use crate::router::Router;
     use crate::test_nodes::{START_MS, node_of};
+    use std::sync::Arc;
     use std::sync::atomic::{AtomicU64, Ordering};
 
     /// A node on which one thread has stopped after its first heartbeat.

@@ -1,14 +1,16 @@
 //! Keeps track of who may have missed which writes: this node while it catches up, and other nodes
 //! while they do not serve.
 
-use super::state::{ControlEffect, Controller};
+use super::effects::ControlEffect;
+use super::state::Controller;
+use super::transmit::ControlReply;
 use super::witnesses::{OwnerMemory, Witnesses};
-use crate::peer_server::executor::respond;
 use ringcached_cluster::{ClusterView, Member, Members};
 use ringcached_protocol::item::{Timestamp, Version};
 use ringcached_ring::NodeId;
 use ringcached_transport::peers::Link;
-use ringcached_wire::{Message, NeverServed};
+use ringcached_wire::NeverServed;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 impl Controller {
@@ -79,10 +81,9 @@ impl Controller {
     }
 
     /// Lets a peer that catches up know that this node is no witness for it.
-    pub(super) fn tell_if_never_served(&self, link: &Link) {
+    pub(super) fn tell_if_never_served(&mut self, link: &Arc<Link>) {
         if !self.has_served() {
-            let message = NeverServed { receiver_generation: link.generation() };
-            respond(link, &Message::NeverServed(message));
+            self.effects.reply(link, ControlReply::NeverServed);
         }
     }
 
@@ -169,7 +170,7 @@ impl Controller {
         self.witnesses = Some(witnesses);
         if slots > 0 {
             let percent = (slots as usize * 100).div_ceil(store.slots() as usize);
-            self.effects.push_back(ControlEffect::LogUnconfirmed(percent));
+            self.effects.push(ControlEffect::LogUnconfirmed(percent));
         }
     }
 

@@ -1,6 +1,7 @@
 //! Clocks: tells the other nodes the time, and warns if this machine's clock is wrong.
 
-use super::state::{ControlEffect, Controller};
+use super::effects::ControlEffect;
+use super::state::Controller;
 use ringcached_protocol::item::Timestamp;
 use ringcached_report::CLOCK_OFF_MS;
 use ringcached_ring::NodeId;
@@ -16,7 +17,7 @@ impl Controller {
     pub(super) fn announce_clocks(&mut self, others: &[NodeId], now: Timestamp) {
         if now >= self.clocks.next_report_at {
             self.clocks.next_report_at = now.after_ms(CLOCK_SEND_MS);
-            self.cluster.announce_clocks(self.shared.clocks(), others);
+            self.effects.tell_clocks(others.to_vec(), self.shared.clocks());
             self.check_wall_clock();
         }
     }
@@ -28,9 +29,9 @@ impl Controller {
         let before = self.clocks.wrong_checks;
         self.clocks.wrong_checks = if is_wrong { LOG_AT.min(before + 1) } else { 0 };
         if before < LOG_AT && self.clocks.wrong_checks == LOG_AT {
-            self.effects.push_back(ControlEffect::LogClock(Some(ahead_ms)));
+            self.effects.push(ControlEffect::LogClock(Some(ahead_ms)));
         } else if !is_wrong && before == LOG_AT {
-            self.effects.push_back(ControlEffect::LogClock(None));
+            self.effects.push(ControlEffect::LogClock(None));
         }
     }
 }

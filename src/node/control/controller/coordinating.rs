@@ -2,16 +2,18 @@
 //! phase to all live nodes, and starts the next phase once all of them have finished the last.
 
 use super::coordinator::{PhaseWait, SendState, SentPhase};
+use super::effects::ControlEffect;
 use super::lifecycle::Lifecycle;
-use super::state::{ControlEffect, Controller};
+use super::state::Controller;
+use super::transmit::ControlCall;
 use ringcached_cluster::{
     ClusterId, CoordinatorInput, EpochOrder, Member, NodeInfo, NodeState, OwnerInput, RingPhase,
     RingState, choose_coordinator,
 };
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::{Node, NodeId};
-use ringcached_wire::{ApplyPhase, Message};
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 use std::time::Duration;
 
 /// Maximum milliseconds that slots have no primary during `hand_over`. That is four round trips
@@ -190,7 +192,7 @@ impl Controller {
             let phase = rings.phase;
             let names = self.phase_waits_for();
             let waits = PhaseWait { phase, waited, names };
-            self.effects.push_back(ControlEffect::LogPhaseWait(waits));
+            self.effects.push(ControlEffect::LogPhaseWait(waits));
         }
     }
 
@@ -226,7 +228,7 @@ impl Controller {
     /// The coordinator, as far as this node knows.
     pub(super) fn current_coordinator(&self) -> Option<NodeId> {
         // If all peers know that this node is about to serve, they may expect it to lead.
-        let announced = self.answered_announcement().filter(|it| it.answers.all_met());
+        let announced = self.answered_announcement().filter(|it| it.answers.are_all_met());
         let announced = announced.filter(|_| matches!(self.lifecycle, Lifecycle::Announcing(..)));
         let me = announced.map_or(&self.info, |it| &it.info);
         choose_coordinator(self.live_infos().chain([me]), |node| self.knows_rings(node))
@@ -246,7 +248,7 @@ impl Controller {
     ) {
         let me = self.info.node;
         let version = rings.version();
-        let mut bytes = None;
+        let mut bytes: Option<Rc<[u8]>> = None;
         self.coordinator.sent.retain(|node, _| live.contains_key(node));
         for (&node, &(generation, _)) in live.iter().filter(|&(&node, _)| node != me) {
             let sent = self.coordinator.sent.get_mut(&node);
@@ -256,9 +258,10 @@ impl Controller {
                 None => (true, 0, false),
             };
             if must_send && self.cluster.is_linked(node) {
-                let rings = &*bytes.get_or_insert_with(|| ringcached_wire::encode_rings(rings));
-                let message = |call| Message::ApplyPhase(ApplyPhase { call: Some(call), rings });
-                let state = SendState::Sent(self.cluster.call_all(&[node], now, message));
+                let bytes =
+                    bytes.get_or_insert_with(|| ringcached_wire::encode_rings(rings).into());
+                let call = ControlCall::ApplyPhase(Rc::clone(bytes));
+                let state = SendState::Sent(self.effects.call(vec![node], call, now));
                 // Tries count only once the peer has applied the ring. Until then the pauses stay
                 // short.
                 let tries = tries + u32::from(has_applied);

@@ -1,12 +1,10 @@
 //! The state of a coordinator: the phases that it has sent, and which peers have applied them.
 
-use crate::peers::completion::{CallOutcome, Completion};
+use super::transmit::Answers;
 use ringcached_cluster::{RingPhase, RingVersion};
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::NodeId;
 use std::collections::BTreeMap;
-use std::sync::Arc;
-use std::task::Waker;
 use std::time::Duration;
 
 /// Milliseconds before a ring phase is announced again to a node that has not followed it. Some
@@ -63,7 +61,7 @@ pub(super) struct SentPhase {
 
 #[derive(Debug)]
 pub(super) enum SendState {
-    Sent(Arc<Completion>),
+    Sent(Answers),
     /// The peer did not answer, or has not finished. The ring is sent again at this time.
     RetryAt(Timestamp),
     Acknowledged,
@@ -74,13 +72,14 @@ impl SentPhase {
     pub(super) fn poll_resend(&mut self, phase: RingPhase, now: Timestamp) -> bool {
         match &self.state {
             SendState::RetryAt(at) => return now >= *at,
-            SendState::Sent(call) if call.is_over(Waker::noop()) => match call.take(0) {
-                Some(CallOutcome::Accepted) => {
+            SendState::Sent(answers) if answers.is_complete() => {
+                if answers.is_accepted() {
                     self.state = SendState::Acknowledged;
                     self.has_applied = true;
+                } else {
+                    self.state = SendState::RetryAt(now.after_ms(self.pause_ms(phase)));
                 }
-                _ => self.state = SendState::RetryAt(now.after_ms(self.pause_ms(phase))),
-            },
+            }
             SendState::Sent(_) | SendState::Acknowledged => {}
         }
         false
@@ -104,7 +103,7 @@ impl Coordinator {
         let sent = self.sent.get_mut(&node).filter(|sent| sent.version == version);
         let Some(sent) = sent else { return };
         let may_resend = match &sent.state {
-            SendState::Sent(waiting) => waiting.is_over(Waker::noop()),
+            SendState::Sent(answers) => answers.is_complete(),
             SendState::RetryAt(_) => true,
             SendState::Acknowledged => false,
         };

@@ -1,20 +1,20 @@
 //! Applies the rings that the coordinator sends: when this node may switch to a ring, and when it
 //! has finished the work of a phase.
 
+use super::effects::ControlEffect;
 use super::lifecycle::LifecycleInput;
 use super::purging::Receivers;
 use super::ring_follower::{BackgroundBuild, PendingPhase, WaitingCoordinator};
-use super::state::{ControlEffect, Controller};
-use crate::peer_server::executor::{acknowledge, respond};
+use super::state::Controller;
+use super::transmit::ControlReply;
 use crate::peers::barrier::Barrier;
 use crate::peers::overview::InfoVersion;
 use ringcached_cluster::{
     BuiltRings, FollowerInput, Member, NodeState, PendingStep, PhaseCondition, RingAnswer,
-    RingBuild, RingPhase, RingState, RingVersion,
+    RingBuild, RingPhase, RingState,
 };
 use ringcached_ring::{Node, NodeId, RingError};
 use ringcached_transport::peers::Link;
-use ringcached_wire::{ApplyPhase, Message, PhaseApplied};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -37,8 +37,8 @@ impl Controller {
         if answer == RingAnswer::Refuse {
             let rings =
                 pending.or(follower.rings()).map(ringcached_wire::encode_rings).unwrap_or_default();
-            acknowledge(link, call, false);
-            return respond(link, &Message::ApplyPhase(ApplyPhase { call: None, rings: &rings }));
+            self.effects.reply(link, ControlReply::Refuse(call));
+            return self.effects.reply(link, ControlReply::NewerRing(rings));
         }
         follower.may_be_outdated = false;
         let version = theirs.version();
@@ -61,6 +61,7 @@ impl Controller {
         self.ring.barrier.take_if(|barrier| barrier.is_over(cluster));
         self.advance_purge();
         self.answer_coordinators();
+        self.send_messages();
         Ok(())
     }
 
@@ -166,12 +167,12 @@ impl Controller {
         let applied = built.applied?.with_coordinator(rings.coordinator_epoch, rings.coordinator);
         self.ring.is_refused = built.transfers.is_err();
         let transfers = built.transfers.unwrap_or_else(|flaw| {
-            self.effects.push_back(ControlEffect::LogRefusedPlan(rings.ring_epoch, flaw));
+            self.effects.push(ControlEffect::LogRefusedPlan(rings.ring_epoch, flaw));
             Vec::new()
         });
         let me = self.info.node;
         let phase = rings.phase;
-        self.effects.push_back(ControlEffect::LogRingPhase(phase, rings.ring_epoch));
+        self.effects.push(ControlEffect::LogRingPhase(phase, rings.ring_epoch));
         self.ring.applied = Some(applied);
         self.ring.alone = None;
         self.reset_phase_progress();
@@ -313,13 +314,15 @@ impl Controller {
             let is_answered = waiting.call.is_none();
             // The second message, after the work is done, makes the coordinator ask again at once.
             if is_current && is_finished == is_answered {
-                let RingVersion { coordinator_epoch, coordinator, ring_epoch } = waiting.version;
-                let coordinator = coordinator.0;
-                let applied = PhaseApplied { coordinator_epoch, coordinator, ring_epoch };
-                respond(&waiting.link, &Message::PhaseApplied(applied));
+                self.effects.reply(&waiting.link, ControlReply::PhaseApplied(waiting.version));
             }
             if let Some(call) = waiting.call.take() {
-                acknowledge(&waiting.link, call, is_current && is_finished);
+                let answer = if is_current && is_finished {
+                    ControlReply::Accept(call)
+                } else {
+                    ControlReply::Refuse(call)
+                };
+                self.effects.reply(&waiting.link, answer);
             }
             is_current && !is_finished
         });

@@ -24,7 +24,7 @@ impl Controller {
         let others = self.required_syncs(now);
         let accepted = self.answered_announcement();
         let is_accepted =
-            accepted.map(|it| it.answers.all_met() && it.called == self.generations(&others));
+            accepted.map(|it| it.answers.are_all_met() && it.called == self.generations(&others));
         if self.cluster.overview().waits_for != self.waits_for() {
             self.publish_overview();
         }

@@ -1,6 +1,7 @@
 //! Reactions to membership changes: nodes that come, go, or announce new info.
 
-use super::state::{ControlEffect, Controller};
+use super::effects::ControlEffect;
+use super::state::Controller;
 use crate::peers::barrier::Barrier;
 use ringcached_cluster::{
     Capability, Cause, Member, MemberChange, MemberChangeKind, NodeInfo, NodeState,
@@ -37,7 +38,7 @@ impl Controller {
             let name = member.and_then(|member| member.info.as_ref());
             let name =
                 name.map_or_else(|| change.node.to_string().into(), |info| info.name.clone());
-            self.effects.push_back(ControlEffect::LogMember(change, name));
+            self.effects.push(ControlEffect::LogMember(change, name));
         }
         if only_suspicions {
             self.publish_suspicions();
@@ -54,7 +55,7 @@ impl Controller {
                 self.shared.view.reader().view().slots_without_live_owner().collect();
             if !lost.is_empty() {
                 let percent = (lost.len() * 100).div_ceil(slots);
-                self.effects.push_back(ControlEffect::LogLostKeys(percent));
+                self.effects.push(ControlEffect::LogLostKeys(percent));
                 self.shared.store.note_lost_slots(lost.into_iter(), now);
             }
         }
@@ -132,7 +133,7 @@ impl Controller {
                 self.shut_down.remove(&node);
                 self.never_served.remove(&node);
                 self.begun_syncs.remove(&node);
-                self.effects.push_back(ControlEffect::Forget(node));
+                self.effects.push(ControlEffect::Forget(node));
             }
             MemberChangeKind::Returned | MemberChangeKind::Found => {
                 // The node may have restarted before its failure was noticed.
@@ -173,7 +174,7 @@ impl Controller {
         let Some(info) = member.and_then(Member::current_info) else { return };
         let address = info.call_address();
         let generation = info.generation;
-        self.effects.push_back(ControlEffect::Link { node, address, generation });
+        self.effects.push(ControlEffect::Link { node, address, generation });
     }
 
     /// Counts the serving nodes. Call this before the next view is published, so that the result is
@@ -187,7 +188,7 @@ impl Controller {
         let others = self.live_others().into_iter().filter(|&node| self.can_execute(node)).count();
         let is_few = me + others < least;
         if self.cluster.lacks_write_quorum.swap(is_few, Ordering::Relaxed) != is_few {
-            self.effects.push_back(ControlEffect::LogWritesAccepted(!is_few, me + others));
+            self.effects.push(ControlEffect::LogWritesAccepted(!is_few, me + others));
         }
     }
 }

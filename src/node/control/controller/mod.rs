@@ -8,6 +8,7 @@ mod catching_up;
 pub(crate) mod clocks;
 pub(crate) mod coordinating;
 pub(crate) mod coordinator;
+pub(crate) mod effects;
 pub(crate) mod fallback;
 pub(crate) mod following;
 pub(crate) mod joining;
@@ -22,14 +23,16 @@ pub(crate) mod ring_follower;
 pub(crate) mod state;
 pub(crate) mod status;
 pub(crate) mod transitions;
+pub(crate) mod transmit;
 pub(crate) mod unknown_peers;
 pub(crate) mod withdrawal;
 mod witnesses;
 
-pub use state::{ControlEffect, Controller, ControllerConfig};
+pub use effects::ControlEffect;
+pub use state::{Controller, ControllerConfig};
 
 use super::rediscovery::Rediscovery;
-use crate::peer_server::executor::{ControlMessage, InvalidMessage, PeerExecutor, acknowledge};
+use crate::peer_server::executor::{ControlMessage, InvalidMessage, PeerExecutor};
 use crate::peers::barrier::Barrier;
 use crate::peers::leases::PrimaryLeases;
 use crate::peers::overview::InfoVersion;
@@ -40,6 +43,7 @@ use crate::router::Router;
 use crate::session::Session;
 use crate::shared::Shared;
 use coordinator::Coordinator;
+use effects::EffectQueue;
 use fallback::Fallback;
 use lifecycle::{Join, Lifecycle, LifecycleInput};
 use purging::Purging;
@@ -54,11 +58,12 @@ use ringcached_protocol::memcache::ChangeNotice;
 use ringcached_ring::{NodeId, RingError};
 use ringcached_sync::Locked;
 use ringcached_transport::peers::Link;
-use ringcached_wire::{LeaseRequest, Message, NodeGeneration};
+use ringcached_wire::NodeGeneration;
 use state::ClockWatch;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
+use transmit::{ControlCall, ControlReply};
 use withdrawal::SelfCheck;
 
 impl Controller {
@@ -117,7 +122,7 @@ impl Controller {
             purging: Purging::default(),
             end_reason: None,
             begun_syncs: BTreeMap::new(),
-            effects: VecDeque::new(),
+            effects: EffectQueue::default(),
             info,
         };
         if controller.info.state == NodeState::Serving {
@@ -163,7 +168,7 @@ impl Controller {
                 what: MemberChangeKind::Returned,
                 cause,
             };
-            self.effects.push_back(ControlEffect::LogMember(change, self.info.name.clone()));
+            self.effects.push(ControlEffect::LogMember(change, self.info.name.clone()));
             return self.rejoin_after_partition(generation);
         }
         let mut found_older_cluster = false;
@@ -202,6 +207,7 @@ impl Controller {
     pub fn handle_linked(&mut self, link: &Arc<Link>) -> Result<(), RingError> {
         self.cluster.linked(link);
         self.tell_if_never_served(link);
+        self.send_messages();
         self.unlinked.next_check_at = Timestamp::default();
         self.check_links()?;
         self.update_link(link.node())?;
@@ -229,14 +235,16 @@ impl Controller {
         }
         let out_of_reach = self.unlinked.out_of_reach(now);
         let unlogged = self.unlinked.take_unlogged(&out_of_reach, now);
-        self.effects.extend(unlogged.into_iter().map(ControlEffect::LogUnlinked));
+        for node in unlogged {
+            self.effects.push(ControlEffect::LogUnlinked(node));
+        }
         let serving: Vec<NodeId> =
             others.into_iter().filter(|&node| self.can_execute(node)).collect();
         let steps_down =
             self.lifecycle.executes() && must_step_down(self.info.node, &serving, &out_of_reach);
         self.cluster.unreachable_nodes.set(out_of_reach);
         if steps_down {
-            self.effects.push_back(ControlEffect::LogSteppedDown);
+            self.effects.push(ControlEffect::LogSteppedDown);
             self.transition(LifecycleInput::StepDown)?;
         }
         Ok(())
@@ -342,6 +350,7 @@ impl Controller {
                 self.acknowledge_announces();
             }
         }
+        self.send_messages();
         Ok(true)
     }
 
@@ -366,8 +375,9 @@ impl Controller {
             barrier.is_over(cluster) && (is_shutting_down || cluster.stale.is_synced(link.node()))
         };
         for (link, call, _) in self.pending_announces.extract_if(.., is_over) {
-            acknowledge(&link, call, true);
+            self.effects.reply(&link, ControlReply::Accept(call));
         }
+        self.send_messages();
     }
 
     /// Advances everything that depends on time.
@@ -375,6 +385,12 @@ impl Controller {
     /// # Errors
     /// See [`Controller::handle_event`].
     pub fn handle_tick(&mut self, now: Timestamp) -> Result<(), RingError> {
+        let result = self.tick(now);
+        self.send_messages();
+        result
+    }
+
+    fn tick(&mut self, now: Timestamp) -> Result<(), RingError> {
         if !self.cluster.has_ticked_lately(now) {
             // This process stalled, and others may have taken over its slots.
             if !self.cluster.leases.holds_for_all(now) {
@@ -399,23 +415,30 @@ impl Controller {
         self.advance_failover(now);
         let others = self.live_others();
         self.announce_clocks(&others, now);
+        // The next three steps send at once, and must not overtake what is queued.
+        self.send_messages();
         self.has_many_reads = recent_reads::send_to_owners(&self.shared);
         self.leases.step(&others, now, |cluster, node, term_ms| {
-            cluster.call_all(&[node], now, |call| {
-                Message::LeaseRequest(LeaseRequest { call, term_ms })
-            })
+            transmit::request_lease(cluster, node, term_ms, now)
         });
         self.advance_syncs(now);
         self.record_in_sync(&others, now);
         let addresses = self.rediscovery.due(self.info.node, others.len(), now);
-        self.effects.extend(addresses.into_iter().map(ControlEffect::Greet));
+        for lost in addresses {
+            self.effects.push(ControlEffect::Greet(lost));
+        }
         self.announce_flush_floor(now);
+        self.send_messages();
         self.check_begun_work()?;
         self.check_links()?;
         self.advance_ring_follower()?;
         self.advance_join(now)?;
         self.advance_hand_over()?;
+        // An announcement to no peers is accepted once it is sent, and may make this node the
+        // coordinator.
+        self.send_messages();
         self.advance_ring_change(now);
+        self.send_messages();
         // If this node just started a phase as the coordinator, it applies that phase at once.
         self.advance_ring_follower()?;
         let forgotten = self.members.forget(now.since(self.started), self.config.grace);
@@ -481,9 +504,15 @@ impl Controller {
         self.is_handing_over()
     }
 
+    pub(super) fn send_messages(&mut self) {
+        while let Some(transmit) = self.effects.pop_transmit() {
+            transmit.send(&self.cluster);
+        }
+    }
+
     /// Takes the next action for the caller to carry out.
     pub fn poll_effect(&mut self) -> Option<ControlEffect> {
-        self.effects.pop_front()
+        self.effects.pop_effect()
     }
 
     /// Syncs all live peers, because they may lack any data.
@@ -516,14 +545,14 @@ impl Controller {
         self.announce_info();
         if self.cluster.needs_flush_announcement(floor) {
             // The flush was scheduled, so no client waits for it.
-            drop(self.cluster.announce_flush(floor, &self.live_others(), now));
+            self.effects.call(self.live_others(), ControlCall::Flush(floor), now);
         }
         self.publish_overview();
     }
 
     fn announce_info(&mut self) {
         self.info.sequence += 1;
-        self.effects.push_back(ControlEffect::GossipInfo(self.info.clone()));
+        self.effects.push(ControlEffect::GossipInfo(self.info.clone()));
     }
 
     fn is_joining(&self, node: NodeId) -> bool {

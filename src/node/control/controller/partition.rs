@@ -1,8 +1,9 @@
 //! Network partitions: whether this node sees a majority of the ring, and how it rejoins when the
 //! other side has continued without it.
 
+use super::effects::ControlEffect;
 use super::lifecycle::{Lifecycle, LifecycleInput};
-use super::state::{ControlEffect, Controller};
+use super::state::Controller;
 use ringcached_cluster::{Liveness, Member, PartitionClaim};
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::{NodeId, RingError};
@@ -29,7 +30,7 @@ impl Controller {
         let claim = PartitionClaim { cluster, has_majority };
         if self.claim != claim {
             self.claim = claim;
-            self.effects.push_back(ControlEffect::Claim(claim));
+            self.effects.push(ControlEffect::Claim(claim));
         }
     }
 

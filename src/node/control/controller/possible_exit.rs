@@ -3,7 +3,9 @@
 //! A closed connection and a refused port may also come from a proxy or a firewall. So the node is
 //! probed once more over QUIC, and only a node that does not answer counts as down.
 
-use super::state::{ControlEffect, Controller, PossibleExit};
+use super::effects::ControlEffect;
+use super::state::{Controller, PossibleExit};
+use super::transmit::ControlCall;
 use ringcached_cluster::{Cause, LivenessNotice, MemberEvent};
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::RingError;
@@ -14,9 +16,11 @@ impl Controller {
     pub fn handle_process_exit(&mut self, ended: NodeGeneration, now: Timestamp) {
         // The probe repeats the latest flush that all nodes know of. Any answer proves that the node
         // is alive.
-        let probe = self.cluster.announce_flush(self.info.flush_floor, &[ended.node], now);
+        let probe =
+            self.effects.call(vec![ended.node], ControlCall::Flush(self.info.flush_floor), now);
         let until = now.after_ms(2 * self.cluster.hedge_after_ms(ended.node));
         self.possible_exits.push(PossibleExit { ended, probe, until });
+        self.send_messages();
     }
 
     /// Reports nodes whose probe has failed as down. Others may take over their slots at once.
@@ -26,7 +30,7 @@ impl Controller {
         for PossibleExit { ended, probe, .. } in decided {
             let NodeGeneration { node, generation } = ended;
             let is_current = self.members.find(node).is_some_and(|it| it.generation == generation);
-            if !is_current || probe.succeeded(0) {
+            if !is_current || probe.is_accepted() {
                 continue;
             }
             let cause = Cause::ProcessEnded;
@@ -36,7 +40,7 @@ impl Controller {
             // Gossip may have reported the node as down before, without knowing that its process
             // has ended.
             self.leases.ended(node);
-            self.effects.push_back(ControlEffect::Ended(ended));
+            self.effects.push(ControlEffect::Ended(ended));
         }
         Ok(())
     }

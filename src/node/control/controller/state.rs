@@ -1,35 +1,32 @@
 //! The state of the controller, and the effects that its caller carries out.
 
 use super::catching_up::IdlePeer;
-use super::coordinator::{Coordinator, PhaseWait};
+use super::coordinator::Coordinator;
+use super::effects::EffectQueue;
 use super::fallback::Fallback;
 use super::lifecycle::Lifecycle;
 use super::purging::Purging;
 use super::reachability::UnlinkedPeers;
 use super::ring_follower::RingFollower;
+use super::transmit::Answers;
 use super::withdrawal::SelfCheck;
 use super::witnesses::Witnesses;
 use crate::control::rediscovery::Rediscovery;
 use crate::peer_server::executor::PeerExecutor;
 use crate::peers::ClusterPeers;
 use crate::peers::barrier::Barrier;
-use crate::peers::completion::Completion;
 use crate::peers::leases::PrimaryLeases;
 use crate::replication::failover::Failover;
 use crate::replication::sync::SlotSync;
 use crate::router::Router;
 use crate::shared::Shared;
-use ringcached_cluster::{
-    Fitness, MemberChange, Members, NodeInfo, PartitionClaim, PlanFlaw, RingPhase, Seeds,
-};
+use ringcached_cluster::{Members, NodeInfo, PartitionClaim, Seeds};
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::{Layout, NodeId};
 use ringcached_transport::peers::Link;
 use ringcached_wire::NodeGeneration;
-use ringcached_wire::gossip::Identity;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::fmt;
-use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -52,54 +49,6 @@ pub struct ControllerConfig {
     pub rediscovery_period: Duration,
     /// How long the failure detector usually takes to report a dead node as down.
     pub detection_time: Duration,
-}
-
-/// An action that the controller's caller has to carry out.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ControlEffect {
-    /// Keep a link to this node.
-    Link {
-        /// The node.
-        node: NodeId,
-        /// The address of its QUIC endpoint.
-        address: SocketAddr,
-        /// The node's generation. Links to an older one are useless.
-        generation: u64,
-    },
-    /// Drop all links to a node that was forgotten.
-    Forget(NodeId),
-    /// Gossip this node info to the cluster.
-    GossipInfo(NodeInfo),
-    /// Tell gossip that the process of this generation has ended.
-    Ended(NodeGeneration),
-    /// Show this partition claim to nodes that consider this one down.
-    Claim(PartitionClaim),
-    /// Send a gossip announce to this lost node, which may have restarted and know no other node.
-    Greet(Identity),
-    /// Log a membership change, with the node's name.
-    LogMember(MemberChange, Box<str>),
-    /// Log the phase and the ring epoch that this node now applies.
-    LogRingPhase(RingPhase, u64),
-    /// Log why the transfer plan of the ring with this epoch was refused.
-    LogRefusedPlan(u64, PlanFlaw),
-    /// Log that a phase of a ring change waits too long, and for which nodes.
-    LogPhaseWait(PhaseWait),
-    /// Log whether writes are accepted, and how many serving nodes are visible.
-    LogWritesAccepted(bool, usize),
-    /// Log which percentage of the keys has no live copy any more.
-    LogLostKeys(usize),
-    /// Log for which percentage of the keys this node drops its old items, because no other owner
-    /// can confirm them.
-    LogUnconfirmed(usize),
-    /// Log that gossip reaches another node but calls do not.
-    LogUnlinked(NodeId),
-    /// Log that this node stepped down because it cannot call most of the serving nodes.
-    LogSteppedDown,
-    /// Log that the fitness of this node has changed.
-    LogFitness(Fitness),
-    /// Log by how many milliseconds this machine's clock is ahead of most others, or that it agrees
-    /// again.
-    LogClock(Option<i64>),
 }
 
 /// The state machine of a clustered node. It belongs to one thread.
@@ -155,7 +104,7 @@ pub struct Controller {
     pub(super) purging: Purging,
     /// Peers that this node has begun to sync, with their generations.
     pub(super) begun_syncs: BTreeMap<NodeId, u64>,
-    pub(super) effects: VecDeque<ControlEffect>,
+    pub(super) effects: EffectQueue,
 }
 
 /// The clocks that the controller watches.
@@ -177,7 +126,7 @@ impl ClockWatch {
 #[derive(Debug)]
 pub(super) struct PossibleExit {
     pub(super) ended: NodeGeneration,
-    pub(super) probe: Arc<Completion>,
+    pub(super) probe: Answers,
     /// The probe fails at this time.
     pub(super) until: Timestamp,
 }
@@ -186,7 +135,7 @@ pub(super) struct PossibleExit {
 #[derive(Debug)]
 pub(super) struct Announcement {
     pub(super) info: NodeInfo,
-    pub(super) answers: Arc<Completion>,
+    pub(super) answers: Answers,
     /// Peers that were called, with their generations. A peer that joins later must be called too.
     pub(super) called: BTreeMap<NodeId, u64>,
 }

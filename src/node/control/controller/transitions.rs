@@ -9,16 +9,16 @@
 //! and acknowledges the call when all its requests to the node have ended. Then no request depends
 //! on the node, and it may stop.
 
+use super::effects::ControlEffect;
 use super::lifecycle::{Join, Lifecycle, LifecycleEffect, LifecycleInput};
 use super::purging::Receivers;
-use super::state::{Announcement, ControlEffect, Controller};
+use super::state::{Announcement, Controller};
+use super::transmit::ControlCall;
 use crate::peers::barrier::Barrier;
 use crate::peers::overview::InfoVersion;
 use ringcached_cluster::{NodeInfo, NodeState};
 use ringcached_ring::{NodeId, RingError};
-use ringcached_wire::{Announce, Message};
 use std::mem;
-use std::task::Waker;
 
 impl Controller {
     /// Lets the lifecycle react to an input, and carries out the effects.
@@ -48,7 +48,7 @@ impl Controller {
             LifecycleEffect::Adopt => {
                 if let Some(Announcement { info, .. }) = &self.announcement {
                     self.info = info.clone();
-                    self.effects.push_back(ControlEffect::GossipInfo(info.clone()));
+                    self.effects.push(ControlEffect::GossipInfo(info.clone()));
                 }
             }
             LifecycleEffect::Publish => return self.publish(),
@@ -79,15 +79,14 @@ impl Controller {
         };
         // An earlier announce of this info had a valid length, so this one has too.
         let bytes = ringcached_wire::encode_info(&info).unwrap_or_default();
-        let message = |call| Message::Announce(Announce { call, info: &bytes });
-        let answers = self.cluster.call_all(&peers, now, message);
         let called = self.generations(&peers);
+        let answers = self.effects.call(peers, ControlCall::Announce(bytes), now);
         self.announcement = Some(Announcement { info, answers, called });
     }
 
     /// The last announcement by calls, once all peers have answered it.
     pub(super) fn answered_announcement(&self) -> Option<&Announcement> {
-        self.announcement.as_ref().filter(|it| it.answers.is_over(Waker::noop()))
+        self.announcement.as_ref().filter(|it| it.answers.is_complete())
     }
 
     /// Continues a step-down, a join or a shutdown once the work that was begun has ended.
@@ -106,6 +105,7 @@ impl Controller {
         // A shutdown publishes no view, so nothing can fail.
         let _ = self.transition(LifecycleInput::ShutDown);
         let _ = self.check_begun_work();
+        self.send_messages();
         self.lifecycle == Lifecycle::Ended && self.answered_announcement().is_some()
     }
 
@@ -130,7 +130,7 @@ pub(super) mod tests {
     use ringcached_protocol::memcache::Protocol;
     use ringcached_ring::Layout;
     use ringcached_transport::peers::Link;
-    use ringcached_wire::{Ack, ExecuteAs, Frames};
+    use ringcached_wire::{Ack, Announce, ExecuteAs, Frames, Message};
     use std::rc::Rc;
     use std::sync::Arc;
     use std::sync::atomic::AtomicU64;

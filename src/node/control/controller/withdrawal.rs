@@ -3,8 +3,9 @@
 //! The node only announces its fitness. Gossip reports a node that has withdrawn as down, and gives
 //! it a new generation when it returns. So failover and catch-up are those of a node that stalled.
 
+use super::effects::ControlEffect;
 use super::lifecycle::{Lifecycle, LifecycleInput};
-use super::state::{ControlEffect, Controller};
+use super::state::Controller;
 use crate::control::symptoms::Symptoms;
 use crate::peers::draining::{DrainOutcome, HandOverScope};
 use ringcached_cluster::{
@@ -76,7 +77,12 @@ impl Controller {
         }
         let mut serving = self.live_others();
         serving.retain(|&node| self.can_execute(node));
-        let is_blocked = self.self_check.symptoms.are_links_blocked(&self.cluster, &serving, now);
+        let is_blocked = self.self_check.symptoms.are_links_blocked(
+            &self.cluster,
+            &serving,
+            now,
+            &mut self.effects,
+        );
         // If gossip fails too, this is a network partition, in which both sides keep serving.
         let has_gossip = self.members.iter().all(|(_, it)| it.liveness != Liveness::Suspect);
         of_threads.or((is_blocked && has_gossip).then_some(Impairment::BlockedLinks))
@@ -120,7 +126,7 @@ impl Controller {
             self.transition(LifecycleInput::StepDown)?;
         }
         self.info.fitness = fitness;
-        self.effects.push_back(ControlEffect::LogFitness(fitness));
+        self.effects.push(ControlEffect::LogFitness(fitness));
         self.announce_info();
         self.publish_overview();
         Ok(())

@@ -1,0 +1,99 @@
+//! What the controller's decisions ask for: actions for its caller, and messages for other nodes.
+//! Both are plain values, and nothing in here carries them out.
+
+use super::coordinator::PhaseWait;
+use super::transmit::{Answers, ControlCall, ControlReply, Transmit};
+use ringcached_cluster::{Fitness, MemberChange, NodeInfo, PartitionClaim, PlanFlaw, RingPhase};
+use ringcached_protocol::item::Timestamp;
+use ringcached_ring::NodeId;
+use ringcached_transport::peers::Link;
+use ringcached_wire::gossip::Identity;
+use ringcached_wire::{Clocks, NodeGeneration};
+use std::collections::VecDeque;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+/// An action that the controller's caller has to carry out.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ControlEffect {
+    /// Keep a link to this node.
+    Link {
+        /// The node.
+        node: NodeId,
+        /// The address of its QUIC endpoint.
+        address: SocketAddr,
+        /// The node's generation. Links to an older one are useless.
+        generation: u64,
+    },
+    /// Drop all links to a node that was forgotten.
+    Forget(NodeId),
+    /// Gossip this node info to the cluster.
+    GossipInfo(NodeInfo),
+    /// Tell gossip that the process of this generation has ended.
+    Ended(NodeGeneration),
+    /// Show this partition claim to nodes that consider this one down.
+    Claim(PartitionClaim),
+    /// Send a gossip announce to this lost node, which may have restarted and know no other node.
+    Greet(Identity),
+    /// Log a membership change, with the node's name.
+    LogMember(MemberChange, Box<str>),
+    /// Log the phase and the ring epoch that this node now applies.
+    LogRingPhase(RingPhase, u64),
+    /// Log why the transfer plan of the ring with this epoch was refused.
+    LogRefusedPlan(u64, PlanFlaw),
+    /// Log that a phase of a ring change waits too long, and for which nodes.
+    LogPhaseWait(PhaseWait),
+    /// Log whether writes are accepted, and how many serving nodes are visible.
+    LogWritesAccepted(bool, usize),
+    /// Log which percentage of the keys has no live copy any more.
+    LogLostKeys(usize),
+    /// Log for which percentage of the keys this node drops its old items, because no other owner
+    /// can confirm them.
+    LogUnconfirmed(usize),
+    /// Log that gossip reaches another node but calls do not.
+    LogUnlinked(NodeId),
+    /// Log that this node stepped down because it cannot call most of the serving nodes.
+    LogSteppedDown,
+    /// Log that the fitness of this node has changed.
+    LogFitness(Fitness),
+    /// Log by how many milliseconds this machine's clock is ahead of most others, or that it agrees
+    /// again.
+    LogClock(Option<i64>),
+}
+
+/// The effects and the messages that have been decided on, each in the order of the decisions.
+#[derive(Debug, Default)]
+pub(crate) struct EffectQueue {
+    effects: VecDeque<ControlEffect>,
+    transmits: VecDeque<Transmit>,
+}
+
+impl EffectQueue {
+    pub(super) fn push(&mut self, effect: ControlEffect) {
+        self.effects.push_back(effect);
+    }
+
+    /// Queues a message for this very link, because call numbers mean nothing on any other.
+    pub(super) fn reply(&mut self, link: &Arc<Link>, reply: ControlReply) {
+        self.transmits.push_back(Transmit::Reply(Arc::clone(link), reply));
+    }
+
+    /// Queues a call to each of these nodes. Its deadline counts from `now`.
+    pub(crate) fn call(&mut self, to: Vec<NodeId>, call: ControlCall, now: Timestamp) -> Answers {
+        let answers = Answers::default();
+        self.transmits.push_back(Transmit::Call { to, call, at: now, answers: answers.clone() });
+        answers
+    }
+
+    pub(super) fn tell_clocks(&mut self, to: Vec<NodeId>, clocks: Clocks) {
+        self.transmits.push_back(Transmit::Clocks(to, clocks));
+    }
+
+    pub(super) fn pop_effect(&mut self) -> Option<ControlEffect> {
+        self.effects.pop_front()
+    }
+
+    pub(super) fn pop_transmit(&mut self) -> Option<Transmit> {
+        self.transmits.pop_front()
+    }
+}
