@@ -22,6 +22,8 @@ pub(crate) mod reachability;
 pub(crate) mod ring_follower;
 pub(crate) mod state;
 pub(crate) mod status;
+#[cfg(test)]
+mod tests;
 pub(crate) mod transitions;
 pub(crate) mod transmit;
 pub(crate) mod unknown_peers;

@@ -132,32 +132,3 @@ impl Controller {
         Ok(())
     }
 }
-
-#[cfg(test)]
-mod tests {
-    use super::super::transitions::tests::serving_controller;
-    use super::*;
-    use crate::test_nodes::{START_MS, info, node_of};
-    use ringcached_cluster::{Cause, LivenessNotice, MemberEvent};
-    use ringcached_transport::peers::Link;
-    use std::sync::Arc;
-    use std::sync::atomic::AtomicU64;
-
-    #[test]
-    fn a_node_that_returns_gets_no_copies_on_the_links_of_its_last_generation() {
-        let now = Timestamp::from_unix_ms(START_MS);
-        let node = NodeId(2);
-        let shared = node_of(&[NodeId(1), node], &Arc::new(AtomicU64::new(START_MS)));
-        let mut controller = serving_controller(&shared);
-        let link = |generation| Arc::new(Link::detached(node, generation, 1 << 20, || {}));
-        let cause = Cause::Withdrew(Impairment::Starved);
-        let notice = |generation| LivenessNotice { node, generation, incarnation: 0, cause };
-        controller.handle_event(&MemberEvent::NodeInfo(info(node)), now).unwrap();
-        controller.handle_event(&MemberEvent::Down(notice(1)), now).unwrap();
-        controller.handle_linked(&link(1)).unwrap();
-        controller.handle_event(&MemberEvent::Alive(notice(2)), now).unwrap();
-        assert!(shared.view.reader().view().is_unavailable(node));
-        controller.handle_linked(&link(2)).unwrap();
-        assert!(!shared.view.reader().view().is_unavailable(node));
-    }
-}
