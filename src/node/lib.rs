@@ -54,7 +54,8 @@ pub use crate::warm::WarmFile;
 /// The parts of a node that the simulation and the benchmarks drive without sockets or threads.
 #[doc(hidden)]
 pub mod testing {
-    pub use crate::control::controller::coordinating::{HAND_OVER_MS, PHASE_WAIT_LOG_MS};
+    pub use crate::control::controller::coordinator::PHASE_WAIT_LOG_MS;
+    pub use crate::control::controller::ring_follower::HAND_OVER_MS;
     pub use crate::control::controller::{ControlEffect, Controller, ControllerConfig};
     pub use crate::observe::counters::Sums;
     pub use crate::peers::batch::BATCH_BYTES_HIGH;

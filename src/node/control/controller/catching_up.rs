@@ -1,21 +1,49 @@
 //! Keeps track of who may have missed which writes: this node while it catches up, and other nodes
 //! while they do not serve.
 
-use super::effects::ControlEffect;
-use super::state::Controller;
-use super::transmit::ControlReply;
+use super::effects::{ControlEffect, EffectQueue};
+use super::knowledge::Knowledge;
+use super::peer_syncs::SyncInput;
 use super::witnesses::{OwnerMemory, Witnesses};
+use crate::peer_server::executor::SyncedBy;
+use crate::router::Router;
+use crate::shared::Shared;
 use ringcached_cluster::{ClusterView, Member, Members};
 use ringcached_protocol::item::{Timestamp, Version};
 use ringcached_ring::NodeId;
-use ringcached_transport::peers::Link;
-use ringcached_wire::NeverServed;
+use ringcached_wire::NodeGeneration;
+use std::collections::BTreeMap;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-impl Controller {
+/// Decides which of its old items this node may keep when it returns.
+pub(super) struct CatchUp {
+    shared: Arc<Shared>,
+    router: Rc<Router>,
+    /// None while this node executes.
+    witnesses: Option<Witnesses>,
+    /// The nodes that did not execute when this one last did, each with its generation and the time at
+    /// which it had last begun to serve.
+    idle_peers: BTreeMap<NodeId, IdlePeer>,
+    /// Peers that have told the present generation of this node that they have never served, each
+    /// with its own generation.
+    never_served: BTreeMap<NodeId, u64>,
+}
+
+impl CatchUp {
+    pub(super) fn new(shared: &Arc<Shared>, router: &Rc<Router>) -> Self {
+        Self {
+            shared: Arc::clone(shared),
+            router: Rc::clone(router),
+            witnesses: None,
+            idle_peers: BTreeMap::new(),
+            never_served: BTreeMap::new(),
+        }
+    }
+
     /// Notes what this node has when it starts to join, or stops executing.
-    pub(super) fn begin_catching_up(&mut self) {
+    pub(super) fn begin(&mut self, known: &Knowledge) {
         if self.witnesses.is_some() {
             return;
         }
@@ -23,53 +51,65 @@ impl Controller {
         let now = self.shared.now();
         let newest = store.last_version();
         store.forgotten().freeze(newest);
-        self.witnesses = Some(if self.has_served() {
+        self.witnesses = Some(if known.own().has_served() {
             Witnesses::at_step_down(newest, now)
         } else {
             // A warm file says what was forgotten in the slots that its node served.
             let has_forgotten = |&slot: &u32| store.forgotten().highest(slot) > Version::ZERO;
-            self.cluster.stale.note_served((0..store.slots()).filter(has_forgotten));
+            self.shared.cluster.stale.note_served((0..store.slots()).filter(has_forgotten));
             Witnesses::at_start(newest, now)
         });
     }
 
     /// Notes that other nodes may have continued without this one.
-    pub(super) fn note_own_absence(&mut self) {
-        self.begin_catching_up();
+    pub(super) fn note_own_absence(&mut self, known: &Knowledge) {
+        self.begin(known);
         if let Some(witnesses) = &mut self.witnesses {
             witnesses.note_absence(self.shared.now());
         }
     }
 
-    /// Notes that this node executes for the slots of the present view.
-    pub(super) fn note_serving(&mut self) {
-        if self.lifecycle.executes() {
+    /// Notes that this node executes for the slots of the present view, if it does.
+    pub(super) fn note_serving(&mut self, known: &Knowledge) {
+        if known.lifecycle().executes() {
             if let Some(witnesses) = self.witnesses.take() {
                 witnesses.finish(&self.shared.store);
                 self.shared.store.forgotten().thaw();
             }
-            self.cluster.stale.note_served(self.router.slots_of(self.info.node));
+            self.shared.cluster.stale.note_served(self.router.slots_of(known.me()));
+        }
+    }
+
+    /// Notes that the present view has the first ring of this process. If no node executes in it, the
+    /// whole cluster starts.
+    pub(super) fn note_first_ring(&mut self) {
+        if let Some(witnesses) = &mut self.witnesses
+            && !self.router.has_executor()
+        {
+            witnesses.note_cold_start();
         }
     }
 
     /// Notes the absence of each node that does not execute in the view that is about to be published.
-    pub(super) fn note_absences(&mut self, view: &ClusterView) {
-        let in_sync_until_ms = self.cluster.in_sync_until_ms.load(Ordering::Relaxed);
+    pub(super) fn note_absences(&mut self, view: &ClusterView, known: &Knowledge) {
+        let cluster = &self.shared.cluster;
+        let in_sync_until_ms = cluster.in_sync_until_ms.load(Ordering::Relaxed);
         let in_sync_until = Version::start_of(Timestamp::from_unix_ms(in_sync_until_ms));
         for (index, &node) in (0..).zip(view.nodes()) {
-            if node != self.info.node && !view.executes(index) {
+            if node != known.me() && !view.executes(index) {
                 // A node that this one has not seen serving may have been away for any time.
                 let since = if self.router.executes(node) { in_sync_until } else { Version::ZERO };
-                self.cluster.stale.begin_absence(node, since);
+                cluster.stale.begin_absence(node, since);
             }
         }
         // After a stall, news is about the time in which this node was away.
-        if self.lifecycle.executes() && self.cluster.may_execute(self.shared.now()) {
+        if known.lifecycle().executes() && cluster.may_execute(self.shared.now()) {
             // In a minority, the nodes that seem down are those that have continued.
-            let has_majority = self.has_majority(Member::is_live);
+            let has_majority = known.has_majority(Member::is_live);
             let idle_peer = |(index, &node): (u16, &NodeId)| {
                 let peer = if has_majority || view.keeps_copies(index) {
-                    IdlePeer { last: LastService::of(&self.members, node), is_out_of_sight: false }
+                    let last = LastService::of(known.members(), node);
+                    IdlePeer { last, is_out_of_sight: false }
                 } else {
                     IdlePeer { is_out_of_sight: true, ..*self.idle_peers.get(&node)? }
                 };
@@ -80,25 +120,36 @@ impl Controller {
         }
     }
 
-    /// Lets a peer that catches up know that this node is no witness for it.
-    pub(super) fn tell_if_never_served(&mut self, link: &Arc<Link>) {
-        if !self.has_served() {
-            self.effects.reply(link, ControlReply::NeverServed);
+    /// Counts a peer that has synced this node as a witness, if it has kept its memory.
+    pub(super) fn note_synced_by(&mut self, node: NodeId, by: &SyncedBy, known: &Knowledge) {
+        let has_served = known.members().current_info(node).is_some_and(|it| it.serves_since > 0);
+        if let Some(witnesses) = &mut self.witnesses
+            && has_served
+            && by.ring == known.ring_fingerprint()
+        {
+            witnesses.add(node);
         }
     }
 
-    pub(super) fn note_never_served(&mut self, link: &Link, message: NeverServed) {
-        if message.receiver_generation == self.info.generation {
-            self.never_served.insert(link.node(), link.generation());
-            self.check_witnesses();
-        }
+    pub(super) fn note_never_served(&mut self, peer: NodeGeneration) {
+        self.never_served.insert(peer.node, peer.generation);
+    }
+
+    /// Drops what peers have told the previous generation of this node.
+    pub(super) fn note_new_generation(&mut self) {
+        self.never_served.clear();
+    }
+
+    /// Forgets a node that is no longer a member.
+    pub(super) fn forget(&mut self, node: NodeId) {
+        self.never_served.remove(&node);
     }
 
     /// What another node knows of the writes that this one has missed. Gossip is no proof that a node
     /// is empty: after a stall, it may be from before the node was filled.
-    fn memory_of(&self, node: NodeId) -> OwnerMemory {
-        let member = self.members.find(node).filter(|member| member.is_live());
-        let is_idle = |peer: &IdlePeer| peer.is_still_idle(&self.members, node);
+    fn memory_of(&self, node: NodeId, members: &Members) -> OwnerMemory {
+        let member = members.find(node).filter(|member| member.is_live());
+        let is_idle = |peer: &IdlePeer| peer.is_still_idle(members, node);
         match member.and_then(Member::current_info) {
             Some(info) if info.serves_since > 0 => OwnerMemory::Kept,
             _ if self.idle_peers.get(&node).is_some_and(is_idle) => OwnerMemory::Idle,
@@ -111,73 +162,71 @@ impl Controller {
 
     /// Returns whether this node may sync others. A node that has lost its memory takes every item
     /// that it is offered, so this one must first have decided which of its own it drops.
-    pub(super) fn judge_items_before_sync(&mut self, now: Timestamp) -> bool {
+    pub(super) fn judge_items_before_sync(
+        &mut self,
+        input: SyncInput,
+        known: &Knowledge,
+        now: Timestamp,
+        out: &mut EffectQueue,
+    ) -> bool {
         let has_doubts = self.witnesses.as_ref().is_some_and(Witnesses::may_have_old_items);
-        let is_catching_up = has_doubts && self.lifecycle.join().is_some();
-        let Some(rings) = self.ring.rings().filter(|_| is_catching_up) else { return true };
-        let peers = self.required_syncs(now);
-        let is_unknown = |node| self.memory_of(node) == OwnerMemory::Unknown;
-        if peers.iter().any(|&node| is_unknown(node)) {
+        let is_catching_up = has_doubts && known.lifecycle().join().is_some();
+        let Some(rings) = known.rings().filter(|_| is_catching_up) else { return true };
+        let peers = known.required_syncs(now);
+        let memory_of = |node| self.memory_of(node, known.members());
+        if peers.iter().any(|&node| memory_of(node) == OwnerMemory::Unknown) {
             return false;
         }
-        let has_empty_peer = peers.iter().any(|&node| self.memory_of(node) != OwnerMemory::Kept);
-        let mut owners = rings.read_nodes().iter().filter(|node| node.id != self.info.node);
-        if has_empty_peer && owners.any(|node| is_unknown(node.id)) {
-            if !self.has_heard_of_all_live_nodes() {
+        let has_empty_peer = peers.iter().any(|&node| memory_of(node) != OwnerMemory::Kept);
+        let mut owners = rings.read_nodes().iter().filter(|node| node.id != known.me());
+        if has_empty_peer && owners.any(|node| memory_of(node.id) == OwnerMemory::Unknown) {
+            if !has_heard_of_all_live_nodes(known) || input.is_in_doubt {
                 return false;
             }
-            self.give_up_on_silent_witnesses();
+            self.give_up_on_silent_witnesses(known, out);
         }
         true
     }
 
-    /// A peer that serves lists the live nodes at the end of its sync. Without such a peer, they have
-    /// a while to answer.
-    fn has_heard_of_all_live_nodes(&self) -> bool {
-        let has_reported =
-            |&node: &NodeId| self.can_execute(node) && self.synced_by(node).is_some();
-        let has_list = if self.has_no_serving_peer() {
-            !self.may_hear_from_lost_nodes()
-        } else {
-            self.live_others().iter().any(has_reported)
-        };
-        has_list && !self.has_unknown_owners() && !self.is_in_doubt()
-    }
-
     /// Looks for slots without a witness, while nodes that seem down may still answer.
-    pub(super) fn check_witnesses(&mut self) {
-        self.find_lost_slots(|_| true);
+    pub(super) fn check_witnesses(&mut self, known: &Knowledge, out: &mut EffectQueue) {
+        self.find_lost_slots(|_| true, known, out);
     }
 
     /// Looks for slots without a witness, and no longer counts on nodes that have not answered. A
     /// peer whose sync this node still waits for will answer before this node serves.
-    pub(super) fn give_up_on_silent_witnesses(&mut self) {
-        let mut awaited = self.required_syncs(self.shared.now());
-        awaited.retain(|&node| !self.is_synced_by(node));
-        self.find_lost_slots(|node| awaited.contains(&node));
+    pub(super) fn give_up_on_silent_witnesses(&mut self, known: &Knowledge, out: &mut EffectQueue) {
+        let mut awaited = known.required_syncs(self.shared.now());
+        awaited.retain(|&node| !known.is_synced_by(node));
+        self.find_lost_slots(|node| awaited.contains(&node), known, out);
     }
 
-    fn find_lost_slots(&mut self, may_answer: impl Fn(NodeId) -> bool) {
-        let is_joining = self.lifecycle.join().is_some();
+    fn find_lost_slots(
+        &mut self,
+        may_answer: impl Fn(NodeId) -> bool,
+        known: &Knowledge,
+        out: &mut EffectQueue,
+    ) {
+        let is_joining = known.lifecycle().join().is_some();
         let Some(mut witnesses) = self.witnesses.take_if(|_| is_joining) else { return };
-        let memory = |node| match self.memory_of(node) {
+        let memory = |node| match self.memory_of(node, known.members()) {
             OwnerMemory::Unknown if !may_answer(node) => OwnerMemory::Gone,
             memory => memory,
         };
         let store = &self.shared.store;
         let mut reader = self.shared.view.reader();
-        let slots = witnesses.find_lost_slots(reader.view(), self.info.node, store, memory);
+        let slots = witnesses.find_lost_slots(reader.view(), known.me(), store, memory);
         self.witnesses = Some(witnesses);
         if slots > 0 {
             let percent = (slots as usize * 100).div_ceil(store.slots() as usize);
-            self.effects.push(ControlEffect::LogUnconfirmed(percent));
+            out.push(ControlEffect::LogUnconfirmed(percent));
         }
     }
 
     /// Continues to drop the items that no witness can confirm.
     pub(super) fn drop_unconfirmed(&mut self) {
         if let Some(witnesses) = &mut self.witnesses {
-            self.cluster.sync_counters.count_dropped(witnesses.step(&self.shared.store));
+            self.shared.cluster.sync_counters.count_dropped(witnesses.step(&self.shared.store));
         }
     }
 
@@ -186,9 +235,21 @@ impl Controller {
     }
 }
 
+/// A peer that serves lists the live nodes at the end of its sync. Without such a peer, they have a
+/// while to answer.
+fn has_heard_of_all_live_nodes(known: &Knowledge) -> bool {
+    let serving = known.membership().serving_others();
+    let has_list = if serving.is_empty() {
+        !known.may_hear_from_lost_nodes()
+    } else {
+        serving.iter().any(|&node| known.synced_by(node).is_some())
+    };
+    has_list && !known.has_unknown_owners()
+}
+
 /// A peer that did not execute when this node last knew of it for certain.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct IdlePeer {
+struct IdlePeer {
     last: LastService,
     /// This node has since been in a minority without it, so it may have served on the other side.
     is_out_of_sight: bool,

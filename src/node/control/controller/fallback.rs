@@ -5,18 +5,24 @@
 //! does not. If only such latecomers are left, they count the slot's past as forgotten, and the
 //! owners drop their old items.
 
-use super::purging::Receivers;
-use super::state::Controller;
+use super::knowledge::Knowledge;
+use super::purging::{Purging, Receivers};
+use super::takeover::Takeover;
 use crate::peers::slots::SlotSet;
+use crate::router::Router;
+use crate::shared::Shared;
 use ringcached_cluster::{ClusterView, Member};
 use ringcached_protocol::item::{Timestamp, Version};
 use ringcached_ring::NodeId;
 use ringcached_store::IN_FLIGHT_MS;
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::sync::Arc;
 
 /// This node's part in the slots that no owner has served since fallback nodes took them over.
-#[derive(Debug, Default)]
 pub(super) struct Fallback {
+    shared: Arc<Shared>,
+    router: Rc<Router>,
     /// The slots that this node serves now.
     serving: BTreeSet<u32>,
     /// This node is their primary. Otherwise it only keeps copies.
@@ -43,6 +49,19 @@ struct FallbackChange {
 }
 
 impl Fallback {
+    pub(super) fn new(shared: &Arc<Shared>, router: &Rc<Router>) -> Self {
+        Self {
+            shared: Arc::clone(shared),
+            router: Rc::clone(router),
+            serving: BTreeSet::new(),
+            is_primary: false,
+            began: Version::default(),
+            served: BTreeSet::new(),
+            missing: BTreeSet::new(),
+            late: BTreeSet::new(),
+        }
+    }
+
     /// Whether this node has the latest writes of a slot that no owner serves.
     pub(super) fn holds(&self, slot: u32) -> bool {
         self.served.contains(&slot) && !self.missing.contains(&slot)
@@ -53,7 +72,7 @@ impl Fallback {
         self.missing.contains(&slot)
     }
 
-    fn update(&mut self, view: &ClusterView, me: NodeId, now: Version) -> FallbackChange {
+    fn update_slots(&mut self, view: &ClusterView, me: NodeId, now: Version) -> FallbackChange {
         let served_before = self.served.len();
         for slots in [&mut self.served, &mut self.missing, &mut self.late] {
             slots.retain(|&slot| !view.has_executing_owner(slot));
@@ -90,52 +109,55 @@ impl Fallback {
         self.late = late;
         lost
     }
-}
 
-impl Controller {
     /// Updates the slots that this node serves in place of down owners. It executes for new ones
     /// only after the leases of their owners have expired.
-    pub(super) fn update_fallback_slots(&mut self, view: &ClusterView) {
-        let me = self.info.node;
+    pub(super) fn update(
+        &mut self,
+        view: &ClusterView,
+        known: &Knowledge,
+        purging: &mut Purging,
+        takeover: &mut Takeover,
+    ) {
+        let me = known.me();
         let now = self.shared.store.version_time(self.shared.now());
         // An owner has served these since, so this node starts afresh, and is not late for them.
-        self.retire(&self.reclaim_outdated(view));
-        let change = self.fallback.update(view, me, Version::start_of(now));
-        self.retire(&change.outdated);
-        if !self.fallback.serving.is_empty() {
-            self.cluster.stale.note_served(self.fallback.serving.iter().copied());
+        purging.retire(&purging.reclaim_outdated(view, known));
+        let change = self.update_slots(view, me, Version::start_of(now));
+        purging.retire(&change.outdated);
+        if !self.serving.is_empty() {
+            self.shared.cluster.stale.note_served(self.serving.iter().copied());
         }
-        let forgotten = self.shared.store.forgotten();
         if change.is_first {
             // Writes in flight may be a little older.
             let from = Timestamp::from_unix_ms(now.unix_ms().saturating_sub(IN_FLIGHT_MS));
-            forgotten.note_keys_from(Version::start_of(from));
+            self.shared.store.forgotten().note_keys_from(Version::start_of(from));
         }
-        if self.fallback.is_primary {
-            self.failover.hold_back(&change.taken_over);
+        if self.is_primary {
+            takeover.hold_back(&change.taken_over);
         }
         // In a minority, the nodes that seem down have lost nothing.
-        if !self.lifecycle.executes() {
-            self.fallback.late.clear();
-        } else if self.has_majority(Member::is_live) {
-            for slot in self.fallback.take_lost_slots(view, me) {
-                forgotten.inherit(slot, self.fallback.began);
+        if !known.lifecycle().executes() {
+            self.late.clear();
+        } else if known.has_majority(Member::is_live) {
+            for slot in self.take_lost_slots(view, me) {
+                self.shared.store.forgotten().inherit(slot, self.began);
             }
         }
         if change.has_ended {
-            self.purge(Receivers::Live);
+            purging.request(Receivers::Live);
         }
     }
 
     /// Counts as forgotten whatever the owners that are down had written, before their slots get new
     /// owners. One of them may have missed writes of another, or of a fallback node that has failed,
     /// and return with older values.
-    pub(super) fn forget_lost_writes(&self) {
+    pub(super) fn forget_lost_writes(&self, known: &Knowledge) {
         // In a minority, the owners that seem down have lost nothing.
-        if !self.has_majority(Member::is_live) {
+        if !known.has_majority(Member::is_live) {
             return;
         }
-        let Fallback { serving, late, is_primary, began, .. } = &self.fallback;
+        let Self { serving, late, is_primary, began, .. } = self;
         let is_replicated = self.router.copies_per_key() > 1;
         for &slot in serving.iter().filter(|it| is_replicated || *is_primary && late.contains(it)) {
             self.shared.store.forgotten().inherit(slot, *began);
@@ -143,14 +165,14 @@ impl Controller {
     }
 
     /// The slots that this node served in place of down owners and must transfer, by next owner.
-    pub(super) fn fallback_transfers(&self) -> Vec<(NodeId, Vec<u32>)> {
-        let Fallback { serving, is_primary, .. } = &self.fallback;
+    pub(super) fn transfers(&self, me: NodeId) -> Vec<(NodeId, Vec<u32>)> {
+        let Self { serving, is_primary, .. } = self;
         let mut transfers: BTreeMap<NodeId, Vec<u32>> = BTreeMap::new();
         let mut reader = self.shared.view.reader();
         let view = reader.view();
         for &slot in serving.iter().filter(|_| *is_primary) {
             let owners = view.live_future_owners(slot).into_iter();
-            for owner in owners.filter(|&owner| owner != self.info.node) {
+            for owner in owners.filter(|&owner| owner != me) {
                 transfers.entry(owner).or_default().push(slot);
             }
         }

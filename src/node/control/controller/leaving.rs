@@ -5,12 +5,20 @@
 //! and checks the copies of the others after they have answered. So if two nodes stop at once, at
 //! least one knows of the other, and does not rely on its copies.
 
+use super::coordinator::Coordinator;
+use super::effects::EffectQueue;
+use super::knowledge::Knowledge;
 use super::lifecycle::{Lifecycle, LifecycleInput};
-use super::state::Controller;
+use super::membership::Membership;
+use super::reconciler::Reconciler;
+use super::ring_follower::RingFollower;
 use crate::control::stop_risk::StopRisk;
-use crate::peers::draining::{DrainHandle, DrainOutcome, HandOverScope};
+use crate::peers::draining::{DrainOutcome, HandOverScope};
+use crate::shared::Shared;
 use ringcached_cluster::{NodeInfo, NodeState, RingPhase};
+use ringcached_protocol::item::Timestamp;
 use ringcached_ring::{NodeId, RingError};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Milliseconds that a stopping node waits for nodes that stopped just before it. If they restart
@@ -20,11 +28,47 @@ const RETURN_MS: u64 = 2000;
 /// How long nodes that are down count as about to return.
 const RETURN: Duration = Duration::from_millis(RETURN_MS);
 
-impl Controller {
-    /// Requests a hand-over before this node ends, and returns its outcome.
-    #[must_use]
-    pub fn draining(&self) -> &DrainHandle {
-        &self.cluster.drain
+/// Decides when a node that was asked to stop or to drain may end.
+pub(super) struct Leaver {
+    shared: Arc<Shared>,
+    /// When this node was asked to stop or to leave.
+    since: Option<Timestamp>,
+}
+
+impl Leaver {
+    pub(super) fn new(shared: &Arc<Shared>) -> Self {
+        Self { shared: Arc::clone(shared), since: None }
+    }
+
+    /// Continues a requested stop or drain. A node announces that it leaves only while it serves,
+    /// because then it has all data that the next owners need.
+    pub(super) fn advance(
+        &mut self,
+        follower: &RingFollower,
+        coordinator: &Coordinator,
+        reconciler: &mut Reconciler,
+        out: &mut EffectQueue,
+    ) -> Result<(), RingError> {
+        let Some(scope) = self.shared.cluster.drain.requested_scope() else { return Ok(()) };
+        self.since.get_or_insert(self.shared.now());
+        let outcome = match scope {
+            HandOverScope::Drain => self.drain_outcome(follower, coordinator, reconciler),
+            HandOverScope::Stop => self.stop_outcome(reconciler.known()),
+        };
+        match outcome {
+            Some(outcome) => self.shared.cluster.drain.end(outcome),
+            None => reconciler.transition(LifecycleInput::HandOver(scope), out)?,
+        }
+        Ok(())
+    }
+
+    /// Lets a node that has withdrawn stop at once. The others serve without it, so it has nothing to
+    /// hand over.
+    pub(super) fn advance_while_out(&self) {
+        let drain = &self.shared.cluster.drain;
+        if drain.requested_scope() == Some(HandOverScope::Stop) {
+            drain.end(DrainOutcome::Covered);
+        }
     }
 
     /// The outcome if no other node can take over.
@@ -35,45 +79,45 @@ impl Controller {
         }
     }
 
-    fn drain_outcome(&self) -> Option<DrainOutcome> {
-        let Some(rings) = self.ring.rings() else { return Some(self.outcome_alone()) };
-        let me = self.info.node;
-        let is_over = rings.phase == RingPhase::Settled || !self.has_served();
+    fn drain_outcome(
+        &self,
+        follower: &RingFollower,
+        coordinator: &Coordinator,
+        reconciler: &Reconciler,
+    ) -> Option<DrainOutcome> {
+        let known = reconciler.known();
+        let membership = known.membership();
+        let Some(rings) = known.rings() else { return Some(self.outcome_alone()) };
+        let me = known.me();
+        let is_over = rings.phase == RingPhase::Settled || !known.own().has_served();
         if !rings.has(me) && is_over {
-            let all_know = rings.coordinator != me || self.is_coordinator_idle();
-            return (self.has_finished_phase() && all_know).then_some(DrainOutcome::HandedOver);
+            let all_know = rings.coordinator != me || coordinator.is_idle();
+            let is_finished = follower.has_finished_phase(reconciler);
+            return (is_finished && all_know).then_some(DrainOutcome::HandedOver);
         }
         let others = rings.old.iter().chain(&rings.new).map(|node| node.id);
-        let linked = self.live_others().into_iter().filter(|&node| self.cluster.is_linked(node));
+        let linked = membership.live_others().into_iter().filter(|&node| known.is_linked(node));
         let mut others = others.filter(|&node| node != me).chain(linked);
-        others.all(|node| !self.stays(node)).then(|| self.outcome_alone())
-    }
-
-    /// Whether another node is live and is not about to end too.
-    fn stays(&self, node: NodeId) -> bool {
-        let ends = |info: &NodeInfo| matches!(info.state, NodeState::Leaving | NodeState::Stopping);
-        let member = self.members.find(node).filter(|member| member.is_live());
-        // A node that has just restarted may not have sent its info yet.
-        member.is_some_and(|member| !member.current_info().is_some_and(ends))
-            && !self.has_shut_down(node)
+        others.all(|node| !stays(node, membership)).then(|| self.outcome_alone())
     }
 
     /// The outcome of a requested stop, once the node may end. It drains instead if some of its slots
     /// have no other owner that could keep their data.
-    fn stop_outcome(&self) -> Option<DrainOutcome> {
-        let Some(rings) = self.ring.rings() else { return Some(self.outcome_alone()) };
+    fn stop_outcome(&self, known: &Knowledge) -> Option<DrainOutcome> {
+        let membership = known.membership();
+        let Some(rings) = known.rings() else { return Some(self.outcome_alone()) };
         // A node that served and joins again may have data that others lack.
-        if !self.has_served() {
+        if !known.own().has_served() {
             return Some(DrainOutcome::Covered);
         }
         // No other node relies on the copies of a joining node.
-        let is_known = self.info.state == NodeState::Joining
-            || self.lifecycle == Lifecycle::Stopping && self.answered_announcement().is_some();
+        let is_known = known.info().state == NodeState::Joining
+            || *known.lifecycle() == Lifecycle::Stopping && known.own().is_announcement_answered();
         if !is_known || rings.phase.moves_primaries() {
             return None;
         }
         let StopRisk { impact, items, .. } = StopRisk::of(&self.shared);
-        let is_alone = !self.live_others().into_iter().any(|node| self.stays(node));
+        let is_alone = !membership.live_others().into_iter().any(|node| stays(node, membership));
         if items == 0 && is_alone {
             return Some(DrainOutcome::Empty);
         }
@@ -82,33 +126,27 @@ impl Controller {
         }
         // Nodes that restarted a moment ago still catch up, and others may come back soon.
         let now = self.shared.now();
-        let may_return = self.hand_over_since.is_some_and(|since| now < since + RETURN);
+        let may_return = self.since.is_some_and(|since| now < since + RETURN);
         let mut reader = self.shared.view.reader();
-        let is_gone = |node| !self.live_others().contains(&node) || self.has_shut_down(node);
-        let may_have_data = |node| self.stays(node) || may_return && is_gone(node);
-        if reader.view().each_slot_has_another(self.info.node, may_have_data) {
+        let is_gone =
+            |node| !membership.live_others().contains(&node) || membership.has_shut_down(node);
+        let may_have_data = |node| stays(node, membership) || may_return && is_gone(node);
+        if reader.view().each_slot_has_another(known.me(), may_have_data) {
             return None;
         }
         if is_alone {
             return Some(DrainOutcome::Alone);
         }
-        self.cluster.drain.begin(HandOverScope::Drain);
+        self.shared.cluster.drain.begin(HandOverScope::Drain);
         None
     }
+}
 
-    /// Continues a requested stop or drain. A node announces that it leaves only while it serves,
-    /// because then it has all data that the next owners need.
-    pub(super) fn advance_hand_over(&mut self) -> Result<(), RingError> {
-        let Some(scope) = self.cluster.drain.requested_scope() else { return Ok(()) };
-        self.hand_over_since.get_or_insert(self.shared.now());
-        let outcome = match scope {
-            HandOverScope::Drain => self.drain_outcome(),
-            HandOverScope::Stop => self.stop_outcome(),
-        };
-        match outcome {
-            Some(outcome) => self.cluster.drain.end(outcome),
-            None => self.transition(LifecycleInput::HandOver(scope))?,
-        }
-        Ok(())
-    }
+/// Whether another node is live and is not about to end too.
+fn stays(node: NodeId, membership: &Membership) -> bool {
+    let ends = |info: &NodeInfo| matches!(info.state, NodeState::Leaving | NodeState::Stopping);
+    let member = membership.members().find(node).filter(|member| member.is_live());
+    // A node that has just restarted may not have sent its info yet.
+    member.is_some_and(|member| !member.current_info().is_some_and(ends))
+        && !membership.has_shut_down(node)
 }

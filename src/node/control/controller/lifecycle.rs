@@ -46,13 +46,13 @@ pub(super) enum Lifecycle {
 /// The progress of a join.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Join {
-    pub(super) since: Timestamp,
+    since: Timestamp,
     /// The version of the node info before this join. Only syncs by a newer one are complete.
-    pub(super) after: InfoVersion,
+    after: InfoVersion,
     /// The peers that have synced this node.
-    pub(super) synced_by: BTreeMap<NodeId, SyncedBy>,
+    synced_by: BTreeMap<NodeId, SyncedBy>,
     /// Why the seeds cannot be joined, one sentence each.
-    pub(super) troubles: Vec<Box<str>>,
+    troubles: Vec<Box<str>>,
     reannounce_at: Timestamp,
     reannounce_wait_ms: u64,
 }
@@ -220,6 +220,35 @@ impl Join {
             reannounce_at: now.after_ms(REANNOUNCE_WAIT_MS),
             reannounce_wait_ms: REANNOUNCE_WAIT_MS,
         }
+    }
+
+    pub(super) fn since(&self) -> Timestamp {
+        self.since
+    }
+
+    /// Whether a sync that a peer began by this info of the node belongs to this join.
+    pub(super) fn includes(&self, announced: InfoVersion) -> bool {
+        announced > self.after
+    }
+
+    pub(super) fn synced_by(&self) -> &BTreeMap<NodeId, SyncedBy> {
+        &self.synced_by
+    }
+
+    pub(super) fn note_sync(&mut self, node: NodeId, by: SyncedBy) {
+        self.synced_by.insert(node, by);
+    }
+
+    pub(super) fn forget_sync(&mut self, node: NodeId) {
+        self.synced_by.remove(&node);
+    }
+
+    pub(super) fn troubles(&self) -> &[Box<str>] {
+        &self.troubles
+    }
+
+    pub(super) fn set_troubles(&mut self, troubles: Vec<Box<str>>) {
+        self.troubles = troubles;
     }
 
     /// Whether the node must announce again that it joins, because a reply may have been lost. The

@@ -1,194 +1,135 @@
-//! Reactions to membership changes: nodes that come, go, or announce new info.
+//! The other nodes, as gossip and their own announces describe them. What a change among them means
+//! for this node is up to the [`Reconciler`](super::reconciler::Reconciler).
 
-use super::effects::ControlEffect;
-use super::state::Controller;
-use crate::peers::barrier::Barrier;
+use crate::peers::overview::InfoVersion;
 use ringcached_cluster::{
-    Capability, Cause, Member, MemberChange, MemberChangeKind, NodeInfo, NodeState,
+    Capability, Incompatibility, Member, MemberChange, MemberEvent, Members, NodeInfo, NodeState,
 };
-use ringcached_report::Fate;
-use ringcached_ring::{NodeId, RingError};
-use ringcached_sync::Locked;
-use ringcached_transport::gossip::ClusterTime;
-use ringcached_wire::gossip::Identity;
-use std::sync::atomic::Ordering;
+use ringcached_protocol::item::Timestamp;
+use ringcached_ring::NodeId;
+use ringcached_wire::NodeGeneration;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
-impl Controller {
-    pub(super) fn apply_member_changes(
-        &mut self,
-        changes: Vec<MemberChange>,
-    ) -> Result<(), RingError> {
-        if changes.is_empty() {
-            return Ok(());
-        }
-        let lost = changes.iter().filter(|change| change.what == MemberChangeKind::Down);
-        let lost: Vec<NodeId> = lost.map(|change| change.node).collect();
-        // A node that returns may have restarted before its failure was noticed.
-        let has_ended = |change: &&MemberChange| {
-            matches!(change.what, MemberChangeKind::Down | MemberChangeKind::Returned)
-        };
-        self.failover.peers_stopped_executing(changes.iter().filter(has_ended).map(|it| it.node));
-        let only_suspicions = changes.iter().all(|change| {
-            matches!(change.what, MemberChangeKind::Suspected | MemberChangeKind::Cleared)
-        });
-        for change in changes {
-            self.record_departure(&change);
-            self.apply_member_change(&change);
-            let member = self.members.find(change.node);
-            let name = member.and_then(|member| member.info.as_ref());
-            let name =
-                name.map_or_else(|| change.node.to_string().into(), |info| info.name.clone());
-            self.effects.push(ControlEffect::LogMember(change, name));
-        }
-        if only_suspicions {
-            self.publish_suspicions();
-            return Ok(());
-        }
-        self.publish()?;
-        self.check_witnesses();
-        // The view comes first: a request that learns here that its call is lost is routed by the
-        // new view.
-        if !lost.is_empty() {
-            let slots = self.shared.store.slots() as usize;
-            let now = self.shared.now();
-            let lost: Vec<u32> =
-                self.shared.view.reader().view().slots_without_live_owner().collect();
-            if !lost.is_empty() {
-                let percent = (lost.len() * 100).div_ceil(slots);
-                self.effects.push(ControlEffect::LogLostKeys(percent));
-                self.shared.store.note_lost_slots(lost.into_iter(), now);
-            }
-        }
-        for node in lost {
-            self.cluster.declared_down(node);
-            self.failure_barriers.push(Barrier::begin(&self.cluster, Some(node)));
-        }
-        Ok(())
+/// The members of the cluster, and which of them have announced their shutdown.
+pub(super) struct Membership {
+    me: NodeId,
+    started: Timestamp,
+    /// How long a node may be down before it is forgotten.
+    grace: Duration,
+    members: Members,
+    /// Nodes that announced their shutdown, with their generations.
+    shut_down: BTreeMap<NodeId, u64>,
+    has_forgotten_any: bool,
+}
+
+impl Membership {
+    pub(super) fn new(me: NodeId, started: Timestamp, grace: Duration) -> Self {
+        let members = Members::new();
+        Self { me, started, grace, members, shut_down: BTreeMap::new(), has_forgotten_any: false }
     }
 
-    /// A suspect keeps its slots, so the view stays. A new one would empty the near caches of all
-    /// clients, and raise the load just when a node is slow.
-    fn publish_suspicions(&mut self) {
-        self.update_partition_claim();
-        self.cluster.timers.end_pauses();
-        self.publish_overview();
+    pub(super) fn apply(&mut self, event: &MemberEvent, now: Timestamp) -> Vec<MemberChange> {
+        self.members.apply(event, now.since(self.started))
     }
 
-    /// Keeps track of which nodes operators should miss.
-    fn record_departure(&self, change: &MemberChange) {
-        let node = change.node;
-        let Some(member) = self.members.find(node) else { return };
-        let now_ms = self.shared.unix_ms();
-        let mut departures = self.cluster.departures.locked();
-        let state = member.current_info().map(|info| info.state);
-        match (change.what, &member.info) {
-            (MemberChangeKind::Down, Some(info)) => {
-                let is_planned = change.cause == Cause::Itself
-                    || state == Some(NodeState::Stopping)
-                    || self.has_shut_down(node);
-                let info = NodeInfo { generation: change.generation, ..info.clone() };
-                if is_planned {
-                    departures.note_down(&info, Fate::Stopped, now_ms);
-                } else if self.ring.rings().is_some_and(|rings| rings.has(node)) {
-                    departures.note_down(&info, Fate::Died, now_ms);
-                }
-            }
-            _ if !member.is_live() => {}
-            // To a node that has just started, the old members are new too.
-            (MemberChangeKind::Found, _) if self.has_served() => departures.note_found(node),
-            (MemberChangeKind::Found | MemberChangeKind::Returned, _) => {
-                departures.note_returned(node)
-            }
-            _ if state == Some(NodeState::Serving) => departures.note_serving(node, now_ms),
-            _ => {}
-        }
+    /// Forgets the nodes that have been down for longer than the grace period.
+    pub(super) fn forget_expired(&mut self, now: Timestamp) -> Vec<MemberChange> {
+        self.members.forget(now.since(self.started), self.grace)
     }
 
-    fn apply_member_change(&mut self, change: &MemberChange) {
-        let node = change.node;
-        match change.what {
-            MemberChangeKind::Down => {
-                let now = self.shared.now();
-                // A node that leaves stops executing first, so its leases do not matter. Neither do
-                // those of a node that never executed. A joining node cannot rely on the latter:
-                // its previous generation may have granted a lease.
-                let never_executed =
-                    self.info.state != NodeState::Joining && !self.router.executes(node);
-                if change.cause == Cause::Itself || never_executed {
-                    self.leases.forget_peer(node);
-                } else {
-                    self.leases.peer_down(node, now);
-                }
-                let info = self.members.find(node).and_then(|member| member.info.as_ref());
-                if let Some(info) = info {
-                    self.rediscovery.lost(Identity::new(node, info.generation, info.peer), now);
-                }
-            }
-            MemberChangeKind::Forgotten => {
-                // This node no longer knows which nodes are down, so it cannot accept copies from
-                // unknown ones.
-                self.accepts_unknown_peers = false;
-                self.cluster.forget(node);
-                self.sync.forget(node);
-                self.shut_down.remove(&node);
-                self.never_served.remove(&node);
-                self.begun_syncs.remove(&node);
-                self.effects.push(ControlEffect::Forget(node));
-            }
-            MemberChangeKind::Returned | MemberChangeKind::Found => {
-                // The node may have restarted before its failure was noticed.
-                self.leases.forget_peer(node);
-                self.rediscovery.found(node);
-                // A node that was down may have kept links, which cannot outlive its generation. If
-                // the next view counted on them, the writes with copies on them would fail.
-                if let Some(peer) = self.cluster.peer(node) {
-                    peer.end_links_before(change.generation);
-                }
-                // A node may have synced this one before gossip reported it for the first time.
-                if change.what == MemberChangeKind::Returned
-                    && let Some(join) = self.lifecycle.join_mut()
-                {
-                    join.synced_by.remove(&node);
-                }
-                self.open_link(node);
-            }
-            MemberChangeKind::InfoChanged => {
-                self.open_link(node);
-                let generation = change.generation;
-                if self.is_joining(node) {
-                    // The node no longer executes: it stalled, or has stepped down.
-                    self.failover.peers_stopped_executing([node]);
-                }
-                let has_begun_sync = self.begun_syncs.get(&node) == Some(&generation);
-                if self.is_joining(node) && has_begun_sync && !self.has_shut_down(node) {
-                    // The node asks to be synced.
-                    self.ensure_sync_to(node);
-                }
-            }
-            MemberChangeKind::Suspected | MemberChangeKind::Cleared => {}
-        }
+    /// Drops what else is known of a node that is no longer a member.
+    pub(super) fn note_forgotten(&mut self, node: NodeId) {
+        self.has_forgotten_any = true;
+        self.shut_down.remove(&node);
     }
 
-    pub(super) fn open_link(&mut self, node: NodeId) {
-        let member = self.members.find(node).filter(|member| member.is_live());
-        let Some(info) = member.and_then(Member::current_info) else { return };
-        let address = info.call_address();
-        let generation = info.generation;
-        self.effects.push(ControlEffect::Link { node, address, generation });
+    /// Returns false if that was known.
+    pub(super) fn mark_incompatible(&mut self, peer: NodeGeneration, why: Incompatibility) -> bool {
+        self.members.mark_incompatible(peer.node, peer.generation, why)
     }
 
-    /// Counts the serving nodes. Call this before the next view is published, so that the result is
-    /// known to all users of that view.
-    pub(super) fn update_write_quorum(&mut self) {
-        let least = self.shared.settings.min_nodes_for_writes;
-        if least <= 1 {
-            return;
-        }
-        let me = usize::from(Capability::of(self.info.state) == Capability::Executes);
-        let others = self.live_others().into_iter().filter(|&node| self.can_execute(node)).count();
-        let is_few = me + others < least;
-        if self.cluster.lacks_write_quorum.swap(is_few, Ordering::Relaxed) != is_few {
-            self.effects.push(ControlEffect::LogWritesAccepted(!is_few, me + others));
-        }
+    /// Lets the nodes that seem down answer in their old generations.
+    pub(super) fn make_down_refutable(&mut self) {
+        self.members.make_down_refutable();
+    }
+
+    pub(super) fn note_shutdown(&mut self, peer: NodeGeneration) {
+        self.shut_down.insert(peer.node, peer.generation);
+    }
+
+    pub(super) fn members(&self) -> &Members {
+        &self.members
+    }
+
+    /// Whether a node that is not a member may be one that went down.
+    pub(super) fn has_forgotten_any(&self) -> bool {
+        self.has_forgotten_any
+    }
+
+    /// The generation in which a node has announced its shutdown.
+    pub(super) fn shutdown_generation(&self, node: NodeId) -> Option<u64> {
+        self.shut_down.get(&node).copied()
+    }
+
+    /// Whether a node has announced its shutdown in its present generation.
+    pub(super) fn has_shut_down(&self, node: NodeId) -> bool {
+        let generation = self.members.find(node).map(|member| member.generation);
+        generation.is_some() && self.shutdown_generation(node) == generation
+    }
+
+    /// The nodes that have announced their shutdown in their present generation.
+    pub(super) fn shutting_down(&self) -> BTreeSet<NodeId> {
+        self.shut_down.keys().copied().filter(|&node| self.has_shut_down(node)).collect()
+    }
+
+    pub(super) fn is_live(&self, node: NodeId) -> bool {
+        self.members.find(node).is_some_and(Member::is_live)
+    }
+
+    pub(super) fn is_joining(&self, node: NodeId) -> bool {
+        self.members.current_info(node).is_some_and(|info| info.state == NodeState::Joining)
+    }
+
+    pub(super) fn can_execute(&self, node: NodeId) -> bool {
+        let info = self.members.current_info(node);
+        info.is_some_and(|info| Capability::of(info.state) == Capability::Executes)
+    }
+
+    /// The version of a node's latest info. The message that a sync is done carries it, so that the
+    /// peer knows which announce it answers.
+    pub(super) fn info_version(&self, node: NodeId) -> InfoVersion {
+        self.members.current_info(node).map(InfoVersion::of).unwrap_or_default()
+    }
+
+    pub(super) fn generations(&self, nodes: &[NodeId]) -> BTreeMap<NodeId, u64> {
+        nodes.iter().map(|&node| (node, self.info_version(node).generation)).collect()
+    }
+
+    /// The infos of the other live nodes of this cluster, by node ID.
+    pub(super) fn live_infos(&self) -> impl Iterator<Item = &NodeInfo> {
+        let others = self.members.iter().filter(|&(node, _)| node != self.me);
+        let live = others.filter(|(_, member)| member.is_live() && member.is_compatible());
+        live.filter_map(|(_, member)| member.current_info())
+    }
+
+    /// The other live nodes of this cluster whose info is known.
+    pub(super) fn live_others(&self) -> Vec<NodeId> {
+        self.live_infos().map(|info| info.node).collect()
+    }
+
+    /// The other live nodes of this cluster that execute requests, by node ID.
+    pub(super) fn serving_others(&self) -> Vec<NodeId> {
+        self.live_infos().map(|info| info.node).filter(|&node| self.can_execute(node)).collect()
+    }
+
+    pub(super) fn has_serving_peer(&self) -> bool {
+        self.live_infos().any(|info| self.can_execute(info.node))
+    }
+
+    /// The live nodes that cannot be in one cluster with this one.
+    pub(super) fn live_incompatible(&self) -> impl Iterator<Item = NodeId> {
+        let others = self.members.iter().filter(|(_, member)| !member.is_compatible());
+        others.filter(|(_, member)| member.is_live()).map(|(node, _)| node)
     }
 }

@@ -1,72 +1,123 @@
 //! The state machine of a clustered node: gossip, links, frames and ticks go in, and effects come
 //! out.
 //!
-//! The controller does no I/O. Its caller takes each [`ControlEffect`] with
-//! [`Controller::poll_effect`] and carries it out.
+//! The [`Controller`] passes each input to the part that it concerns, and fixes the order in which
+//! the parts act in a tick. They form three layers, and none uses a layer above its own:
+//!
+//! 1. The parts that decide when something changes, such as the [`Joiner`], the [`RingFollower`] and
+//!    the [`Coordinator`].
+//! 2. The [`Reconciler`], which makes each change, and brings the view, the syncs and the store in
+//!    line with it.
+//! 3. The [`Knowledge`](knowledge::Knowledge) of this node, the members and the ring, which all
+//!    others only read.
+//!
+//! The parts put what they want done into an [`EffectQueue`]. The caller takes each
+//! [`ControlEffect`] with [`Controller::poll_effect`] and carries it out. Messages for other nodes
+//! cannot wait that long, because they must keep their order with the replies and the slot syncs on
+//! the same links. So the controller hands them to [`transmit`] between its steps.
 
+mod announces;
 mod catching_up;
-pub(crate) mod clocks;
-pub(crate) mod coordinating;
+mod clocks;
 pub(crate) mod coordinator;
 pub(crate) mod effects;
-pub(crate) mod fallback;
-pub(crate) mod following;
-pub(crate) mod joining;
-pub(crate) mod leaving;
-pub(crate) mod lifecycle;
-pub(crate) mod membership;
-pub(crate) mod partition;
-pub(crate) mod possible_exit;
+mod fallback;
+mod joining;
+mod knowledge;
+mod leaving;
+mod lifecycle;
+mod membership;
+mod own_state;
+mod peer_syncs;
+mod possible_exit;
 mod purging;
-pub(crate) mod reachability;
+mod reachability;
+mod reconciler;
 pub(crate) mod ring_follower;
-pub(crate) mod state;
-pub(crate) mod status;
+mod status;
+mod takeover;
 #[cfg(test)]
 mod tests;
-pub(crate) mod transitions;
 pub(crate) mod transmit;
-pub(crate) mod unknown_peers;
-pub(crate) mod withdrawal;
+mod view_publisher;
+mod withdrawal;
 mod witnesses;
 
 pub use effects::ControlEffect;
-pub use state::{Controller, ControllerConfig};
 
-use super::rediscovery::Rediscovery;
 use crate::peer_server::executor::{ControlMessage, InvalidMessage, PeerExecutor};
 use crate::peers::barrier::Barrier;
-use crate::peers::leases::PrimaryLeases;
-use crate::peers::overview::InfoVersion;
-use crate::replication::failover::Failover;
+use crate::peers::draining::DrainHandle;
 use crate::replication::recent_reads;
-use crate::replication::sync::SlotSync;
 use crate::router::Router;
-use crate::session::Session;
 use crate::shared::Shared;
+use announces::PendingAnnounces;
+use clocks::ClockWatch;
 use coordinator::Coordinator;
 use effects::EffectQueue;
-use fallback::Fallback;
-use lifecycle::{Join, Lifecycle, LifecycleInput};
-use purging::Purging;
-use reachability::{CHECK_PERIOD, UnlinkedPeers, must_step_down};
+use joining::Joiner;
+use leaving::Leaver;
+use lifecycle::{Lifecycle, LifecycleInput};
+use peer_syncs::SyncInput;
+use possible_exit::ExitProbes;
+use reachability::UnlinkedPeers;
+use reconciler::Reconciler;
 use ring_follower::RingFollower;
 use ringcached_cluster::{
-    Capability, ClusterView, Incompatibility, Member, MemberChange, MemberChangeKind, MemberEvent,
-    Members, NodeInfo, NodeState, PartitionClaim,
+    BuiltRings, Incompatibility, MemberChange, MemberChangeKind, MemberEvent, Members, NodeInfo,
+    NodeState, RingBuild, Seeds,
 };
 use ringcached_protocol::item::Timestamp;
-use ringcached_protocol::memcache::ChangeNotice;
-use ringcached_ring::{NodeId, RingError};
-use ringcached_sync::Locked;
+use ringcached_ring::{Layout, NodeId, RingError};
+use ringcached_transport::gossip::IdInUse;
 use ringcached_transport::peers::Link;
 use ringcached_wire::NodeGeneration;
-use state::ClockWatch;
-use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
-use transmit::{ControlCall, ControlReply};
-use withdrawal::SelfCheck;
+use std::time::Duration;
+use transmit::ControlReply;
+use withdrawal::Withdrawal;
+
+/// How a [`Controller`] takes part in its cluster.
+#[derive(Clone, Debug)]
+pub struct ControllerConfig {
+    /// The cluster's layout, equal on all nodes.
+    pub layout: Layout,
+    /// How long a node may be down before its slots get new owners.
+    pub grace: Duration,
+    /// The nodes to join. This node bootstraps no cluster without them.
+    pub seeds: Seeds,
+    /// How long a node waits before it bootstraps a cluster, if it has met all its seeds and none
+    /// of them serves.
+    pub bootstrap_wait_all_met: Duration,
+    /// How long a node waits before it bootstraps a cluster, if it has met only most of its seeds.
+    pub bootstrap_wait_most_met: Duration,
+    /// How often nodes that went down are contacted again.
+    pub rediscovery_period: Duration,
+    /// How long the failure detector usually takes to report a dead node as down.
+    pub detection_time: Duration,
+}
+
+/// The state machine of a clustered node. It belongs to one thread.
+pub struct Controller {
+    shared: Arc<Shared>,
+    executor: PeerExecutor,
+    reconciler: Reconciler,
+    joiner: Joiner,
+    follower: RingFollower,
+    coordinator: Coordinator,
+    leaver: Leaver,
+    withdrawal: Withdrawal,
+    unlinked: UnlinkedPeers,
+    exits: ExitProbes,
+    announces: PendingAnnounces,
+    clocks: ClockWatch,
+    /// Whether the last tick reported so many reads to other owners that a long one would lose some.
+    has_many_reads: bool,
+    out: EffectQueue,
+}
 
 impl Controller {
     /// Creates the controller of the node that `info` describes. `worker` is the number of a worker
@@ -78,64 +129,32 @@ impl Controller {
         shared: &Arc<Shared>,
         worker: usize,
     ) -> Self {
-        let cluster = Arc::clone(&shared.cluster);
         let router = Rc::new(Router::new(shared, worker));
-        // No waker is needed: the controller polls on every tick and after every batch of frames.
-        let executor = PeerExecutor::new(Rc::clone(&router), || {});
-        let shared = Arc::clone(shared);
         let started = shared.now();
-        let sync = SlotSync::new(Rc::clone(&router), started);
-        let failover = Failover::new(Rc::clone(&router));
-        let leases = PrimaryLeases::new(&cluster, config.detection_time);
-        let unlinked = UnlinkedPeers::new(config.detection_time);
-        let before = InfoVersion { sequence: 0, ..InfoVersion::of(&info) };
-        let mut controller = Self {
-            shared,
-            cluster,
-            router,
-            executor,
-            sync,
-            failover,
-            witnesses: None,
-            idle_peers: BTreeMap::new(),
-            never_served: BTreeMap::new(),
-            leases,
-            rediscovery: Rediscovery::new(config.rediscovery_period),
-            self_check: SelfCheck::new(config.detection_time),
-            config,
-            lifecycle: Lifecycle::Joining(Join::begin(started, before)),
-            begun_work: None,
-            announcement: None,
-            members: Members::new(),
-            claim: PartitionClaim::NEWCOMER,
-            ring: RingFollower::default(),
-            coordinator: Coordinator::default(),
-            started,
-            pending_announces: Vec::new(),
-            failure_barriers: Vec::new(),
-            unlinked,
-            clocks: ClockWatch::new(started),
-            possible_exits: Vec::new(),
-            has_many_reads: false,
-            shut_down: BTreeMap::new(),
-            hand_over_since: None,
-            accepts_unknown_peers: true,
-            fallback: Fallback::default(),
-            purging: Purging::default(),
-            end_reason: None,
-            begun_syncs: BTreeMap::new(),
-            effects: EffectQueue::default(),
-            info,
-        };
-        if controller.info.state == NodeState::Serving {
+        let mut follower = RingFollower::new(shared, config.layout);
+        if info.state == NodeState::Serving {
             // A node that serves from the start forms a ring of its own.
-            controller.lifecycle = Lifecycle::Serving;
-            controller.bootstrap_with(vec![controller.info.ring_node()]);
-        } else {
-            controller.begin_catching_up();
+            follower.bootstrap(&info, vec![info.ring_node()]);
         }
+        let mut controller = Self {
+            shared: Arc::clone(shared),
+            // No waker is needed: the controller polls on every tick and after every batch of frames.
+            executor: PeerExecutor::new(Rc::clone(&router), || {}),
+            clocks: ClockWatch::new(info.node, started),
+            reconciler: Reconciler::new(&config, info, shared, &router, started),
+            follower,
+            coordinator: Coordinator::new(started + config.grace),
+            leaver: Leaver::new(shared),
+            withdrawal: Withdrawal::new(shared, config.detection_time),
+            unlinked: UnlinkedPeers::new(config.detection_time),
+            joiner: Joiner::new(config, shared, started),
+            exits: ExitProbes::default(),
+            announces: PendingAnnounces::default(),
+            has_many_reads: false,
+            out: EffectQueue::default(),
+        };
         // The ring of this node alone was built before, so this cannot fail.
-        let _ = controller.publish();
+        let _ = controller.reconciler.publish(&mut controller.out);
         let _ = controller.advance_ring_follower();
         controller
     }
@@ -143,19 +162,89 @@ impl Controller {
     /// This node's own info.
     #[must_use]
     pub fn info(&self) -> &NodeInfo {
-        &self.info
+        self.reconciler.known().info()
     }
 
     /// The other nodes.
     #[must_use]
     pub fn members(&self) -> &Members {
-        &self.members
+        self.reconciler.known().members()
     }
 
-    /// Opens a session for a client of this thread.
+    /// Requests a hand-over before this node ends, and returns its outcome.
     #[must_use]
-    pub fn session(&self, worker: usize) -> Session {
-        Session::new(&self.shared, worker)
+    pub fn draining(&self) -> &DrainHandle {
+        &self.shared.cluster.drain
+    }
+
+    /// Whether this node has served since its process started.
+    #[must_use]
+    pub fn has_served(&self) -> bool {
+        self.reconciler.known().own().has_served()
+    }
+
+    /// Whether this process must end, because it cannot be in the cluster.
+    #[must_use]
+    pub fn must_end(&self) -> bool {
+        self.reconciler.must_end()
+    }
+
+    /// Whether this node serves and no ring change is under way.
+    #[must_use]
+    pub fn is_settled(&self) -> bool {
+        let known = self.reconciler.known();
+        *known.lifecycle() == Lifecycle::Serving
+            && self.follower.is_idle(known)
+            && self.reconciler.is_purged()
+            && self.coordinator.is_idle()
+    }
+
+    /// Whether no work is pending that ticks before this time would advance.
+    #[must_use]
+    pub fn is_idle_until(&self, until: Timestamp) -> bool {
+        self.is_settled()
+            && self.announces.is_idle()
+            && self.exits.is_idle()
+            && !self.has_many_reads
+            && self.reconciler.is_idle()
+            && self.shared.cluster.is_idle_until(until)
+    }
+
+    /// Whether requests wait for the next ticks, as they do in a hand-over.
+    #[must_use]
+    pub fn is_urgent(&self) -> bool {
+        self.follower.is_handing_over(self.reconciler.known())
+    }
+
+    /// Whether this node knows of no cluster and may not bootstrap one, because it has met too few
+    /// of its seeds. Nodes that would bootstrap a cluster together with this one wait for it.
+    #[must_use]
+    pub fn awaits_seeds(&self, now: Timestamp) -> bool {
+        self.joiner.awaits_seeds(self.reconciler.known(), now)
+    }
+
+    /// Seeds at whose address no live node is known.
+    #[must_use]
+    pub fn unmet_seeds(&self) -> Vec<SocketAddr> {
+        self.joiner.unmet_seeds(self.reconciler.known())
+    }
+
+    /// Whether this process should wait for another one that has its node ID, instead of ending. The
+    /// other one may be about to stop, as when Kubernetes starts a pod before the old one is gone.
+    /// Waiting is safe as long as no node has let this one in, and it cannot start a cluster itself.
+    #[must_use]
+    pub fn may_wait_for_id(&self, now: Timestamp) -> bool {
+        self.joiner.may_wait_for_id(self.reconciler.known(), now)
+    }
+
+    /// Sets the nodes to join, as far as their addresses are known.
+    pub fn set_seeds(&mut self, seeds: Seeds) {
+        self.joiner.set_seeds(seeds);
+    }
+
+    /// Sets the reasons why seeds cannot be joined, which `status` shows.
+    pub fn set_join_troubles(&mut self, troubles: Vec<Box<str>>) {
+        self.reconciler.set_join_troubles(troubles);
     }
 
     /// Handles an event from gossip.
@@ -164,42 +253,24 @@ impl Controller {
     /// If the live nodes do not form a valid ring. The view stays as it was.
     pub fn handle_event(&mut self, event: &MemberEvent, now: Timestamp) -> Result<(), RingError> {
         if let MemberEvent::Renewed { generation, cause } = *event {
-            let change = MemberChange {
-                node: self.info.node,
-                generation,
-                what: MemberChangeKind::Returned,
-                cause,
-            };
-            self.effects.push(ControlEffect::LogMember(change, self.info.name.clone()));
-            return self.rejoin_after_partition(generation);
+            let what = MemberChangeKind::Returned;
+            let change = MemberChange { node: self.info().node, generation, what, cause };
+            self.out.push(ControlEffect::LogMember(change, self.info().name.clone()));
+            self.follower.doubt_ring();
+            return self.reconciler.rejoin_after_partition(generation, &mut self.out);
         }
         let mut found_older_cluster = false;
         if let MemberEvent::NodeInfo(info) = event {
             self.shared.apply_flush(info.flush_floor);
-            found_older_cluster = self.has_found_older_cluster(info);
+            found_older_cluster = self.reconciler.known().reveals_older_cluster(info);
         }
-        let changes = self.members.apply(event, now.since(self.started));
-        self.apply_member_changes(changes)?;
+        self.reconciler.apply_event(event, now, &mut self.out)?;
         if !found_older_cluster {
             return Ok(());
         }
         // Otherwise this node would serve again at once, by the ring of its own cluster.
-        self.ring.may_be_outdated = true;
-        self.transition(LifecycleInput::Rejoin)
-    }
-
-    /// Whether this node serves alone and has just found an older node that serves. Then it has
-    /// bootstrapped a second cluster by mistake, and must join the first one.
-    fn has_found_older_cluster(&self, info: &NodeInfo) -> bool {
-        let is_new = self.members.find(info.node).is_none_or(|known| {
-            known.generation < info.generation || known.current_info().is_none()
-        });
-        self.info.state == NodeState::Serving
-            && info.node != self.info.node
-            && is_new
-            && Capability::of(info.state) == Capability::Executes
-            && info.generation < self.info.generation
-            && self.has_no_serving_peer()
+        self.follower.doubt_ring();
+        self.reconciler.transition(LifecycleInput::Rejoin, &mut self.out)
     }
 
     /// Handles a new link to another node.
@@ -207,48 +278,17 @@ impl Controller {
     /// # Errors
     /// See [`Controller::handle_event`].
     pub fn handle_linked(&mut self, link: &Arc<Link>) -> Result<(), RingError> {
-        self.cluster.linked(link);
-        self.tell_if_never_served(link);
-        self.send_messages();
-        self.unlinked.next_check_at = Timestamp::default();
+        self.shared.cluster.linked(link);
+        if !self.has_served() {
+            // A peer that catches up must know that this node is no witness for it.
+            self.out.reply(link, ControlReply::NeverServed);
+            self.send_messages();
+        }
+        self.unlinked.check_soon();
         self.check_links()?;
         self.update_link(link.node())?;
-        if self.is_joining(link.node()) && !self.has_shut_down(link.node()) {
-            // The previous link may have closed before the message that its sync is done arrived.
-            self.ensure_sync_to(link.node());
-        }
-        Ok(())
-    }
-
-    /// Checks which nodes cannot be called, logs them, and steps down if they are too many.
-    fn check_links(&mut self) -> Result<(), RingError> {
-        let now = self.shared.now();
-        if now < self.unlinked.next_check_at {
-            return Ok(());
-        }
-        self.unlinked.next_check_at = now + CHECK_PERIOD;
-        let others = self.live_others();
-        let unlinked = others.iter().copied().filter(|&node| !self.cluster.is_linked(node));
-        self.unlinked.update(&unlinked.collect(), now);
-        if self.self_check.is_out() {
-            // The others refuse its requests, so its clients get an error at once.
-            self.cluster.unreachable_nodes.set(others.into_iter().collect());
-            return Ok(());
-        }
-        let out_of_reach = self.unlinked.out_of_reach(now);
-        let unlogged = self.unlinked.take_unlogged(&out_of_reach, now);
-        for node in unlogged {
-            self.effects.push(ControlEffect::LogUnlinked(node));
-        }
-        let serving: Vec<NodeId> =
-            others.into_iter().filter(|&node| self.can_execute(node)).collect();
-        let steps_down =
-            self.lifecycle.executes() && must_step_down(self.info.node, &serving, &out_of_reach);
-        self.cluster.unreachable_nodes.set(out_of_reach);
-        if steps_down {
-            self.effects.push(ControlEffect::LogSteppedDown);
-            self.transition(LifecycleInput::StepDown)?;
-        }
+        // The previous link may have closed before the message that its sync is done arrived.
+        self.reconciler.ensure_sync_if_joining(link.node());
         Ok(())
     }
 
@@ -257,15 +297,18 @@ impl Controller {
     /// # Errors
     /// See [`Controller::handle_event`].
     pub fn handle_unlinked(&mut self, link: &Arc<Link>) -> Result<(), RingError> {
-        self.cluster.unlinked(link);
+        self.shared.cluster.unlinked(link);
         self.update_link(link.node())
     }
 
     /// Publishes the view anew if the link matters for it: a node that does not execute receives
     /// copies only while it is linked.
     fn update_link(&mut self, node: NodeId) -> Result<(), RingError> {
-        let is_known = self.members.find(node).is_some_and(Member::is_live);
-        if is_known && !self.can_execute(node) { self.publish() } else { Ok(()) }
+        let membership = self.reconciler.known().membership();
+        if membership.is_live(node) && !membership.can_execute(node) {
+            self.reconciler.publish(&mut self.out)?;
+        }
+        Ok(())
     }
 
     /// Leaves out a node that cannot be in one cluster with this one. Returns false if that was
@@ -275,22 +318,37 @@ impl Controller {
     /// See [`Controller::handle_event`].
     pub fn handle_incompatible(
         &mut self,
-        NodeGeneration { node, generation }: NodeGeneration,
+        peer: NodeGeneration,
         why: Incompatibility,
     ) -> Result<bool, RingError> {
-        let is_new = self.members.mark_incompatible(node, generation, why);
-        if is_new {
-            self.publish()?;
-            self.cluster.stale.forget(node);
-        }
+        let is_new = self.reconciler.exclude(peer, why, &mut self.out)?;
+        let is_serving = self.reconciler.known().membership().can_execute(peer.node);
         // Other nodes may be compatible with both, and would let this one in beside a node that
         // cannot call it.
-        if why == Incompatibility::Version && self.can_execute(node) && !self.has_served() {
-            let reason = self.members.explain_incompatibility(node, &self.info);
-            self.end_reason = reason.map(Into::into);
-            self.publish_overview();
+        if why == Incompatibility::Version && is_serving && !self.has_served() {
+            let reason = self.members().explain_incompatibility(peer.node, self.info());
+            self.reconciler.set_end_reason(reason.map(Into::into));
         }
         Ok(is_new)
+    }
+
+    /// Handles another process that serves with this node's ID. Returns whether this one must end:
+    /// it must if it came second, or was replaced while it stalled.
+    pub fn handle_id_in_use(&mut self, other: IdInUse) -> bool {
+        let must_end = self.info().state == NodeState::Joining || other.has_replaced_this;
+        if must_end {
+            let name = &self.info().name;
+            let reason = format!("node ID \"{name}\" is already in use by {}", other.by);
+            self.reconciler.set_end_reason(Some(reason.into()));
+        }
+        must_end
+    }
+
+    /// Handles a report that the process of this generation has ended, and probes it.
+    pub fn handle_process_exit(&mut self, ended: NodeGeneration, now: Timestamp) {
+        let me = self.reconciler.known().info();
+        self.exits.begin(ended, me, &self.shared.cluster, now, &mut self.out);
+        self.send_messages();
     }
 
     /// Handles a frame from another node. Returns false if the frame is invalid and the link must
@@ -305,55 +363,63 @@ impl Controller {
         now: Timestamp,
     ) -> Result<bool, RingError> {
         let node = link.node();
-        match self.executor.frame(link, frame) {
+        let message = match self.executor.frame(link, frame) {
             Err(InvalidMessage) => return Ok(false),
-            Ok(None) => {}
-            Ok(Some(ControlMessage::SyncDone(info_version, by))) => {
-                if let Some(join) = self.lifecycle.join_mut()
-                    && info_version > join.after
-                {
-                    let has_served =
-                        self.members.current_info(node).is_some_and(|it| it.serves_since > 0);
-                    if has_served && by.ring == self.ring.fingerprint() {
-                        self.witnesses.iter_mut().for_each(|witnesses| witnesses.add(node));
-                    }
-                    join.synced_by.insert(node, by);
+            Ok(None) => return Ok(true),
+            Ok(Some(message)) => message,
+        };
+        match message {
+            ControlMessage::SyncDone(announced, by) => {
+                self.reconciler.note_synced_by(node, announced, by);
+            }
+            ControlMessage::ApplyPhase(Some(call), rings) => {
+                self.follower.handle_phase(link, call, rings, &mut self.reconciler, &mut self.out);
+            }
+            // A ring without a call corrects a coordinator that is behind.
+            ControlMessage::ApplyPhase(None, rings) => {
+                let known = self.reconciler.known();
+                self.coordinator.handle_newer_ring(&rings, &mut self.follower, known);
+            }
+            ControlMessage::PhaseApplied(version) => self.coordinator.note_applied(node, version),
+            ControlMessage::LeaseRequest(term) => self.reconciler.leases().grant(node, term, now),
+            ControlMessage::NeverServed(message) => {
+                if message.receiver_generation == self.info().generation {
+                    let peer = NodeGeneration { node, generation: link.generation() };
+                    self.reconciler.note_never_served(peer, &mut self.out);
                 }
             }
-            Ok(Some(ControlMessage::ApplyPhase(call, rings))) => {
-                self.handle_phase(link, call, rings);
-            }
-            Ok(Some(ControlMessage::PhaseApplied(version))) => {
-                self.coordinator.note_applied(node, version);
-            }
-            Ok(Some(ControlMessage::LeaseRequest(term))) => self.leases.grant(node, term, now),
-            Ok(Some(ControlMessage::NeverServed(message))) => self.note_never_served(link, message),
             // A node may announce only itself.
-            Ok(Some(ControlMessage::Announce(_, info))) if info.node != node => return Ok(false),
-            Ok(Some(ControlMessage::Announce(call, info))) => {
-                // A node that joins announces the same state, but only by gossip.
-                let is_shutting_down = info.state == NodeState::Joining;
-                if is_shutting_down {
-                    self.shut_down.insert(node, info.generation);
-                }
-                self.handle_event(&MemberEvent::NodeInfo(info), now)?;
-                if is_shutting_down {
-                    // Gossip may have been faster.
-                    self.publish()?;
-                }
-                let barrier = if is_shutting_down {
-                    Barrier::including_requests(&self.cluster, node)
-                } else {
-                    Barrier::begin(&self.cluster, Some(node))
-                };
-                // A newer announce replaces the call before it.
-                self.pending_announces.retain(|(other, ..)| other.node() != node);
-                self.pending_announces.push((Arc::clone(link), call, barrier));
-                self.acknowledge_announces();
-            }
+            ControlMessage::Announce(_, info) if info.node != node => return Ok(false),
+            ControlMessage::Announce(call, info) => self.handle_announce(link, call, info, now)?,
         }
         self.send_messages();
         Ok(true)
+    }
+
+    fn handle_announce(
+        &mut self,
+        link: &Arc<Link>,
+        call: u32,
+        info: NodeInfo,
+        now: Timestamp,
+    ) -> Result<(), RingError> {
+        let node = info.node;
+        // A node that joins announces the same state, but only by gossip.
+        let is_shutting_down = info.state == NodeState::Joining;
+        if is_shutting_down {
+            self.reconciler.note_shutdown(NodeGeneration { node, generation: info.generation });
+        }
+        self.handle_event(&MemberEvent::NodeInfo(info), now)?;
+        let barrier = if is_shutting_down {
+            // Gossip may have been faster.
+            self.reconciler.publish(&mut self.out)?;
+            Barrier::including_requests(&self.shared.cluster, node)
+        } else {
+            Barrier::begin(&self.shared.cluster, Some(node))
+        };
+        self.announces.add(link, call, barrier);
+        self.acknowledge_announces();
+        Ok(())
     }
 
     /// Finishes a batch of frames that arrived together.
@@ -366,20 +432,13 @@ impl Controller {
         self.advance_ring_follower()
     }
 
-    /// Acknowledges announces once all earlier work of this node has ended.
-    fn acknowledge_announces(&mut self) {
-        let cluster = &self.cluster;
-        let shut_down = &self.shut_down;
-        // Calls that could not be sent count as ended, and their slots are marked stale. A node
-        // that shuts down is not synced.
-        let is_over = |(link, _, barrier): &mut (Arc<Link>, u32, Barrier)| {
-            let is_shutting_down = shut_down.get(&link.node()) == Some(&link.generation());
-            barrier.is_over(cluster) && (is_shutting_down || cluster.stale.is_synced(link.node()))
-        };
-        for (link, call, _) in self.pending_announces.extract_if(.., is_over) {
-            self.effects.reply(&link, ControlReply::Accept(call));
-        }
-        self.send_messages();
+    /// Handles the built tables of a ring.
+    ///
+    /// # Errors
+    /// See [`Controller::handle_event`].
+    pub fn handle_built_rings(&mut self, built: BuiltRings) -> Result<(), RingError> {
+        self.follower.handle_built(built);
+        self.advance_ring_follower()
     }
 
     /// Advances everything that depends on time.
@@ -393,211 +452,134 @@ impl Controller {
     }
 
     fn tick(&mut self, now: Timestamp) -> Result<(), RingError> {
-        if !self.cluster.has_ticked_lately(now) {
-            // This process stalled, and others may have taken over its slots.
-            if !self.cluster.leases.holds_for_all(now) {
-                self.note_own_absence();
-            }
-            self.transition(LifecycleInput::StepDown)?;
+        let cluster = &self.shared.cluster;
+        if !cluster.has_ticked_lately(now) {
+            self.reconciler.step_down_after_stall(now, &mut self.out)?;
         }
-        self.cluster.check_leases(now);
-        self.cluster.tick(now);
-        self.check_possible_exits(now)?;
+        cluster.check_leases(now);
+        cluster.tick(now);
+        self.exits.check(&mut self.reconciler, now, &mut self.out)?;
         // A worker may have sent a call by the previous view just before this one replaced it.
-        for (node, _) in self.members.iter().filter(|(_, member)| !member.is_live()) {
-            self.cluster.down(node);
+        for (node, _) in self.members().iter().filter(|(_, member)| !member.is_live()) {
+            cluster.down(node);
         }
         self.executor.finish_jobs();
         self.acknowledge_announces();
-        self.check_fitness(now)?;
-        if self.self_check.is_out() {
-            return self.tick_while_out();
+        self.withdrawal.check(&mut self.reconciler, now, &mut self.out)?;
+        if self.withdrawal.is_out() {
+            // A node that is out neither joins, nor syncs or leads others.
+            self.leaver.advance_while_out();
+            self.reconciler.check_begun_work(&mut self.out)?;
+            return self.check_links();
         }
-        self.failure_barriers.retain_mut(|barrier| !barrier.is_over(&self.cluster));
-        self.advance_failover(now);
-        let others = self.live_others();
-        self.announce_clocks(&others, now);
+        self.reconciler.advance_failover(now);
+        self.keep_peers_up_to_date(now);
+        self.reconciler.check_begun_work(&mut self.out)?;
+        self.check_links()?;
+        self.advance_ring_follower()?;
+        self.advance_own_changes(now)?;
+        // If this node just started a phase as the coordinator, it applies that phase at once.
+        self.advance_ring_follower()?;
+        self.reconciler.forget_members(now, &mut self.out)
+    }
+
+    /// Sends the peers what is due: the time, recent reads, lease requests, syncs and flushes.
+    fn keep_peers_up_to_date(&mut self, now: Timestamp) {
+        let others = self.reconciler.known().membership().live_others();
+        self.clocks.advance(&self.shared, &others, now, &mut self.out);
         // The next three steps send at once, and must not overtake what is queued.
         self.send_messages();
         self.has_many_reads = recent_reads::send_to_owners(&self.shared);
-        self.leases.step(&others, now, |cluster, node, term_ms| {
+        self.reconciler.leases().step(&others, now, |cluster, node, term_ms| {
             transmit::request_lease(cluster, node, term_ms, now)
         });
-        self.advance_syncs(now);
-        self.record_in_sync(&others, now);
-        let addresses = self.rediscovery.due(self.info.node, others.len(), now);
-        for lost in addresses {
-            self.effects.push(ControlEffect::Greet(lost));
-        }
-        self.announce_flush_floor(now);
+        let input = SyncInput {
+            is_settled: self.is_settled(),
+            awaits_seeds: self.awaits_seeds(now),
+            is_in_doubt: self.coordinator.is_in_doubt(&self.follower, self.reconciler.known()),
+        };
+        self.reconciler.advance_syncs(input, now, &mut self.out);
+        self.reconciler.greet_lost_nodes(others.len(), now, &mut self.out);
+        self.reconciler.announce_flush_floor(now, &mut self.out);
         self.send_messages();
-        self.check_begun_work()?;
-        self.check_links()?;
-        self.advance_ring_follower()?;
-        self.advance_join(now)?;
-        self.advance_hand_over()?;
+    }
+
+    /// Advances the changes that this node drives: its join, its stop or drain, and the ring change
+    /// that it coordinates.
+    fn advance_own_changes(&mut self, now: Timestamp) -> Result<(), RingError> {
+        let reconciler = &mut self.reconciler;
+        self.joiner.advance(
+            &mut self.follower,
+            &self.coordinator,
+            reconciler,
+            now,
+            &mut self.out,
+        )?;
+        self.leaver.advance(&self.follower, &self.coordinator, reconciler, &mut self.out)?;
         // An announcement to no peers is accepted once it is sent, and may make this node the
         // coordinator.
         self.send_messages();
-        self.advance_ring_change(now);
+        self.coordinator.advance(&mut self.follower, &mut self.reconciler, now, &mut self.out);
         self.send_messages();
-        // If this node just started a phase as the coordinator, it applies that phase at once.
-        self.advance_ring_follower()?;
-        let forgotten = self.members.forget(now.since(self.started), self.config.grace);
-        self.apply_member_changes(forgotten)
+        Ok(())
     }
 
-    /// Serves the slots of failed nodes, once these can no longer execute.
-    fn advance_failover(&mut self, now: Timestamp) {
-        if self.failure_barriers.is_empty() && self.may_take_over(self.ring.rings()) {
-            self.failover.release_slots();
-            if self.failover.take_need_for_check() {
-                self.sync.check_soon(now);
-            }
+    /// Applies the ring that was received as soon as that is safe, and continues the work of its phase.
+    fn advance_ring_follower(&mut self) -> Result<(), RingError> {
+        if let Some(phase) = self.follower.poll_ready_phase(&mut self.reconciler, &mut self.out)? {
+            self.coordinator.reset_progress();
+            self.follower.apply(phase, &mut self.reconciler, &mut self.out)?;
         }
+        self.follower.advance(&mut self.reconciler, &mut self.out);
+        self.send_messages();
+        Ok(())
     }
 
-    fn advance_syncs(&mut self, now: Timestamp) {
-        let are_items_judged = self.judge_items_before_sync(now);
-        self.drop_unconfirmed();
-        if !are_items_judged || self.has_unconfirmed_items() {
-            return;
-        }
-        self.sync.step(now);
-        self.sync.step_check(self.is_settled(), now);
-        // While this node waits for its seeds, it may lack data itself.
-        if !self.awaits_seeds(now) {
-            self.sync.notify_synced(now);
-        }
-        self.cluster
-            .stale
-            .end_absences(|node| self.can_execute(node) && self.router.executes(node));
+    fn acknowledge_announces(&mut self) {
+        let membership = self.reconciler.known().membership();
+        self.announces.acknowledge(&self.shared.cluster, membership, &mut self.out);
+        self.send_messages();
     }
 
-    /// Whether this node serves and no ring change is under way.
-    #[must_use]
-    pub fn is_settled(&self) -> bool {
-        self.lifecycle == Lifecycle::Serving
-            && self.ring.is_idle()
-            && self.purging.is_idle()
-            && self.is_coordinator_idle()
+    fn check_links(&mut self) -> Result<(), RingError> {
+        self.unlinked.check(&self.shared, &self.withdrawal, &mut self.reconciler, &mut self.out)
     }
 
-    /// Whether no work is pending that ticks before this time would advance.
-    #[must_use]
-    pub fn is_idle_until(&self, until: Timestamp) -> bool {
-        self.lifecycle == Lifecycle::Serving
-            && self.pending_announces.is_empty()
-            && self.failure_barriers.is_empty()
-            && self.possible_exits.is_empty()
-            && !self.has_many_reads
-            && self.ring.is_idle()
-            && self.purging.is_idle()
-            && self.is_coordinator_idle()
-            && self.may_take_over(self.ring.rings())
-            && self.sync.is_idle()
-            && self.failover.is_idle()
-            && self.cluster.is_idle_until(until)
-    }
-
-    /// Whether requests wait for the next ticks, as they do in a hand-over.
-    #[must_use]
-    pub fn is_urgent(&self) -> bool {
-        self.is_handing_over()
-    }
-
-    pub(super) fn send_messages(&mut self) {
-        while let Some(transmit) = self.effects.pop_transmit() {
-            transmit.send(&self.cluster);
+    fn send_messages(&mut self) {
+        while let Some(transmit) = self.out.pop_transmit() {
+            transmit.send(&self.shared.cluster);
         }
     }
 
     /// Takes the next action for the caller to carry out.
     pub fn poll_effect(&mut self) -> Option<ControlEffect> {
-        self.effects.pop_effect()
+        self.out.pop_effect()
     }
 
-    /// Syncs all live peers, because they may lack any data.
-    fn sync_all_peers(&mut self) {
-        for node in self.live_others() {
-            self.sync_peer(node);
-        }
+    /// Takes the next ring whose tables another thread should build.
+    pub fn poll_ring_build(&mut self) -> Option<RingBuild> {
+        self.follower.poll_build()
     }
 
-    fn sync_peer(&mut self, node: NodeId) {
-        self.sync.sync_node(node, self.info_version(node), self.ring.fingerprint());
+    /// Stops executing at once, and announces the shutdown. Returns true once all work has ended
+    /// and the other nodes have taken over. Call it again until then.
+    #[must_use]
+    pub fn poll_shutdown(&mut self) -> bool {
+        // A shutdown publishes no view, so nothing can fail.
+        let _ = self.reconciler.transition(LifecycleInput::ShutDown, &mut self.out);
+        let _ = self.reconciler.check_begun_work(&mut self.out);
+        self.send_messages();
+        let own = self.reconciler.known().own();
+        *own.lifecycle() == Lifecycle::Ended && own.is_announcement_answered()
     }
+}
 
-    /// Syncs a peer, unless a sync of its present generation is already under way.
-    fn ensure_sync_to(&mut self, node: NodeId) {
-        if !self.sync.update_repeated_join(node, self.info_version(node)) {
-            self.sync_peer(node);
-        }
-    }
-
-    /// Puts the latest flush into the node info, so that nodes that were down learn of it.
-    fn announce_flush_floor(&mut self, now: Timestamp) {
-        let floor = self.shared.store.flush_floor(now);
-        let has_called = matches!(self.lifecycle, Lifecycle::Announcing(..) | Lifecycle::Ended);
-        // Newer gossip would replace a state that was announced by calls.
-        if floor <= self.info.flush_floor || has_called {
-            return;
-        }
-        self.info.flush_floor = floor;
-        self.announce_info();
-        if self.cluster.needs_flush_announcement(floor) {
-            // The flush was scheduled, so no client waits for it.
-            self.effects.call(self.live_others(), ControlCall::Flush(floor), now);
-        }
-        self.publish_overview();
-    }
-
-    fn announce_info(&mut self) {
-        self.info.sequence += 1;
-        self.effects.push(ControlEffect::GossipInfo(self.info.clone()));
-    }
-
-    fn is_joining(&self, node: NodeId) -> bool {
-        self.members.current_info(node).is_some_and(|info| info.state == NodeState::Joining)
-    }
-
-    fn can_execute(&self, node: NodeId) -> bool {
-        let info = self.members.current_info(node);
-        info.is_some_and(|info| Capability::of(info.state) == Capability::Executes)
-    }
-
-    /// Builds and publishes the view from all that is known.
-    fn publish(&mut self) -> Result<(), RingError> {
-        self.update_write_quorum();
-        self.update_partition_claim();
-        // The link of a node that shuts down ends soon. A copy under way would be lost, and its write
-        // would fail.
-        let ending = self.shut_down.keys().copied().filter(|&node| self.has_shut_down(node));
-        let ending: BTreeSet<NodeId> = ending.collect();
-        let is_linked = |node| self.cluster.is_linked(node) && !ending.contains(&node);
-        let (rings, tables) = self.ring.for_view(&self.config.layout, &self.info)?;
-        let mut view = ClusterView::of_rings(rings, &self.info, &self.members, is_linked, tables)?;
-        if !self.shared.settings.strict_quorum {
-            view = view.with_fallback(&self.info, &self.members);
-        }
-        self.update_fallback_slots(&view);
-        self.note_absences(&view);
-        self.cluster.leases.set_required(&view, self.info.node, self.shared.now());
-        self.shared.view.publish(self.with_unknown_peers(view));
-        // Other nodes may execute for some keys from now on, and announce no changes of what this one
-        // has read.
-        self.shared.watch.announce(ChangeNotice::All, self.shared.now());
-        self.cluster.timers.end_pauses();
-        self.cluster.set_roster(self.roster());
-        self.publish_overview();
-        // A new or restarted peer is synced in full.
-        for node in self.live_others() {
-            let generation = self.members.find(node).map_or(0, |member| member.generation);
-            if self.begun_syncs.insert(node, generation) != Some(generation) {
-                self.cluster.outdated.locked().remove_witness(node);
-                self.sync_peer(node);
-            }
-        }
-        Ok(())
+impl fmt::Debug for Controller {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Controller")
+            .field("reconciler", &self.reconciler)
+            .field("follower", &self.follower)
+            .field("coordinator", &self.coordinator)
+            .finish_non_exhaustive()
     }
 }

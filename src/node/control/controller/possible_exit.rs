@@ -3,44 +3,74 @@
 //! A closed connection and a refused port may also come from a proxy or a firewall. So the node is
 //! probed once more over QUIC, and only a node that does not answer counts as down.
 
-use super::effects::ControlEffect;
-use super::state::{Controller, PossibleExit};
-use super::transmit::ControlCall;
-use ringcached_cluster::{Cause, LivenessNotice, MemberEvent};
+use super::effects::{ControlEffect, EffectQueue};
+use super::reconciler::Reconciler;
+use super::transmit::{Answers, ControlCall};
+use crate::peers::ClusterPeers;
+use ringcached_cluster::{Cause, LivenessNotice, MemberEvent, NodeInfo};
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::RingError;
 use ringcached_wire::NodeGeneration;
 
-impl Controller {
-    /// Handles a report that the process of this generation has ended, and probes it.
-    pub fn handle_process_exit(&mut self, ended: NodeGeneration, now: Timestamp) {
+/// The probes of processes that may have ended.
+#[derive(Debug, Default)]
+pub(super) struct ExitProbes {
+    exits: Vec<PossibleExit>,
+}
+
+/// A process that may have ended, and the probe that decides it.
+#[derive(Debug)]
+struct PossibleExit {
+    ended: NodeGeneration,
+    probe: Answers,
+    /// The probe fails at this time.
+    until: Timestamp,
+}
+
+impl ExitProbes {
+    pub(super) fn is_idle(&self) -> bool {
+        self.exits.is_empty()
+    }
+
+    pub(super) fn begin(
+        &mut self,
+        ended: NodeGeneration,
+        me: &NodeInfo,
+        cluster: &ClusterPeers,
+        now: Timestamp,
+        out: &mut EffectQueue,
+    ) {
         // The probe repeats the latest flush that all nodes know of. Any answer proves that the node
         // is alive.
-        let probe =
-            self.effects.call(vec![ended.node], ControlCall::Flush(self.info.flush_floor), now);
-        let until = now.after_ms(2 * self.cluster.hedge_after_ms(ended.node));
-        self.possible_exits.push(PossibleExit { ended, probe, until });
-        self.send_messages();
+        let probe = out.call(vec![ended.node], ControlCall::Flush(me.flush_floor), now);
+        let until = now.after_ms(2 * cluster.hedge_after_ms(ended.node));
+        self.exits.push(PossibleExit { ended, probe, until });
     }
 
     /// Reports nodes whose probe has failed as down. Others may take over their slots at once.
-    pub(super) fn check_possible_exits(&mut self, now: Timestamp) -> Result<(), RingError> {
+    pub(super) fn check(
+        &mut self,
+        reconciler: &mut Reconciler,
+        now: Timestamp,
+        out: &mut EffectQueue,
+    ) -> Result<(), RingError> {
         let is_over = |exit: &mut PossibleExit| now >= exit.until || exit.probe.is_complete();
-        let decided: Vec<PossibleExit> = self.possible_exits.extract_if(.., is_over).collect();
+        let decided: Vec<PossibleExit> = self.exits.extract_if(.., is_over).collect();
         for PossibleExit { ended, probe, .. } in decided {
             let NodeGeneration { node, generation } = ended;
-            let is_current = self.members.find(node).is_some_and(|it| it.generation == generation);
+            let member = reconciler.known().members().find(node);
+            let is_current = member.is_some_and(|it| it.generation == generation);
             if !is_current || probe.is_accepted() {
                 continue;
             }
             let cause = Cause::ProcessEnded;
             let down =
                 MemberEvent::Down(LivenessNotice { node, generation, incarnation: 0, cause });
-            self.handle_event(&down, now)?;
+            reconciler.apply_event(&down, now, out)?;
             // Gossip may have reported the node as down before, without knowing that its process
             // has ended.
-            self.leases.ended(node);
-            self.effects.push(ControlEffect::Ended(ended));
+            reconciler.leases().ended(node);
+            out.push(ControlEffect::Ended(ended));
         }
         Ok(())
     }

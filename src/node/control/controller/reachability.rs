@@ -10,8 +10,13 @@
 //! exactly half, it steps down if the least ID is on the other side. So of two groups that cannot
 //! call each other, at most one continues to serve.
 
+use super::effects::{ControlEffect, EffectQueue};
+use super::lifecycle::LifecycleInput;
+use super::reconciler::Reconciler;
+use super::withdrawal::Withdrawal;
+use crate::shared::Shared;
 use ringcached_protocol::item::Timestamp;
-use ringcached_ring::NodeId;
+use ringcached_ring::{NodeId, RingError};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -23,13 +28,13 @@ const UNLINKED_MS_MIN: u64 = 5000;
 const UNLINKED_LOG_S: u64 = 60;
 
 /// How often the links are checked.
-pub(super) const CHECK_PERIOD: Duration = Duration::from_millis(100);
+const CHECK_PERIOD: Duration = Duration::from_millis(100);
 
 /// Live nodes without a link, and since when.
 #[derive(Debug)]
 pub(super) struct UnlinkedPeers {
     grace: Duration,
-    pub(super) next_check_at: Timestamp,
+    next_check_at: Timestamp,
     since: BTreeMap<NodeId, Timestamp>,
     logged_at: BTreeMap<NodeId, Timestamp>,
 }
@@ -44,8 +49,50 @@ impl UnlinkedPeers {
         Self { grace, next_check_at: Timestamp::default(), since, logged_at }
     }
 
+    /// Makes the next check due at once.
+    pub(super) fn check_soon(&mut self) {
+        self.next_check_at = Timestamp::default();
+    }
+
+    /// Checks which nodes cannot be called, logs them, and steps down if they are too many.
+    pub(super) fn check(
+        &mut self,
+        shared: &Shared,
+        withdrawal: &Withdrawal,
+        reconciler: &mut Reconciler,
+        out: &mut EffectQueue,
+    ) -> Result<(), RingError> {
+        let now = shared.now();
+        if now < self.next_check_at {
+            return Ok(());
+        }
+        self.next_check_at = now + CHECK_PERIOD;
+        let known = reconciler.known();
+        let others = known.membership().live_others();
+        let unlinked = others.iter().copied().filter(|&node| !known.is_linked(node));
+        self.update(&unlinked.collect(), now);
+        if withdrawal.is_out() {
+            // The others refuse its requests, so its clients get an error at once.
+            shared.cluster.unreachable_nodes.set(others.into_iter().collect());
+            return Ok(());
+        }
+        let out_of_reach = self.out_of_reach(now);
+        for node in self.take_unlogged(&out_of_reach, now) {
+            out.push(ControlEffect::LogUnlinked(node));
+        }
+        let serving = known.membership().serving_others();
+        let steps_down =
+            known.lifecycle().executes() && must_step_down(known.me(), &serving, &out_of_reach);
+        shared.cluster.unreachable_nodes.set(out_of_reach);
+        if steps_down {
+            out.push(ControlEffect::LogSteppedDown);
+            reconciler.transition(LifecycleInput::StepDown, out)?;
+        }
+        Ok(())
+    }
+
     /// Updates the list of live nodes that have no link.
-    pub(super) fn update(&mut self, unlinked: &BTreeSet<NodeId>, now: Timestamp) {
+    fn update(&mut self, unlinked: &BTreeSet<NodeId>, now: Timestamp) {
         self.since.retain(|node, _| unlinked.contains(node));
         self.logged_at.retain(|node, _| unlinked.contains(node));
         for &node in unlinked {
@@ -54,17 +101,13 @@ impl UnlinkedPeers {
     }
 
     /// The nodes whose links have been missing for too long.
-    pub(super) fn out_of_reach(&self, now: Timestamp) -> BTreeSet<NodeId> {
+    fn out_of_reach(&self, now: Timestamp) -> BTreeSet<NodeId> {
         let is_long = |&(_, &since): &(&NodeId, &Timestamp)| now >= since + self.grace;
         self.since.iter().filter(is_long).map(|(&node, _)| node).collect()
     }
 
     /// The unreachable nodes that must be logged now.
-    pub(super) fn take_unlogged(
-        &mut self,
-        out_of_reach: &BTreeSet<NodeId>,
-        now: Timestamp,
-    ) -> Vec<NodeId> {
+    fn take_unlogged(&mut self, out_of_reach: &BTreeSet<NodeId>, now: Timestamp) -> Vec<NodeId> {
         let interval = Duration::from_secs(UNLINKED_LOG_S);
         let is_due = |node: &NodeId| {
             self.logged_at.get(node).is_none_or(|&logged_at| now >= logged_at + interval)
@@ -76,11 +119,7 @@ impl UnlinkedPeers {
 }
 
 /// Whether this node must step down, given the other serving nodes and those that it cannot call.
-pub(super) fn must_step_down(
-    me: NodeId,
-    serving: &[NodeId],
-    out_of_reach: &BTreeSet<NodeId>,
-) -> bool {
+fn must_step_down(me: NodeId, serving: &[NodeId], out_of_reach: &BTreeSet<NodeId>) -> bool {
     let (there, mut here): (Vec<NodeId>, Vec<NodeId>) =
         serving.iter().partition(|node| out_of_reach.contains(node));
     here.push(me);

@@ -1,89 +1,135 @@
-//! What the controller shows to the node's other threads: the members, the nodes it waits for, and
-//! where clients may connect.
+//! What the controller shows to operators and clients, through the node's other threads: the
+//! members, the nodes it waits for, and where clients may connect.
 
+use super::knowledge::Knowledge;
 use super::lifecycle::Lifecycle;
-use super::state::Controller;
 use crate::peers::overview::{ClientRoster, ClusterOverview};
-use ringcached_cluster::{NodeInfo, NodeState};
+use crate::shared::Shared;
+use ringcached_cluster::{Cause, MemberChange, MemberChangeKind, NodeInfo, NodeState};
+use ringcached_report::Fate;
 use ringcached_ring::NodeId;
+use ringcached_sync::Locked;
+use ringcached_transport::gossip::ClusterTime;
+use std::mem;
+use std::sync::Arc;
 
-impl Controller {
-    /// Publishes an overview of the cluster for the other threads.
-    pub(super) fn publish_overview(&self) {
-        let info = Some(self.info.clone());
-        let members = self.members.clone();
-        let rings = self.ring.rings();
-        let phase = rings.map(|rings| rings.phase);
-        let epoch = rings.map(|rings| rings.ring_epoch);
-        let waits_for = self.waits_for();
-        let phase_waits_for = self.phase_waits_for();
-        let join_troubles = self.join_troubles();
+/// Publishes the status of the cluster.
+pub(super) struct StatusBoard {
+    shared: Arc<Shared>,
+    /// The nodes that a ring change has waited for too long. Only the coordinator knows them.
+    overdue_nodes: Vec<NodeId>,
+    /// Why this process must end, as a sentence for operators.
+    end_reason: Option<Box<str>>,
+}
+
+impl StatusBoard {
+    pub(super) fn new(shared: &Arc<Shared>) -> Self {
+        Self { shared: Arc::clone(shared), overdue_nodes: Vec::new(), end_reason: None }
+    }
+
+    /// Returns whether the nodes differ from those before. The next overview shows them.
+    pub(super) fn set_overdue_nodes(&mut self, nodes: Vec<NodeId>) -> bool {
+        mem::replace(&mut self.overdue_nodes, nodes) != self.overdue_nodes
+    }
+
+    pub(super) fn publish_end_reason(&mut self, reason: Option<Box<str>>, known: &Knowledge) {
+        self.end_reason = reason;
+        self.publish_overview(known);
+    }
+
+    pub(super) fn has_end_reason(&self) -> bool {
+        self.end_reason.is_some()
+    }
+
+    pub(super) fn publish_overview(&self, known: &Knowledge) {
         let overview = ClusterOverview {
-            info,
-            members,
-            phase,
-            epoch,
-            waits_for,
-            join_troubles,
+            info: Some(known.info().clone()),
+            members: known.members().clone(),
+            phase: known.rings().map(|rings| rings.phase),
+            epoch: known.rings().map(|rings| rings.ring_epoch),
+            waits_for: waits_for(known),
+            join_troubles: join_troubles(known),
             end_reason: self.end_reason.clone(),
-            phase_waits_for,
+            phase_waits_for: self.overdue_nodes.iter().map(|&node| known.name(node)).collect(),
         };
-        self.cluster.overviews.set(overview);
+        self.shared.cluster.overviews.set(overview);
     }
 
-    /// The names of the nodes that a ring change has waited for too long. Only the coordinator
-    /// knows them.
-    pub(super) fn phase_waits_for(&self) -> Vec<Box<str>> {
-        self.coordinator.overdue_nodes.iter().map(|&node| self.name(node)).collect()
-    }
-
-    fn name(&self, node: NodeId) -> Box<str> {
-        if node == self.info.node { self.info.name.clone() } else { self.members.name(node).into() }
-    }
-
-    /// The reasons why this node cannot join.
-    fn join_troubles(&self) -> Vec<Box<str>> {
-        let Some(join) = self.lifecycle.join() else { return Vec::new() };
-        let explain = |node| self.members.explain_incompatibility(node, &self.info);
-        let incompatible = self.live_incompatible().filter_map(explain).map(Into::into);
-        join.troubles.iter().cloned().chain(incompatible).collect()
-    }
-
-    /// The names of the nodes that this one waits for before it serves.
-    pub(super) fn waits_for(&self) -> Vec<Box<str>> {
-        if self.info.state != NodeState::Joining {
-            return Vec::new();
-        }
-        let is_about_to_serve = matches!(self.lifecycle, Lifecycle::Announcing(..));
-        let others = self.live_others().into_iter();
-        let is_awaited = |&node: &NodeId| match self.ring.rings() {
-            _ if is_about_to_serve => true,
-            None => self.synced_by(node).is_none() || self.can_execute(node),
-            // The coordinator decides when this node gets slots.
-            Some(rings) if !rings.is_on_read_ring(self.info.node) => rings.coordinator == node,
-            Some(rings) => rings.has(node) && !self.is_synced_by(node),
-        };
-        let others = others.filter(is_awaited);
-        let nobody_serves = self.has_no_serving_peer();
-        let all = others.chain(self.live_incompatible().filter(|_| nobody_serves));
-        let infos = all.filter_map(|node| self.members.current_info(node));
-        infos.map(|info| info.name.clone()).collect()
-    }
-
-    /// The client addresses of the serving nodes, by node ID.
-    pub(super) fn roster(&self) -> ClientRoster {
-        let mut infos: Vec<&NodeInfo> = self.live_infos().chain([&self.info]).collect();
-        infos.retain(|info| info.state == NodeState::Serving && self.owns(info.node));
+    /// Publishes the client addresses of the serving nodes, by node ID.
+    pub(super) fn publish_roster(&self, known: &Knowledge) {
+        let shared = &self.shared;
+        let mut infos: Vec<&NodeInfo> =
+            known.membership().live_infos().chain([known.info()]).collect();
+        infos.retain(|info| info.state == NodeState::Serving && known.owns(info.node));
         infos.sort_unstable_by_key(|info| info.node);
         let addresses: Vec<Box<str>> = infos.iter().map(|info| info.client.clone()).collect();
-        let before = self.cluster.roster();
+        let before = shared.cluster.roster();
         // Without a serving node clients keep the last list.
         if before.addresses == addresses || addresses.is_empty() {
-            return before;
+            return;
         }
         // Nodes that notice a change in the same second give the list the same version.
-        let version =
-            ClientRoster::version_of(self.shared.store.version_time(self.shared.now()).unix_s());
-        ClientRoster { version: version.max(before.version + 1), addresses }
+        let version = ClientRoster::version_of(shared.store.version_time(shared.now()).unix_s());
+        let version = version.max(before.version + 1);
+        shared.cluster.set_roster(ClientRoster { version, addresses });
     }
+
+    /// Keeps track of which nodes operators should miss.
+    pub(super) fn record_departure(&self, change: &MemberChange, known: &Knowledge) {
+        let node = change.node;
+        let Some(member) = known.members().find(node) else { return };
+        let now_ms = self.shared.unix_ms();
+        let mut departures = self.shared.cluster.departures.locked();
+        let state = member.current_info().map(|info| info.state);
+        match (change.what, &member.info) {
+            (MemberChangeKind::Down, Some(info)) => {
+                let is_planned = change.cause == Cause::Itself
+                    || state == Some(NodeState::Stopping)
+                    || known.membership().has_shut_down(node);
+                let info = NodeInfo { generation: change.generation, ..info.clone() };
+                if is_planned {
+                    departures.note_down(&info, Fate::Stopped, now_ms);
+                } else if known.rings().is_some_and(|rings| rings.has(node)) {
+                    departures.note_down(&info, Fate::Died, now_ms);
+                }
+            }
+            _ if !member.is_live() => {}
+            // To a node that has just started, the old members are new too.
+            (MemberChangeKind::Found, _) if known.own().has_served() => departures.note_found(node),
+            (MemberChangeKind::Found | MemberChangeKind::Returned, _) => {
+                departures.note_returned(node);
+            }
+            _ if state == Some(NodeState::Serving) => departures.note_serving(node, now_ms),
+            _ => {}
+        }
+    }
+}
+
+/// The names of the nodes that this one waits for before it serves.
+pub(super) fn waits_for(known: &Knowledge) -> Vec<Box<str>> {
+    if known.info().state != NodeState::Joining {
+        return Vec::new();
+    }
+    let membership = known.membership();
+    let is_about_to_serve = matches!(known.lifecycle(), Lifecycle::Announcing(..));
+    let is_awaited = |&node: &NodeId| match known.rings() {
+        _ if is_about_to_serve => true,
+        None => known.synced_by(node).is_none() || membership.can_execute(node),
+        // The coordinator decides when this node gets slots.
+        Some(rings) if !rings.is_on_read_ring(known.me()) => rings.coordinator == node,
+        Some(rings) => rings.has(node) && !known.is_synced_by(node),
+    };
+    let others = membership.live_others().into_iter().filter(is_awaited);
+    let nobody_serves = !membership.has_serving_peer();
+    let all = others.chain(membership.live_incompatible().filter(|_| nobody_serves));
+    let infos = all.filter_map(|node| known.members().current_info(node));
+    infos.map(|info| info.name.clone()).collect()
+}
+
+/// The reasons why this node cannot join.
+fn join_troubles(known: &Knowledge) -> Vec<Box<str>> {
+    let Some(join) = known.lifecycle().join() else { return Vec::new() };
+    let explain = |node| known.members().explain_incompatibility(node, known.info());
+    let incompatible = known.membership().live_incompatible().filter_map(explain).map(Into::into);
+    join.troubles().iter().cloned().chain(incompatible).collect()
 }

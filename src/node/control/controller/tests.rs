@@ -6,15 +6,14 @@ use crate::peers::batch::OutgoingBatch;
 use crate::peers::cluster_peers::VersionState;
 use crate::peers::completion::Completion;
 use crate::test_nodes::{START_MS, info, node_of};
-use ringcached_cluster::{Cause, Impairment, LivenessNotice, RingPhase, RingState, Seeds};
+use ringcached_cluster::{Cause, Impairment, LivenessNotice, RingPhase, RingState};
 use ringcached_protocol::memcache::Protocol;
-use ringcached_ring::{Layout, Node};
+use ringcached_ring::Node;
 use ringcached_wire::{
     Ack, Announce, ExecuteAs, Frames, Message, ReplicaBody, ReplicaItem, Replicate,
 };
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::Waker;
-use std::time::Duration;
 
 const ME: NodeId = NodeId(1);
 const OTHER: NodeId = NodeId(2);
@@ -47,17 +46,17 @@ fn nothing_executes_by_the_old_view_after_a_step_down() {
     let router = Rc::new(Router::new(&shared, 0));
     cluster.tick(NOW);
     assert!(router.is_up_to_date(NOW));
-    controller.transition(LifecycleInput::StepDown).unwrap();
+    controller.reconciler.transition(LifecycleInput::StepDown, &mut controller.out).unwrap();
     assert!(!router.is_up_to_date(NOW), "others may have written newer data");
     // This batch begins after the step-down, and before the other nodes know of it.
     let batch = Router::begin_batch(&router);
     for _ in 0..3 {
-        controller.check_begun_work().unwrap();
+        controller.reconciler.check_begun_work(&mut controller.out).unwrap();
         assert_eq!(controller.info().state, NodeState::Joining);
         assert!(!cluster.is_in_service());
     }
     drop(batch);
-    controller.check_begun_work().unwrap();
+    controller.reconciler.check_begun_work(&mut controller.out).unwrap();
     assert!(cluster.is_in_service());
 }
 
@@ -147,7 +146,7 @@ fn a_shutdown_is_acknowledged_once_all_calls_to_the_node_ended() {
     let announce = message(&Message::Announce(Announce { call: 5, info: &bytes }));
     assert!(controller.handle_frame(&link, &announce, NOW).unwrap());
     controller.handle_tick(NOW).unwrap();
-    assert!(!controller.can_execute(OTHER));
+    assert!(!controller.reconciler.known().membership().can_execute(OTHER));
     assert!(shared.view.reader().view().is_unavailable(OTHER), "it gets no more copies");
     assert!(sent(&link).acknowledged.is_empty(), "a call is still open");
     let ack = message(&Message::Ack(Ack { call, accepted: true }));
@@ -163,7 +162,7 @@ fn controller() -> Controller {
 
 /// A change from this node alone to this and another node, sent by the other one.
 fn rings(controller: &Controller, phase: RingPhase, other: u64) -> RingState {
-    let known = controller.ring.rings().unwrap();
+    let known = controller.reconciler.known().rings().unwrap();
     let new = [ME, NodeId(other)].map(Node::new).into();
     RingState {
         phase,
@@ -175,7 +174,7 @@ fn rings(controller: &Controller, phase: RingPhase, other: u64) -> RingState {
 }
 
 fn applied_ring(controller: &Controller) -> (RingPhase, Option<NodeId>) {
-    let rings = controller.ring.rings().unwrap();
+    let rings = controller.reconciler.known().rings().unwrap();
     (rings.phase, rings.new.iter().map(|node| node.id).find(|&node| node != ME))
 }
 
@@ -184,10 +183,10 @@ fn tables_of_a_replaced_ring_are_not_applied() {
     let mut controller = controller();
     let first = rings(&controller, RingPhase::Write, 2);
     let second = rings(&controller, RingPhase::Write, 3);
-    controller.ring.set_pending(first, false);
+    controller.follower.follow(first);
     controller.advance_ring_follower().unwrap();
     let first = controller.poll_ring_build().unwrap().build();
-    controller.ring.set_pending(second, false);
+    controller.follower.follow(second);
     controller.advance_ring_follower().unwrap();
     assert!(controller.poll_ring_build().is_none(), "only one ring is built at a time");
     controller.handle_built_rings(first).unwrap();
@@ -202,16 +201,18 @@ fn tables_of_a_replaced_ring_are_not_applied() {
 fn a_ring_that_is_sent_again_is_not_built_again() {
     let mut controller = controller();
     let ring = rings(&controller, RingPhase::Write, 2);
-    controller.ring.set_pending(ring.clone(), false);
+    controller.follower.follow(ring.clone());
     controller.advance_ring_follower().unwrap();
     let built = controller.poll_ring_build().unwrap().build();
-    controller.ring.set_pending(
-        RingState { coordinator_epoch: ring.coordinator_epoch + 1, ..ring.clone() },
-        false,
-    );
+    controller
+        .follower
+        .follow(RingState { coordinator_epoch: ring.coordinator_epoch + 1, ..ring.clone() });
     controller.handle_built_rings(built).unwrap();
     assert_eq!(applied_ring(&controller), (RingPhase::Write, Some(NodeId(2))));
-    assert_eq!(controller.ring.rings().unwrap().coordinator_epoch, ring.coordinator_epoch + 1);
+    assert_eq!(
+        controller.reconciler.known().rings().unwrap().coordinator_epoch,
+        ring.coordinator_epoch + 1
+    );
     assert!(controller.poll_ring_build().is_none());
 }
 
@@ -219,14 +220,14 @@ fn a_ring_that_is_sent_again_is_not_built_again() {
 fn during_a_hand_over_the_controller_builds_the_ring() {
     let mut controller = controller();
     for phase in [RingPhase::Write, RingPhase::HandOver] {
-        controller.ring.set_pending(rings(&controller, phase, 2), false);
+        controller.follower.follow(rings(&controller, phase, 2));
         controller.advance_ring_follower().unwrap();
         if let Some(build) = controller.poll_ring_build() {
             controller.handle_built_rings(build.build()).unwrap();
         }
     }
     assert_eq!(applied_ring(&controller), (RingPhase::HandOver, Some(NodeId(2))));
-    controller.ring.set_pending(rings(&controller, RingPhase::Write, 3), false);
+    controller.follower.follow(rings(&controller, RingPhase::Write, 3));
     controller.advance_ring_follower().unwrap();
     assert_eq!(applied_ring(&controller), (RingPhase::Write, Some(NodeId(3))));
 }
@@ -235,9 +236,9 @@ fn during_a_hand_over_the_controller_builds_the_ring() {
 fn a_new_view_ends_the_pauses_before_retries() {
     let mut controller = controller();
     let pause = Arc::new(Completion::pause());
-    controller.cluster.timers.wake_at(&pause, Timestamp::from_unix_ms(START_MS + 60_000));
+    controller.shared.cluster.timers.wake_at(&pause, Timestamp::from_unix_ms(START_MS + 60_000));
     assert!(!pause.is_over(Waker::noop()));
-    controller.publish().unwrap();
+    controller.reconciler.publish(&mut controller.out).unwrap();
     assert!(pause.is_over(Waker::noop()));
 }
 
@@ -252,11 +253,14 @@ fn a_node_waits_for_owners_beyond_a_partition() {
     controller.handle_event(&MemberEvent::NodeInfo(info(node)), now).unwrap();
     let notice = LivenessNotice { node, generation: 1, incarnation: 0, cause: Cause::NoAnswer };
     controller.handle_event(&MemberEvent::Down(notice), now).unwrap();
-    assert!(!controller.has_unknown_owners(), "the node is down");
-    controller.rejoin_after_partition(2).unwrap();
-    assert!(controller.has_unknown_owners(), "the node may have been on the other side");
+    assert!(!controller.reconciler.known().has_unknown_owners(), "the node is down");
+    controller.reconciler.rejoin_after_partition(2, &mut controller.out).unwrap();
+    assert!(
+        controller.reconciler.known().has_unknown_owners(),
+        "the node may have been on the other side"
+    );
     clock.fetch_add(1000, Ordering::Relaxed);
-    assert!(!controller.has_unknown_owners(), "it did not answer in time");
+    assert!(!controller.reconciler.known().has_unknown_owners(), "it did not answer in time");
 }
 
 #[test]

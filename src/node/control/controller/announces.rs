@@ -1,0 +1,55 @@
+//! The calls by which other nodes announce their state. The caller relies on the answer, so it gets
+//! one only when no work by the earlier state is left here.
+
+use super::effects::EffectQueue;
+use super::membership::Membership;
+use super::transmit::ControlReply;
+use crate::peers::ClusterPeers;
+use crate::peers::barrier::Barrier;
+use ringcached_transport::peers::Link;
+use std::sync::Arc;
+
+/// The announces that this node has applied, but not acknowledged yet.
+#[derive(Debug, Default)]
+pub(super) struct PendingAnnounces {
+    announces: Vec<PendingAnnounce>,
+}
+
+#[derive(Debug)]
+struct PendingAnnounce {
+    link: Arc<Link>,
+    call: u32,
+    /// The work that must end before the call is acknowledged.
+    barrier: Barrier,
+}
+
+impl PendingAnnounces {
+    pub(super) fn is_idle(&self) -> bool {
+        self.announces.is_empty()
+    }
+
+    /// Adds an announce, which replaces the one before it from the same node.
+    pub(super) fn add(&mut self, link: &Arc<Link>, call: u32, barrier: Barrier) {
+        self.announces.retain(|other| other.link.node() != link.node());
+        self.announces.push(PendingAnnounce { link: Arc::clone(link), call, barrier });
+    }
+
+    /// Acknowledges announces once all earlier work of this node has ended.
+    pub(super) fn acknowledge(
+        &mut self,
+        cluster: &ClusterPeers,
+        membership: &Membership,
+        out: &mut EffectQueue,
+    ) {
+        // Calls that could not be sent count as ended, and their slots are marked stale. A node
+        // that shuts down is not synced.
+        let is_over = |PendingAnnounce { link, barrier, .. }: &mut PendingAnnounce| {
+            let node = link.node();
+            let is_shutting_down = membership.shutdown_generation(node) == Some(link.generation());
+            barrier.is_over(cluster) && (is_shutting_down || cluster.stale.is_synced(node))
+        };
+        for PendingAnnounce { link, call, .. } in self.announces.extract_if(.., is_over) {
+            out.reply(&link, ControlReply::Accept(call));
+        }
+    }
+}

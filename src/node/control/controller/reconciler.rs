@@ -1,0 +1,524 @@
+//! Changes what this node knows, and brings the view, the syncs and the store in line with it.
+//!
+//! There are three kinds of change: a transition of the lifecycle, a change among the members, and
+//! a new ring. This file fixes the order of the consequences of each. Its callers decide when a
+//! change is due.
+
+use super::ControllerConfig;
+use super::catching_up::CatchUp;
+use super::effects::{ControlEffect, EffectQueue};
+use super::fallback::Fallback;
+use super::knowledge::Knowledge;
+use super::lifecycle::{LifecycleEffect, LifecycleInput};
+use super::peer_syncs::{PeerSyncs, SyncInput};
+use super::purging::{Purging, Receivers};
+use super::status::StatusBoard;
+use super::takeover::Takeover;
+use super::transmit::ControlCall;
+use super::view_publisher::ViewPublisher;
+use crate::control::rediscovery::Rediscovery;
+use crate::peer_server::executor::SyncedBy;
+use crate::peers::barrier::Barrier;
+use crate::peers::leases::PrimaryLeases;
+use crate::peers::overview::InfoVersion;
+use crate::router::Router;
+use crate::shared::Shared;
+use ringcached_cluster::{
+    AppliedRings, Fitness, Incompatibility, Member, MemberChange, MemberChangeKind, MemberEvent,
+    NodeInfo, RingPhase,
+};
+use ringcached_protocol::item::Timestamp;
+use ringcached_ring::{NodeId, RingError};
+use ringcached_wire::NodeGeneration;
+use ringcached_wire::gossip::Identity;
+use std::fmt;
+use std::rc::Rc;
+use std::sync::Arc;
+
+/// Owns the [`Knowledge`], and everything that has to follow it.
+///
+/// A method that returns a [`RingError`] could not build the view, so the previous one stays.
+pub(super) struct Reconciler {
+    shared: Arc<Shared>,
+    router: Rc<Router>,
+    known: Knowledge,
+    /// Work that must end before the lifecycle goes on.
+    begun_work: Option<Barrier>,
+    view: ViewPublisher,
+    status: StatusBoard,
+    takeover: Takeover,
+    syncs: PeerSyncs,
+    catch_up: CatchUp,
+    fallback: Fallback,
+    purging: Purging,
+    rediscovery: Rediscovery,
+}
+
+impl Reconciler {
+    /// Creates the state of a node that has just started. It has not published a view yet.
+    pub(super) fn new(
+        config: &ControllerConfig,
+        info: NodeInfo,
+        shared: &Arc<Shared>,
+        router: &Rc<Router>,
+        started: Timestamp,
+    ) -> Self {
+        let known = Knowledge::new(config, info, shared, started);
+        let mut catch_up = CatchUp::new(shared, router);
+        if !known.lifecycle().executes() {
+            catch_up.begin(&known);
+        }
+        Self {
+            shared: Arc::clone(shared),
+            router: Rc::clone(router),
+            known,
+            begun_work: None,
+            view: ViewPublisher::new(shared),
+            status: StatusBoard::new(shared),
+            takeover: Takeover::new(shared, router, config.detection_time),
+            syncs: PeerSyncs::new(shared, router, config.detection_time, started),
+            catch_up,
+            fallback: Fallback::new(shared, router),
+            purging: Purging::new(shared, router),
+            rediscovery: Rediscovery::new(config.rediscovery_period),
+        }
+    }
+
+    pub(super) fn known(&self) -> &Knowledge {
+        &self.known
+    }
+
+    pub(super) fn takeover(&self) -> &Takeover {
+        &self.takeover
+    }
+
+    pub(super) fn leases(&mut self) -> &mut PrimaryLeases {
+        self.takeover.leases()
+    }
+
+    /// Whether no items are left of the slots that this node has given up.
+    pub(super) fn is_purged(&self) -> bool {
+        self.purging.is_idle()
+    }
+
+    /// Whether no failover and no sync is under way.
+    pub(super) fn is_idle(&self) -> bool {
+        self.takeover.has_recovered(self.known.rings()) && self.syncs.is_idle()
+    }
+
+    /// Builds and publishes the view from all that is known.
+    pub(super) fn publish(&mut self, out: &mut EffectQueue) -> Result<(), RingError> {
+        self.view.update_write_quorum(&self.known, out);
+        self.view.update_partition_claim(&self.known, out);
+        let view = self.known.build_view()?;
+        self.fallback.update(&view, &self.known, &mut self.purging, &mut self.takeover);
+        self.catch_up.note_absences(&view, &self.known);
+        self.view.publish(view, &self.known);
+        self.status.publish_roster(&self.known);
+        self.publish_overview();
+        self.syncs.sync_new_peers(&self.known);
+        Ok(())
+    }
+
+    // The status for operators.
+
+    pub(super) fn publish_overview(&self) {
+        self.status.publish_overview(&self.known);
+    }
+
+    /// See [`StatusBoard::set_overdue_nodes`].
+    pub(super) fn set_overdue_nodes(&mut self, nodes: Vec<NodeId>) -> bool {
+        self.status.set_overdue_nodes(nodes)
+    }
+
+    pub(super) fn set_join_troubles(&mut self, troubles: Vec<Box<str>>) {
+        if let Some(join) = self.known.own_mut().join_mut().filter(|it| it.troubles() != troubles) {
+            join.set_troubles(troubles);
+            self.publish_overview();
+        }
+    }
+
+    /// Says why this process must end, in a sentence for operators.
+    pub(super) fn set_end_reason(&mut self, reason: Option<Box<str>>) {
+        self.status.publish_end_reason(reason, &self.known);
+    }
+
+    pub(super) fn must_end(&self) -> bool {
+        self.status.has_end_reason()
+    }
+
+    // Changes of this node's own state.
+
+    /// Lets the lifecycle react to an input, and carries out the effects.
+    pub(super) fn transition(
+        &mut self,
+        input: LifecycleInput,
+        out: &mut EffectQueue,
+    ) -> Result<(), RingError> {
+        let effects = self.known.own_mut().advance(input, self.shared.now());
+        // A view that cannot be published must not stop the transition halfway.
+        let results = effects.iter().map(|&effect| self.carry_out(effect, out));
+        results.reduce(Result::and).unwrap_or(Ok(()))
+    }
+
+    fn carry_out(
+        &mut self,
+        effect: LifecycleEffect,
+        out: &mut EffectQueue,
+    ) -> Result<(), RingError> {
+        match effect {
+            LifecycleEffect::StopExecuting => {
+                self.shared.cluster.step_down();
+                self.catch_up.begin(&self.known);
+                self.begun_work = Some(Barrier::begin(&self.shared.cluster, None));
+            }
+            LifecycleEffect::Resume => self.shared.cluster.resume(),
+            LifecycleEffect::Announce => self.known.own_mut().gossip_state(out),
+            LifecycleEffect::CallPeers => {
+                let now = self.shared.now();
+                let peers = self.known.peers_to_call(now);
+                self.known.own_mut().call_peers(peers, &self.shared.store, now, out);
+            }
+            LifecycleEffect::Adopt => self.known.own_mut().adopt_announcement(out),
+            LifecycleEffect::Publish => return self.publish(out),
+            LifecycleEffect::SyncPeers => self.syncs.sync_all(&self.known),
+            LifecycleEffect::TakeSlots => {
+                self.catch_up.note_serving(&self.known);
+                self.purging.request(Receivers::Live);
+            }
+        }
+        Ok(())
+    }
+
+    /// Continues a step-down, a join or a shutdown once the work that was begun has ended.
+    pub(super) fn check_begun_work(&mut self, out: &mut EffectQueue) -> Result<(), RingError> {
+        match self.begun_work.take_if(|work| work.is_over(&self.shared.cluster)) {
+            Some(_) => self.transition(LifecycleInput::WorkEnded, out),
+            None => Ok(()),
+        }
+    }
+
+    /// Steps down because this process stalled, and others may have taken over its slots.
+    pub(super) fn step_down_after_stall(
+        &mut self,
+        now: Timestamp,
+        out: &mut EffectQueue,
+    ) -> Result<(), RingError> {
+        if !self.shared.cluster.leases.holds_for_all(now) {
+            self.catch_up.note_own_absence(&self.known);
+        }
+        self.transition(LifecycleInput::StepDown, out)
+    }
+
+    /// Joins again, because others have continued without this node. It serves again once the nodes
+    /// that it considered down answer, or are found to be down once more.
+    pub(super) fn rejoin_after_partition(
+        &mut self,
+        generation: u64,
+        out: &mut EffectQueue,
+    ) -> Result<(), RingError> {
+        self.catch_up.note_own_absence(&self.known);
+        self.known.own_mut().set_generation(generation);
+        self.catch_up.note_new_generation();
+        self.known.membership_mut().make_down_refutable();
+        // The nodes that continued must receive the writes that this node accepted.
+        self.syncs.forget_begun();
+        self.transition(LifecycleInput::Rejoin, out)
+    }
+
+    /// Announces again that this node joins, because the reply of a peer may have been lost.
+    pub(super) fn repeat_join_announce(&mut self, now: Timestamp, out: &mut EffectQueue) {
+        self.known.own_mut().repeat_join_announce(now, out);
+    }
+
+    pub(super) fn announce_fitness(&mut self, fitness: Fitness, out: &mut EffectQueue) {
+        self.known.own_mut().gossip_fitness(fitness, out);
+        self.publish_overview();
+    }
+
+    /// Tells the other nodes of the latest flush.
+    pub(super) fn announce_flush_floor(&mut self, now: Timestamp, out: &mut EffectQueue) {
+        let floor = self.shared.store.flush_floor(now);
+        if !self.known.own_mut().gossip_flush_floor(floor, out) {
+            return;
+        }
+        if self.shared.cluster.needs_flush_announcement(floor) {
+            // The flush was scheduled, so no client waits for the answers.
+            out.call(self.known.membership().live_others(), ControlCall::Flush(floor), now);
+        }
+        self.publish_overview();
+    }
+
+    // Changes among the members.
+
+    pub(super) fn apply_event(
+        &mut self,
+        event: &MemberEvent,
+        now: Timestamp,
+        out: &mut EffectQueue,
+    ) -> Result<(), RingError> {
+        let changes = self.known.membership_mut().apply(event, now);
+        self.apply_member_changes(changes, out)
+    }
+
+    /// Forgets the nodes that have been down for longer than the grace period.
+    pub(super) fn forget_members(
+        &mut self,
+        now: Timestamp,
+        out: &mut EffectQueue,
+    ) -> Result<(), RingError> {
+        let changes = self.known.membership_mut().forget_expired(now);
+        self.apply_member_changes(changes, out)
+    }
+
+    fn apply_member_changes(
+        &mut self,
+        changes: Vec<MemberChange>,
+        out: &mut EffectQueue,
+    ) -> Result<(), RingError> {
+        if changes.is_empty() {
+            return Ok(());
+        }
+        let lost = changes.iter().filter(|change| change.what == MemberChangeKind::Down);
+        let lost: Vec<NodeId> = lost.map(|change| change.node).collect();
+        self.takeover.hold_back_failed(&changes);
+        let only_suspicions = changes.iter().all(|change| {
+            matches!(change.what, MemberChangeKind::Suspected | MemberChangeKind::Cleared)
+        });
+        for change in changes {
+            self.apply_member_change(change, out);
+        }
+        if only_suspicions {
+            self.view.publish_suspicions(&self.known, out);
+            self.publish_overview();
+            return Ok(());
+        }
+        self.publish(out)?;
+        self.catch_up.check_witnesses(&self.known, out);
+        if !lost.is_empty() {
+            note_lost_slots(&self.shared, out);
+        }
+        for node in lost {
+            self.takeover.cut_off(node);
+        }
+        Ok(())
+    }
+
+    fn apply_member_change(&mut self, change: MemberChange, out: &mut EffectQueue) {
+        let node = change.node;
+        self.status.record_departure(&change, &self.known);
+        self.takeover.note_member_change(&change, &self.known);
+        match change.what {
+            MemberChangeKind::Down => {
+                if let Some(info) = self.known.members().find(node).and_then(|it| it.info.as_ref())
+                {
+                    let identity = Identity::new(node, info.generation, info.peer);
+                    self.rediscovery.lost(identity, self.shared.now());
+                }
+            }
+            MemberChangeKind::Forgotten => {
+                self.known.membership_mut().note_forgotten(node);
+                self.shared.cluster.forget(node);
+                self.catch_up.forget(node);
+                out.push(ControlEffect::Forget(node));
+            }
+            MemberChangeKind::Returned | MemberChangeKind::Found => {
+                self.rediscovery.found(node);
+                // A node that was down may have kept links, which cannot outlive its generation. If
+                // the next view counted on them, the writes with copies on them would fail.
+                if let Some(peer) = self.shared.cluster.peer(node) {
+                    peer.end_links_before(change.generation);
+                }
+                // A node may have synced this one before gossip reported it for the first time.
+                if change.what == MemberChangeKind::Returned
+                    && let Some(join) = self.known.own_mut().join_mut()
+                {
+                    join.forget_sync(node);
+                }
+                open_link(node, &self.known, out);
+            }
+            MemberChangeKind::InfoChanged => open_link(node, &self.known, out),
+            MemberChangeKind::Suspected | MemberChangeKind::Cleared => {}
+        }
+        self.syncs.note_member_change(&change, &self.known);
+        let info = self.known.members().find(node).and_then(|member| member.info.as_ref());
+        let name = info.map_or_else(|| node.to_string().into(), |info| info.name.clone());
+        out.push(ControlEffect::LogMember(change, name));
+    }
+
+    /// Leaves a node out of the view. Returns false if it was known to be incompatible.
+    pub(super) fn exclude(
+        &mut self,
+        peer: NodeGeneration,
+        why: Incompatibility,
+        out: &mut EffectQueue,
+    ) -> Result<bool, RingError> {
+        let is_new = self.known.membership_mut().mark_incompatible(peer, why);
+        if is_new {
+            self.publish(out)?;
+            self.shared.cluster.stale.forget(peer.node);
+        }
+        Ok(is_new)
+    }
+
+    /// Notes that a node shuts down. The next view sends it no more copies.
+    pub(super) fn note_shutdown(&mut self, peer: NodeGeneration) {
+        self.known.membership_mut().note_shutdown(peer);
+    }
+
+    /// Greets the nodes that went down, if that is due. `live` counts the other live nodes.
+    pub(super) fn greet_lost_nodes(&mut self, live: usize, now: Timestamp, out: &mut EffectQueue) {
+        for lost in self.rediscovery.due(self.known.me(), live, now) {
+            out.push(ControlEffect::Greet(lost));
+        }
+    }
+
+    // Changes of the ring.
+
+    /// Switches to a ring, and publishes the view by it.
+    pub(super) fn apply_rings(
+        &mut self,
+        applied: AppliedRings,
+        out: &mut EffectQueue,
+    ) -> Result<(), RingError> {
+        let is_first = self.known.ring_fingerprint() == 0;
+        let phase = applied.rings().phase;
+        self.known.set_rings(applied);
+        self.status.set_overdue_nodes(Vec::new());
+        let is_owner = self.known.owns(self.known.me());
+        self.transition(LifecycleInput::PhaseApplied { phase, is_owner }, out)?;
+        self.publish(out)?;
+        self.catch_up.note_serving(&self.known);
+        if is_first {
+            self.catch_up.note_first_ring();
+        }
+        self.catch_up.check_witnesses(&self.known, out);
+        Ok(())
+    }
+
+    /// Starts the transfers and the purge of the phase that was just applied, and returns the nodes
+    /// that receive slots. `fingerprint_before` is that of the previous ring.
+    pub(super) fn start_phase_work(
+        &mut self,
+        phase: RingPhase,
+        mut transfers: Vec<(NodeId, Vec<u32>)>,
+        fingerprint_before: u64,
+    ) -> Vec<NodeId> {
+        if phase == RingPhase::Settled {
+            self.syncs.forget_marks(&self.known);
+        }
+        if phase == RingPhase::Fill {
+            self.fallback.forget_lost_writes(&self.known);
+            transfers.extend(self.fallback.transfers(self.known.me()));
+        }
+        let receivers = transfers.iter().map(|&(node, _)| node).collect();
+        for (node, slots) in transfers {
+            self.syncs.transfer(node, slots);
+        }
+        if fingerprint_before != self.known.ring_fingerprint() {
+            self.syncs.restart_catch_ups(&self.known);
+        }
+        if fingerprint_before == 0 && self.router.has_items() {
+            // This node joined with data that the other owners may lack.
+            self.syncs.sync_all(&self.known);
+        }
+        if phase == RingPhase::Settled && fingerprint_before != 0 {
+            self.purging.request(Receivers::Live);
+        }
+        receivers
+    }
+
+    /// Passes on what was written here while this node missed phases, because other nodes own those
+    /// slots now.
+    pub(super) fn make_up_for_missed_phases(&mut self) {
+        self.syncs.sync_all(&self.known);
+        self.purging.request(Receivers::All);
+    }
+
+    /// Records that another coordinator sends the ring that this node already applies.
+    pub(super) fn set_coordinator(&mut self, epoch: u64, coordinator: NodeId) {
+        self.known.set_coordinator(epoch, coordinator);
+    }
+
+    // The work on the data that the changes leave behind.
+
+    /// Notes that a peer has synced this node, as of the info that this node had `announced`.
+    pub(super) fn note_synced_by(&mut self, node: NodeId, announced: InfoVersion, by: SyncedBy) {
+        if self.known.lifecycle().join().is_some_and(|join| join.includes(announced)) {
+            self.catch_up.note_synced_by(node, &by, &self.known);
+            if let Some(join) = self.known.own_mut().join_mut() {
+                join.note_sync(node, by);
+            }
+        }
+    }
+
+    /// Notes that a peer is no witness for this node.
+    pub(super) fn note_never_served(&mut self, peer: NodeGeneration, out: &mut EffectQueue) {
+        self.catch_up.note_never_served(peer);
+        self.catch_up.check_witnesses(&self.known, out);
+    }
+
+    /// See [`PeerSyncs::ensure_sync_if_joining`].
+    pub(super) fn ensure_sync_if_joining(&mut self, node: NodeId) {
+        self.syncs.ensure_sync_if_joining(node, &self.known);
+    }
+
+    /// Stops waiting for witnesses that have not answered. Returns whether all items that are left
+    /// may be served.
+    pub(super) fn confirm_items(&mut self, out: &mut EffectQueue) -> bool {
+        self.catch_up.give_up_on_silent_witnesses(&self.known, out);
+        !self.catch_up.has_unconfirmed_items()
+    }
+
+    pub(super) fn advance_failover(&mut self, now: Timestamp) {
+        if self.takeover.advance(self.known.rings()) {
+            self.syncs.check_soon(now);
+        }
+    }
+
+    pub(super) fn advance_syncs(
+        &mut self,
+        input: SyncInput,
+        now: Timestamp,
+        out: &mut EffectQueue,
+    ) {
+        let are_items_judged = self.catch_up.judge_items_before_sync(input, &self.known, now, out);
+        self.catch_up.drop_unconfirmed();
+        if are_items_judged && !self.catch_up.has_unconfirmed_items() {
+            self.syncs.advance(input, &self.known, now);
+        }
+        self.syncs.record_in_sync(&self.known, now);
+    }
+
+    pub(super) fn advance_purge(&mut self) {
+        self.purging.advance(&self.known, &self.fallback);
+    }
+}
+
+impl fmt::Debug for Reconciler {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Reconciler")
+            .field("own", self.known.own())
+            .field("rings", &self.known.rings())
+            .field("syncs", &self.syncs)
+            .finish_non_exhaustive()
+    }
+}
+
+fn open_link(node: NodeId, known: &Knowledge, out: &mut EffectQueue) {
+    let member = known.members().find(node).filter(|member| member.is_live());
+    let Some(info) = member.and_then(Member::current_info) else { return };
+    let address = info.call_address();
+    out.push(ControlEffect::Link { node, address, generation: info.generation });
+}
+
+/// Tells the store and the operator of the slots that have no live owner in the published view.
+fn note_lost_slots(shared: &Shared, out: &mut EffectQueue) {
+    let now = shared.now();
+    let lost: Vec<u32> = shared.view.reader().view().slots_without_live_owner().collect();
+    if !lost.is_empty() {
+        let percent = (lost.len() * 100).div_ceil(shared.store.slots() as usize);
+        out.push(ControlEffect::LogLostKeys(percent));
+        shared.store.note_lost_slots(lost.into_iter(), now);
+    }
+}

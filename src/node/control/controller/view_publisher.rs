@@ -1,0 +1,85 @@
+//! Hands a new view to the workers, with the flags that must be set before they use it. Nothing in
+//! here builds a view.
+
+use super::effects::{ControlEffect, EffectQueue};
+use super::knowledge::Knowledge;
+use crate::shared::Shared;
+use ringcached_cluster::{Capability, ClusterView, Liveness, NodeState, PartitionClaim};
+use ringcached_protocol::memcache::ChangeNotice;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+/// Tells the workers how to route requests, and whether they may accept writes.
+pub(super) struct ViewPublisher {
+    shared: Arc<Shared>,
+    /// The claim that gossip was last given.
+    claim: PartitionClaim,
+}
+
+impl ViewPublisher {
+    pub(super) fn new(shared: &Arc<Shared>) -> Self {
+        Self { shared: Arc::clone(shared), claim: PartitionClaim::NEWCOMER }
+    }
+
+    /// Counts the serving nodes. Call this before the next view is published, so that the result is
+    /// known to all users of that view.
+    pub(super) fn update_write_quorum(&self, known: &Knowledge, out: &mut EffectQueue) {
+        let least = self.shared.settings.min_nodes_for_writes;
+        if least <= 1 {
+            return;
+        }
+        let me = usize::from(Capability::of(known.info().state) == Capability::Executes);
+        let serving = me + known.membership().serving_others().len();
+        let is_few = serving < least;
+        if self.shared.cluster.lacks_write_quorum.swap(is_few, Ordering::Relaxed) != is_few {
+            out.push(ControlEffect::LogWritesAccepted(!is_few, serving));
+        }
+    }
+
+    /// Tells the other threads and gossip which side of a partition this node is on.
+    pub(super) fn update_partition_claim(&mut self, known: &Knowledge, out: &mut EffectQueue) {
+        let Some(cluster) = known.rings().map(|rings| rings.cluster) else { return };
+        // A suspected node may already be on the other side.
+        let has_majority = known.has_majority(|member| member.liveness == Liveness::Alive);
+        self.shared.cluster.leases.in_minority.store(!has_majority, Ordering::Relaxed);
+        let has_majority = has_majority && known.lifecycle().executes();
+        let claim = PartitionClaim { cluster, has_majority };
+        if self.claim != claim {
+            self.claim = claim;
+            out.push(ControlEffect::Claim(claim));
+        }
+    }
+
+    pub(super) fn publish(&self, view: ClusterView, known: &Knowledge) {
+        let shared = &self.shared;
+        shared.cluster.leases.set_required(&view, known.me(), shared.now());
+        shared.view.publish(with_unknown_peers(view, known));
+        // Other nodes may execute for some keys from now on, and announce no changes of what this one
+        // has read.
+        shared.watch.announce(ChangeNotice::All, shared.now());
+        shared.cluster.timers.end_pauses();
+    }
+
+    /// A suspect keeps its slots, so the view stays. A new one would empty the near caches of all
+    /// clients, and raise the load just when a node is slow.
+    pub(super) fn publish_suspicions(&mut self, known: &Knowledge, out: &mut EffectQueue) {
+        self.update_partition_claim(known, out);
+        self.shared.cluster.timers.end_pauses();
+    }
+}
+
+/// Extends the view of a joining node, so that it accepts copies from all nodes not known to be down.
+///
+/// A node that gossip has not reported yet may know this one already. Then it counts this node among
+/// the owners as soon as both are linked, and sends it copies. If this node refused a copy, the
+/// client's write would fail. If the sender did not count it yet, fewer nodes would have the writes
+/// that are acknowledged until then. Accepting is safe: a joining node is not a primary, and it still
+/// has the copies when it serves. Nodes that gossip has reported are judged by that report.
+fn with_unknown_peers(view: ClusterView, known: &Knowledge) -> ClusterView {
+    // Once it has forgotten a member, this node no longer knows which nodes are down.
+    if known.info().state == NodeState::Joining && !known.membership().has_forgotten_any() {
+        view.accept_unknown_nodes(known.members())
+    } else {
+        view
+    }
+}
