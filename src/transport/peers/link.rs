@@ -3,15 +3,20 @@
 //! Any thread appends frames to the outbox, under a lock that is held for nothing else. A task
 //! takes all frames at once and sends them. So a busy link sends many frames in one packet, and an
 //! idle link sends each frame at once.
+//!
+//! On the lanes of workers, frames with large values travel on a second stream of lower priority, so
+//! that small ones need not wait for them.
 
+use bytes::Bytes;
 use quinn::VarInt;
 use ringcached_ring::NodeId;
 use ringcached_sync::Locked;
-use ringcached_wire::{FRAME_PREFIX_BYTES, knows_message};
+use ringcached_wire::{BULK_LANE, FRAME_PREFIX_BYTES, knows_message};
 use std::net::SocketAddr;
 use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
 use std::{fmt, mem};
+use tokio::sync::Notify;
 
 /// Maximum bytes of a link's send buffer that are kept between two bursts.
 const OUTBOX_KEPT_BYTES_MAX: usize = 256 << 10;
@@ -33,6 +38,7 @@ pub struct Link {
     frame_bytes_max: usize,
     outbox: Mutex<Outbox>,
     on_ready: Box<dyn Fn() + Send + Sync>,
+    large_ready: Notify,
     connection: Option<quinn::Connection>,
     ended: OnceLock<Box<str>>,
 }
@@ -44,6 +50,16 @@ struct Outbox {
     sending: usize,
     /// Whether the sending task has been notified of the waiting bytes.
     announced: bool,
+    /// The pieces of the frames with large values.
+    large: Vec<Bytes>,
+    /// The bytes of those frames, until they have been sent.
+    large_bytes: usize,
+}
+
+impl Outbox {
+    fn len(&self) -> usize {
+        self.bytes.len() + self.sending + self.large_bytes
+    }
 }
 
 /// The error of a send that was refused: the outbox is full, the link has ended, or the peer would
@@ -88,6 +104,7 @@ impl Link {
             frame_bytes_max: parts.frame_bytes_max,
             outbox: Mutex::default(),
             on_ready: parts.on_ready,
+            large_ready: Notify::new(),
             connection: parts.connection,
             ended: OnceLock::new(),
         }
@@ -194,6 +211,30 @@ impl Link {
         Ok(())
     }
 
+    /// Sends one frame without copying its pieces. Frames that are sent later may overtake it.
+    ///
+    /// # Errors
+    /// As [`Link::send`].
+    pub fn send_large(&self, pieces: Vec<Bytes>) -> Result<(), SendRefused> {
+        // What these links carry has to stay in order, and no client waits for it.
+        if self.lane == BULK_LANE || self.lane == 0 {
+            return self.send(|frame| pieces.iter().for_each(|it| frame.extend_from_slice(it)));
+        }
+        let bytes: usize = pieces.iter().map(Bytes::len).sum();
+        let mut outbox = self.outbox.locked();
+        if self.is_ended()
+            || bytes > FRAME_PREFIX_BYTES + self.frame_bytes_max
+            || outbox.len() + bytes > self.outbox_bytes_max
+        {
+            return Err(SendRefused);
+        }
+        outbox.large.extend(pieces);
+        outbox.large_bytes += bytes;
+        drop(outbox);
+        self.large_ready.notify_one();
+        Ok(())
+    }
+
     /// Sends all frames that wait in the outbox.
     pub fn flush(&self) {
         let mut outbox = self.outbox.locked();
@@ -207,11 +248,11 @@ impl Link {
     fn append(&self, write: impl FnOnce(&mut Vec<u8>)) -> Result<usize, SendRefused> {
         let mut outbox = self.outbox.locked();
         let before = outbox.bytes.len();
-        if self.is_ended() || before + outbox.sending >= self.outbox_bytes_max {
+        if self.is_ended() || outbox.len() >= self.outbox_bytes_max {
             return Err(SendRefused);
         }
         write(&mut outbox.bytes);
-        let fits = outbox.bytes.len() + outbox.sending <= self.outbox_bytes_max;
+        let fits = outbox.len() <= self.outbox_bytes_max;
         if !fits || !self.accepts(&outbox.bytes[before..]) {
             outbox.bytes.truncate(before);
             outbox.bytes.shrink_to(OUTBOX_KEPT_BYTES_MAX);
@@ -247,8 +288,13 @@ impl Link {
     /// Bytes that wait to be sent.
     #[must_use]
     pub fn bytes_waiting(&self) -> usize {
-        let outbox = self.outbox.locked();
-        outbox.bytes.len() + outbox.sending
+        self.outbox.locked().len()
+    }
+
+    /// The bytes that may wait to be sent.
+    #[must_use]
+    pub fn bytes_waiting_max(&self) -> usize {
+        self.outbox_bytes_max
     }
 
     /// Ends the link: nothing is sent or received on it any more. The peer is told the reason. Only
@@ -258,7 +304,9 @@ impl Link {
         if let (true, Some(connection)) = (first, &self.connection) {
             connection.close(ENDED, why.as_bytes());
         }
-        self.outbox.locked().bytes = Vec::new();
+        let mut outbox = self.outbox.locked();
+        outbox.bytes = Vec::new();
+        outbox.large = Vec::new();
     }
 
     /// Whether the link has ended.
@@ -271,6 +319,17 @@ impl Link {
     #[must_use]
     pub fn why_ended(&self) -> Option<&str> {
         self.ended.get().map(AsRef::as_ref)
+    }
+
+    /// Waits for frames with large values, and takes their pieces. They count as waiting until
+    /// [`Link::large_sent`].
+    pub(super) async fn next_large(&self) -> Vec<Bytes> {
+        self.large_ready.notified().await;
+        mem::take(&mut self.outbox.locked().large)
+    }
+
+    pub(super) fn large_sent(&self, bytes: usize) {
+        self.outbox.locked().large_bytes -= bytes;
     }
 
     /// Takes the waiting bytes and hands back the buffer of those sent before, for reuse.

@@ -61,6 +61,17 @@ pub trait PeerHandler: 'static {
     /// A frame arrived, given without its length prefix.
     fn frame(&self, link: &Arc<Link>, frame: &[u8]);
 
+    /// Returns a buffer of exactly this length for a frame with large values. The content does not
+    /// matter.
+    fn large_buffer(&self, bytes: usize) -> Vec<u8> {
+        vec![0; bytes]
+    }
+
+    /// A frame with large values arrived, in a [buffer](PeerHandler::large_buffer) of its own.
+    fn large_frame(&self, link: &Arc<Link>, frame: Vec<u8>) {
+        self.frame(link, &frame);
+    }
+
     /// All frames received so far have been handled. Work that was deferred to be done in one batch
     /// can be done now.
     fn idle(&self, link: &Arc<Link>);
@@ -88,6 +99,14 @@ impl<H: PeerHandler + ?Sized> PeerHandler for Arc<H> {
 
     fn frame(&self, link: &Arc<Link>, frame: &[u8]) {
         (**self).frame(link, frame);
+    }
+
+    fn large_buffer(&self, bytes: usize) -> Vec<u8> {
+        (**self).large_buffer(bytes)
+    }
+
+    fn large_frame(&self, link: &Arc<Link>, frame: Vec<u8>) {
+        (**self).large_frame(link, frame);
     }
 
     fn idle(&self, link: &Arc<Link>) {

@@ -5,9 +5,11 @@ use super::link::{Link, LinkParts};
 use super::refusal::LinkRefusal;
 use super::registry::{RegisteredLink, Target};
 use super::{BULK_IN, Dial, LaneShared, PeerHandler, RunningLane};
-use quinn::{Incoming, ReadError, RecvStream, SendStream, WriteError};
+use quinn::{Connection, Incoming, ReadError, RecvStream, SendStream, WriteError};
 use ringcached_ring::NodeId;
-use ringcached_wire::{BULK_LANE, Frames, Hello, NodeGeneration};
+use ringcached_wire::{BULK_LANE, FRAME_PREFIX_BYTES, FrameTooLong, Frames, Hello, NodeGeneration};
+use std::convert::Infallible;
+use std::error::Error;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -203,10 +205,16 @@ async fn run(running: Rc<RunningLane>, mut greeted: GreetedPeer) -> Result<(), L
     let _guard = LinkGuard { running: &running, link: &link, _finished: finished_sender };
     handler.linked(Arc::clone(&link));
     greeted.frames.set_bytes_max(shared.config.frame_bytes_max);
-    // In a task of its own, so that neither direction polls the other. It ends with this one.
-    let mut writer = JoinSet::new();
+    // Each direction of each stream has a task of its own, so that none polls another. They end
+    // with this one.
+    let mut tasks = JoinSet::new();
     let outgoing = Arc::clone(&link);
-    writer.spawn_local(async move { outgoing.end(&write(&outgoing, &ready, greeted.send).await) });
+    tasks.spawn_local(async move { outgoing.end(&write(&outgoing, &ready, greeted.send).await) });
+    if LinkPurpose::of(shared.config.hello.lane) == LinkPurpose::Lane {
+        let large = LargeFrames { link: Arc::clone(&link), connection: greeted.connection };
+        tasks.spawn_local(large.clone().write());
+        tasks.spawn_local(large.read(Rc::clone(&running)));
+    }
     link.end(&read(&link, handler, greeted.recv, greeted.frames).await);
     Ok(())
 }
@@ -290,6 +298,78 @@ async fn write(link: &Link, ready: &Notify, mut send: SendStream) -> String {
                 Err(error) => return error.to_string(),
             }
         }
+    }
+}
+
+/// The streams for frames with large values, one in each direction.
+#[derive(Clone)]
+struct LargeFrames {
+    link: Arc<Link>,
+    connection: Connection,
+}
+
+impl LargeFrames {
+    async fn write(self) {
+        let Err(error) = self.write_until_error().await;
+        self.link.end(&error.to_string());
+    }
+
+    async fn write_until_error(&self) -> Result<Infallible, Box<dyn Error>> {
+        let mut pieces = self.link.next_large().await;
+        let mut stream = self.connection.open_uni().await?;
+        stream.set_priority(-1)?;
+        loop {
+            while !pieces.is_empty() {
+                let written = stream.write_chunks(&mut pieces).await?;
+                pieces.drain(..written.chunks);
+                self.link.large_sent(written.bytes);
+            }
+            pieces = self.link.next_large().await;
+        }
+    }
+
+    async fn read(self, running: Rc<RunningLane>) {
+        let guard = EndOnPanic(&self.link);
+        let bytes_max = running.shared.config.frame_bytes_max;
+        let Err(error) = self.read_until_error(&*running.handler, bytes_max).await;
+        guard.0.end(&error.to_string());
+    }
+
+    async fn read_until_error(
+        &self,
+        handler: &dyn PeerHandler,
+        bytes_max: usize,
+    ) -> Result<Infallible, Box<dyn Error>> {
+        let mut stream = self.connection.accept_uni().await?;
+        loop {
+            let mut prefix = [0; FRAME_PREFIX_BYTES];
+            stream.read_exact(&mut prefix).await?;
+            let bytes = u32::from_le_bytes(prefix) as usize;
+            if bytes > bytes_max {
+                return Err(FrameTooLong { bytes, bytes_max }.into());
+            }
+            // The peer has proved to be a node, so its word is good for one frame.
+            let mut frame = handler.large_buffer(bytes);
+            let mut received = 0;
+            while received < bytes {
+                received += stream.read(&mut frame[received..]).await?.ok_or("closed by peer")?;
+                handler.partial_frame(&self.link);
+            }
+            if self.link.is_ended() {
+                return Err("the link has ended".into());
+            }
+            handler.large_frame(&self.link, frame);
+            handler.idle(&self.link);
+        }
+    }
+}
+
+/// Ends a link whose frames are no longer read, because its handler has panicked.
+struct EndOnPanic<'a>(&'a Link);
+
+impl Drop for EndOnPanic<'_> {
+    fn drop(&mut self) {
+        self.0.end("internal error on this node");
     }
 }
 

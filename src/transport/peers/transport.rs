@@ -27,21 +27,22 @@ use tracing::warn;
 /// node that forwarded the write.
 pub const PEER_IDLE_MS: u64 = CALL_MS - 500;
 
-/// Streams that a peer may open: one, for all frames.
+/// Streams of each kind that a peer may open: one in both directions, and on the lanes of workers
+/// one for its frames with large values.
 const STREAMS: u32 = 1;
 
 /// Bytes that may be sent before the first acknowledgement. A network of 10 Gbit/s with a round
 /// trip of 0.1 ms holds 125 KB.
 const INITIAL_WINDOW_BYTES: u64 = 256 << 10;
 
-/// Bytes in flight on one connection: enough for 10 Gbit/s with a round trip of 3 ms. More would
+/// Bytes in flight on one stream: enough for 10 Gbit/s with a round trip of 3 ms. More would
 /// only use memory for a slow peer.
 const WINDOW_BYTES: u32 = 4 << 20;
 
-/// Bytes of a packet of a slot transfer, at most, where the network allows it. A packet costs both
+/// Bytes of a packet with items, at most, where the network allows it. A packet costs both
 /// ends more time than a kilobyte of its content. quinn sends ten packets at once, and Linux takes
 /// 65,507 bytes.
-const BULK_PACKET_BYTES: u16 = 6500;
+const PACKET_BYTES_MAX: u16 = 6500;
 
 /// Packets that may wait for an acknowledgement. One that is sent alone costs both ends as much as a
 /// packet with data, so it should wait for the next request or reply. Eight large packets are a fifth
@@ -69,8 +70,8 @@ pub(super) fn endpoint(config: &LaneConfig, socket: UdpSocket) -> io::Result<End
     let reset_key = Key::new(HMAC_SHA256, &config.certificate.reset_key);
     let mut quic = EndpointConfig::new(Arc::new(reset_key));
     quic.cid_generator(|| Box::new(RandomIds));
-    if config.hello.lane == BULK_LANE {
-        quic.max_udp_payload_size(BULK_PACKET_BYTES).map_err(io::Error::other)?;
+    if config.hello.lane != 0 {
+        quic.max_udp_payload_size(PACKET_BYTES_MAX).map_err(io::Error::other)?;
     }
     let server = server_config(&config.certificate, config);
     Endpoint::new(quic, Some(server), socket, Arc::new(LaneRuntime))
@@ -100,17 +101,19 @@ pub(super) fn server_config(certificate: &NodeCertificate, config: &LaneConfig) 
 
 fn transport(config: &LaneConfig) -> TransportConfig {
     let idle_ms = u32::try_from(config.idle_timeout.as_millis()).unwrap_or(u32::MAX);
+    let is_for_worker = ![0, BULK_LANE].contains(&config.hello.lane);
     let mut cubic = CubicConfig::default();
     cubic.initial_window(INITIAL_WINDOW_BYTES);
     let mut transport = TransportConfig::default();
     transport
         .max_idle_timeout(Some(IdleTimeout::from(VarInt::from_u32(idle_ms))))
         .max_concurrent_bidi_streams(VarInt::from_u32(STREAMS))
-        .max_concurrent_uni_streams(VarInt::from_u32(0))
+        .max_concurrent_uni_streams(VarInt::from_u32(if is_for_worker { STREAMS } else { 0 }))
         .datagram_receive_buffer_size(None)
         .stream_receive_window(VarInt::from_u32(WINDOW_BYTES))
-        .receive_window(VarInt::from_u32(WINDOW_BYTES))
-        .send_window(u64::from(WINDOW_BYTES))
+        // Large values must not use up the window for small frames.
+        .receive_window(VarInt::from_u32(2 * WINDOW_BYTES))
+        .send_window(u64::from(2 * WINDOW_BYTES))
         .initial_rtt(INITIAL_RTT)
         .mtu_discovery_config(Some(MtuDiscoveryConfig::default()))
         .enable_segmentation_offload(config.segmentation_offload)
@@ -120,10 +123,8 @@ fn transport(config: &LaneConfig) -> TransportConfig {
         let mut acks = AckFrequencyConfig::default();
         acks.ack_eliciting_threshold(PACKETS_PER_ACK.into()).max_ack_delay(Some(ACK_DELAY));
         transport.ack_frequency_config(Some(acks));
-    }
-    if config.hello.lane == BULK_LANE {
         let mut packets = MtuDiscoveryConfig::default();
-        packets.upper_bound(BULK_PACKET_BYTES);
+        packets.upper_bound(PACKET_BYTES_MAX);
         transport.mtu_discovery_config(Some(packets));
     }
     transport
@@ -231,13 +232,13 @@ mod tests {
     }
 
     #[test]
-    fn slot_transfers_use_the_largest_packets() {
+    fn items_travel_in_the_largest_packets() {
         let runtime = Builder::new_current_thread().enable_all().build().unwrap();
-        let bulk = runtime.block_on(packet_bytes(BULK_LANE, BULK_PACKET_BYTES));
-        assert_eq!(bulk, BULK_PACKET_BYTES);
-        // Without a slot transfer quinn's default applies. Larger probe packets could be dropped
-        // while clients wait.
-        assert_eq!(runtime.block_on(packet_bytes(1, 1452)), 1452);
+        for lane in [BULK_LANE, 1] {
+            assert_eq!(runtime.block_on(packet_bytes(lane, PACKET_BYTES_MAX)), PACKET_BYTES_MAX);
+        }
+        // The link for cluster messages keeps quinn's default.
+        assert_eq!(runtime.block_on(packet_bytes(0, 1452)), 1452);
     }
 
     #[tokio::test]

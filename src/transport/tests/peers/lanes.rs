@@ -2,7 +2,7 @@
 
 use crate::node::{Node, NodeSpec};
 use ringcached_ring::NodeId;
-use ringcached_wire::BULK_LANE;
+use ringcached_wire::{BULK_LANE, append_frame};
 use std::sync::Arc;
 
 fn meet(ours: &Node, theirs: &Node, lanes: &[u16]) {
@@ -36,6 +36,31 @@ fn each_lane_has_its_own_link() {
     one.events.wait_until("still linked", |seen| seen.links.is_empty());
     assert_eq!(second.why_ended(), Some("the node has restarted"));
     assert!(second.send(|_| panic!("it has ended")).is_err());
+}
+
+#[test]
+fn a_small_frame_overtakes_the_large_ones_before_it() {
+    let one = NodeSpec { lane: 1, ..NodeSpec::of(1) }.start();
+    let two = NodeSpec { lane: 1, ..NodeSpec::of(2) }.start();
+    meet(&one, &two, &[1]);
+    wait_for_lanes(&one, &[1]);
+    wait_for_lanes(&two, &[1]);
+    let link = Arc::clone(&one.events.seen().links[0]);
+    // The receiver stops at the first frame, so that the others queue up behind it.
+    two.events.set_paused(true);
+    let bodies: Vec<Vec<u8>> = (0..10).map(|number| vec![number; 1 << 20]).collect();
+    for body in &bodies {
+        let prefix = (body.len() as u32).to_le_bytes().to_vec();
+        link.send_large(vec![prefix.into(), body.clone().into()]).unwrap();
+    }
+    link.send(|frames| append_frame(frames, |frame| frame.push(1))).unwrap();
+    two.events.set_paused(false);
+    two.events.wait_until("frames are missing", |seen| seen.frames.len() == 11);
+    let mut frames: Vec<_> = two.events.seen().frames.drain(..).map(|(_, frame)| frame).collect();
+    let small = frames.iter().position(|frame| frame.len() == 1).unwrap();
+    frames.remove(small);
+    // A stream's window holds four of the large frames.
+    assert!(small <= 5 && frames == bodies, "the small frame came after {small} large ones");
 }
 
 #[test]
