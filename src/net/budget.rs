@@ -29,6 +29,23 @@ pub struct Reserved {
     bytes: usize,
 }
 
+impl Reserved {
+    /// The reserved bytes.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Releases what exceeds this many bytes.
+    pub fn shrink_to(&mut self, bytes: usize) {
+        let excess = self.bytes.saturating_sub(round_to_step(bytes));
+        if excess > 0 {
+            self.bytes -= excess;
+            self.budget.give_back(excess);
+        }
+    }
+}
+
 impl Drop for Reserved {
     fn drop(&mut self) {
         if self.bytes > 0 {
@@ -66,9 +83,18 @@ impl Budget {
         Some(Reserved { budget: Arc::clone(self), bytes })
     }
 
-    /// Whether this many bytes are free.
-    pub fn has(&self, bytes: usize) -> bool {
-        self.free.load(Ordering::Relaxed) >= bytes as isize
+    /// Reserves memory that the caller has just seen to be [free](Self::free), with plenty to spare.
+    pub fn reserve_unchecked(self: &Arc<Self>, bytes: usize) -> Reserved {
+        let bytes = round_to_step(bytes);
+        if bytes > 0 {
+            self.free.fetch_sub(bytes as isize, Ordering::Relaxed);
+        }
+        Reserved { budget: Arc::clone(self), bytes }
+    }
+
+    /// The unreserved part of the budget.
+    pub fn free(&self) -> usize {
+        self.free.load(Ordering::Relaxed).try_into().unwrap_or(0)
     }
 
     /// The largest reservation for a reply of another node that failed since the last call, or zero
@@ -168,7 +194,7 @@ mod tests {
         assert_eq!(budget.resize(0, 16 << 10, 0), Ok(()));
         assert_eq!(budget.resize(0, 4 << 10, 0), over_by(4 << 10));
         drop(reserved);
-        assert!(budget.has(48 << 10) && !budget.has(52 << 10));
+        assert_eq!(budget.free(), 48 << 10);
     }
 
     #[test]

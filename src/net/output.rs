@@ -1,6 +1,8 @@
-//! The output buffer for replies. Large values are shared with the store and not copied.
+//! The output buffer for replies. Large values are not copied, but shared with the store or with
+//! the message that another node has sent them in.
 
-use ringcached_store::{SharedValue, StoredItem};
+use bytes::Bytes;
+use ringcached_store::StoredItem;
 use std::collections::VecDeque;
 use std::iter;
 use std::ops::Range;
@@ -16,7 +18,7 @@ pub struct Output {
     /// The number of `bytes` that have been sent.
     bytes_sent: usize,
     /// Large values, each with the position in `bytes` before which it is sent.
-    shared: VecDeque<(usize, SharedValue)>,
+    shared: VecDeque<(usize, Bytes)>,
     /// The number of bytes of the first large value that have been sent.
     first_sent: usize,
     /// Unsent bytes of all large values.
@@ -34,11 +36,16 @@ impl Output {
     #[inline(always)]
     pub fn value(&mut self, item: &StoredItem<'_>) {
         match item.large_value() {
-            Some(value) => {
-                self.shared_len += value.as_ref().len();
-                self.shared.push_back((self.bytes.len(), value));
-            }
+            Some(value) => self.large_value(Bytes::from_owner(value)),
             None => item.append_value(&mut self.bytes),
+        }
+    }
+
+    /// Appends a large value without copying it.
+    pub fn large_value(&mut self, value: Bytes) {
+        if !value.is_empty() {
+            self.shared_len += value.len();
+            self.shared.push_back((self.bytes.len(), value));
         }
     }
 
@@ -57,7 +64,7 @@ impl Output {
     /// Bytes of memory that the output keeps in use. A large value counts in full until its last
     /// byte is sent, because the store may have dropped it.
     pub(super) fn held(&self) -> usize {
-        let shared = self.shared.iter().map(|(_, value)| value.as_ref().len());
+        let shared = self.shared.iter().map(|(_, value)| value.len());
         self.bytes.len() + shared.sum::<usize>()
     }
 
@@ -78,7 +85,7 @@ impl Output {
         let mut shared_from = self.first_sent;
         let pairs = self.shared.iter().flat_map(move |(at, value)| {
             let bytes = &self.bytes[std::mem::replace(&mut bytes_from, *at)..*at];
-            [bytes, &value.as_ref()[std::mem::take(&mut shared_from)..]]
+            [bytes, &value[std::mem::take(&mut shared_from)..]]
         });
         let last = self.shared.back().map_or(self.bytes_sent, |&(at, _)| at);
         let pieces = pairs.chain(iter::once(&self.bytes[last..]));
@@ -92,7 +99,7 @@ impl Output {
             let before = (at - self.bytes_sent).min(sent);
             self.bytes_sent += before;
             sent -= before;
-            let left = value.as_ref().len() - self.first_sent;
+            let left = value.len() - self.first_sent;
             if self.bytes_sent < *at || sent < left {
                 self.first_sent += sent;
                 self.shared_len -= sent;
@@ -116,36 +123,18 @@ impl Output {
         self.shared_len = 0;
     }
 
-    /// Appends `other`, with byte ranges of it replaced by texts. The ranges have to be in order and
-    /// must not overlap. Large values inside a range are left out. Nothing of `other` may have been
-    /// sent yet.
-    pub fn append_replacing<'t>(
-        &mut self,
-        other: Self,
-        texts: impl Iterator<Item = (Range<usize>, &'t [u8])> + Clone,
-    ) {
+    /// Appends a range of the [bytes](Self::bytes) of `other`, with the large values that follow any
+    /// of them. Nothing of `other` may have been sent yet.
+    pub fn append_part(&mut self, other: &Self, range: Range<usize>) {
         debug_assert_eq!((other.bytes_sent, other.first_sent), (0, 0), "nothing is sent yet");
-        let old = other.bytes;
-        let mut shared = other.shared.into_iter().peekable();
-        let more: usize = texts.clone().map(|(_, text)| text.len()).sum();
-        self.bytes.reserve(old.len() + more);
-        self.shared_len += other.shared_len;
-        let mut from = 0;
-        for (range, text) in texts {
-            while let Some((at, value)) = shared.next_if(|(at, _)| *at <= range.start) {
-                self.shared.push_back((at - from + self.bytes.len(), value));
-            }
-            while let Some((_, value)) = shared.next_if(|(at, _)| *at < range.end) {
-                self.shared_len -= value.as_ref().len();
-            }
-            self.bytes.extend_from_slice(&old[from..range.start]);
-            self.bytes.extend_from_slice(text);
-            from = range.end;
+        let first = other.shared.partition_point(|&(at, _)| at <= range.start);
+        let mut from = range.start;
+        for (at, value) in other.shared.range(first..).take_while(|&&(at, _)| at <= range.end) {
+            self.bytes.extend_from_slice(&other.bytes[from..*at]);
+            self.large_value(value.clone());
+            from = *at;
         }
-        for (at, value) in shared {
-            self.shared.push_back((at - from + self.bytes.len(), value));
-        }
-        self.bytes.extend_from_slice(&old[from..]);
+        self.bytes.extend_from_slice(&other.bytes[from..range.end]);
     }
 
     /// Moves the unsent bytes into a new output of exactly their size, and clears this one.
@@ -163,44 +152,23 @@ impl Output {
         self.clear();
         rest
     }
-}
-
-impl Output {
-    /// Copies all large values into the byte buffer. None of them may stand before `from`.
-    pub fn flatten(&mut self, from: usize) {
-        if self.shared.is_empty() {
-            return;
-        }
-        let tail = self.bytes.split_off(from);
-        let mut done = 0;
-        for (at, value) in self.shared.drain(..) {
-            self.bytes.extend_from_slice(&tail[done..at - from]);
-            self.bytes.extend_from_slice(value.as_ref());
-            done = at - from;
-        }
-        self.bytes.extend_from_slice(&tail[done..]);
-        self.shared_len = 0;
-    }
-
-    /// Splits off everything after a position. Large values directly before it stay. Nothing may
-    /// have been sent yet.
-    #[must_use]
-    pub fn split_off(&mut self, from: usize) -> Self {
-        debug_assert_eq!((self.bytes_sent, self.first_sent), (0, 0), "nothing is sent yet");
-        let first = self.shared.partition_point(|(at, _)| *at <= from);
-        let shared = self.shared.split_off(first).into_iter();
-        let shared: VecDeque<_> = shared.map(|(at, value)| (at - from, value)).collect();
-        let shared_len = shared.iter().map(|(_, value)| value.as_ref().len()).sum();
-        self.shared_len -= shared_len;
-        let bytes = self.bytes.split_off(from);
-        Self { bytes, bytes_sent: 0, shared, first_sent: 0, shared_len }
-    }
 
     /// Takes all unsent bytes in one piece, for callers without a socket.
     #[must_use]
     pub fn take(&mut self) -> Vec<u8> {
-        self.flatten(0);
-        std::mem::take(self).bytes
+        let mut all = std::mem::take(self);
+        if all.shared.is_empty() {
+            all.bytes.drain(..all.bytes_sent);
+            return all.bytes;
+        }
+        all.pieces().collect::<Vec<_>>().concat()
+    }
+}
+
+impl AsMut<Vec<u8>> for Output {
+    #[inline]
+    fn as_mut(&mut self) -> &mut Vec<u8> {
+        &mut self.bytes
     }
 }
 
@@ -287,22 +255,17 @@ mod tests {
     }
 
     #[test]
-    fn replacing_a_range_removes_its_values() {
+    fn a_part_has_the_values_that_follow_its_bytes() {
         // The bytes are `abcd`. One value stands after the `a`, and two after the `c`.
-        let mut out = Output::default();
-        let (old, text) = mixed();
-        out.append_replacing(old, [(1..1, &b"-"[..])].into_iter());
-        assert_eq!(out.pieces().collect::<Vec<_>>().concat(), {
-            let mut expected = text.clone();
-            expected.insert(200_001, b'-');
-            expected
-        });
-        let mut out = Output::default();
-        let (old, text) = mixed();
-        out.append_replacing(old, [(2..4, &b"ERROR"[..])].into_iter());
-        let left = [&text[..200_002], b"ERROR"].concat();
-        assert_eq!(out.pieces().collect::<Vec<_>>().concat(), left);
-        assert_eq!(out.len(), left.len());
+        let (all, text) = mixed();
+        let part = |range| {
+            let mut out = Output::default();
+            out.append_part(&all, range);
+            assert_eq!(out.len(), out.pieces().map(<[u8]>::len).sum::<usize>());
+            out.take()
+        };
+        assert!(part(0..1) == text[..200_001] && part(1..4) == text[200_001..]);
+        assert_eq!([part(1..1), part(1..2), part(3..4)], [&b""[..], b"b", b"d"]);
     }
 
     #[test]

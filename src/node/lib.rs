@@ -3,9 +3,11 @@
 //! [`Running`] starts one from a [`ServerConfig`]. To embed a node in a program, use `LocalNode` of
 //! the crate `ringcached` instead. `docs/architecture.md` follows a request through the modules.
 
+mod authority;
 mod clock;
 mod command;
 mod control;
+mod forward;
 mod heartbeats;
 mod local_reads;
 mod observe;
@@ -14,6 +16,7 @@ mod peers;
 mod rate_limit;
 mod replication;
 mod router;
+mod rpc;
 mod server;
 mod session;
 mod settings;
@@ -31,7 +34,7 @@ pub use crate::control::config::ClusterConfig;
 pub use crate::control::stop_risk::StopRisk;
 pub use crate::local_reads::LocalReads;
 pub use crate::observe::log::{Log, LogFormat};
-pub use crate::peers::batch::BULK_TURN_ROOM_BYTES;
+pub use crate::peers::copies::BULK_TURN_ROOM_BYTES;
 pub use crate::peers::draining::{DrainHandle, DrainOutcome, HandOverScope};
 pub use crate::peers::transfers::Transfers;
 pub use crate::rate_limit::RequestsPerS;
@@ -41,7 +44,7 @@ pub use crate::server::panel::{NodeStatus, NotReady};
 pub use crate::server::{
     GRACE, ListenAt, ListenerTls, Running, ServerConfig, Serving, StartError, TakenPort,
 };
-pub use crate::session::auth::CREDENTIALS_BYTES_MAX;
+pub use crate::session::CREDENTIALS_BYTES_MAX;
 pub use crate::settings::transfer_limit::TransferLimit;
 pub use crate::settings::write_ack::WriteAck;
 pub use crate::settings::{Binding, MEMORY_BYTES_MAX, Settings, VERSION, random_id};
@@ -58,9 +61,9 @@ pub mod testing {
     pub use crate::control::controller::ring_follower::HAND_OVER_MS;
     pub use crate::control::controller::{ControlEffect, Controller, ControllerConfig};
     pub use crate::observe::counters::Sums;
-    pub use crate::peers::batch::BATCH_BYTES_HIGH;
-    pub use crate::peers::reply_memory::REPLY_BYTES_HIGH;
+    pub use crate::peers::copies::BATCH_BYTES_HIGH;
     pub use crate::replication::transfer::SlotTransfer;
+    pub use crate::rpc::reply_memory::REPLY_BYTES_HIGH;
     pub use crate::session::Session;
     pub use crate::shared::Shared;
     pub use crate::shared_view::SharedView;

@@ -1,5 +1,6 @@
 //! Reads the items of a node from other threads of its process, without a connection.
 
+use crate::authority::{Authority, Primary};
 use crate::shared::Shared;
 use crate::shared_view::ViewReader;
 use bytes::Bytes;
@@ -85,11 +86,9 @@ impl LocalReads {
 
 /// Whether this node is the primary of a key, and may answer for it alone.
 fn is_primary(shared: &Shared, view: &ClusterView, hash: KeyHash, now: Timestamp) -> bool {
-    shared.joinable_cluster().is_none_or(|cluster| {
-        view.primary(hash) == Some(cluster.me)
-            && cluster.has_lease(view, hash, now)
-            && !cluster.held_back.has(view.slot(hash))
-    })
+    shared
+        .joinable_cluster()
+        .is_none_or(|cluster| Authority::new(cluster, view).primary(hash, || now) == Primary::Me)
 }
 
 /// The value of an item. A large one is not copied.

@@ -20,6 +20,7 @@ use crate::settings::Settings;
 use crate::settings::write_ack::WriteAck;
 use crate::shared_view::SharedView;
 use ringcached_cluster::{Member, NodeState};
+use ringcached_net::Budget;
 use ringcached_protocol::item::{Timestamp, VERSION_UNIX_MS_MAX, Version};
 use ringcached_report::LargeKey;
 use ringcached_ring::NodeId;
@@ -35,6 +36,10 @@ use std::time::Duration;
 use std::{fmt, thread};
 use tokio::sync::Semaphore;
 use tracing::debug;
+
+/// Minimum memory for requests and replies in progress. It covers some tens of clients that send
+/// items of a megabyte at once, or read them slowly.
+pub(crate) const BUFFERS_BYTES_MIN: u64 = 64 << 20;
 
 /// Returns the current time.
 pub(crate) type Ticks = Box<dyn Fn() -> Timestamp + Send + Sync>;
@@ -92,6 +97,8 @@ pub struct Shared {
     pub(crate) dump_permits: Arc<Semaphore>,
     /// The client connections; `None` without a server.
     pub(crate) connections: Option<ConnectionLines>,
+    /// The memory for requests and replies in progress.
+    pub(crate) buffers: Arc<Budget>,
     /// Called when a client sends `shutdown`. It must return at once.
     pub on_shutdown: Box<dyn Fn(ShutdownMode) + Send + Sync>,
     /// Shows which threads still run.
@@ -166,6 +173,7 @@ impl Shared {
             watch: Watchers::default(),
             dump_permits: Arc::new(Semaphore::new(1)),
             connections: None,
+            buffers: Budget::new(BUFFERS_BYTES_MIN as usize),
             on_shutdown: Box::new(|_| {}),
             heartbeats: Heartbeats::new(threads),
             has_panicked: AtomicBool::new(false),

@@ -49,6 +49,12 @@ impl<V> Published<V> {
     }
 }
 
+impl<V: Default> Default for Published<V> {
+    fn default() -> Self {
+        Self::new(V::default())
+    }
+}
+
 impl<V> Clone for Published<V> {
     fn clone(&self) -> Self {
         Self(Arc::clone(&self.0))

@@ -1,7 +1,7 @@
 //! Encodes and decodes messages. Every list and key has a limit of its own. The codec's byte limit
 //! alone would let a few lists claim the memory of a frame of maximum length.
 
-use super::frame::append_frame;
+use super::frame::{FRAME_PREFIX_BYTES, append_frame};
 use super::message::{Execute, Executed, Message, ReplicaBody, ReplicaItem, Replicate};
 use crate::frame::FRAME_BYTES_MAX;
 use bincode::config::{Configuration, Limit, LittleEndian, Varint};
@@ -9,8 +9,9 @@ use bincode::de::BorrowDecoder;
 use bincode::enc::write::Writer;
 use bincode::error::{DecodeError as BincodeError, EncodeError};
 use bincode::{BorrowDecode, Encode};
+use bytes::Bytes;
 use ringcached_protocol::item::KEY_BYTES_MAX;
-use std::fmt;
+use std::{fmt, mem, ptr};
 
 /// Maximum requests in one message between nodes. The longest multiget line has about as many keys
 /// of maximum length.
@@ -52,6 +53,17 @@ impl Message<'_> {
     pub fn encode(&self, into: &mut Vec<u8>) {
         append_frame(into, |into| append(into, self));
     }
+
+    /// Encodes the same frame as [`Message::encode`], in pieces that share the memory of large
+    /// values. `large_values` are those that the message borrows, in its order.
+    #[must_use]
+    pub fn encode_sharing(&self, large_values: &[Bytes]) -> Vec<Bytes> {
+        let prefix = vec![0; FRAME_PREFIX_BYTES];
+        let mut pieces = Pieces { done: Vec::new(), copied: prefix, large_values };
+        let written = bincode::encode_into_writer(self, &mut pieces, CODEC);
+        debug_assert!(written.is_ok(), "{written:?}");
+        pieces.finish()
+    }
 }
 
 impl<'a> Message<'a> {
@@ -91,6 +103,37 @@ impl Writer for Appended<'_> {
     }
 }
 
+/// A frame in pieces: each large value, and the bytes before it.
+struct Pieces<'a> {
+    done: Vec<(Vec<u8>, Bytes)>,
+    copied: Vec<u8>,
+    large_values: &'a [Bytes],
+}
+
+impl Pieces<'_> {
+    fn finish(mut self) -> Vec<Bytes> {
+        self.done.push((self.copied, Bytes::new()));
+        let bytes: usize = self.done.iter().map(|(before, value)| before.len() + value.len()).sum();
+        let prefix = ((bytes - FRAME_PREFIX_BYTES) as u32).to_le_bytes();
+        self.done[0].0[..FRAME_PREFIX_BYTES].copy_from_slice(&prefix);
+        let pieces = self.done.into_iter().flat_map(|(before, value)| [before.into(), value]);
+        pieces.filter(|piece: &Bytes| !piece.is_empty()).collect()
+    }
+}
+
+impl Writer for Pieces<'_> {
+    fn write(&mut self, bytes: &[u8]) -> Result<(), EncodeError> {
+        match self.large_values.split_first() {
+            Some((value, rest)) if ptr::eq(&raw const **value, bytes) => {
+                self.done.push((mem::take(&mut self.copied), value.clone()));
+                self.large_values = rest;
+            }
+            _ => self.copied.extend_from_slice(bytes),
+        }
+        Ok(())
+    }
+}
+
 /// Decodes a list of at most `length_max` values. Memory grows as the values arrive, because an
 /// empty message of a few bits may take a hundred bytes in memory.
 fn list<'de, T: BorrowDecode<'de, D::Context>, D: BorrowDecoder<'de>>(
@@ -121,7 +164,9 @@ impl<'de, C> BorrowDecode<'de, C> for Execute<'de> {
         Ok(Self {
             call: BorrowDecode::borrow_decode(d)?,
             deadline_ms: BorrowDecode::borrow_decode(d)?,
-            executor: BorrowDecode::borrow_decode(d)?,
+            role: BorrowDecode::borrow_decode(d)?,
+            clock_s: BorrowDecode::borrow_decode(d)?,
+            room_bytes: BorrowDecode::borrow_decode(d)?,
             requests: list(d, EXECUTE_REQUESTS_MAX)?,
         })
     }

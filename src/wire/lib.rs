@@ -10,6 +10,7 @@ pub mod gossip;
 mod hello;
 mod info;
 mod message;
+mod request;
 mod rings;
 mod sync;
 #[cfg(test)]
@@ -26,11 +27,11 @@ pub use hello::{
 };
 pub use info::{NODE_INFO_BYTES_MAX, NodeInfoError, decode_info, encode_info};
 pub use message::{
-    Ack, Announce, ApplyPhase, ClientProtocol, Clocks, CompareDigests, CompareItems, Confirm,
-    Execute, ExecuteAs, Executed, Flush, Inspect, Inspected, LeaseRequest, Message, NeverServed,
-    PathProbe, PhaseApplied, RecentReads, ReplicaBody, ReplicaItem, Replicate, Reply, Request,
-    SyncAnswer, SyncDone,
+    Ack, Announce, ApplyPhase, Clocks, CompareDigests, CompareItems, Confirm, Execute, Executed,
+    Flush, Inspect, Inspected, LeaseRequest, Message, NeverServed, PathProbe, PhaseApplied,
+    RecentReads, ReplicaBody, ReplicaItem, Replicate, Role, SyncAnswer, SyncDone,
 };
+pub use request::{ForwardedRequest, Reply};
 pub use rings::{RingDecodeError, decode_rings, encode_rings};
 pub use sync::{ForgottenSlot, ListedItem, SYNC_ENTRIES_MAX, Verdict};
 pub use version::{MESSAGES, PROTOCOL_VERSION, Versions, knows_message};

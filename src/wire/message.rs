@@ -1,5 +1,6 @@
 //! Messages between nodes. Values are borrowed from the frame that they arrived in.
 
+use super::request::{ForwardedRequest, Reply};
 use bincode::{BorrowDecode, Encode};
 
 /// One message between nodes. The caller chooses the call number, and the reply repeats it.
@@ -57,14 +58,19 @@ pub struct Execute<'a> {
     /// receiver refuses the requests, because their clients may have written newer values.
     pub deadline_ms: u64,
     /// The role in which the receiver executes them.
-    pub executor: ExecuteAs,
-    /// The requests as the clients sent them.
-    pub requests: Vec<Request<'a>>,
+    pub role: Role,
+    /// The sender's clock in Unix seconds, from which the expiries in the requests count.
+    pub clock_s: u32,
+    /// The bytes of values that the sender has reserved memory for. A request whose value would
+    /// exceed them is [postponed](Reply::Postponed).
+    pub room_bytes: u32,
+    /// The requests. Those for one key follow each other.
+    pub requests: Vec<ForwardedRequest<'a>>,
 }
 
 /// The role in which a node executes a forwarded request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
-pub enum ExecuteAs {
+pub enum Role {
     /// As the primary of the key. Any other node refuses it.
     Primary,
     /// As an owner of the key, for a read whose primary does not answer.
@@ -75,44 +81,13 @@ pub enum ExecuteAs {
     ReplicaRead,
 }
 
-/// One complete client request for a single key.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
-pub struct Request<'a> {
-    /// The client protocol.
-    pub protocol: ClientProtocol,
-    /// The bytes as they arrived.
-    pub bytes: &'a [u8],
-}
-
-/// The protocol that a client speaks.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
-pub enum ClientProtocol {
-    /// The text protocol: classic and meta commands.
-    Text,
-    /// The binary protocol.
-    Binary,
-}
-
 /// The replies to an [`Execute`], in order.
 #[derive(Clone, Debug, PartialEq, Eq, Encode)]
 pub struct Executed<'a> {
     /// The call number.
     pub call: u32,
     /// One reply for each request.
-    pub replies: Vec<Reply<'a>>,
-}
-
-/// The reply to one request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
-pub enum Reply<'a> {
-    /// The request was executed. The bytes go to the client unchanged.
-    Done(&'a [u8]),
-    /// The request was not executed: the receiver may not execute it, or not yet.
-    NotPrimary,
-    /// This request and all after it were not executed: the replies have reached their size limit.
-    ReplyLimitReached,
-    /// The request was executed, but a live owner did not acknowledge it.
-    Unacknowledged,
+    pub replies: Vec<Reply<&'a [u8]>>,
 }
 
 /// Items that the receiver keeps a copy of.

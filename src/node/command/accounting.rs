@@ -4,19 +4,43 @@ use crate::observe::counters::Counters;
 use crate::observe::prefixes::Counts;
 use crate::observe::watch::Topic;
 use crate::router::Router;
-use ringcached_protocol::item::{CountKind, Expiry, Outcome, StoreMode, StoreOp, UriEncoded};
-use ringcached_protocol::memcache::binary::{BinaryRequest, Verb};
-use ringcached_protocol::memcache::text::{Command, Read};
-use ringcached_protocol::memcache::{ItemCommand, meta};
-use ringcached_store::StoredItem;
+use ringcached_protocol::item::{
+    CountKind, Failure, Op, Outcome, Request, Response, StoreMode, StoreOp, Ttl, UriEncoded, Wanted,
+};
+use ringcached_protocol::memcache::ReplyFormat;
+use ringcached_protocol::memcache::text::store_name;
 
-/// Counts and reports the requests of one origin.
+/// Counts and reports the requests of one origin. Each request passes through
+/// [`record`](Self::record) or [`record_failure`](Self::record_failure) once, wherever it was
+/// executed. So the statistics of a node show the requests of its own clients.
 #[derive(Clone, Copy)]
 pub(crate) struct Accounting<'a> {
-    pub(super) router: &'a Router,
-    pub(super) counters: &'a Counters,
-    /// The client's connection. Without one, the node that has it reports the request by its reply.
+    router: &'a Router,
+    counters: &'a Counters,
+    /// The client's connection. Without one, the node that has it reports the request.
     connection: Option<u64>,
+}
+
+/// memcached counts some requests differently, depending on how the client has put them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Dialect {
+    Classic,
+    Meta,
+    Binary,
+    /// No client has sent the request, so it does not count.
+    Internal,
+}
+
+impl Dialect {
+    #[inline]
+    pub(crate) fn of(format: &ReplyFormat<'_>) -> Self {
+        match format {
+            ReplyFormat::Value(_) | ReplyFormat::Line { .. } => Self::Classic,
+            ReplyFormat::Meta(_) => Self::Meta,
+            ReplyFormat::Binary { .. } => Self::Binary,
+            ReplyFormat::Silent => Self::Internal,
+        }
+    }
 }
 
 impl<'a> Accounting<'a> {
@@ -28,55 +52,143 @@ impl<'a> Accounting<'a> {
 
     /// For requests that other nodes have forwarded.
     pub(crate) fn of_peers(router: &'a Router) -> Self {
-        Self { router, counters: router.counters_for_peers(), connection: None }
+        let counters = router.shared().counters_for_peers(router.worker());
+        Self { router, counters, connection: None }
     }
 
-    /// For requests that had to wait. They are counted later, by their replies.
-    pub(crate) fn deferred(router: &'a Router) -> Self {
-        Self { router, counters: &router.discarded_counts, connection: None }
+    /// Counts and reports a request that has a response.
+    #[expect(clippy::inline_always, reason = "a call costs 1 % of an `mg`")]
+    #[inline(always)]
+    pub(crate) fn record(&self, request: &Request<'_>, dialect: Dialect, response: &Response) {
+        match &request.op {
+            Op::Get(_) if request.wanted.footprint => self.counters.cmd_meta.add(1),
+            Op::Get(get) => {
+                // As in memcached, a new item is a hit, and a miss of `mg` is never a touch.
+                let is_hit = response.found().is_some();
+                self.count_read(
+                    is_hit,
+                    get.touch.is_some() && (is_hit || dialect != Dialect::Meta),
+                );
+                if dialect != Dialect::Meta {
+                    self.count_prefix_read(request.key.bytes(), is_hit);
+                }
+                if self.is_watched(Topic::Fetchers) {
+                    let found = response.found().filter(|_| !response.is_placeholder());
+                    self.report_read(request.key.bytes(), found.map(|item| item.value_len));
+                }
+            }
+            _ => self.record_change(request, dialect, response),
+        }
     }
 
-    /// Counts reads. A read that also touches counts as a touch only.
+    /// Does what [`record`](Self::record) does for a classic `get`, given the length of the value.
     #[inline]
-    pub(crate) fn count_reads(&self, hits: u64, misses: u64, touched: bool) {
+    pub(crate) fn record_get(&self, key: &[u8], value_len: Option<usize>) {
+        self.count_read(value_len.is_some(), false);
+        self.count_prefix_read(key, value_len.is_some());
+        if self.is_watched(Topic::Fetchers) {
+            self.report_read(key, value_len);
+        }
+    }
+
+    fn record_change(&self, request: &Request<'_>, dialect: Dialect, response: &Response) {
+        let key = request.key.bytes();
+        let outcome = response.outcome;
+        match &request.op {
+            _ if dialect == Dialect::Internal => {}
+            Op::Store(store) => {
+                self.count_write(store.compare.is_some(), outcome);
+                self.count_prefix_write(key, dialect);
+                if self.is_watched(Topic::Mutations) {
+                    self.report_write(key, store, response);
+                }
+            }
+            // An item that is only marked as stale has not been deleted.
+            Op::Delete(delete) if delete.invalidate && outcome == Outcome::Deleted => {}
+            Op::Delete(_) => self.record_delete(key, dialect, outcome),
+            Op::Arithmetic(count) => self.count_arithmetic(count.kind, outcome),
+            Op::Get(_) | Op::Touch(_) => {
+                self.count_read(response.found().is_some(), true);
+                if dialect == Dialect::Binary {
+                    self.count_prefix_read(key, response.found().is_some());
+                }
+            }
+        }
+    }
+
+    /// Counts a request for which its client gets an error.
+    #[cold]
+    pub(crate) fn record_failure(&self, request: &Request<'_>, dialect: Dialect, failure: Failure) {
+        self.count_cause(failure);
+        if failure == Failure::TooLarge {
+            self.count_prefix_write(request.key.bytes(), dialect);
+        } else if dialect != Dialect::Internal {
+            self.count_errors(&request.op, request.wanted, 1);
+        }
+    }
+
+    /// Counts why a request has failed, whatever its client is told.
+    pub(crate) fn count_cause(&self, failure: Failure) {
         let counters = self.counters;
-        let (of_all, of_hits, of_misses) = if touched {
+        let counter = match failure {
+            Failure::TooLarge => &counters.store_too_large,
+            Failure::OwnersDown => &counters.requests_without_owner,
+            Failure::Unreachable => &counters.requests_unreachable,
+            Failure::TooFewNodes | Failure::Stalled => &counters.writes_refused,
+            Failure::TimedOut => &counters.requests_timed_out,
+            Failure::Unacknowledged => &counters.writes_unacknowledged,
+            Failure::NoMemory => &counters.requests_without_memory,
+        };
+        counter.add(1);
+    }
+
+    /// Counts errors for this many requests with the same operation.
+    pub(crate) fn count_errors(&self, op: &Op<'_>, wanted: Wanted, requests: u32) {
+        let counters = self.counters;
+        let errors = match op {
+            _ if wanted.footprint => &counters.cmd_meta,
+            Op::Get(get) if get.touch.is_none() => &counters.get_errors,
+            Op::Get(_) | Op::Touch(_) => &counters.touch_errors,
+            Op::Store(_) => &counters.set_errors,
+            Op::Delete(_) => &counters.delete_errors,
+            Op::Arithmetic(count) if count.kind == CountKind::Increment => &counters.incr_errors,
+            Op::Arithmetic(_) => &counters.decr_errors,
+        };
+        errors.add(requests.into());
+    }
+
+    /// Counts a write whose value does not end where the client said.
+    #[cold]
+    pub(crate) fn record_bad_value(&self, key: &[u8], dialect: Dialect) {
+        self.count_prefix_write(key, dialect);
+        self.counters.set_errors.add(1);
+        self.counters.requests_invalid.add(1);
+    }
+
+    /// A read that also touches counts as a touch only.
+    #[inline]
+    fn count_read(&self, is_hit: bool, is_touch: bool) {
+        let counters = self.counters;
+        let (all, hits, misses) = if is_touch {
             (&counters.cmd_touch, &counters.touch_hits, &counters.touch_misses)
         } else {
             (&counters.cmd_get, &counters.get_hits, &counters.get_misses)
         };
-        of_all.add(hits + misses);
-        of_hits.add(hits);
-        of_misses.add(misses);
-    }
-
-    /// Reports a read to watchers and prefix counts. `len` is the length of the value, if one was
-    /// found.
-    #[inline]
-    pub(crate) fn note_read(&self, key: &[u8], len: Option<usize>) {
-        self.count_prefix_read(key, len.is_some());
-        self.report_read_if_watched(key, len);
+        all.add(1);
+        (if is_hit { hits } else { misses }).add(1);
     }
 
     #[inline]
-    pub(crate) fn count_prefix_read(&self, key: &[u8], hit: bool) {
+    fn count_prefix_read(&self, key: &[u8], hit: bool) {
         self.count_prefix(key, |counts| {
             counts.gets += 1;
             counts.hits += u64::from(hit);
         });
     }
 
-    /// Reports a read to watchers only: meta commands are not counted by prefix.
-    #[inline]
-    pub(crate) fn report_read_if_watched(&self, key: &[u8], len: Option<usize>) {
-        if self.is_watched(Topic::Fetchers) {
-            self.report_read(key, len);
-        }
-    }
-
     /// Counts a write by its outcome. It `compares` if it depends on a CAS token.
     #[inline]
-    pub(crate) fn count_write(&self, compares: bool, outcome: Outcome) {
+    fn count_write(&self, compares: bool, outcome: Outcome) {
         let counters = self.counters;
         counters.cmd_set.add(u64::from(outcome != Outcome::NoRoom));
         match outcome {
@@ -88,28 +200,24 @@ impl<'a> Accounting<'a> {
         }
     }
 
-    /// Counts a write whose value does not end where the client said.
-    pub(crate) fn count_bad_value(&self) {
-        self.counters.set_errors.add(1);
-        self.counters.requests_invalid.add(1);
+    /// Counts a write for its key's prefix, whatever its outcome. Meta commands are left out.
+    fn count_prefix_write(&self, key: &[u8], dialect: Dialect) {
+        if dialect != Dialect::Meta {
+            self.count_prefix(key, |counts| counts.sets += 1);
+        }
     }
 
-    /// Counts a write for its key's prefix, whatever its outcome.
-    pub(crate) fn count_prefix_write(&self, key: &[u8]) {
-        self.count_prefix(key, |counts| counts.sets += 1);
-    }
-
-    pub(crate) fn count_prefix_delete(&self, key: &[u8]) {
-        self.count_prefix(key, |counts| counts.deletes += 1);
-    }
-
-    pub(crate) fn note_delete(&self, key: &[u8], outcome: Outcome) {
+    fn record_delete(&self, key: &[u8], dialect: Dialect, outcome: Outcome) {
         let counters = self.counters;
         match outcome {
             Outcome::Deleted => counters.delete_hits.add(1),
             Outcome::NotFound => counters.delete_misses.add(1),
+            Outcome::Exists if dialect == Dialect::Meta => counters.delete_misses.add(1),
             Outcome::NoRoom => counters.delete_errors.add(1),
             _ => {}
+        }
+        if dialect != Dialect::Meta {
+            self.count_prefix(key, |counts| counts.deletes += 1);
         }
         if outcome == Outcome::Deleted && self.is_watched(Topic::Deletions) {
             self.report_delete(key);
@@ -117,7 +225,7 @@ impl<'a> Accounting<'a> {
     }
 
     /// Counts an increment or a decrement. A new counter is neither a hit nor a miss.
-    pub(crate) fn note_count(&self, kind: CountKind, outcome: Outcome) {
+    fn count_arithmetic(&self, kind: CountKind, outcome: Outcome) {
         let counters = self.counters;
         let (hits, misses, errors) = match kind {
             CountKind::Increment => {
@@ -139,40 +247,24 @@ impl<'a> Accounting<'a> {
         }
     }
 
-    /// Counts this many requests that were answered with an error.
-    pub(crate) fn count_errors(&self, counted: CountedRequest, requests: u32) {
-        let counters = self.counters;
-        let errors = match counted {
-            CountedRequest::Nothing => return,
-            CountedRequest::Read { miss_touches: false, .. } => &counters.get_errors,
-            CountedRequest::Read { .. } | CountedRequest::Touch => &counters.touch_errors,
-            CountedRequest::Write { .. } => &counters.set_errors,
-            CountedRequest::Delete | CountedRequest::Invalidate => &counters.delete_errors,
-            CountedRequest::Count(CountKind::Increment) => &counters.incr_errors,
-            CountedRequest::Count(CountKind::Decrement) => &counters.decr_errors,
-            CountedRequest::Debug => &counters.cmd_meta,
-        };
-        errors.add(requests.into());
-    }
-
     #[inline]
     fn count_prefix(&self, key: &[u8], count: impl FnOnce(&mut Counts)) {
         if self.connection.is_some() {
-            self.router.shared.prefixes.count(key, count);
+            self.router.shared().prefixes.count(key, count);
         }
     }
 
     /// Whether a watcher wants these requests under this topic.
     #[inline]
-    pub(crate) fn is_watched(&self, topic: Topic) -> bool {
-        self.router.shared.watch.wants(topic) && self.connection.is_some()
+    fn is_watched(&self, topic: Topic) -> bool {
+        self.router.shared().watch.wants(topic) && self.connection.is_some()
     }
 
     /// Promises to announce the next change of an item that a client wants to keep a copy of. Only
     /// the node that the client has asked can: it watches that one.
     #[cold]
-    pub(super) fn track_read(&self, key: &[u8]) -> bool {
-        self.connection.is_some() && self.router.shared.watch.track_read(key)
+    pub(crate) fn track_read(&self, key: &[u8]) -> bool {
+        self.connection.is_some() && self.router.shared().watch.track_read(key)
     }
 
     #[cold]
@@ -185,18 +277,14 @@ impl<'a> Accounting<'a> {
         let text = format_args!(
             "type=item_get key={key} status={status} clsid={class} cfd={client} size={size}"
         );
-        self.router.shared.watch.publish(Topic::Fetchers, self.router.now(), text);
+        self.router.shared().watch.publish(Topic::Fetchers, self.router.now(), text);
     }
 
     #[cold]
-    pub(crate) fn report_write(
-        &self,
-        key: &[u8],
-        command: &str,
-        outcome: Outcome,
-        item: WrittenItem,
-    ) {
+    fn report_write(&self, key: &[u8], store: &StoreOp<'_>, response: &Response) {
         let now = self.router.now();
+        let command = store_name(store.mode, store.compare);
+        let outcome = response.outcome;
         let status = match outcome {
             Outcome::Stored => "stored",
             Outcome::Exists => "exists",
@@ -205,128 +293,28 @@ impl<'a> Accounting<'a> {
             Outcome::NoRoom => "no_memory",
             _ => "not_stored",
         };
-        let ttl = match item.expiry {
-            Expiry::Never => 0,
-            expiry @ Expiry::At(_) => expiry.left_s(now).unwrap_or(0),
+        // An append or prepend keeps the item's expiry, and the size covers the whole value.
+        let extends = matches!(store.mode, StoreMode::Append | StoreMode::Prepend);
+        let extended = response.item.filter(|_| extends && outcome == Outcome::Stored);
+        let ttl = match extended.map_or(store.expiry.ttl(now), |item| item.ttl) {
+            Ttl::Forever => 0,
+            Ttl::Seconds(seconds) => seconds,
         };
         let key = UriEncoded(key);
         let client = self.connection.unwrap_or(0);
-        let size = item.value_len;
+        let size = extended.map_or(store.value.len(), |item| item.value_len);
         let text = format_args!(
             "type=item_store key={key} status={status} cmd={command} ttl={ttl} clsid=1 \
              cfd={client} size={size}"
         );
-        self.router.shared.watch.publish(Topic::Mutations, now, text);
+        self.router.shared().watch.publish(Topic::Mutations, now, text);
     }
 
     #[cold]
-    pub(crate) fn report_delete(&self, key: &[u8]) {
+    fn report_delete(&self, key: &[u8]) {
         let key = UriEncoded(key);
         let client = self.connection.unwrap_or(0);
         let text = format_args!("type=deleted key={key} cmd=delete clsid=1 cfd={client} size=0");
-        self.router.shared.watch.publish(Topic::Deletions, self.router.now(), text);
-    }
-}
-
-/// The item that a write left behind, or would have.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct WrittenItem {
-    pub(crate) expiry: Expiry,
-    pub(crate) value_len: usize,
-}
-
-impl WrittenItem {
-    /// The item after a write. An append or prepend keeps the item's expiry, and the length covers
-    /// the whole value.
-    #[inline]
-    pub(crate) fn by(
-        store: &StoreOp<'_>,
-        outcome: Outcome,
-        found: Option<&StoredItem<'_>>,
-    ) -> Self {
-        let extends = matches!(store.mode, StoreMode::Append | StoreMode::Prepend);
-        match found {
-            Some(found) if extends && outcome == Outcome::Stored => {
-                Self { expiry: found.meta().expiry, value_len: found.value_len() }
-            }
-            _ => Self { expiry: store.expiry, value_len: store.value.len() },
-        }
-    }
-}
-
-/// How a request is counted that is not executed here at once.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum CountedRequest {
-    /// Not at all: no client asked for it.
-    Nothing,
-    /// As a read. A hit or a miss counts as a touch instead if its flag is set.
-    Read {
-        hit_touches: bool,
-        miss_touches: bool,
-    },
-    Touch,
-    /// As a write; `compares` if it depends on a CAS token.
-    Write {
-        compares: bool,
-    },
-    Delete,
-    /// As a delete that only marks the item stale. Only misses count.
-    Invalidate,
-    /// As an increment or a decrement.
-    Count(CountKind),
-    /// As a `me` command.
-    Debug,
-}
-
-impl CountedRequest {
-    /// How a text command is counted.
-    pub(crate) fn of_command(command: &Command<'_>) -> Self {
-        match command {
-            Command::Read(Read { touch, .. }) => {
-                Self::Read { hit_touches: touch.is_some(), miss_touches: touch.is_some() }
-            }
-            Command::Store(head) => Self::Write { compares: head.compare.is_some() },
-            Command::Delete { .. } => Self::Delete,
-            Command::Count { kind, .. } => Self::Count(*kind),
-            Command::Touch { .. } => Self::Touch,
-            Command::Meta(meta::MetaCommand::Get(request)) => {
-                Self::Read { hit_touches: request.flags.ttl.is_some(), miss_touches: false }
-            }
-            Command::Meta(meta::MetaCommand::Set(head)) => {
-                Self::Write { compares: head.request.flags.compare.is_some() }
-            }
-            Command::Meta(meta::MetaCommand::Delete(request)) => {
-                if request.flags.invalidate() {
-                    Self::Invalidate
-                } else {
-                    Self::Delete
-                }
-            }
-            Command::Meta(meta::MetaCommand::Count(head)) => Self::Count(head.kind),
-            Command::Meta(meta::MetaCommand::Debug { .. }) => Self::Debug,
-            Command::MetaNoop | Command::Admin(_) => Self::Nothing,
-        }
-    }
-
-    /// How a binary request is counted.
-    pub(crate) fn of_request(request: &BinaryRequest<'_>) -> Self {
-        match request.verb {
-            Verb::Get { touch, .. } => Self::Read { hit_touches: touch, miss_touches: touch },
-            Verb::Touch => Self::Touch,
-            Verb::Store(_) | Verb::Extend(_) => {
-                Self::Write { compares: request.compare().is_some() }
-            }
-            Verb::Delete => Self::Delete,
-            Verb::Count(kind) => Self::Count(kind),
-            _ => Self::Nothing,
-        }
-    }
-
-    /// How a request for one item is counted.
-    pub(crate) fn of(command: &ItemCommand<'_>) -> Self {
-        match command {
-            ItemCommand::Text(command) => Self::of_command(command),
-            ItemCommand::Binary(request) => Self::of_request(request),
-        }
+        self.router.shared().watch.publish(Topic::Deletions, self.router.now(), text);
     }
 }

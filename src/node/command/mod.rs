@@ -1,199 +1,184 @@
-//! Executes requests for items on this node, for its clients and for other nodes alike. Each
-//! protocol has a file of its own. Nothing here knows a connection, or waits.
+//! Executes requests on this node's store, for its clients and for other nodes alike. Nothing here
+//! knows a connection or waits, and only the statistics know a protocol.
 
 pub(crate) mod accounting;
-mod binary;
-pub(crate) mod forwarded;
-mod meta;
-mod text;
+pub(crate) mod execution;
 
+use crate::observe::hot_keys::SampledOp;
 use crate::observe::watch::Topic;
 use crate::router::Router;
-use accounting::{Accounting, WrittenItem};
-use ringcached_net::Output;
-use ringcached_protocol::item::{Delete, HashedKey, Op, Outcome, StoreMode, StoreOp};
-use ringcached_protocol::memcache::binary::{Status, Verb, reply as binary_reply};
-use ringcached_protocol::memcache::meta::MetaCommand;
-use ringcached_protocol::memcache::text::{Command, reply, store_name};
-use ringcached_protocol::memcache::{ItemCommand, ItemRequest};
-use ringcached_store::{SharedValue, Store};
-use ringcached_wire::ExecuteAs;
+use ringcached_protocol::item::{
+    Delete, Get, HashedKey, ItemFacts, Meta, Op, Outcome, Request, Response, Timestamp, reads_only,
+};
+use ringcached_store::{ReadMode, SharedValue, Store, StoredItem};
+use ringcached_wire::Role;
 
-/// Executes requests on this node's store, and writes their replies.
+/// Executes requests in one role. The caller has checked that this node may take that role.
 #[derive(Clone, Copy)]
 pub(crate) struct Executor<'a> {
     router: &'a Router,
-    accounting: Accounting<'a>,
-    role: ExecuteAs,
+    role: Role,
 }
 
-/// Only the primary of its key may execute the request. Nothing was changed, counted or written.
+/// Only the primary may execute the request, because it would change the item. Nothing was changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct NotPrimary;
 
-/// A value to store.
-#[derive(Clone, Copy)]
-struct StoredValue<'a> {
-    bytes: &'a [u8],
-    /// The value's own buffer, if it was not read with the rest of the input.
-    shared: Option<&'a SharedValue>,
-}
-
 impl<'a> Executor<'a> {
     #[inline]
-    pub(crate) fn new(accounting: Accounting<'a>, role: ExecuteAs) -> Self {
-        Self { router: accounting.router, accounting, role }
+    pub(crate) fn new(router: &'a Router, role: Role) -> Self {
+        Self { router, role }
     }
 
-    /// Executes a request whose route ends on this node. The primary executes every request, and
-    /// another owner those that change nothing.
+    /// Reads an item, and does nothing else.
     #[inline]
-    pub(crate) fn execute(
-        &self,
-        request: &ItemRequest<'_>,
-        body: &[u8],
-        out: &mut Output,
-    ) -> Result<(), NotPrimary> {
-        let key = request.key();
-        if request.value_len.is_some() {
-            let value = request.value_in(body).map(|bytes| StoredValue { bytes, shared: None });
-            self.store(&request.command, key, value, out);
-            return Ok(());
-        }
-        match &request.command {
-            ItemCommand::Text(Command::Read(read)) => {
-                let is_hit = self.read_one(key, read, out);
-                self.accounting.count_reads(is_hit.into(), (!is_hit).into(), read.touch.is_some());
-                out.bytes().extend_from_slice(reply::END);
-            }
-            ItemCommand::Text(Command::Meta(command)) => match command {
-                MetaCommand::Get(request) => self.meta_get(request, key, out)?,
-                MetaCommand::Delete(request) => self.meta_delete(request, key, out),
-                MetaCommand::Count(head) => self.meta_count(head, key, out),
-                MetaCommand::Debug { key: written, .. } => self.meta_debug(written, key, out),
-                MetaCommand::Set(_) => {}
-            },
-            &ItemCommand::Text(Command::Delete { noreply, .. }) => self.delete(key, noreply, out),
-            &ItemCommand::Text(Command::Count { kind, delta, noreply, .. }) => {
-                self.count(kind, key, delta, noreply, out);
-            }
-            &ItemCommand::Text(Command::Touch { exptime, noreply, .. }) => {
-                self.touch(key, exptime, noreply, out);
-            }
-            ItemCommand::Text(_) => {}
-            ItemCommand::Binary(request) => match request.verb {
-                Verb::Get { with_key, .. } => self.binary_get(request, key, with_key, out),
-                Verb::Touch => self.binary_touch(request, key, out),
-                Verb::Delete => self.binary_delete(request, key, out),
-                Verb::Count(kind) => self.binary_count(request, key, kind, out),
-                _ => {}
-            },
-        }
-        Ok(())
-    }
-
-    /// Executes a write whose body has a buffer of its own. The store keeps that without a copy.
-    pub(crate) fn store_large_value(
-        &self,
-        request: &ItemRequest<'_>,
-        mut body: Vec<u8>,
-        out: &mut Output,
-    ) {
-        let len = request.value_in(&body).map(<[u8]>::len);
-        body.truncate(len.unwrap_or(0));
-        let shared = self.router.shared.store.share(body);
-        let value = len.map(|_| StoredValue { bytes: shared.as_ref(), shared: Some(&shared) });
-        self.store(&request.command, request.key(), value, out);
-    }
-
-    /// Executes a write; `value` is none if its line end is missing.
-    #[inline]
-    fn store(
-        &self,
-        command: &ItemCommand<'_>,
+    pub(crate) fn get<R>(
+        self,
         key: HashedKey<'_>,
-        value: Option<StoredValue<'_>>,
-        out: &mut Output,
-    ) {
-        match (command, value) {
-            (ItemCommand::Text(Command::Store(head)), _) => {
-                self.text_store(head, key, value, out);
+        look: impl FnOnce(&StoredItem<'_>) -> R,
+    ) -> Option<R> {
+        self.router.sample(key, || SampledOp::Read);
+        self.store().get(key, self.now(), look)
+    }
+
+    /// Executes a request, and adds copies of any change to the router's batch.
+    ///
+    /// If the response [has a value](Response::has_value), `take_value` is called while the item is
+    /// locked. A large value in the request is stored without a copy if it is `shared`.
+    #[expect(clippy::inline_always, reason = "the response is large, and a return copies it")]
+    #[inline(always)]
+    pub(crate) fn execute(
+        self,
+        request: &Request<'_>,
+        shared: Option<&SharedValue>,
+        mut take_value: impl FnMut(&Response, &StoredItem<'_>),
+    ) -> Result<Response, NotPrimary> {
+        let mut response = Response::NOT_FOUND;
+        let mut before = None;
+        match &request.op {
+            // Most reads change nothing, and a first look at the item finds that out.
+            Op::Get(get @ Get { touch: None, .. }) => {
+                let answer = |item: &StoredItem<'_>| {
+                    let meta = item.meta();
+                    // An owner that answers in place of the primary grants no right to recache.
+                    if self.role != Role::HedgedRead && !reads_only(get, Some(&meta), self.now()) {
+                        before = Some(meta);
+                        return;
+                    }
+                    response = self.found(request, item, &meta);
+                    if response.has_value(request.wanted) {
+                        take_value(&response, item);
+                    }
+                };
+                if !get.unseen {
+                    self.router.sample(request.key, || SampledOp::Read);
+                }
+                let mode = if get.unseen { ReadMode::Uncounted } else { ReadMode::Counted };
+                let is_hit = self.store().read(request.key, self.now(), mode, answer).is_some();
+                if before.is_none() && (is_hit || reads_only(get, None, self.now())) {
+                    return Ok(response);
+                }
             }
-            (ItemCommand::Text(Command::Meta(MetaCommand::Set(head))), _) => {
-                self.meta_set(head, key, value, out);
-            }
-            (ItemCommand::Binary(request), Some(value)) => {
-                self.binary_store(request, key, value, out);
-            }
+            _ if request.wanted.old_ttl => before = self.peek(request.key).map(|(meta, _)| meta),
             _ => {}
         }
+        if self.role != Role::Primary {
+            return Err(NotPrimary);
+        }
+        self.apply(request.key, &request.op, shared, |outcome, item| {
+            response.outcome = outcome;
+            response.old_ttl = before.map(|before| before.expiry.ttl(self.now()));
+            if let Some(item) = item.filter(|_| request.wanted.metadata) {
+                response.item = Some(self.facts_after_change(item, before.as_ref()));
+                if response.has_value(request.wanted) {
+                    take_value(&response, item);
+                }
+            }
+        });
+        if response.outcome == Outcome::NoRoom {
+            self.delete_if_outdated(request);
+        }
+        Ok(response)
     }
 
-    /// Whether a request has a value that is too large to store.
+    /// The response to a read that leaves an item as it is.
     #[inline]
-    pub(crate) fn is_too_large(&self, request: &ItemRequest<'_>) -> bool {
-        let item_bytes = |len| Store::item_bytes(request.key().key, len);
-        request.value_len.map_or(0, item_bytes) > self.router.shared.store.item_bytes_max()
+    fn found(self, request: &Request<'_>, item: &StoredItem<'_>, meta: &Meta) -> Response {
+        let mut facts = ItemFacts::new(meta, item.value_len(), self.now());
+        if request.wanted.footprint {
+            facts.footprint = item.memory();
+        }
+        let outcome = Outcome::Found { won: false, lost: meta.recache.won };
+        Response { outcome, item: Some(facts), old_ttl: Some(facts.ttl) }
     }
 
-    /// Counts and answers a write whose value is too large. The caller deletes the old item, if the
-    /// request [outdates](ItemRequest::outdates_item) it.
+    /// `before` is what an earlier look has found, which may have counted as an access.
+    fn facts_after_change(self, item: &StoredItem<'_>, before: Option<&Meta>) -> ItemFacts {
+        let mut meta = item.meta();
+        if let Some(before) = before {
+            meta.fetched = before.fetched;
+            meta.accessed_s = before.accessed_s;
+        }
+        ItemFacts::new(&meta, item.value_len(), self.now())
+    }
+
+    /// Deletes the item that a write would have replaced, if its new value cannot be stored.
     #[cold]
-    pub(crate) fn refuse_too_large(&self, request: &ItemRequest<'_>, out: &mut Output) {
-        self.accounting.counters.store_too_large.add(1);
-        if !matches!(request.command, ItemCommand::Text(Command::Meta(_))) {
-            self.accounting.count_prefix_write(request.key().bytes());
+    fn delete_if_outdated(self, request: &Request<'_>) {
+        if matches!(&request.op, Op::Store(store) if store.is_unconditional()) {
+            self.apply(request.key, &Op::Delete(Delete::default()), None, |_, _| ());
         }
-        refuse(request, reply::TOO_LARGE, Status::TooLarge, out);
     }
 
-    /// Deletes an item whose new value cannot be stored: the old value is out of date.
-    pub(crate) fn delete_outdated(&self, key: HashedKey<'_>) {
-        self.router.apply(key, &Op::Delete(Delete::default()), |_, _| ());
-    }
-
-    /// Counts a write of either protocol, and reports it to watchers.
+    /// Applies an operation, copies a change to the other owners, and announces it to clients.
     #[inline]
-    fn note_write(
-        &self,
+    fn apply<R>(
+        self,
         key: HashedKey<'_>,
-        store: &StoreOp<'_>,
-        outcome: Outcome,
-        item: WrittenItem,
-    ) {
-        self.accounting.count_write(store.compare.is_some(), outcome);
-        let replaces_item = store.mode == StoreMode::Set && store.compare.is_none();
-        if outcome == Outcome::NoRoom && replaces_item {
-            // The old value is out of date even though the new one found no room.
-            self.delete_outdated(key);
+        op: &Op<'_>,
+        shared: Option<&SharedValue>,
+        visit: impl FnOnce(Outcome, Option<&StoredItem<'_>>) -> R,
+    ) -> R {
+        let now = self.now();
+        self.router.sample(key, || SampledOp::of(op));
+        let mut has_changed = false;
+        let result = self.store().apply_with_large_value(key, now, op, shared, |outcome, item| {
+            has_changed = op.has_changed(outcome);
+            if let Some(item) = item.filter(|item| has_changed || item.is_tombstone()) {
+                self.replicate(key, item);
+            }
+            // A tombstone is for the other owners. The client sees that there is no item.
+            visit(outcome, item.filter(|item| !item.is_tombstone()))
+        });
+        let watchers = &self.router.shared().watch;
+        if has_changed && watchers.wants(Topic::Changes) {
+            watchers.announce_change(key.bytes(), now);
         }
-        if self.accounting.is_watched(Topic::Mutations) {
-            self.accounting.report_write(
-                key.bytes(),
-                store_name(store.mode, store.compare),
-                outcome,
-                item,
-            );
-        }
+        result
     }
-}
 
-/// Writes an error in the protocol of a request.
-fn refuse(request: &ItemRequest<'_>, text: &[u8], status: Status, out: &mut Output) {
-    match &request.command {
-        ItemCommand::Text(command) => answer(command.noreply(), text, out),
-        ItemCommand::Binary(request) => binary_reply::status(out.bytes(), &request.header, status),
+    #[inline]
+    fn replicate(self, key: HashedKey<'_>, item: &StoredItem<'_>) {
+        let router = self.router;
+        router.view(|view| {
+            if !view.is_alone() {
+                router.cluster().replicate(&mut router.copies(), view, key, item);
+            }
+        });
     }
-}
 
-/// Writes a reply, unless the client wants none.
-pub(crate) fn answer(noreply: bool, text: &[u8], out: &mut Output) {
-    if !noreply {
-        out.bytes().extend_from_slice(text);
+    /// An item's metadata and the length of its value. This does not count as a read.
+    fn peek(self, key: HashedKey<'_>) -> Option<(Meta, usize)> {
+        self.store().peek(key, self.now(), |item| (item.meta(), item.value_len()))
     }
-}
 
-/// Ends a line or a value.
-pub(crate) fn end_line(out: &mut Output) {
-    out.bytes().extend_from_slice(reply::CRLF);
+    #[inline]
+    fn now(self) -> Timestamp {
+        self.router.now()
+    }
+
+    #[inline]
+    fn store(self) -> &'a Store {
+        &self.router.shared().store
+    }
 }

@@ -155,6 +155,8 @@ mod tests {
     use super::*;
     use crate::router::Router;
     use crate::test_nodes::{START_MS, node_of};
+    use ringcached_protocol::item::Failure;
+    use std::rc::Rc;
     use std::sync::Arc;
     use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -184,9 +186,8 @@ mod tests {
         }
 
         fn refuses_writes(&self, worker: usize) -> bool {
-            let router = Router::new(&self.shared, worker);
-            router.check_age();
-            router.refuses_writes_after_stall()
+            let router = Rc::new(Router::new(&self.shared, worker));
+            Router::begin_client_batch(&router).write_refusal() == Some(Failure::Stalled)
         }
     }
 

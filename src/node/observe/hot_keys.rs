@@ -56,7 +56,11 @@ pub(crate) enum SampledOp {
 
 impl SampledOp {
     pub(crate) fn of(op: &Op<'_>) -> Self {
-        if matches!(op, Op::Get(_)) { Self::Read } else { Self::Other }
+        match op {
+            Op::Get(_) => Self::Read,
+            Op::Store(store) => Self::Store(store.value.len()),
+            _ => Self::Other,
+        }
     }
 }
 

@@ -7,7 +7,8 @@ use super::counters::{Counter, Counters};
 use super::histogram::{BucketCounts, Histogram};
 use ringcached_report::{LATENCY_BOUNDS_US, latency_quantile};
 use std::array;
-use std::time::Duration;
+use std::cell::Cell;
+use std::time::{Duration, Instant};
 
 /// The groups of commands with a histogram of their own.
 pub(crate) const COMMANDS: [&str; 6] = ["get", "set", "touch", "delete", "incr", "debug"];
@@ -50,6 +51,38 @@ impl RequestCounts {
     /// The requests of both counts.
     pub(crate) fn and(self, others: Self) -> Self {
         Self(array::from_fn(|command| self.0[command] + others.0[command]))
+    }
+}
+
+/// What one worker remembers between batches, in order to time them.
+#[derive(Debug)]
+pub(crate) struct BatchMarks {
+    /// When the input of the next batch was found ready, if it has waited since.
+    ready_since: Cell<Option<Instant>>,
+    /// The worker's counts when it last recorded a latency.
+    recorded: Cell<RequestCounts>,
+}
+
+impl BatchMarks {
+    pub(crate) fn new(counters: &Counters) -> Self {
+        Self { ready_since: Cell::default(), recorded: Cell::new(RequestCounts::of(counters)) }
+    }
+
+    #[inline]
+    pub(crate) fn set_ready_since(&self, since: Option<Instant>) {
+        self.ready_since.set(since);
+    }
+
+    #[inline]
+    pub(crate) fn take_ready_since(&self) -> Option<Instant> {
+        self.ready_since.take()
+    }
+
+    /// The requests that the worker has counted since the last call.
+    #[inline]
+    pub(crate) fn take_requests(&self, counters: &Counters) -> RequestCounts {
+        let counts = RequestCounts::of(counters);
+        counts.since(self.recorded.replace(counts))
     }
 }
 

@@ -1,50 +1,42 @@
 //! Executes the requests of other nodes, and stores the copies that they send.
 
-use crate::command::accounting::Accounting;
-use crate::command::{Executor, NotPrimary};
-use crate::peers::batch::SentBatch;
-use crate::peers::completion::{CallOutcome, CallSet};
+use crate::command::accounting::{Accounting, Dialect};
+use crate::command::execution::{CallExecutor, Execution};
+use crate::peers::completion::CallOutcome;
+use crate::peers::copies::SentCopies;
 use crate::peers::overview::InfoVersion;
 use crate::peers::replies::Replies;
-use crate::peers::reply_memory::REPLY_BYTES_HIGH;
 use crate::replication::verdict::{judge_list, note_forgotten};
 use crate::router::Router;
+use crate::rpc;
+use crate::rpc::reply_memory::FREE_ROOM_BYTES;
 use crate::statistics::node_report;
+use bytes::Bytes;
 use ringcached_cluster::{NodeInfo, RingState, RingVersion};
-use ringcached_net::{OUTPUT_KEPT_BYTES_MAX, Output};
 use ringcached_protocol::item::{
-    Expiry, HashedKey, Key, RecacheState, ReplicatedBody, ReplicatedItem, Timestamp,
+    Expiry, HashedKey, Key, RecacheState, ReplicatedBody, ReplicatedItem, Request, Timestamp,
     VERSION_UNIX_MS_MAX, Version,
 };
-use ringcached_protocol::memcache::binary::{self, Head, InvalidRequest, Status};
-use ringcached_protocol::memcache::text::Refusal;
-use ringcached_protocol::memcache::{ItemRequest, Protocol};
 use ringcached_ring::{KeyHash, NODES_MAX, NodeId};
 use ringcached_store::{CopySource, MergeOutcome, PREFETCH_MAX, RECENT_READS_MAX};
 use ringcached_sync::Locked;
 use ringcached_transport::gossip::ClusterTime;
 use ringcached_transport::peers::Link;
 use ringcached_wire::{
-    Ack, Announce, ApplyPhase, CompareDigests, CompareItems, Confirm, Execute, Executed, Inspect,
-    Inspected, LeaseRequest, Message, NeverServed, PhaseApplied, RecentReads, Replicate, Reply,
+    Ack, Announce, ApplyPhase, CompareDigests, CompareItems, Confirm, Execute, Inspect, Inspected,
+    LeaseRequest, Message, NeverServed, PhaseApplied, RecentReads, Replicate, Reply,
     SYNC_ENTRIES_MAX, SyncAnswer, SyncDone,
 };
 use smallvec::SmallVec;
 use std::collections::BTreeMap;
-use std::ops::Range;
 use std::rc::Rc;
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::task::{Wake, Waker};
 use std::time::Duration;
 
-/// Bytes of replies queued on a link above which replies longer than [`PEER_REPLY_BYTES_FREE`] are
-/// postponed, and the other node requests them again. A link of ten gigabits sends this much in a
-/// millisecond, and small replies wait behind it.
-const PEER_REPLY_BYTES_HIGH: usize = 1 << 20;
-
-/// Maximum bytes of a reply that is sent even if the link has [`PEER_REPLY_BYTES_HIGH`] queued.
-const PEER_REPLY_BYTES_FREE: usize = 4 << 10;
+/// A link is congested once this part of what it can hold waits to be sent. Only small values are
+/// added then, so that there is always room for replies to writes.
+const CONGESTED_PART: usize = 4;
 
 /// Executes the requests of other nodes. Belongs to the thread that receives the frames of the
 /// links.
@@ -56,8 +48,6 @@ pub(crate) struct PeerExecutor {
     next_job: u64,
     /// Jobs whose wait may have ended.
     ready: Arc<ReadyJobs>,
-    /// A spare buffer for the replies to the next call.
-    spare_buffer: Vec<u8>,
 }
 
 /// A message from another node about the cluster, for the controller.
@@ -95,30 +85,7 @@ pub(crate) struct InvalidMessage;
 struct Job {
     link: Arc<Link>,
     call: u32,
-    executed: Vec<ExecutedRequest>,
-    /// The replies to all requests, one after the other.
-    replies: Vec<u8>,
-    sent: SentBatch,
-}
-
-/// The result of one request.
-#[derive(Default)]
-struct ExecutedRequest {
-    /// The request was not executed, because the replies before it already fill the message.
-    is_skipped: bool,
-    /// The place of the reply in `Job::replies`.
-    reply: Option<Range<usize>>,
-    calls: CallSet,
-}
-
-impl Job {
-    fn send_replies(&self) {
-        // Most requests are reads, which have no copies to check.
-        let is_refused = |request: &ExecutedRequest| {
-            !request.calls.is_empty() && self.sent.completion.is_met(request.calls) == Some(false)
-        };
-        send_replies(&self.link, self.call, &self.executed, &self.replies, is_refused);
-    }
+    execution: Execution,
 }
 
 struct ReadyJobs {
@@ -143,14 +110,7 @@ impl PeerExecutor {
     /// `notify` is called, from any thread, when [`PeerExecutor::finish_jobs`] has work to do.
     pub(crate) fn new(router: Rc<Router>, notify: impl Fn() + Send + Sync + 'static) -> Self {
         let ready = Arc::new(ReadyJobs { jobs: Mutex::default(), notify: Box::new(notify) });
-        Self {
-            router,
-            jobs: BTreeMap::new(),
-            jobs_bytes: 0,
-            next_job: 0,
-            ready,
-            spare_buffer: Vec::new(),
-        }
+        Self { router, jobs: BTreeMap::new(), jobs_bytes: 0, next_job: 0, ready }
     }
 
     /// Handles a frame. The caller must close the link if the message is invalid.
@@ -159,23 +119,35 @@ impl PeerExecutor {
         link: &Arc<Link>,
         frame: &[u8],
     ) -> Result<Option<ControlMessage>, InvalidMessage> {
+        self.handle(link, frame, None)
+    }
+
+    /// Handles a frame whose large values can be kept without a copy.
+    pub(crate) fn large_frame(
+        &mut self,
+        link: &Arc<Link>,
+        frame: &Bytes,
+    ) -> Result<Option<ControlMessage>, InvalidMessage> {
+        self.handle(link, frame, Some(frame))
+    }
+
+    fn handle(
+        &mut self,
+        link: &Arc<Link>,
+        frame: &[u8],
+        shared_frame: Option<&Bytes>,
+    ) -> Result<Option<ControlMessage>, InvalidMessage> {
         let _batch = Router::begin_batch(&self.router);
         let now = self.router.now();
         match Message::decode(frame).map_err(|_| InvalidMessage)? {
             Message::Executed(executed) => {
-                let reserved = self.router.cluster().reserve(link, executed.call, frame.len());
-                let replies = Arc::new(Replies::of(&executed, frame.len(), reserved));
-                self.router.cluster().answered(
-                    link,
-                    executed.call,
-                    CallOutcome::Replied(replies),
-                    now,
-                );
+                let replies = Box::new(Replies::received(&executed, shared_frame));
+                self.router.rpc().answered(link, executed.call, CallOutcome::Replied(replies), now);
             }
             Message::Ack(ack) => {
                 let outcome =
                     if ack.accepted { CallOutcome::Accepted } else { CallOutcome::Refused };
-                self.router.cluster().answered(link, ack.call, outcome, now);
+                self.router.rpc().answered(link, ack.call, outcome, now);
             }
             message @ (Message::CompareDigests(_)
             | Message::CompareItems(_)
@@ -183,12 +155,7 @@ impl PeerExecutor {
                 self.answer_sync(link, &message, now)?;
             }
             Message::SyncAnswer(SyncAnswer { call, bytes }) => {
-                self.router.cluster().answered(
-                    link,
-                    call,
-                    CallOutcome::Answered(bytes.into()),
-                    now,
-                );
+                self.router.rpc().answered(link, call, CallOutcome::Answered(bytes.into()), now);
             }
             Message::Execute(message) => self.execute(link, &message, now),
             Message::Replicate(message) => self.store_copies(link, &message, now),
@@ -198,7 +165,7 @@ impl PeerExecutor {
             }
             Message::Clocks(clocks) => {
                 let wall_clocks = &self.router.cluster().wall_clocks;
-                wall_clocks.record(link.node(), clocks.wall_ms, self.router.wall_ms());
+                wall_clocks.record(link.node(), clocks.wall_ms, (self.router.shared().wall_ms)());
                 self.router.shared().observe_time(clocks.version_ms.min(VERSION_UNIX_MS_MAX));
             }
             Message::RecentReads(RecentReads { hashes }) => {
@@ -208,12 +175,7 @@ impl PeerExecutor {
             Message::PathProbe(probe) => acknowledge(link, probe.call, true),
             Message::Inspect(inspect) => self.inspect(link, &inspect, now),
             Message::Inspected(Inspected { call, report }) => {
-                self.router.cluster().answered(
-                    link,
-                    call,
-                    CallOutcome::Inspected(report.into()),
-                    now,
-                );
+                self.router.rpc().answered(link, call, CallOutcome::Inspected(report.into()), now);
             }
             message => return self.control_message(link, &message),
         }
@@ -265,10 +227,12 @@ impl PeerExecutor {
         for number in ready {
             let Some(job) = self.jobs.remove(&number) else { continue };
             let waker = self.waker(number);
-            if job.sent.completion.is_over(&waker) {
-                self.jobs_bytes -= job.replies.len();
-                self.note_wait(&job.sent);
-                job.send_replies();
+            if job.execution.is_over(&waker) {
+                self.jobs_bytes -= job.execution.value_bytes();
+                if let Some(copies) = job.execution.copies() {
+                    self.note_wait(copies);
+                }
+                send_replies(&job.link, job.call, &job.execution.into_replies());
             } else {
                 self.jobs.insert(number, job);
             }
@@ -277,22 +241,15 @@ impl PeerExecutor {
 
     /// Remembers a long wait for a replica. The node that forwarded the request cannot see it, and
     /// its slow log would blame this one.
-    fn note_wait(&self, sent: &SentBatch) {
+    fn note_wait(&self, sent: &SentCopies) {
         let shared = self.router.shared();
         let now = shared.now();
         let waited = now.since(sent.at);
         if shared.slow_log.is_slow(waited)
-            && let Some(last) = sent.completion.last_ended()
-            && let Some(call) = sent.calls.get(usize::from(last))
+            && let Some(replica) = sent.slowest_receiver()
         {
-            shared.delays.note_replica_wait(call.to, waited, now);
+            shared.delays.note_replica_wait(replica, waited, now);
         }
-    }
-
-    fn recycle_buffer(&mut self, mut bytes: Vec<u8>) {
-        bytes.clear();
-        bytes.shrink_to(OUTPUT_KEPT_BYTES_MAX);
-        self.spare_buffer = bytes;
     }
 
     fn waker(&self, job: u64) -> Waker {
@@ -307,80 +264,55 @@ impl PeerExecutor {
             respond(link, &Message::Clocks(shared.clocks()));
             return false;
         }
-        // The sender may not know yet that this node has restarted. After a network partition, old
-        // requests may arrive that the other side has executed already. A node that returns from a
-        // partition also sends copies, which are refused while this node considers it down.
-        let in_minority = shared.cluster.leases.in_minority.load(Ordering::Relaxed);
-        match message.executor {
-            ringcached_wire::ExecuteAs::Primary if in_minority => self.router.is_live(link.node()),
-            ringcached_wire::ExecuteAs::Primary => !self.router.is_unavailable(link.node()),
-            _ => self.router.is_up_to_date(now),
-        }
+        self.router.authority(|it| it.accepts_call(link.node(), message.role, now))
     }
 
     fn execute(&mut self, link: &Arc<Link>, message: &Execute<'_>, now: Timestamp) {
-        let executor = Executor::new(Accounting::of_peers(&self.router), message.executor);
-        let is_allowed = self.may_execute(link, message, now);
-        let mut out = Output::default();
-        *out.bytes() = std::mem::take(&mut self.spare_buffer);
-        // The other node reads replies more slowly than it sends requests. Executing more would
-        // only hold their replies in memory here.
-        let waiting = link.bytes_waiting() + self.jobs_bytes;
-        let is_behind = waiting >= PEER_REPLY_BYTES_HIGH;
-        let mut is_full = false;
-        let mut execute_one = |sent: &ringcached_wire::Request<'_>,
-                               request: Option<&ItemRequest<'_>>| {
-            let mut executed = ExecutedRequest::default();
-            let from = out.bytes().len();
-            if !is_allowed {
-                return executed;
-            }
-            let value_bytes = || request.map_or(0, |request| executor.value_bytes(request));
-            // All later requests are skipped as well, so that none overtakes another.
-            is_full |= from > REPLY_BYTES_HIGH
-                || is_behind && from + value_bytes() > PEER_REPLY_BYTES_FREE;
-            executed.is_skipped = is_full;
-            let result = match (request, message.executor) {
-                _ if is_full => return executed,
-                (Some(request), ringcached_wire::ExecuteAs::Primary) => executor
-                    .execute_as_primary(request, &mut out)
-                    .map(|calls| executed.calls = calls),
-                (Some(request), _) => executor.read_copy(request, &mut out),
-                (None, ringcached_wire::ExecuteAs::Primary) => {
-                    refuse_unknown(sent, &mut out);
-                    Ok(())
-                }
-                (None, _) => Err(NotPrimary),
-            };
-            out.flatten(from);
-            executed.reply = result.ok().map(|()| from..out.bytes().len());
-            executed
-        };
-        let mut executed = Vec::with_capacity(message.requests.len());
-        let seed = self.router.seed();
-        for sent in message.requests.chunks(PREFETCH_MAX) {
-            let parsed: Vec<_> = sent.iter().map(|request| parse(request, seed)).collect();
-            self.router.prefetch(parsed.iter().flatten().map(|request| request.hash));
-            executed
-                .extend(sent.iter().zip(&parsed).map(|(sent, it)| execute_one(sent, it.as_ref())));
+        if !self.may_execute(link, message, now) {
+            let mut replies = Replies::default();
+            message.requests.iter().for_each(|_| replies.push(Reply::Refused));
+            return send_replies(link, message.call, &replies);
         }
-        let batch = std::mem::take(&mut *self.router.batch());
-        let replies = out.take();
-        if batch.is_empty() {
-            send_replies(link, message.call, &executed, &replies, |_| false);
-            return self.recycle_buffer(replies);
-        }
-        let link = Arc::clone(link);
-        let sent = self.router.send(batch, now);
-        let job = Job { link, call: message.call, executed, replies, sent };
+        let execution = self.run(link, message, now);
         let number = self.next_job;
-        if job.sent.completion.is_complete() || job.sent.completion.is_over(&self.waker(number)) {
-            job.send_replies();
-            return self.recycle_buffer(job.replies);
+        if execution.copies().is_none() || execution.is_over(&self.waker(number)) {
+            return send_replies(link, message.call, &execution.into_replies());
         }
         self.next_job += 1;
-        self.jobs_bytes += job.replies.len();
-        self.jobs.insert(number, job);
+        self.jobs_bytes += execution.value_bytes();
+        self.jobs.insert(number, Job { link: Arc::clone(link), call: message.call, execution });
+    }
+
+    /// Executes and counts the requests of a call.
+    fn run(&self, link: &Link, message: &Execute<'_>, now: Timestamp) -> Execution {
+        let router = &*self.router;
+        let is_congested =
+            link.bytes_waiting() + self.jobs_bytes >= link.bytes_waiting_max() / CONGESTED_PART;
+        let room_bytes = if is_congested { FREE_ROOM_BYTES } else { message.room_bytes as usize };
+        let mut executor = CallExecutor::new(router, message.role, room_bytes);
+        let accounting = Accounting::of_peers(router);
+        let their_now = Timestamp::from_unix_ms(u64::from(message.clock_s) * 1000);
+        let seed = router.seed();
+        let mut keys = SmallVec::<[_; PREFETCH_MAX]>::new();
+        for chunk in message.requests.chunks(PREFETCH_MAX) {
+            keys.clear();
+            keys.extend(chunk.iter().map(|request| HashedKey::new(seed, request.key)));
+            router.prefetch(keys.iter().map(|key| key.hash));
+            for (forwarded, &key) in chunk.iter().zip(&keys) {
+                let op = forwarded.op.by_other_clock(their_now, now);
+                let request = Request { key, op, wanted: forwarded.wanted };
+                match executor.execute(&request, None) {
+                    Reply::Done(response, _) => {
+                        accounting.record(&request, Dialect::Classic, &response);
+                    }
+                    Reply::Failed(failure) => {
+                        accounting.record_failure(&request, Dialect::Classic, failure);
+                    }
+                    Reply::Refused | Reply::Postponed { .. } => {}
+                }
+            }
+        }
+        executor.finish()
     }
 
     fn store_copies(&mut self, link: &Arc<Link>, message: &Replicate<'_>, now: Timestamp) {
@@ -523,47 +455,10 @@ fn words(bytes: &[u8], max: usize) -> Result<Vec<u64>, InvalidMessage> {
         .ok_or(InvalidMessage)
 }
 
-/// Parses a forwarded request. Returns none unless it is complete, and for exactly one item.
-#[inline]
-fn parse<'a>(request: &ringcached_wire::Request<'a>, seed: u64) -> Option<ItemRequest<'a>> {
-    let protocol = match request.protocol {
-        ringcached_wire::ClientProtocol::Text => Protocol::Text,
-        ringcached_wire::ClientProtocol::Binary => Protocol::Binary,
-    };
-    ItemRequest::parse(protocol, request.bytes, seed).filter(|request| request.body().is_some())
-}
-
-/// Answers a request that this node does not understand. A node of a later version may send one.
-#[cold]
-fn refuse_unknown(request: &ringcached_wire::Request<'_>, out: &mut Output) {
-    let header = match (request.protocol, Head::find(request.bytes)) {
-        (ringcached_wire::ClientProtocol::Text, _) => {
-            return out.bytes().extend_from_slice(Refusal::Unknown.reply());
-        }
-        (_, Head::Complete(request)) => request.header,
-        (_, Head::Invalid(InvalidRequest::Unknown(header) | InvalidRequest::Broken(header, _))) => {
-            header
-        }
-        _ => return,
-    };
-    binary::reply::status(out.bytes(), &header, Status::Unknown);
-}
-
-/// Answers a call. A request `is_refused` if a live owner did not accept its write.
-fn send_replies(
-    link: &Link,
-    call: u32,
-    executed: &[ExecutedRequest],
-    bytes: &[u8],
-    is_refused: impl Fn(&ExecutedRequest) -> bool,
-) {
-    let replies = executed.iter().map(|executed| match executed.reply.clone() {
-        None if executed.is_skipped => Reply::ReplyLimitReached,
-        None => Reply::NotPrimary,
-        Some(_) if is_refused(executed) => Reply::Unacknowledged,
-        Some(reply) => Reply::Done(&bytes[reply]),
-    });
-    respond(link, &Message::Executed(Executed { call, replies: replies.collect() }));
+/// Answers a call with requests. If there is no room for that, its deadline ends it.
+fn send_replies(link: &Link, call: u32, replies: &Replies) {
+    let (executed, large_values) = replies.to_message(call);
+    let _ = rpc::send(link, &Message::Executed(executed), &large_values);
 }
 
 #[cfg(test)]
@@ -571,8 +466,11 @@ mod tests {
     use super::*;
     use crate::shared::Shared;
     use crate::test_nodes::{START_MS, node_of};
-    use ringcached_wire::{ClientProtocol, ExecuteAs, FRAME_PREFIX_BYTES, Request};
+    use ringcached_protocol::item::{Failure, Outcome};
+    use ringcached_protocol::memcache::{ItemRequest, Protocol};
+    use ringcached_wire::{FRAME_PREFIX_BYTES, ForwardedRequest, Role};
     use std::sync::atomic::AtomicU64;
+    use std::sync::atomic::Ordering;
 
     fn only_primary() -> Arc<Shared> {
         let shared = node_of(&[NodeId(1)], &Arc::new(AtomicU64::new(START_MS)));
@@ -580,16 +478,25 @@ mod tests {
         shared
     }
 
-    /// The replies to text requests that another node forwards in one call.
-    fn replies(shared: &Arc<Shared>, requests: &[&str]) -> Vec<String> {
+    /// Has a node execute text requests in one call. The replies hold the outcomes, and the lengths
+    /// of the values.
+    fn replies(shared: &Arc<Shared>, room_bytes: u32, requests: &[&str]) -> Vec<Summary> {
         let mut executor = PeerExecutor::new(Rc::new(Router::new(shared, 0)), || {});
-        let link = Arc::new(Link::detached(NodeId(1), 1, 1 << 20, || {}));
-        let requests = requests.iter().map(|request| request.as_bytes());
-        let requests = requests.map(|bytes| Request { protocol: ClientProtocol::Text, bytes });
+        let link = Arc::new(Link::detached(NodeId(1), 1, 8 << 20, || {}));
+        let commands =
+            requests.iter().map(|it| ItemRequest::parse(Protocol::Text, it.as_bytes(), 0));
+        let commands: Vec<_> = commands.map(Option::unwrap).collect();
+        let requests = commands.iter().map(|command| {
+            let value = command.value_in(command.body().unwrap()).unwrap();
+            let (Request { key, op, wanted }, _) = command.translate(value, shared.now());
+            ForwardedRequest { key: key.key, op, wanted }
+        });
         let call = Execute {
             call: 1,
             deadline_ms: u64::MAX,
-            executor: ExecuteAs::Primary,
+            role: Role::Primary,
+            clock_s: shared.now().unix_s(),
+            room_bytes,
             requests: requests.collect(),
         };
         let mut frame = Vec::new();
@@ -599,28 +506,45 @@ mod tests {
         let Ok(Message::Executed(executed)) = Message::decode(&answer[FRAME_PREFIX_BYTES..]) else {
             panic!("the call is not answered");
         };
-        let text = |reply: &Reply<'_>| match reply {
-            Reply::Done(bytes) => String::from_utf8_lossy(bytes).into_owned(),
-            other => panic!("{other:?}"),
+        let summarise = |reply: &Reply<&[u8]>| match *reply {
+            Reply::Done(_, Some(value)) => Value(value.len()),
+            Reply::Done(response, None) => Done(response.outcome),
+            Reply::Failed(failure) => Failed(failure),
+            Reply::Postponed { value_len } => Postponed(value_len),
+            Reply::Refused => panic!("the only node is the primary"),
         };
-        executed.replies.iter().map(text).collect()
+        executed.replies.iter().map(summarise).collect()
     }
 
-    #[test]
-    fn only_complete_requests_for_one_item_are_executed() {
-        let others = ["flush_all\r\n", "get k l\r\n", "set k 0 0 2\r\nb", "later k\r\n", ""];
-        let requests = [&["set k 0 0 1\r\na\r\n"][..], &others, &["get k\r\n"]].concat();
-        let expected = [&["STORED\r\n"][..], &["ERROR\r\n"; 5], &["VALUE k 0 1\r\na\r\nEND\r\n"]];
-        assert_eq!(replies(&only_primary(), &requests), expected.concat());
+    #[derive(Debug, PartialEq, Eq)]
+    enum Summary {
+        Value(usize),
+        Done(Outcome),
+        Failed(Failure),
+        Postponed(usize),
     }
+    use Summary::{Done, Failed, Postponed, Value};
 
     #[test]
     fn a_value_that_is_too_large_here_deletes_the_old_one() {
         let large = format!("set k 0 0 {}\r\n{}\r\n", 1 << 20, "x".repeat(1 << 20));
         assert_eq!(
-            replies(&only_primary(), &["set k 0 0 1\r\na\r\n", &large, "get k\r\n"]),
-            ["STORED\r\n", "SERVER_ERROR object too large for cache\r\n", "END\r\n"]
+            replies(&only_primary(), 9, &["set k 0 0 1\r\na\r\n", &large, "get k\r\n"]),
+            [Done(Outcome::Stored), Failed(Failure::TooLarge), Done(Outcome::NotFound)]
         );
+    }
+
+    #[test]
+    fn a_value_without_room_holds_back_its_key_and_no_other() {
+        let shared = only_primary();
+        replies(&shared, 0, &["set a 0 0 6\r\naaaaaa\r\n", "set b 0 0 2\r\nbb\r\n"]);
+        let requests = ["get a\r\n", "gat 9 a\r\n", "delete a\r\n", "get b\r\n"];
+        assert_eq!(
+            replies(&shared, 9, &requests),
+            [Value(6), Postponed(6), Postponed(0), Value(2)]
+        );
+        assert_eq!(replies(&shared, 9, &["get a\r\n"]), [Value(6)]);
+        assert_eq!(shared.sums_for_peers().cmd_touch, 0);
     }
 
     #[test]
@@ -628,8 +552,8 @@ mod tests {
         let shared = only_primary();
         shared.cluster.lacks_write_quorum.store(true, Ordering::Relaxed);
         assert_eq!(
-            replies(&shared, &["set k 0 0 1\r\na\r\n", "delete k noreply\r\n", "get k\r\n"]),
-            ["SERVER_ERROR not enough live nodes for writes\r\n", "", "END\r\n"]
+            replies(&shared, 9, &["set k 0 0 1\r\na\r\n", "delete k noreply\r\n", "get k\r\n"]),
+            [Failed(Failure::TooFewNodes), Failed(Failure::TooFewNodes), Done(Outcome::NotFound)]
         );
         let sums = shared.sums_for_peers();
         assert_eq!((sums.writes_refused, sums.errors(), shared.sums().requests()), (2, 2, 0));

@@ -1,11 +1,12 @@
 //! The lane of a worker: its own QUIC endpoint for links to other nodes. It handles the requests of
 //! other nodes, and their replies to this worker's clients, on the worker's own thread.
 
-use super::executor::{InvalidMessage, PeerExecutor};
+use super::executor::{ControlMessage, InvalidMessage, PeerExecutor};
 use crate::clock::now;
 use crate::observe::repeated_lines::REFUSED_CONNECTION;
 use crate::router::Router;
 use crate::shared::{Shared, StopOnPanic};
+use bytes::Bytes;
 use ringcached_ring::NodeId;
 use ringcached_transport::peers::{Lane, Link, LinkRefusal, PeerHandler};
 use std::cell::RefCell;
@@ -21,8 +22,8 @@ pub(crate) async fn serve(lane: Lane, shared: Arc<Shared>, worker: usize) {
     let ready = Arc::new(Notify::new());
     let notify = Arc::clone(&ready);
     let router = Rc::new(Router::new(&shared, worker));
-    let executor = PeerExecutor::new(router, move || notify.notify_one());
-    let handler = Rc::new(LaneHandler { shared: Arc::clone(&shared), executor: executor.into() });
+    let executor = PeerExecutor::new(Rc::clone(&router), move || notify.notify_one());
+    let handler = Rc::new(LaneHandler { router, executor: executor.into() });
     let run = lane.run(Rc::clone(&handler) as Rc<dyn PeerHandler>);
     let finish = async {
         loop {
@@ -41,23 +42,27 @@ pub(crate) async fn serve(lane: Lane, shared: Arc<Shared>, worker: usize) {
 }
 
 struct LaneHandler {
-    shared: Arc<Shared>,
+    router: Rc<Router>,
     executor: RefCell<PeerExecutor>,
 }
 
 impl PeerHandler for LaneHandler {
     fn linked(&self, link: Arc<Link>) {
-        self.shared.cluster.linked(&link);
+        self.router.cluster().linked(&link);
     }
 
     fn frame(&self, link: &Arc<Link>, frame: &[u8]) {
-        match self.executor.borrow_mut().frame(link, frame) {
-            Ok(None) => {}
-            Ok(Some(_)) => {
-                link.end("it sent a cluster message on a link that is only for requests");
-            }
-            Err(InvalidMessage) => link.end("it sent an invalid message"),
-        }
+        end_unless_valid(link, &self.executor.borrow_mut().frame(link, frame));
+    }
+
+    fn large_buffer(&self, bytes: usize) -> Vec<u8> {
+        self.router.shared().store.value_buffer(bytes)
+    }
+
+    fn large_frame(&self, link: &Arc<Link>, frame: Vec<u8>) {
+        // The buffer returns to the store once the last of its values has been sent on.
+        let frame = Bytes::from_owner(self.router.shared().store.share(frame));
+        end_unless_valid(link, &self.executor.borrow_mut().large_frame(link, &frame));
     }
 
     fn idle(&self, _link: &Arc<Link>) {
@@ -65,18 +70,26 @@ impl PeerHandler for LaneHandler {
     }
 
     fn partial_frame(&self, link: &Arc<Link>) {
-        self.shared.cluster.note_progress(link, now());
+        self.router.rpc().note_progress(link, now());
     }
 
     fn unlinked(&self, link: &Arc<Link>) {
-        self.shared.cluster.unlinked(link);
+        self.router.cluster().unlinked(link);
     }
 
     fn refused(&self, addr: SocketAddr, refusal: &LinkRefusal) {
-        self.shared.refusals.warn(REFUSED_CONNECTION, addr, &refusal.to_string(), now());
+        self.router.shared().refusals.warn(REFUSED_CONNECTION, addr, &refusal.to_string(), now());
     }
 
     fn cannot_connect(&self, node: NodeId, addr: SocketAddr, why: &LinkRefusal) -> bool {
-        self.shared.log_failed_connection(node, addr, why)
+        self.router.shared().log_failed_connection(node, addr, why)
+    }
+}
+
+fn end_unless_valid(link: &Link, handled: &Result<Option<ControlMessage>, InvalidMessage>) {
+    match handled {
+        Ok(None) => {}
+        Ok(Some(_)) => link.end("it sent a cluster message on a link that is only for requests"),
+        Err(InvalidMessage) => link.end("it sent an invalid message"),
     }
 }

@@ -71,6 +71,7 @@ impl Barrier {
 mod tests {
     use super::*;
     use crate::peers::calls::Call;
+    use crate::peers::completion::{CallOutcome, Completion};
     use crate::settings::write_ack::WriteAck;
     use ringcached_protocol::item::Timestamp;
     use ringcached_transport::peers::Link;
@@ -86,17 +87,20 @@ mod tests {
 
     /// Begins a call that carries copies for these slots.
     fn call(cluster: &ClusterPeers, slots: Vec<u32>) -> u32 {
-        let deadline = Timestamp::from_unix_ms(u64::MAX);
-        let call = Call { waiter: None, slots, has_requests: false, deadline };
+        let call = Call { slots, ..Call::awaited_by(&Arc::new(Completion::for_all(1)), 0, NOW) };
         let mut call_number = 0;
         let peer = cluster.peer(OTHER).unwrap();
-        peer.call(0, call, true, |number, _| call_number = number).unwrap();
+        let send = |number, _: &Link| {
+            call_number = number;
+            Ok(())
+        };
+        peer.call(0, call, send).unwrap();
         call_number
     }
 
     fn answer(cluster: &ClusterPeers, number: u32) {
         let link = Link::detached(OTHER, 1, 1 << 20, || {});
-        cluster.answered(&link, number, crate::peers::completion::CallOutcome::Accepted, NOW);
+        cluster.peer(OTHER).unwrap().answered(&link, number, CallOutcome::Accepted, NOW).unwrap();
     }
 
     #[test]

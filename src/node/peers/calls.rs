@@ -2,6 +2,7 @@
 
 use super::completion::{CallOutcome, Completion};
 use ringcached_protocol::item::Timestamp;
+use ringcached_transport::peers::CALL_MS;
 use std::sync::Arc;
 
 /// Maximum unfinished calls to one peer. Each belongs to one batch of a connection, and the low
@@ -12,7 +13,7 @@ const CALLS_MAX: usize = 1 << 16;
 #[derive(Debug)]
 pub(crate) struct Call {
     /// The batch that waits for the outcome, and the number of this call within the batch.
-    pub(crate) waiter: Option<(Arc<Completion>, u16)>,
+    pub(crate) waiter: (Arc<Completion>, u16),
     /// The slots to mark as stale if the call fails.
     pub(crate) slots: Vec<u32>,
     /// Whether the call forwards requests.
@@ -22,11 +23,20 @@ pub(crate) struct Call {
 }
 
 impl Call {
+    /// A call without copies or requests, which is this one among those of a completion.
+    pub(crate) fn awaited_by(completion: &Arc<Completion>, number: u16, now: Timestamp) -> Self {
+        Self {
+            waiter: (Arc::clone(completion), number),
+            slots: Vec::new(),
+            has_requests: false,
+            deadline: now.after_ms(CALL_MS),
+        }
+    }
+
     /// Reports the outcome to the batch that waits for it.
     pub(crate) fn end(&self, outcome: CallOutcome) {
-        if let Some((completion, number)) = &self.waiter {
-            completion.answer(*number, outcome);
-        }
+        let (completion, number) = &self.waiter;
+        completion.answer(*number, outcome);
     }
 }
 
@@ -137,7 +147,7 @@ mod tests {
 
     fn call(deadline_ms: u64) -> Call {
         let deadline = Timestamp::from_unix_ms(deadline_ms);
-        Call { waiter: None, slots: Vec::new(), has_requests: false, deadline }
+        Call { deadline, ..Call::awaited_by(&Arc::new(Completion::for_all(1)), 0, deadline) }
     }
 
     #[test]

@@ -1,23 +1,21 @@
 //! The calls to the other nodes, and what is known of them.
 
 use super::active_batches::ActiveBatches;
-use super::batch::{CallBody, OutgoingBatch, OutgoingCall, SentBatch};
 use super::breaker::Breakers;
 use super::calls::Call;
 use super::completion::{CallOutcome, Completion};
+use super::copies::CopyBatch;
 use super::counters::{FailoverCounters, SyncCounters};
 use super::departures::Departures;
 use super::draining::DrainHandle;
 use super::held_leases::HeldLeases;
 use super::outdated::OutdatedSlots;
 use super::overview::{ClientRoster, ClusterOverview, InfoVersion, OverviewCell};
-use super::peer::{FailedCall, Peer, failed};
+use super::peer::{FailedCall, Peer};
 use super::purge::Purges;
 use super::reach::UnreachableNodes;
-use super::reply_memory::ReplyMemory;
 use super::slots::SharedSlotSet;
 use super::stale_slots::StaleSlots;
-use super::timers::WakeTimers;
 use super::transfers::Transfers;
 use super::unconfirmed::Unconfirmed;
 use super::wait_times::WaitTimes;
@@ -25,17 +23,16 @@ use super::wall_clocks::WallClocks;
 use crate::peers::breaker::BREAKER_FAILURES;
 use crate::settings::write_ack::WriteAck;
 use ringcached_cluster::{ClusterView, NodeInfo};
-use ringcached_net::{BUDGET_STEP_BYTES, Reserved};
 use ringcached_protocol::item::{HashedKey, Timestamp, Version};
-use ringcached_ring::{KeyHash, NodeId};
-use ringcached_store::{IN_FLIGHT_MS, StoredItem};
-use ringcached_sync::Locked;
-use ringcached_transport::peers::{CALL_MS, Link};
+use ringcached_ring::NodeId;
+use ringcached_store::StoredItem;
+use ringcached_sync::{Locked, Published, Subscriber};
+use ringcached_transport::peers::Link;
 use ringcached_wire::{BULK_LANE, Clocks, Flush, Message, SyncDone};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use tracing::{info, warn};
 
 /// A node without a tick for this long has stalled. Its peers may consider it down.
@@ -44,17 +41,8 @@ const STALL_MS: u64 = 1000;
 /// After a long stall, requests that have waited for this node are read within this time.
 const OLD_REQUESTS_MS: u64 = 250;
 
-// An acknowledged write has reached all owners within the time of one call.
-const _: () = assert!(CALL_MS <= IN_FLIGHT_MS);
-
-/// What a node knows of versions when it sends a batch.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct VersionState {
-    /// Everything up to this version is flushed.
-    pub(crate) floor: Version,
-    /// The clock that versions come from, on which all nodes agree.
-    pub(crate) time: Timestamp,
-}
+/// The nodes that this one has had a link to.
+pub(crate) type PeerMap = BTreeMap<NodeId, Arc<Peer>>;
 
 /// The other nodes, as this one sees them.
 #[derive(Debug, Default)]
@@ -86,12 +74,11 @@ pub(crate) struct ClusterPeers {
     pub(crate) breakers: Breakers,
     /// The nodes that have gone, for operators.
     pub(crate) departures: Mutex<Departures>,
-    /// Set once at the start. Tests use the default.
-    pub(crate) reply_memory: OnceLock<ReplyMemory>,
     /// The number of this node's lanes, without the one for slot transfers.
     lanes: usize,
-    peers: RwLock<BTreeMap<NodeId, Arc<Peer>>>,
-    pub(crate) timers: WakeTimers,
+    peers: RwLock<PeerMap>,
+    /// The same peers, for threads that must not take the lock.
+    published_peers: Published<PeerMap>,
     /// The addresses that clients get.
     roster: Mutex<ClientRoster>,
     /// What this node knows of the cluster.
@@ -117,7 +104,7 @@ impl ClusterPeers {
     /// Adds copies of an item that was written here for all other live owners.
     pub(crate) fn replicate(
         &self,
-        batch: &mut OutgoingBatch,
+        batch: &mut CopyBatch,
         view: &ClusterView,
         HashedKey { key, hash }: HashedKey<'_>,
         item: &StoredItem<'_>,
@@ -144,108 +131,21 @@ impl ClusterPeers {
         }
     }
 
-    /// Sends everything that a batch has gathered, on one lane.
-    pub(crate) fn send(
-        &self,
-        lane: usize,
-        batch: OutgoingBatch,
-        versions: VersionState,
-        now: Timestamp,
-    ) -> SentBatch {
-        let versions =
-            VersionState { time: batch.transfer_as_of.unwrap_or(versions.time), ..versions };
-        let mut calls = batch.calls;
-        let awaited = calls.iter().map(|call| call.is_awaited);
-        let is_urgent = awaited.clone().any(|is_awaited| is_awaited);
-        let completion = Arc::new(Completion::new(awaited).with_share(batch.share));
-        // Copies go first: a request may rely on the copy of its item.
-        for has_requests in [false, true] {
-            for (number, outgoing) in (0..).zip(&mut calls) {
-                if matches!(outgoing.body, CallBody::Execute { .. }) != has_requests {
-                    continue;
-                }
-                let call = Call {
-                    waiter: outgoing.is_awaited.then(|| (Arc::clone(&completion), number)),
-                    slots: outgoing.slots(),
-                    has_requests,
-                    deadline: now.after_ms(CALL_MS),
-                };
-                // Copies that no client waits for may wait for more messages.
-                self.call(lane, outgoing, versions, call, is_urgent, now);
-                outgoing.free_copies();
-            }
-        }
-        SentBatch { completion, at: now, calls }
-    }
-
-    fn call(
-        &self,
-        lane: usize,
-        outgoing: &OutgoingCall,
-        versions: VersionState,
-        call: Call,
-        is_urgent: bool,
-        now: Timestamp,
-    ) {
-        let Some(peer) = self.peer(outgoing.to) else {
-            return self.mark_stale(outgoing.to, failed(call, CallOutcome::Unsent));
-        };
-        let time_ms = versions.time.unix_ms();
-        let sent = peer.call(lane, call, is_urgent, |call, frame| {
-            let message = match &outgoing.body {
-                CallBody::Execute { executor, .. } => Message::Execute(ringcached_wire::Execute {
-                    call,
-                    deadline_ms: time_ms + CALL_MS,
-                    executor: *executor,
-                    requests: outgoing.requests(),
-                }),
-                CallBody::Replicate(_) => {
-                    let settled = Timestamp::from_unix_ms(time_ms.saturating_sub(IN_FLIGHT_MS));
-                    let current_until = if outgoing.has_unconfirmed {
-                        Version::ZERO
-                    } else {
-                        Version::start_of(settled)
-                    };
-                    Message::Replicate(ringcached_wire::Replicate {
-                        call,
-                        floor: versions.floor.0,
-                        current_until: current_until.0,
-                        items: outgoing.items(now),
-                    })
-                }
-            };
-            message.encode(frame);
-        });
-        if let Err(failed) = sent {
-            self.mark_stale(outgoing.to, failed);
-        }
-    }
-
-    /// Handles the reply to one of this node's calls.
-    pub(crate) fn answered(&self, link: &Link, call: u32, outcome: CallOutcome, now: Timestamp) {
-        let Some(peer) = self.peer(link.node()) else { return };
-        self.close_breaker(link.node());
-        if let Err(failed) = peer.answered(link, call, outcome, now) {
-            self.mark_stale(link.node(), failed);
-        }
-    }
-
-    /// Notes that a part of a reply has arrived, so the peer is neither slow nor silent.
-    pub(crate) fn note_progress(&self, link: &Link, now: Timestamp) {
-        if let Some(peer) = self.peer(link.node()) {
-            peer.note_progress(link, now);
-        }
+    /// A list of the peers that keeps itself up to date, for one thread.
+    pub(crate) fn subscribe(&self) -> Subscriber<PeerMap> {
+        self.published_peers.reader()
     }
 
     pub(crate) fn linked(&self, link: &Arc<Link>) {
         let node = link.node();
-        let peer = Arc::clone(
-            self.peers
-                .write()
-                .unwrap_or_else(PoisonError::into_inner)
-                .entry(node)
-                .or_insert_with(|| Arc::new(Peer::new(node, self.lanes))),
-        );
+        let mut peers = self.peers.write().unwrap_or_else(PoisonError::into_inner);
+        let peer = peers.get(&node).cloned().unwrap_or_else(|| {
+            let peer = Arc::new(Peer::new(node, self.lanes));
+            peers.insert(node, Arc::clone(&peer));
+            self.published_peers.publish(peers.clone());
+            peer
+        });
+        drop(peers);
         self.close_breaker(node);
         self.mark_all_stale(node, peer.linked(link));
         if link.lane() == BULK_LANE {
@@ -290,7 +190,8 @@ impl ClusterPeers {
         }
     }
 
-    fn close_breaker(&self, node: NodeId) {
+    #[inline]
+    pub(crate) fn close_breaker(&self, node: NodeId) {
         if self.breakers.clear(node) {
             let name = self.overview().members.name(node);
             info!(node = name, "node {name} is answering reads again");
@@ -300,7 +201,10 @@ impl ClusterPeers {
     /// Removes a node that is no longer a member.
     pub(crate) fn forget(&self, node: NodeId) {
         self.down(node);
-        self.peers.write().unwrap_or_else(PoisonError::into_inner).remove(&node);
+        let mut peers = self.peers.write().unwrap_or_else(PoisonError::into_inner);
+        peers.remove(&node);
+        self.published_peers.publish(peers.clone());
+        drop(peers);
         self.stale.forget(node);
         self.unconfirmed.forget(node);
     }
@@ -363,30 +267,13 @@ impl ClusterPeers {
         now: Timestamp,
         message: impl Fn(u32) -> Message<'m>,
     ) -> Arc<Completion> {
-        self.call_all_on(0, to, now, message)
-    }
-
-    /// As [`ClusterPeers::call_all`], on another lane.
-    pub(crate) fn call_all_on<'m>(
-        &self,
-        lane: usize,
-        to: &[NodeId],
-        now: Timestamp,
-        message: impl Fn(u32) -> Message<'m>,
-    ) -> Arc<Completion> {
         let completion = Arc::new(Completion::for_all(to.len()));
         for (number, &node) in to.iter().enumerate() {
-            let call = Call {
-                waiter: Some((Arc::clone(&completion), number as u16)),
-                slots: Vec::new(),
-                has_requests: false,
-                deadline: now.after_ms(CALL_MS),
-            };
+            let call = Call::awaited_by(&completion, number as u16, now);
+            let send = |call, link: &Link| link.send(|frame| message(call).encode(frame));
             match self.peer(node) {
                 // A failed call is reported through `completion`.
-                Some(peer) => {
-                    drop(peer.call(lane, call, true, |call, frame| message(call).encode(frame)));
-                }
+                Some(peer) => drop(peer.call(0, call, send)),
                 None => call.end(CallOutcome::Unsent),
             }
         }
@@ -471,23 +358,22 @@ impl ClusterPeers {
         !self.stepped_down.load(Ordering::SeqCst)
     }
 
-    /// Whether no call and no timer needs a tick before this time. Calls for clients need none: their
+    /// Whether no call needs a tick soon. Calls for clients need none: their
     /// workers take the answers. Only copies that no client waits for are sent by a tick.
-    pub(crate) fn is_idle_until(&self, until: Timestamp) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         let calls = |peer: &Peer| match self.write_ack {
             WriteAck::One => peer.calls(),
             WriteAck::All => peer.calls_of_no_worker(),
         };
-        self.timers.is_quiet_until(until) && self.peers().iter().all(|peer| calls(peer) == 0)
+        self.peers().iter().all(|peer| calls(peer) == 0)
     }
 
-    /// Ends all calls past their deadline, and wakes tasks whose timer has expired.
+    /// Ends all calls past their deadline.
     pub(crate) fn tick(&self, now: Timestamp) {
         if !self.has_ticked_lately(now) {
             self.resumed_ms.store(now.unix_ms(), Ordering::Release);
         }
         self.ticked_ms.store(now.unix_ms(), Ordering::Release);
-        self.timers.wake_due(now);
         for peer in self.peers() {
             let overdue = peer.tick(now);
             if !overdue.is_empty() {
@@ -531,27 +417,8 @@ impl ClusterPeers {
     }
 
     /// Marks the slots of copies that did not reach a node as stale.
-    fn mark_stale(&self, node: NodeId, failed: FailedCall) {
+    pub(crate) fn mark_stale(&self, node: NodeId, failed: FailedCall) {
         self.stale.mark_missed(node, failed.slots);
-    }
-
-    /// Whether no other node can have become primary of a key in place of this one.
-    #[inline]
-    pub(crate) fn has_lease(&self, view: &ClusterView, hash: KeyHash, now: Timestamp) -> bool {
-        self.may_execute(now) && self.leases.holds(view, hash, self.me, now)
-    }
-
-    /// The memory for replies of other nodes.
-    pub(crate) fn reply_memory(&self) -> &ReplyMemory {
-        self.reply_memory.get_or_init(ReplyMemory::default)
-    }
-
-    /// Reserves memory for the reply to one of this node's calls.
-    pub(crate) fn reserve(&self, link: &Link, call: u32, bytes: usize) -> Option<Reserved> {
-        let is_small = bytes < BUDGET_STEP_BYTES;
-        let peer = if is_small { None } else { self.peer(link.node()) };
-        let share = peer.and_then(|peer| peer.share(link, call)).unwrap_or_default();
-        self.reply_memory().reserve(bytes, share)
     }
 
     /// Announces this node's clocks to these nodes.

@@ -1,8 +1,6 @@
 //! The completion of a batch: the outcomes of all calls that it sent to other nodes.
 
 use super::replies::Replies;
-use super::reply_memory::ReplyShare;
-use ringcached_protocol::item::Timestamp;
 use ringcached_sync::Locked;
 use smallvec::SmallVec;
 use std::sync::{Arc, Mutex};
@@ -12,7 +10,7 @@ use std::task::Waker;
 #[derive(Clone, Debug)]
 pub(crate) enum CallOutcome {
     /// The other node executed the requests. These are its replies.
-    Replied(Arc<Replies>),
+    Replied(Box<Replies>),
     /// The other node answered a message of a slot sync.
     Answered(Arc<[u8]>),
     /// The other node sent this report for operators, in JSON.
@@ -31,7 +29,7 @@ pub(crate) enum CallOutcome {
 
 impl CallOutcome {
     /// The replies, if the other node executed the requests.
-    pub(crate) fn replies(&self) -> Option<&Arc<Replies>> {
+    pub(crate) fn replies(&self) -> Option<&Replies> {
         match self {
             Self::Replied(replies) => Some(replies),
             _ => None,
@@ -71,16 +69,12 @@ impl CallSet {
 #[derive(Debug)]
 pub(crate) struct Completion {
     state: Mutex<CompletionState>,
-    share: ReplyShare,
 }
 
 #[derive(Debug)]
 struct CompletionState {
     call_states: SmallVec<[CallState; 2]>,
     waker: Option<Waker>,
-    /// The time at which the task was woken early, if it was.
-    alarm: Option<Timestamp>,
-    is_pause: bool,
     last_ended: Option<u16>,
 }
 
@@ -114,20 +108,9 @@ impl Completion {
         let state = CompletionState {
             call_states: awaited.map(first_state).collect(),
             waker: None,
-            alarm: None,
-            is_pause: false,
             last_ended: None,
         };
-        Self { state: Mutex::new(state), share: ReplyShare::default() }
-    }
-
-    /// Sets how much of the reply memory the replies may use.
-    pub(crate) fn with_share(self, share: ReplyShare) -> Self {
-        Self { share, ..self }
-    }
-
-    pub(crate) fn share(&self) -> ReplyShare {
-        self.share
+        Self { state: Mutex::new(state) }
     }
 
     /// Records the outcome of a call.
@@ -141,40 +124,14 @@ impl Completion {
         state.last_ended = Some(call);
         let waker = if state.is_complete() { state.waker.take() } else { None };
         drop(state);
-        wake(waker);
+        if let Some(waker) = waker {
+            waker.wake();
+        }
     }
 
     /// Creates a completion that waits for every call.
     pub(crate) fn for_all(calls: usize) -> Self {
         Self::new(std::iter::repeat_n(true, calls))
-    }
-
-    /// Creates a pause: a completion that only a timer ends.
-    pub(crate) fn pause() -> Self {
-        let pause = Self::for_all(1);
-        pause.state.locked().is_pause = true;
-        pause
-    }
-
-    /// Whether this is a pause.
-    pub(crate) fn is_pause(&self) -> bool {
-        self.state.locked().is_pause
-    }
-
-    /// Ends a pause, or wakes the waiting task although some calls are still open.
-    pub(crate) fn expire(&self, due: Timestamp) {
-        let mut state = self.state.locked();
-        if state.is_complete() {
-            return;
-        }
-        if state.is_pause {
-            state.call_states[0] = CallState::Taken;
-        } else {
-            state.alarm = Some(due);
-        }
-        let waker = state.waker.take();
-        drop(state);
-        wake(waker);
     }
 
     /// Whether the wait is over. If it is not, `waker` is woken when it ends.
@@ -187,15 +144,6 @@ impl Completion {
             state.waker = Some(waker.clone());
         }
         false
-    }
-
-    pub(crate) fn is_alarmed(&self) -> bool {
-        self.state.locked().alarm.is_some()
-    }
-
-    /// The time at which the task was woken early, if it was. Clears it.
-    pub(crate) fn take_alarm(&self) -> Option<Timestamp> {
-        self.state.locked().alarm.take()
     }
 
     /// Whether all live nodes have accepted these calls; `None` while any of them is open.
@@ -251,11 +199,5 @@ impl Completion {
             CallState::Answered(outcome) => Some(outcome),
             CallState::Ignored | CallState::Open | CallState::Taken => None,
         }
-    }
-}
-
-fn wake(waker: Option<Waker>) {
-    if let Some(waker) = waker {
-        waker.wake();
     }
 }

@@ -3,11 +3,11 @@
 
 pub(crate) mod active_batches;
 pub(crate) mod barrier;
-pub(crate) mod batch;
 pub(crate) mod breaker;
 pub(crate) mod calls;
 pub(crate) mod cluster_peers;
 pub(crate) mod completion;
+pub(crate) mod copies;
 pub(crate) mod counters;
 pub(crate) mod departures;
 pub(crate) mod draining;
@@ -21,10 +21,8 @@ pub(crate) mod peer;
 pub(crate) mod purge;
 pub(crate) mod reach;
 pub(crate) mod replies;
-pub(crate) mod reply_memory;
 pub(crate) mod slots;
 pub(crate) mod stale_slots;
-pub(crate) mod timers;
 pub(crate) mod transfers;
 pub(crate) mod unconfirmed;
 pub(crate) mod wait_times;

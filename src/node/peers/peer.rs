@@ -3,11 +3,10 @@
 use super::calls::{Call, CallTable};
 use super::completion::CallOutcome;
 use super::latency::PeerLatency;
-use super::reply_memory::ReplyShare;
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::NodeId;
 use ringcached_sync::Locked;
-use ringcached_transport::peers::{CALL_MS, Link};
+use ringcached_transport::peers::{CALL_MS, Link, SendRefused};
 use ringcached_wire::BULK_LANE;
 use std::net::SocketAddr;
 use std::ops::{Deref, DerefMut};
@@ -118,14 +117,13 @@ impl Peer {
         }
     }
 
-    /// Sends a call on the link of a lane, or on the first link if that lane has none. `write`
-    /// encodes the message. Without `is_urgent` the message may wait for others.
+    /// Sends a call on the link of a lane, or on the first link if that lane has none. `send`
+    /// puts the message with a call number on the link.
     pub(crate) fn call(
         &self,
         lane: usize,
         call: Call,
-        is_urgent: bool,
-        write: impl FnOnce(u32, &mut Vec<u8>),
+        send: impl FnOnce(u32, &Link) -> Result<(), SendRefused>,
     ) -> Result<(), FailedCall> {
         let mut state = self.lock_lane(lane);
         let Some(link) = state.link.clone() else {
@@ -144,9 +142,7 @@ impl Peer {
         };
         // Sent under the lock: a reply cannot arrive before the call is in the table, and calls go
         // out in the order of their numbers.
-        let frame = |frame: &mut Vec<u8>| write(number, frame);
-        let sent = if is_urgent { link.send(frame) } else { link.send_deferred(frame) };
-        if sent.is_ok() {
+        if send(number, &link).is_ok() {
             return Ok(());
         }
         let call = state.calls.end(number);
@@ -186,10 +182,9 @@ impl Peer {
         Duration::from_micros(self.round_trip_us.load(Ordering::Relaxed))
     }
 
-    /// How much of the reply memory the reply to a call may use.
-    pub(crate) fn share(&self, link: &Link, number: u32) -> Option<ReplyShare> {
-        let state = self.lock_link(link)?;
-        state.calls.get(number)?.waiter.as_ref().map(|(completion, _)| completion.share())
+    /// Whether a call on this lane would be sent.
+    pub(crate) fn is_linked_on(&self, lane: usize) -> bool {
+        self.lock_lane(lane).link.as_ref().is_some_and(|link| !link.is_ended())
     }
 
     /// Notes that data has arrived on this link.
@@ -408,12 +403,17 @@ pub(crate) fn failed(call: Call, outcome: CallOutcome) -> FailedCall {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::peers::completion::Completion;
 
     fn begin_call(peer: &Peer, now_ms: u64) -> Result<u32, FailedCall> {
-        let deadline = Timestamp::from_unix_ms(now_ms + CALL_MS);
-        let call = Call { waiter: None, slots: Vec::new(), has_requests: false, deadline };
+        let now = Timestamp::from_unix_ms(now_ms);
+        let call = Call::awaited_by(&Arc::new(Completion::for_all(1)), 0, now);
         let mut number = 0;
-        peer.call(0, call, true, |call_number, _| number = call_number).map(|()| number)
+        let send = |call_number, _: &Link| {
+            number = call_number;
+            Ok(())
+        };
+        peer.call(0, call, send).map(|()| number)
     }
 
     #[test]

@@ -1,137 +1,106 @@
-//! The replies of other nodes to calls.
+//! The replies to one call, with their values.
 
-use ringcached_net::{BUDGET_STEP_BYTES, Reserved};
+use bytes::Bytes;
+use ringcached_protocol::item::Response;
+use ringcached_store::{INLINE_VALUE_BYTES_MAX, StoredItem};
 use ringcached_wire::{Executed, Reply};
 use smallvec::SmallVec;
 use std::ops::Range;
 
-/// The replies of one message, in the order of the requests. The message is decoded once. Each
-/// reply is then copied once, from here to the client.
-#[derive(Debug)]
+/// The replies to the requests of one call, in order. Small values are copied into one buffer, and
+/// large ones are shared with the store or with the frame that they arrived in.
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Replies {
-    /// The replies for clients, one after the other.
-    bytes: Vec<u8>,
-    ranges: SmallVec<[ReplyRange; 1]>,
-    /// The number of answered requests, if others were left because the replies were too large.
-    pub(crate) answered_before_limit: Option<usize>,
-    _memory: Option<Reserved>,
+    list: SmallVec<[Reply<KeptValue>; 1]>,
+    small_values: Vec<u8>,
+    value_bytes: usize,
 }
 
-/// One reply. Its text is a range of `bytes`.
-#[derive(Debug, PartialEq, Eq)]
-enum ReplyRange {
-    Done(Range<usize>),
-    NotPrimary,
-    LimitReached,
-    Unacknowledged,
-    /// The request was executed, but there was no memory for the reply.
-    Dropped,
+#[derive(Clone, Debug)]
+enum KeptValue {
+    Small(Range<usize>),
+    Large(Bytes),
+}
+
+/// The value in a reply.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Value<'a> {
+    Small(&'a [u8]),
+    Large(&'a Bytes),
 }
 
 impl Replies {
-    /// Copies the replies out of a message in a frame of `frame_bytes`. Without reserved memory
-    /// only the first small replies are kept.
-    pub(crate) fn of(
-        executed: &Executed<'_>,
-        frame_bytes: usize,
-        reserved: Option<Reserved>,
-    ) -> Self {
-        let bytes_max = if reserved.is_some() { frame_bytes } else { BUDGET_STEP_BYTES };
-        let mut bytes = Vec::with_capacity(bytes_max);
-        let mut append = |text: &[u8]| {
-            let from = bytes.len();
-            let fits = from + text.len() <= bytes_max;
-            fits.then(|| {
-                bytes.extend_from_slice(text);
-                from..bytes.len()
+    /// Takes the replies out of a message. If its `frame` can be shared, large values stay there.
+    pub(crate) fn received(executed: &Executed<'_>, frame: Option<&Bytes>) -> Self {
+        let lengths = executed.replies.iter().map(|reply| match reply {
+            Reply::Done(_, Some(value)) => value.len(),
+            _ => 0,
+        });
+        let value_bytes = lengths.sum();
+        let mut small_values = Vec::with_capacity(if frame.is_some() { 0 } else { value_bytes });
+        let mut keep = |value: &&[u8]| {
+            if let Some(frame) = frame.filter(|_| value.len() > INLINE_VALUE_BYTES_MAX) {
+                return KeptValue::Large(frame.slice_ref(value));
+            }
+            small_values.extend_from_slice(value);
+            KeptValue::Small(small_values.len() - value.len()..small_values.len())
+        };
+        let list = executed.replies.iter().map(|reply| reply.map_value(&mut keep)).collect();
+        Self { list, small_values, value_bytes }
+    }
+
+    /// Adds a reply without a value.
+    pub(crate) fn push(&mut self, reply: Reply<()>) {
+        self.list.push(reply.map_value(|()| KeptValue::Small(0..0)));
+    }
+
+    /// Adds a response with the value of this item.
+    pub(crate) fn push_with_value(&mut self, response: Response, item: &StoredItem<'_>) {
+        let from = self.small_values.len();
+        let value = if let Some(large) = item.large_value() {
+            KeptValue::Large(Bytes::from_owner(large))
+        } else {
+            item.append_value(&mut self.small_values);
+            KeptValue::Small(from..self.small_values.len())
+        };
+        self.value_bytes += item.value_len();
+        self.list.push(Reply::Done(response, Some(value)));
+    }
+
+    /// Replaces a reply by one without a value.
+    pub(crate) fn replace(&mut self, position: usize, reply: Reply<()>) {
+        self.list[position] = reply.map_value(|()| KeptValue::Small(0..0));
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.list.len()
+    }
+
+    /// The bytes of all values together.
+    pub(crate) fn value_bytes(&self) -> usize {
+        self.value_bytes
+    }
+
+    /// The reply to the request at this position of the call. A faulty node may have sent too few.
+    pub(crate) fn get(&self, position: usize) -> Option<Reply<Value<'_>>> {
+        Some(self.list.get(position)?.map_value(|value| match value {
+            KeptValue::Small(range) => Value::Small(&self.small_values[range.clone()]),
+            KeptValue::Large(bytes) => Value::Large(bytes),
+        }))
+    }
+
+    /// The message that answers a call, and the large values in it.
+    pub(crate) fn to_message(&self, call: u32) -> (Executed<'_>, Vec<Bytes>) {
+        let mut large_values = Vec::new();
+        let replies = self.list.iter().map(|reply| {
+            reply.map_value(|value| match value {
+                KeptValue::Small(range) => &self.small_values[range.clone()],
+                KeptValue::Large(bytes) => {
+                    large_values.push(bytes.clone());
+                    &bytes[..]
+                }
             })
-        };
-        let to_range = |reply: &Reply<'_>| match *reply {
-            Reply::Done(text) => append(text).map_or(ReplyRange::Dropped, ReplyRange::Done),
-            Reply::NotPrimary => ReplyRange::NotPrimary,
-            Reply::ReplyLimitReached => ReplyRange::LimitReached,
-            Reply::Unacknowledged => ReplyRange::Unacknowledged,
-        };
-        let ranges: SmallVec<_> = executed.replies.iter().map(to_range).collect();
-        let is_unanswered =
-            |reply: &ReplyRange| matches!(reply, ReplyRange::LimitReached | ReplyRange::Dropped);
-        let is_answered = |reply: &&ReplyRange| matches!(reply, ReplyRange::Done(_));
-        let has_unanswered = ranges.iter().any(is_unanswered);
-        let answered_before_limit =
-            has_unanswered.then(|| ranges.iter().filter(is_answered).count());
-        Self { bytes, ranges, answered_before_limit, _memory: reserved }
-    }
-
-    /// The reply to this request of the call, if there is one. A dropped reply counts as one over
-    /// the reply limit, so that a request that may be repeated is sent again.
-    pub(crate) fn get(&self, request: u16) -> Option<Reply<'_>> {
-        Some(match self.ranges.get(usize::from(request))? {
-            ReplyRange::Done(text) => Reply::Done(&self.bytes[text.clone()]),
-            ReplyRange::NotPrimary => Reply::NotPrimary,
-            ReplyRange::LimitReached | ReplyRange::Dropped => Reply::ReplyLimitReached,
-            ReplyRange::Unacknowledged => Reply::Unacknowledged,
-        })
-    }
-
-    /// Whether the request was executed but its reply was dropped for lack of memory.
-    pub(crate) fn is_dropped(&self, request: u16) -> bool {
-        self.ranges.get(usize::from(request)) == Some(&ReplyRange::Dropped)
-    }
-
-    /// The place of the reply for the client in [`Replies::bytes`]; empty if there is none.
-    pub(crate) fn range(&self, request: u16) -> Range<usize> {
-        match self.ranges.get(usize::from(request)) {
-            Some(ReplyRange::Done(bytes)) => bytes.clone(),
-            _ => 0..0,
-        }
-    }
-
-    pub(crate) fn bytes(&self, range: &Range<usize>) -> &[u8] {
-        &self.bytes[range.clone()]
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use ringcached_net::Budget;
-
-    #[test]
-    fn each_request_has_its_reply() {
-        let owned = Reply::Done(b"VALUE");
-        let replies =
-            vec![Reply::Done(b"STORED\r\n"), Reply::NotPrimary, owned, Reply::ReplyLimitReached];
-        let replies =
-            Replies::of(&Executed { call: 1, replies }, 64, Budget::new(0).reserve(64, 0));
-        assert_eq!(replies.get(0), Some(Reply::Done(b"STORED\r\n")));
-        assert_eq!(replies.get(1), Some(Reply::NotPrimary));
-        assert_eq!(replies.get(2), Some(owned));
-        assert_eq!(replies.get(3), Some(Reply::ReplyLimitReached));
-        assert_eq!(replies.get(4), None, "there were only four requests");
-        let texts = [0, 1, 2, 3, 4].map(|request| replies.bytes(&replies.range(request)));
-        assert_eq!(texts, [&b"STORED\r\n"[..], b"", b"VALUE", b"", b""]);
-        assert_eq!(replies.answered_before_limit, Some(2));
-    }
-
-    #[test]
-    fn replies_without_memory_are_dropped() {
-        let budget = Budget::new(512 << 10);
-        let large = vec![b'x'; 400 << 10];
-        let make = || {
-            let replies = vec![Reply::Done(b"small"), Reply::Done(&large)];
-            let frame_bytes = large.len() + 64;
-            Replies::of(&Executed { call: 1, replies }, frame_bytes, budget.reserve(frame_bytes, 0))
-        };
-        let first = make();
-        assert_eq!(first.bytes(&first.range(1)), large);
-        let second = make();
-        assert_eq!(
-            (second.bytes(&second.range(0)), second.get(1)),
-            (&b"small"[..], Some(Reply::ReplyLimitReached))
-        );
-        assert!(second.is_dropped(1) && !second.is_dropped(0));
-        assert!(second.bytes.capacity() <= BUDGET_STEP_BYTES);
-        drop(first);
-        assert_eq!(make().answered_before_limit, None, "the memory is free again");
+        });
+        (Executed { call, replies: replies.collect() }, large_values)
     }
 }

@@ -1,7 +1,7 @@
 //! The queue of slot transfers, with the scope and the progress of each. The controller adds them on
 //! the control thread, and the transfer thread carries them out.
 
-use super::batch::OutgoingCall;
+use super::copies::CopyCall;
 use super::slots::SlotSet;
 use ringcached_ring::NodeId;
 use ringcached_sync::Locked;
@@ -165,13 +165,13 @@ impl Transfers {
     }
 
     /// Counts messages that were sent. Only the transfer thread calls this.
-    pub(crate) fn count(&self, calls: &[OutgoingCall]) {
+    pub(crate) fn count(&self, calls: &[CopyCall]) {
         let mut state = self.state.locked();
         for call in calls {
             let (items, bytes) = call.size();
             self.items.fetch_add(items as u64, Ordering::Relaxed);
             self.bytes.fetch_add(bytes as u64, Ordering::Relaxed);
-            if let Some(progress) = state.running.get_mut(&call.to) {
+            if let Some(progress) = state.running.get_mut(&call.receiver()) {
                 progress.items += items as u64;
                 progress.bytes += bytes as u64;
             }

@@ -79,7 +79,7 @@ impl Confirmation {
             self.slots.drain(from..).for_each(|slot| slot.append_to(&mut slots));
             let is_last = self.slots.is_empty();
             let message = |call| Message::Confirm(Confirm { call, is_last, slots: &slots });
-            let call = router.call(self.to, now, message);
+            let call = router.rpc().call(self.to, now, message);
             // This registers the waker. A call that could not be sent is found by the next step.
             call.is_over(waker);
             self.call = Some(call);

@@ -80,7 +80,7 @@ impl DigestComparison {
             let slots = self.remaining.split_off(from);
             let bytes: Vec<u8> = slots.iter().flat_map(|slot| slot.to_le_bytes()).collect();
             let message = |call| Message::CompareDigests(CompareDigests { call, slots: &bytes });
-            self.in_flight.push((slots, router.call(self.to, now, message)));
+            self.in_flight.push((slots, router.rpc().call(self.to, now, message)));
         }
         if !self.in_flight.is_empty() {
             return ComparisonState::UnderWay;
@@ -148,7 +148,7 @@ mod tests {
                 let slots = compare.slots.as_chunks().0.iter().map(|it| u32::from_le_bytes(*it));
                 let bytes = slots.filter_map(&digests).flat_map(u64::to_le_bytes).collect();
                 let outcome = CallOutcome::Answered(bytes);
-                self.router.cluster().answered(&self.link, compare.call, outcome, NOW);
+                self.router.rpc().answered(&self.link, compare.call, outcome, NOW);
                 requests += 1;
             }
             requests

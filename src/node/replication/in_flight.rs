@@ -1,7 +1,7 @@
 //! The messages in flight of one scan over the memory.
 
-use crate::peers::batch::SentBatch;
 use crate::peers::completion::CallOutcome;
+use crate::peers::copies::SentCopies;
 use crate::peers::transfers::TransferOutcome;
 use ringcached_ring::NodeId;
 use std::collections::VecDeque;
@@ -13,10 +13,10 @@ const BULK_WINDOW_BYTES: usize = 2 << 20;
 
 /// The messages in flight, with the bytes of each.
 #[derive(Debug, Default)]
-pub(crate) struct InFlight(VecDeque<(SentBatch, usize)>);
+pub(crate) struct InFlight(VecDeque<(SentCopies, usize)>);
 
 impl InFlight {
-    pub(crate) fn push(&mut self, sent: SentBatch, bytes: usize) {
+    pub(crate) fn push(&mut self, sent: SentCopies, bytes: usize) {
         self.0.push_back((sent, bytes));
     }
 

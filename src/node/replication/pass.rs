@@ -7,8 +7,8 @@
 
 use super::in_flight::InFlight;
 use super::verdict::listed;
-use crate::peers::batch::OutgoingBatch;
 use crate::peers::completion::Completion;
+use crate::peers::copies::CopyBatch;
 use crate::peers::transfers::{SyncReason, SyncScope, TransferOutcome};
 use crate::peers::unconfirmed::DoubtedVersions;
 use crate::router::Router;
@@ -235,7 +235,7 @@ impl Pass {
             let is_periodic = self.parts[&to].task.is_periodic();
             let message =
                 |call| Message::CompareItems(CompareItems { call, is_periodic, items: &items });
-            let answer = router.call(to, now, message);
+            let answer = router.rpc().call(to, now, message);
             // This registers the waker. A call that could not be sent is found by the next step.
             answer.is_over(waker);
             self.lists.push_back(SentList { to, entries, listed_at: now, answer });
@@ -275,9 +275,9 @@ impl Pass {
     fn send_wanted(&mut self, router: &Router, now: Timestamp, waker: &Waker) -> usize {
         let mut total_bytes = 0;
         for batch in self.take_wanted(router, now).into_values().filter(|it| !it.is_empty()) {
-            let bytes = batch.bytes;
-            router.cluster().transfers.count(&batch.calls);
-            let sent = router.send(batch, now);
+            let bytes = batch.bytes();
+            router.cluster().transfers.count(batch.calls());
+            let sent = router.rpc().replicate(&batch, now);
             // This registers the waker. If the call is already over, it could not be sent.
             let is_over = sent.completion.is_over(waker);
             self.sent.push(sent, if is_over { 0 } else { bytes });
@@ -288,11 +288,7 @@ impl Pass {
 
     /// Puts wanted items into batches until one is full. Each batch has those that were current until
     /// the same time.
-    fn take_wanted(
-        &mut self,
-        router: &Router,
-        now: Timestamp,
-    ) -> BTreeMap<Timestamp, OutgoingBatch> {
+    fn take_wanted(&mut self, router: &Router, now: Timestamp) -> BTreeMap<Timestamp, CopyBatch> {
         let mut batches = BTreeMap::new();
         let Some(first) = self.wanted.front() else { return batches };
         // A node that does not serve may lack newer writes, and relies on the receiver's verdict.
@@ -316,7 +312,7 @@ impl Pass {
             };
             let batch = batches
                 .entry(current_until)
-                .or_insert_with(|| OutgoingBatch::for_transfer(store.version_time(current_until)));
+                .or_insert_with(|| CopyBatch::for_transfer(store.version_time(current_until)));
             let added = store.find(entry.hash, now, |key, item| {
                 batch.add_transferred(by, key.bytes(), item);
             });

@@ -1,6 +1,6 @@
 //! The rate of slot transfers: as fast as possible without slowing clients down, or as configured.
 
-use crate::peers::batch::BATCH_BYTES_HIGH;
+use crate::peers::copies::BATCH_BYTES_HIGH;
 use crate::peers::wait_times::{WaitHistogram, WaitTimes};
 use crate::rate_limit::bucket::FullAt;
 use crate::settings::transfer_limit::TransferLimit;

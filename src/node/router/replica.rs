@@ -1,7 +1,7 @@
 //! The copies that this node keeps, for the code that brings copies up to date.
 
 use super::Router;
-use crate::peers::batch::OutgoingBatch;
+use crate::observe::watch::Topic;
 use crate::peers::slots::SlotSet;
 use ringcached_protocol::item::{HashedKey, ReplicatedItem, Timestamp};
 use ringcached_ring::{KeyHash, NodeId};
@@ -43,21 +43,24 @@ impl Router {
         slots.iter().filter(|&slot| !view.has_executing_owner(slot)).collect()
     }
 
-    /// Adds this node's item or tombstone under a hash to the batch, for another node, if it was
-    /// written since `since_ms`.
-    pub(super) fn offer(
-        &self,
-        to: NodeId,
-        hash: KeyHash,
-        since_ms: u64,
-        now: Timestamp,
-        batch: &mut OutgoingBatch,
-    ) {
-        self.shared.store.find(hash, now, |key, item| {
-            if item.meta().version.unix_ms() >= since_ms {
-                batch.add_unconfirmed(to, key.bytes(), item);
-            }
-        });
+    /// Whether `node` keeps copies.
+    pub(crate) fn is_live(&self, node: NodeId) -> bool {
+        self.view(|view| view.index_of(node).is_some_and(|index| view.keeps_copies(index)))
+    }
+
+    /// Whether this node accepts copies from `node`.
+    pub(crate) fn accepts_copies_from(&self, node: NodeId) -> bool {
+        self.view(|view| view.accepts_writes_from(node))
+    }
+
+    /// The slots that `node` owns by the ring for reads.
+    pub(crate) fn slots_of(&self, node: NodeId) -> Vec<u32> {
+        self.view(|view| view.slots_of(node))
+    }
+
+    /// The slots whose writes this node receives.
+    pub(crate) fn own_slots(&self) -> SlotSet {
+        self.view(|view| view.slots_kept_by(self.me()).into_iter().collect())
     }
 
     /// Whether this node stores any item.
@@ -78,14 +81,12 @@ impl Router {
 
     /// Whether this node is up to date with all others, as far as it knows.
     pub(crate) fn is_up_to_date(&self, now: Timestamp) -> bool {
-        self.shared.cluster.may_execute(now) && self.executes(self.me())
+        self.authority(|it| it.is_up_to_date(now))
     }
 
     /// Whether the view lets a node execute.
     pub(crate) fn executes(&self, node: NodeId) -> bool {
-        let mut reader = self.view.borrow_mut();
-        let view = reader.view();
-        view.index_of(node).is_some_and(|index| view.executes(index))
+        self.authority(|it| it.executes(node))
     }
 
     /// Whether a node is still catching up with nodes that execute.
@@ -126,7 +127,9 @@ impl Router {
     ) -> Option<MergeOutcome> {
         let accepts = self.receives_writes(key.hash, self.me()) || !self.is_up_to_date(now);
         let outcome = accepts.then(|| self.shared.store.merge_from(key, now, copied, source));
-        self.announce_change(key, accepts, now);
+        if accepts && self.shared.watch.wants(Topic::Changes) {
+            self.shared.watch.announce_change(key.bytes(), now);
+        }
         outcome
     }
 }

@@ -1,39 +1,54 @@
 //! Samples requests, to find the hot keys.
 
-use super::Router;
 use crate::observe::hot_keys::{RequestSample, SampledOp};
-use ringcached_protocol::item::HashedKey;
+use crate::shared::Shared;
+use ringcached_protocol::item::{HashedKey, Timestamp};
+use std::cell::Cell;
 
-impl Router {
-    /// Counts some of the requests for the hot keys: on a busy worker, about one in a hundred.
+/// Picks some of one worker's requests: about one in a hundred, if the worker is busy.
+#[derive(Debug)]
+pub(super) struct Sampler {
+    worker: usize,
+    /// The requests to skip between the last sample and the next one.
+    gap: Cell<u32>,
+    /// How many of them are left.
+    until_next: Cell<u32>,
+    /// The state of the random numbers that choose the gaps.
+    random: Cell<u32>,
+}
+
+impl Sampler {
+    pub(super) fn new(worker: usize) -> Self {
+        Self { worker, gap: Cell::new(0), until_next: Cell::new(0), random: Cell::new(1) }
+    }
+
+    /// Counts a request, and returns whether it is to be sampled.
     #[inline]
-    pub(super) fn sample(&self, key: HashedKey<'_>, op: SampledOp) {
-        match self.until_sample.get() {
-            0 => self.take_sample(key, op),
-            left => self.until_sample.set(left - 1),
-        }
+    pub(super) fn is_due(&self) -> bool {
+        let left = self.until_next.get().checked_sub(1);
+        self.until_next.set(left.unwrap_or(0));
+        left.is_none()
     }
 
     #[cold]
-    fn take_sample(&self, key: HashedKey<'_>, op: SampledOp) {
-        let now = self.now();
+    pub(super) fn take(&self, shared: &Shared, key: HashedKey<'_>, op: SampledOp, now: Timestamp) {
         let value_len = match op {
             SampledOp::Store(len) => Some(len as u64),
-            _ => self.shared.store.peek(key, now, |found| found.value_len() as u64),
+            _ => shared.store.peek(key, now, |found| found.value_len() as u64),
         };
         let HashedKey { key, hash } = key;
         let reads = matches!(op, SampledOp::Read);
-        let delimiter = self.shared.settings.prefix_delimiter;
-        let requests = u64::from(self.sample_gap.get()) + 1;
+        let requests = u64::from(self.gap.get()) + 1;
         let sample = RequestSample { hash, key: key.bytes(), value_len, reads, requests };
-        let distance = self.shared.hot_keys[self.worker].add(sample, delimiter, now);
+        let distance =
+            shared.hot_keys[self.worker].add(sample, shared.settings.prefix_delimiter, now);
         // Requests may come in a rhythm, so the distances are random (xorshift).
-        let mut state = self.sample_state.get();
-        state ^= state << 13;
-        state ^= state >> 17;
-        state ^= state << 5;
-        self.sample_state.set(state);
-        self.sample_gap.set(state % (2 * distance - 1));
-        self.until_sample.set(self.sample_gap.get());
+        let mut random = self.random.get();
+        random ^= random << 13;
+        random ^= random >> 17;
+        random ^= random << 5;
+        self.random.set(random);
+        self.gap.set(random % (2 * distance - 1));
+        self.until_next.set(self.gap.get());
     }
 }

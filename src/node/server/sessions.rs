@@ -1,10 +1,10 @@
 //! Creates the sessions of a server, and the state that they share.
 
 use super::bind::BoundListeners;
+use crate::clock;
 use crate::observe::connections::ConnectionLines;
 use crate::observe::log::Log;
 use crate::peer_server::lane;
-use crate::peers::reply_memory::ReplyMemory;
 use crate::router::Router;
 use crate::session::Session;
 use crate::settings::write_ack::WriteAck;
@@ -50,7 +50,9 @@ impl HandlerFactory for SessionFactory {
         let lane = self.lane.take();
         let shared = Arc::clone(&self.shared);
         let worker = self.worker;
+        let timers = Rc::clone(self.router.rpc().timers());
         Box::pin(async move {
+            spawn_local(async move { timers.run(clock::now).await });
             spawn_local(Arc::clone(&shared).keep_beating(worker));
             let Some(lane) = lane else { return };
             // The sender is dropped if the node ends before another node joins it.
@@ -75,9 +77,7 @@ pub(crate) fn shared(
         shared = shared.joinable(me, write_ack);
     }
     shared.log = log;
-    // The cell is new, so it is still empty.
-    let memory = ReplyMemory::new(&server.budget, shared.settings.item_bytes_max);
-    let _ = shared.cluster.reply_memory.set(memory);
+    shared.buffers = Arc::clone(&server.budget);
     shared.address = bound.advertised();
     shared.connections = Some(ConnectionLines {
         server: server.clone(),

@@ -1,64 +1,282 @@
-//! How long a batch took on this node before it waited for other nodes.
+//! Times batches, for the latency histograms and the slow log.
 
-use crate::peers::batch::{OutgoingCall, SentBatch};
-use crate::router::timing::BatchStart;
+use super::client::Client;
+use super::gaps::Gaps;
+use crate::forward::{Forwarding, Holdup};
+use crate::observe::latency::{RequestCounts, RequestPath};
+use ringcached_protocol::item::{KEY_BYTES_MAX, UriEncoded};
+use ringcached_protocol::memcache::binary::Head;
+use ringcached_protocol::memcache::text::{self, Command};
+use ringcached_protocol::memcache::{ItemRequest, Protocol, Tokens, line_of};
 use ringcached_report::SlowRequest;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-/// Bytes of a request that the slow log may need. A command and the longest key fit.
+/// Bytes of a batch's input that the slow log may need. A command and the longest key fit.
 const REQUEST_BYTES: usize = 320;
 
+/// Maximum bytes of a command's name. All commands are shorter.
+const COMMAND_BYTES_MAX: usize = 16;
+
+/// Times the part of a batch that this node does alone.
+#[derive(Clone, Copy)]
+pub(super) struct BatchTimer<'a> {
+    client: Client<'a>,
+    began: Instant,
+    /// The time for which the input had waited for this thread.
+    queued: Duration,
+    /// The time for which this thread had waited for locks of the store before.
+    lock_wait: Duration,
+}
+
+impl<'a> BatchTimer<'a> {
+    #[inline]
+    pub(super) fn start(client: Client<'a>) -> Self {
+        let began = Instant::now();
+        let ready_since = client.router().marks().take_ready_since().unwrap_or(began);
+        let queued = began.saturating_duration_since(ready_since);
+        Self { client, began, queued, lock_wait: ringcached_store::lock_wait() }
+    }
+
+    /// Records a batch with this input that has all its replies.
+    #[inline]
+    pub(super) fn finish(self, protocol: Protocol, input: &[u8]) {
+        let requests = take_requests(self.client);
+        let elapsed = self.began.elapsed();
+        let shared = self.client.shared();
+        shared.latencies(self.client.router().worker()).record(
+            RequestPath::Local,
+            requests,
+            elapsed,
+        );
+        if shared.slow_log.is_slow(self.queued + elapsed) {
+            self.log(elapsed, requests, protocol, input);
+        }
+    }
+
+    /// Without requests for keys, a batch is not slow: the connection may watch the log, list all
+    /// items, or have sent a part of a value.
+    #[cold]
+    fn log(self, elapsed: Duration, requests: RequestCounts, protocol: Protocol, input: &[u8]) {
+        let local = self.local_part(elapsed);
+        if requests.total() > 0
+            && let Some(entry) = local.entry(self.client, Duration::ZERO)
+        {
+            let (command, key) = describe(protocol, input);
+            let entry = SlowRequest { batch: requests.total(), command, key, ..entry };
+            self.client.shared().slow_log.add(entry);
+        }
+    }
+
+    /// Goes on to time the wait of a batch with this input.
+    pub(super) fn begin_wait(self, protocol: Protocol, input: &[u8], gaps: &Gaps) -> WaitTimer {
+        // A deferred request can describe itself, so most batches need no copy of their input.
+        let kept = if gaps.await_only_responses() { 0 } else { input.len().min(REQUEST_BYTES) };
+        WaitTimer {
+            local: self.local_part(self.began.elapsed()),
+            began: self.client.shared().elapsed(),
+            requests: take_requests(self.client),
+            protocol,
+            input: input[..kept].into(),
+        }
+    }
+
+    fn local_part(self, elapsed: Duration) -> LocalPart {
+        let lock_wait = ringcached_store::lock_wait().saturating_sub(self.lock_wait);
+        LocalPart { queued: self.queued, lock_wait, executed: elapsed.saturating_sub(lock_wait) }
+    }
+}
+
 /// The part of a batch before it waited for other nodes.
-#[derive(Debug, Default)]
-pub(super) struct LocalPart {
+#[derive(Clone, Copy, Debug, Default)]
+struct LocalPart {
     queued: Duration,
     lock_wait: Duration,
     /// The time of execution, without the waits for locks.
     executed: Duration,
-    /// The start of a request, for waits whose last answer names none.
-    pub(super) request: Box<[u8]>,
 }
 
 impl LocalPart {
-    /// Creates the local part of a batch with this input, which has sent these `rounds`. It took
-    /// `elapsed` since its start, on this thread.
-    pub(super) fn new(
-        start: BatchStart,
-        elapsed: Duration,
-        rounds: &[SentBatch],
-        input: &[u8],
-    ) -> Self {
-        let lock_wait = ringcached_store::lock_wait().saturating_sub(start.lock_wait);
-        let executed = elapsed.saturating_sub(lock_wait);
-        let mut part = Self { queued: start.queued, lock_wait, executed, ..Self::default() };
-        // The answer to a forwarded request names it. Most batches need no copy of their input.
-        let has_only_requests = |sent: &SentBatch| {
-            !sent.calls.is_empty() && sent.calls.iter().all(OutgoingCall::has_requests)
-        };
-        if !rounds.iter().all(has_only_requests) {
-            part.keep_request(input);
+    /// The start of an entry for the slow log, if the batch belongs there.
+    fn entry(self, client: Client<'_>, waited: Duration) -> Option<SlowRequest> {
+        let shared = client.shared();
+        let total = self.queued + self.lock_wait + self.executed + waited;
+        if !shared.slow_log.is_slow(total) {
+            return None;
         }
-        part
-    }
-
-    /// Keeps the start of a request, unless there is one already.
-    pub(super) fn keep_request(&mut self, request: &[u8]) {
-        if self.request.is_empty() {
-            self.request = request[..request.len().min(REQUEST_BYTES)].into();
-        }
-    }
-
-    pub(super) fn took(&self) -> Duration {
-        self.queued + self.lock_wait + self.executed
-    }
-
-    pub(super) fn times(&self) -> SlowRequest {
-        SlowRequest {
-            total_s: self.took().as_secs_f64(),
+        let time_ms = (shared.wall_ms)();
+        shared.slow_log.has_room(time_ms, total).then(|| SlowRequest {
+            time_ms,
+            client: client.address().map_or_else(|| "unix".to_owned(), |it| it.to_string()),
+            total_s: total.as_secs_f64(),
             queue_s: self.queued.as_secs_f64(),
             lock_s: self.lock_wait.as_secs_f64(),
             execute_s: self.executed.as_secs_f64(),
             ..SlowRequest::default()
+        })
+    }
+}
+
+/// Times the wait of a batch for other nodes.
+#[derive(Debug)]
+pub(super) struct WaitTimer {
+    local: LocalPart,
+    began: Duration,
+    /// The requests that were counted before the wait.
+    requests: RequestCounts,
+    protocol: Protocol,
+    /// The start of the input, if the batch may wait for something other than a deferred request.
+    input: Box<[u8]>,
+}
+
+/// A wait that is over, but whose requests have yet to be counted.
+pub(super) struct EndedWait {
+    requests: RequestCounts,
+    waited: Duration,
+    slow: Option<SlowRequest>,
+}
+
+impl WaitTimer {
+    /// Stops the timer, before the gaps are filled.
+    pub(super) fn stop(
+        &self,
+        client: Client<'_>,
+        gaps: &Gaps,
+        forwarding: &Forwarding,
+    ) -> EndedWait {
+        let at = client.shared().elapsed();
+        let waited = at.saturating_sub(self.began);
+        client.shared().cluster.wait_times.note(waited, at);
+        let slow = self.local.entry(client, waited).map(|mut entry| {
+            let holdup = forwarding.holdup();
+            let (node, request, part_s) = match holdup {
+                Some(Holdup::Executor { node, request }) => {
+                    (Some(node), Some(request), &mut entry.primary_s)
+                }
+                Some(Holdup::Replica(node)) => (Some(node), None, &mut entry.copies_s),
+                None => (None, None, &mut entry.primary_s),
+            };
+            *part_s = waited.as_secs_f64();
+            entry.waited_for = node.map(|it| client.shared().cluster.overview().members.name(it));
+            (entry.command, entry.key) = self.describe(request, gaps, forwarding);
+            SlowRequest { batch: gaps.len() as u64, ..entry }
+        });
+        EndedWait { requests: self.requests, waited, slow }
+    }
+
+    /// Starts the timer again, for replies that were postponed.
+    pub(super) fn restart(&mut self, client: Client<'_>) {
+        self.local = LocalPart::default();
+        self.requests = RequestCounts::default();
+        self.began = client.shared().elapsed();
+    }
+
+    /// The command and key of this deferred request, or else of the first request that is known.
+    fn describe(
+        &self,
+        request: Option<usize>,
+        gaps: &Gaps,
+        forwarding: &Forwarding,
+    ) -> (String, String) {
+        let first = forwarding.next_request();
+        let number = request.or(self.input.is_empty().then_some(first));
+        let deferred = number.and_then(|it| Some((it, gaps.format_of(it.checked_sub(first)?)?)));
+        let Some((number, format)) = deferred else { return describe(self.protocol, &self.input) };
+        let request = forwarding.requests().get(number);
+        (format.command_name(&request).to_owned(), UriEncoded(request.key.bytes()).to_string())
+    }
+}
+
+impl EndedWait {
+    /// Records the wait for all requests that have been counted by now.
+    pub(super) fn record(self, client: Client<'_>) {
+        let requests = self.requests.and(take_requests(client));
+        let latencies = client.shared().latencies(client.router().worker());
+        latencies.record(RequestPath::Remote, requests, self.waited);
+        if let Some(slow) = self.slow {
+            let batch = requests.total().max(slow.batch);
+            client.shared().slow_log.add(SlowRequest { batch, ..slow });
         }
+    }
+}
+
+/// The requests that the client's worker has counted since it last recorded any.
+#[inline]
+fn take_requests(client: Client<'_>) -> RequestCounts {
+    client.router().marks().take_requests(client.counters())
+}
+
+/// The command and the first key of the request at the start of the input.
+fn describe(protocol: Protocol, input: &[u8]) -> (String, String) {
+    // The hash is not needed, so any seed will do.
+    let for_item = ItemRequest::parse(protocol, input, 0);
+    let key = match (&for_item, text::parse(line_of(input))) {
+        (Some(request), _) => request.key().bytes(),
+        (None, Ok(Command::Read(mut read))) => {
+            read.keys.find(|key| key.len() <= KEY_BYTES_MAX).unwrap_or_default()
+        }
+        (None, _) => b"",
+    };
+    let command = match protocol {
+        Protocol::Text => Tokens::new(line_of(input)).next().unwrap_or_default(),
+        Protocol::Binary => match Head::find(input) {
+            Head::Complete(request) => request.name().as_bytes(),
+            _ => b"",
+        },
+    };
+    // A client may send anything.
+    let command = &command[..command.len().min(COMMAND_BYTES_MAX)];
+    (UriEncoded(command).to_string(), UriEncoded(key).to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::router::Router;
+    use crate::test_nodes::{START_MS, node_of};
+    use ringcached_protocol::item::Key;
+    use ringcached_ring::NodeId;
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+    use std::thread;
+
+    #[test]
+    fn waits_for_locks_are_no_execution() {
+        let shared = node_of(&[NodeId(1)], &Arc::new(AtomicU64::new(START_MS)));
+        shared.slow_log.set_threshold(0);
+        let router = Router::new(&shared, 0);
+        let timer = BatchTimer::start(Client::new(&router, None));
+        router.counters().cmd_get.add(1);
+        let key = router.hashed(Key::new(b"k").unwrap());
+        let lock_briefly = || shared.store.version(key, shared.now());
+        let is_over = AtomicBool::new(false);
+        thread::scope(|scope| {
+            scope.spawn(|| {
+                while !is_over.load(Ordering::Relaxed) {
+                    lock_briefly();
+                }
+            });
+            let has_waited = || ringcached_store::lock_wait() > timer.lock_wait;
+            while !has_waited() && timer.began.elapsed() < Duration::from_secs(20) {
+                lock_briefly();
+            }
+            is_over.store(true, Ordering::Relaxed);
+        });
+        timer.finish(Protocol::Text, b"get k\r\n");
+        let slow = &shared.slow_log.latest(1)[0];
+        assert!(slow.lock_s > 0.0 && slow.execute_s > 0.0, "{slow:?}");
+        assert!((slow.total_s - slow.lock_s - slow.execute_s).abs() < 1e-6, "{slow:?}");
+    }
+
+    #[test]
+    fn requests_are_described_in_both_protocols() {
+        let text = |request: &[u8]| describe(Protocol::Text, request);
+        assert_eq!(text(b"ms a 1 T0\r\n"), ("ms".to_owned(), "a".to_owned()));
+        assert_eq!(text(b"\x1b[2J junk\r\n"), ("%1B%5B2J".to_owned(), String::new()));
+        let too_long = format!("get {}\r\n", "k".repeat(KEY_BYTES_MAX + 1));
+        assert_eq!(text(too_long.as_bytes()), ("get".to_owned(), String::new()));
+        let mut get = vec![0x80, 0, 0, 3, 0, 0, 0, 0, 0, 0, 0, 3];
+        get.resize(24, 0);
+        get.extend(b"k 1");
+        assert_eq!(describe(Protocol::Binary, &get), ("get".to_owned(), "k%201".to_owned()));
     }
 }

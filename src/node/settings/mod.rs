@@ -21,6 +21,10 @@ pub const MEMORY_BYTES_MAX: u64 = 16 << 40;
 /// requests take less than one.
 const SLOW_REQUEST_MS: u64 = 10;
 
+/// Milliseconds for which a request may wait for other nodes, unless `--deadline` says otherwise. A
+/// stalled node is declared down within that time, so that the writes that wait for it succeed.
+const DEADLINE_MS: u64 = 5000;
+
 /// The release of ringcached that this node runs.
 pub(crate) const BUILD: &str = env!("CARGO_PKG_VERSION");
 
@@ -114,6 +118,8 @@ pub struct Settings {
     pub rate_limits: RequestsPerS,
     /// Milliseconds from which on a request is slow, and goes to the slow log.
     pub slow_request_ms: u64,
+    /// Milliseconds for which a request may wait for other nodes.
+    pub deadline_ms: u64,
     /// What happens to connections beyond the limit.
     pub over_limit: OverLimit,
     /// The most bytes that open requests and replies may take; zero if unknown.
@@ -155,6 +161,7 @@ impl Default for Settings {
             idle_timeout_s: 0,
             rate_limits: RequestsPerS::default(),
             slow_request_ms: SLOW_REQUEST_MS,
+            deadline_ms: DEADLINE_MS,
             over_limit: OverLimit::Refuse,
             buffers_bytes: 0,
             tls: None,

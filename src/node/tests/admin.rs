@@ -1,8 +1,8 @@
 //! Administrative commands, dumps and watchers.
 
 use crate::Settings;
+use crate::session::CACHEDUMP_BYTES_MAX;
 use crate::session::OUTPUT_BYTES_HIGH;
-use crate::session::item_dump::CACHEDUMP_BYTES_MAX;
 use crate::shared::ShutdownMode;
 use crate::tests::client::{Client, START_S, transcript};
 use std::sync::mpsc;

@@ -61,6 +61,15 @@ pub enum Expiry {
     At(u32),
 }
 
+/// The time that an item has left. Unlike an [`Expiry`], it means the same on every node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Ttl {
+    /// The item does not expire.
+    Forever,
+    /// The item expires in this many seconds.
+    Seconds(u32),
+}
+
 /// The greatest client number that is relative to the present time: thirty days. Greater numbers
 /// count from 1970.
 const RELATIVE_S_MAX: i64 = 60 * 60 * 24 * 30;
@@ -103,6 +112,16 @@ impl Expiry {
         match self {
             Self::Never => None,
             Self::At(second) => Some(second.saturating_sub(now.unix_s())),
+        }
+    }
+
+    /// The time that is left at `now`.
+    #[inline]
+    #[must_use]
+    pub fn ttl(self, now: Timestamp) -> Ttl {
+        match self {
+            Self::Never => Ttl::Forever,
+            Self::At(second) => Ttl::Seconds(second.saturating_sub(now.unix_s())),
         }
     }
 

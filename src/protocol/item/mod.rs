@@ -7,11 +7,12 @@ mod key;
 mod meta;
 mod number;
 mod op;
+mod request;
 mod rules;
 mod uri;
 mod version;
 
-pub use expiry::{Expiry, Timestamp};
+pub use expiry::{Expiry, Timestamp, Ttl};
 pub use key::{HashedKey, KEY_BYTES_MAX, Key, KeyError};
 pub use meta::{Meta, RecacheState};
 pub use number::parse_number;
@@ -19,6 +20,7 @@ pub use op::{
     Count, CountKind, Delete, Get, Op, RecacheTerms, ReplicatedBody, ReplicatedItem, StoreMode,
     StoreOp,
 };
+pub use request::{Failure, ItemFacts, Request, Response, Wanted, WantedValue};
 pub use rules::{Effect, ExistingItem, ItemDraft, NewValue, Outcome, Ruling, decide, reads_only};
 pub use uri::{UriEncoded, readable_key, uri_decoded};
 pub use version::{

@@ -1,7 +1,6 @@
-//! Operations on one key. Every client command is translated to one of these, and so is every
-//! request between nodes.
+//! Operations on one key. Every client command for an item is translated to one of these.
 
-use super::{Expiry, Outcome, RecacheState, Version};
+use super::{Expiry, Outcome, RecacheState, Timestamp, Version};
 
 /// One operation on one key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,7 +17,45 @@ pub enum Op<'a> {
     Touch(Expiry),
 }
 
-impl Op<'_> {
+impl<'a> Op<'a> {
+    /// The value that the operation writes; empty if it has none.
+    #[must_use]
+    pub fn value(&self) -> &'a [u8] {
+        if let Op::Store(store) = self { store.value } else { b"" }
+    }
+
+    /// The same operation with another [value](Self::value), so that it can outlive its input.
+    #[must_use]
+    pub fn with_value<'b>(&self, value: &'b [u8]) -> Op<'b> {
+        match *self {
+            Op::Get(get) => Op::Get(get),
+            Op::Store(store) => Op::Store(StoreOp { value, ..store }),
+            Op::Delete(delete) => Op::Delete(delete),
+            Op::Arithmetic(count) => Op::Arithmetic(count),
+            Op::Touch(expiry) => Op::Touch(expiry),
+        }
+    }
+
+    /// Converts all expiries from one clock to another, as [`Expiry::by_other_clock`] does.
+    #[must_use]
+    pub fn by_other_clock(mut self, from: Timestamp, to: Timestamp) -> Self {
+        let expiries = match &mut self {
+            Op::Get(Get { touch, recache, .. }) => {
+                [touch.as_mut(), recache.as_mut().and_then(|terms| terms.vivify.as_mut())]
+            }
+            Op::Store(store) => [Some(&mut store.expiry), store.vivify.as_mut()],
+            Op::Delete(delete) => [delete.expiry.as_mut(), None],
+            Op::Arithmetic(Count { touch, vivify, .. }) => {
+                [touch.as_mut(), vivify.as_mut().map(|(_, expiry)| expiry)]
+            }
+            Op::Touch(expiry) => [Some(expiry), None],
+        };
+        for expiry in expiries.into_iter().flatten() {
+            *expiry = expiry.by_other_clock(from, to);
+        }
+        self
+    }
+
     /// Whether the operation marks the item as read.
     #[must_use]
     pub fn is_read(&self) -> bool {
@@ -98,6 +135,13 @@ impl<'a> StoreOp<'a> {
         let cas = None;
         let vivify = None;
         Self { mode, flags: 0, expiry, value, compare, cas, invalidate: false, vivify }
+    }
+
+    /// Whether the write replaces any item, so that the old value is out of date even if the new one
+    /// cannot be stored.
+    #[must_use]
+    pub fn is_unconditional(&self) -> bool {
+        self.mode == StoreMode::Set && self.compare.is_none()
     }
 }
 

@@ -6,6 +6,7 @@
 
 pub mod binary;
 mod change;
+mod format;
 mod key;
 mod line;
 pub mod meta;
@@ -13,8 +14,10 @@ mod number;
 mod request;
 pub mod text;
 mod tokens;
+mod translate;
 
 pub use change::{ChangeNotice, KeyBucket};
+pub use format::{ReplyFormat, ValueFormat};
 pub use key::KeyText;
 pub use line::{LINE_BYTES_MAX, Line, line_of};
 pub use request::{ItemCommand, ItemRequest};

@@ -3,8 +3,8 @@
 use super::binary::{BinaryRequest, Head, Verb};
 use super::meta::MetaCommand;
 use super::text::{self, Command, reply};
-use super::{KeyText, Line, Protocol};
-use crate::item::{HashedKey, Key, StoreMode};
+use super::{KeyText, Line, Protocol, ReplyFormat, translate};
+use crate::item::{HashedKey, Key, Request, StoreMode, Timestamp};
 use crate::memcache::line::LINE_BYTES_MAX;
 use ringcached_ring::KeyHash;
 
@@ -114,37 +114,37 @@ impl<'a> ItemRequest<'a> {
     #[must_use]
     pub fn value_in<'b>(&self, body: &'b [u8]) -> Option<&'b [u8]> {
         match self.protocol() {
-            Protocol::Text => body.strip_suffix(reply::CRLF),
-            Protocol::Binary => Some(body),
+            Protocol::Text if self.value_len.is_some() => body.strip_suffix(reply::CRLF),
+            Protocol::Text | Protocol::Binary => Some(body),
         }
     }
 
-    /// Whether the request changes nothing, judged by its words alone.
-    #[inline]
+    /// The request in terms that no longer depend on the protocol, and the format of its reply.
+    /// `value` is that of a write, and empty for other commands.
     #[must_use]
-    pub fn reads(&self) -> bool {
+    pub fn translate<'r>(
+        &'r self,
+        value: &'r [u8],
+        now: Timestamp,
+    ) -> (Request<'r>, ReplyFormat<'r>) {
+        self.translate_into(value, now, |request, format| (*request, *format))
+    }
+
+    /// Passes the result of [`ItemRequest::translate`] to a function, which saves copying it.
+    #[inline]
+    pub fn translate_into<'r, R>(
+        &'r self,
+        value: &'r [u8],
+        now: Timestamp,
+        take: impl FnOnce(&mut Request<'r>, &mut ReplyFormat<'r>) -> R,
+    ) -> R {
+        let key = self.key();
         match &self.command {
-            ItemCommand::Text(command) => command.reads(),
-            ItemCommand::Binary(request) => matches!(request.verb, Verb::Get { touch: false, .. }),
+            ItemCommand::Text(command) => translate::text(command, key, value, now, take),
+            ItemCommand::Binary(it) => {
+                take(&mut translate::binary(it, key, value, now), &mut it.reply_format())
+            }
         }
-    }
-
-    /// Whether the request changes nothing, whatever the state of the item. An `mg` that
-    /// [`reads`](Self::reads) may still win the right to recache a stale item.
-    #[inline]
-    #[must_use]
-    pub fn never_writes(&self) -> bool {
-        self.reads() && !matches!(self.command, ItemCommand::Text(Command::Meta(_)))
-    }
-
-    /// Whether the reply may hold the item's value.
-    #[must_use]
-    pub fn returns_value(&self) -> bool {
-        matches!(
-            self.command,
-            ItemCommand::Text(Command::Read(_) | Command::Meta(MetaCommand::Get(_)))
-                | ItemCommand::Binary(BinaryRequest { verb: Verb::Get { .. }, .. })
-        )
     }
 
     /// Whether memcached deletes the item if the new value is too large: the old one is outdated.
@@ -162,7 +162,8 @@ impl<'a> ItemRequest<'a> {
 
 impl<'a> ItemCommand<'a> {
     /// The only key, and the length of the value that follows, if any.
-    #[inline]
+    #[expect(clippy::inline_always, reason = "its only caller knows the command already")]
+    #[inline(always)]
     fn key_and_value_len(&self) -> Option<(RequestKey<'a>, Option<usize>)> {
         let plain = |key| Key::new(key).ok().map(RequestKey::Plain);
         let (request, len) = match self {
@@ -259,7 +260,11 @@ mod tests {
 
     #[test]
     fn a_meta_read_may_write() {
-        let kind = |input: &[u8]| parse(input).map(|it| (it.reads(), it.never_writes()));
+        let kind = |input: &[u8]| {
+            let parsed = parse(input)?;
+            let (request, _) = parsed.translate(b"", Timestamp::default());
+            Some((request.reads(), request.never_writes()))
+        };
         assert_eq!(kind(b"gets k\r\n"), Some((true, true)));
         assert_eq!(kind(b"mg k v\r\n"), Some((true, false)));
         assert_eq!(kind(b"mg k T1\r\n"), Some((false, false)));

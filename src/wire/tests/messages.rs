@@ -1,14 +1,18 @@
 //! The encoding of every message, and the handling of invalid bytes.
 
 use crate::{
-    Ack, Announce, ApplyPhase, ClientProtocol, Clocks, CompareDigests, CompareItems, Confirm,
-    DecodeError, EXECUTE_REQUESTS_MAX, Execute, ExecuteAs, Executed, FRAME_BYTES_MAX, Flush,
-    Frames, Hello, Inspect, Inspected, LeaseRequest, Message, NeverServed, PathProbe, PhaseApplied,
-    REPLICATE_ITEMS_MAX, RecentReads, ReplicaBody, ReplicaItem, Replicate, Reply, Request,
-    SyncAnswer, SyncDone, append_frame,
+    Ack, Announce, ApplyPhase, Clocks, CompareDigests, CompareItems, Confirm, DecodeError,
+    EXECUTE_REQUESTS_MAX, Execute, Executed, FRAME_BYTES_MAX, Flush, ForwardedRequest, Frames,
+    Hello, Inspect, Inspected, LeaseRequest, Message, NeverServed, PathProbe, PhaseApplied,
+    REPLICATE_ITEMS_MAX, RecentReads, ReplicaBody, ReplicaItem, Replicate, Reply, Role, SyncAnswer,
+    SyncDone, append_frame,
 };
+use bytes::Bytes;
 use proptest::prelude::*;
-use ringcached_protocol::item::KEY_BYTES_MAX;
+use ringcached_protocol::item::{
+    Count, CountKind, Delete, Expiry, Failure, Get, ItemFacts, KEY_BYTES_MAX, Key, Op, Outcome,
+    RecacheTerms, Response, StoreMode, StoreOp, Ttl, Wanted, WantedValue,
+};
 use std::time::{Duration, Instant};
 
 fn encoded(message: &Message<'_>) -> Vec<u8> {
@@ -31,31 +35,82 @@ const ITEM: ReplicaItem<'_> = ReplicaItem {
 
 const TOMBSTONE: ReplicaItem<'_> = ReplicaItem { key: b"k", version: 5, left_s: 0, body: None };
 
+fn execute(role: Role, requests: Vec<ForwardedRequest<'_>>) -> Message<'_> {
+    Message::Execute(Execute {
+        call: 7,
+        deadline_ms: 9,
+        role,
+        clock_s: 8,
+        room_bytes: 300,
+        requests,
+    })
+}
+
+fn request(op: Op<'_>, wanted: Wanted) -> ForwardedRequest<'_> {
+    ForwardedRequest { key: Key::new(b"k").unwrap(), op, wanted }
+}
+
+/// One request with each operation, whose fields all differ.
+fn requests() -> Vec<ForwardedRequest<'static>> {
+    let at = |second| Some(Expiry::At(second));
+    let terms = RecacheTerms { vivify: at(2), recache_s: Some(3), cas: Some(4) };
+    let get = Get { touch: at(1), recache: Some(terms), unseen: true };
+    let append = StoreOp::new(StoreMode::Append, b"value", Expiry::At(1));
+    let store = StoreOp { flags: 2, compare: Some(3), cas: Some(4), vivify: at(5), ..append };
+    let compare = Some(1);
+    let cas = Some(2);
+    let delete =
+        Delete { compare, cas, invalidate: true, drop_value: false, flags: 3, expiry: at(4) };
+    let vivify = Some((4, Expiry::Never));
+    let count = Count { kind: CountKind::Decrement, delta: 3, compare, cas, vivify, touch: at(5) };
+    vec![
+        request(Op::Get(get), Wanted { value: WantedValue::Unless(5), ..Wanted::NOTHING }),
+        request(Op::Store(store), Wanted::NOTHING),
+        request(Op::Delete(delete), Wanted { footprint: true, ..Wanted::VALUE }),
+        request(Op::Arithmetic(count), Wanted { old_ttl: true, ..Wanted::NOTHING }),
+        request(Op::Touch(Expiry::At(1)), Wanted::NOTHING),
+    ]
+}
+
+fn hit(value: &[u8]) -> Reply<&[u8]> {
+    let item = ItemFacts {
+        flags: 2,
+        cas: 3,
+        ttl: Ttl::Seconds(4),
+        idle_s: 6,
+        was_fetched: true,
+        is_stale: false,
+        value_len: value.len(),
+        footprint: 7,
+    };
+    let outcome = Outcome::Found { won: true, lost: false };
+    Reply::Done(Response { outcome, item: Some(item), old_ttl: Some(Ttl::Forever) }, Some(value))
+}
+
+fn replies() -> Vec<Reply<&'static [u8]>> {
+    let outcome = Outcome::Counted { number: 9, created: true };
+    vec![
+        hit(b"value"),
+        Reply::Done(Response { outcome, ..Response::NOT_FOUND }, None),
+        Reply::Failed(Failure::Unacknowledged),
+        Reply::Refused,
+        Reply::Postponed { value_len: 300 },
+    ]
+}
+
 /// One message of each kind and its bytes, which must never change.
 fn golden() -> Vec<(Message<'static>, &'static str)> {
-    let requests = vec![
-        Request { protocol: ClientProtocol::Text, bytes: b"get a\r\n" },
-        Request { protocol: ClientProtocol::Binary, bytes: b"\x80\x00" },
-    ];
-    let primary = ExecuteAs::Primary;
-    let two_requests = Execute { call: 7, deadline_ms: 9, executor: primary, requests };
-    let no_requests =
-        Execute { call: 251, deadline_ms: 9, executor: ExecuteAs::HedgedRead, requests: vec![] };
-    let replica_read =
-        Execute { call: 1, deadline_ms: 9, executor: ExecuteAs::ReplicaRead, requests: vec![] };
     let applied = PhaseApplied { coordinator_epoch: 2, coordinator: 300, ring_epoch: 7 };
-    let done = Reply::Done(b"END\r\n");
-    let replies = vec![done, Reply::NotPrimary, Reply::ReplyLimitReached, Reply::Unacknowledged];
     vec![
         (
-            Message::Execute(two_requests),
-            r"\x12\x00\x00\x00\x00\x07\t\x00\x02\x00\x07get a\r\n\x01\x02\x80\x00",
+            execute(Role::Primary, requests()),
+            r"\\\x00\x00\x00\x00\x07\t\x00\x08\xfb,\x01\x05\x01k\x00\x01\x01\x01\x01\x02\x01\x06\x01\x04\x01\x00\x02\x05\x00\x00\x01k\x01\x03\x02\x01\x01\x03\x01\x04\x00\x01\x05\x05value\x00\x00\x00\x00\x01k\x02\x01\x01\x01\x02\x01\x00\x03\x01\x04\x01\x01\x00\x01\x01k\x03\x01\x03\x01\x01\x01\x02\x01\x04\x00\x01\x05\x00\x00\x01\x00\x01k\x04\x01\x00\x00\x00\x00",
         ),
-        (Message::Execute(no_requests), r"\x07\x00\x00\x00\x00\xfb\xfb\x00\t\x01\x00"),
-        (Message::Execute(replica_read), r"\x05\x00\x00\x00\x00\x01\t\x02\x00"),
+        (execute(Role::HedgedRead, vec![]), r"\t\x00\x00\x00\x00\x07\t\x01\x08\xfb,\x01\x00"),
+        (execute(Role::ReplicaRead, vec![]), r"\t\x00\x00\x00\x00\x07\t\x02\x08\xfb,\x01\x00"),
         (
-            Message::Executed(Executed { call: 7, replies }),
-            r"\r\x00\x00\x00\x01\x07\x04\x00\x05END\r\n\x01\x02\x03",
+            Message::Executed(Executed { call: 7, replies: replies() }),
+            r"(\x00\x00\x00\x01\x07\x05\x00\x00\x01\x00\x01\x02\x03\x01\x04\x06\x01\x00\x05\x07\x01\x00\x01\x05value\x00\x06\t\x01\x00\x00\x00\x01\x07\x02\x03\xfb,\x01",
         ),
         (
             Message::Replicate(Replicate {
@@ -158,6 +213,24 @@ fn message_encoding_never_changes() {
 }
 
 #[test]
+fn a_frame_in_pieces_has_the_same_bytes_and_shares_its_large_values() {
+    let large = [Bytes::from(vec![1; 70_000]), Bytes::from(vec![2; 70_000])];
+    let replies = vec![hit(&large[0]), hit(b"small"), hit(&large[1])];
+    let message = Message::Executed(Executed { call: 7, replies });
+    let pieces = message.encode_sharing(&large);
+    assert_eq!(pieces.concat(), encoded(&message));
+    assert_eq!([pieces[1].as_ptr(), pieces[3].as_ptr()], large.each_ref().map(|it| it.as_ptr()));
+}
+
+#[test]
+fn a_value_must_have_the_length_of_its_item() {
+    let Reply::Done(response, _) = hit(b"value") else { unreachable!() };
+    let replies = vec![Reply::Done(response, Some(&b"longer"[..]))];
+    let message = body(&Message::Executed(Executed { call: 7, replies }));
+    assert_eq!(Message::decode(&message), Err(DecodeError::Malformed));
+}
+
+#[test]
 fn trailing_bytes_are_rejected() {
     for (message, _) in all_golden() {
         let mut bytes = body(&message);
@@ -178,18 +251,10 @@ fn truncated_messages_are_rejected() {
 
 #[test]
 fn list_and_key_lengths_are_limited() {
-    let request = Request { protocol: ClientProtocol::Text, bytes: b"" };
-    let execute = |count| {
-        let requests = vec![request; count];
-        let execute =
-            Execute { call: 0, deadline_ms: 9, executor: ExecuteAs::HedgedRead, requests };
-        body(&Message::Execute(execute))
-    };
+    let touch = request(Op::Touch(Expiry::Never), Wanted::NOTHING);
+    let execute = |count| body(&execute(Role::HedgedRead, vec![touch; count]));
     let executed = |count| {
-        body(&Message::Executed(Executed {
-            call: 0,
-            replies: vec![Reply::ReplyLimitReached; count],
-        }))
+        body(&Message::Executed(Executed { call: 0, replies: vec![Reply::Refused; count] }))
     };
     let replicate = |count| {
         body(&Message::Replicate(Replicate {
@@ -251,8 +316,10 @@ fn frames_hold_the_largest_item() {
 /// Memory that a message owns in addition to the frame that it borrows from.
 fn heap_bytes(message: &Message<'_>) -> usize {
     match message {
-        Message::Execute(execute) => execute.requests.capacity() * size_of::<Request<'_>>(),
-        Message::Executed(executed) => executed.replies.capacity() * size_of::<Reply<'_>>(),
+        Message::Execute(execute) => {
+            execute.requests.capacity() * size_of::<ForwardedRequest<'_>>()
+        }
+        Message::Executed(executed) => executed.replies.capacity() * size_of::<Reply<&[u8]>>(),
         Message::Replicate(replicate) => replicate.items.capacity() * size_of::<ReplicaItem<'_>>(),
         Message::Ack(_)
         | Message::LeaseRequest(_)
@@ -367,17 +434,20 @@ impl Parts {
         ReplicaItem { key, version: *number, left_s: (*number >> 7) as u32, body }
     }
 
-    fn request((text, tag, _): &Text) -> Request<'_> {
-        let protocol = if tag & 1 > 0 { ClientProtocol::Text } else { ClientProtocol::Binary };
-        Request { protocol, bytes: text }
+    fn request((text, tag, number): &Text) -> ForwardedRequest<'_> {
+        let all = requests();
+        let template = all[usize::from(*tag) % all.len()];
+        let key = Key::new(text).unwrap_or(template.key);
+        let wanted = Wanted { value: WantedValue::Unless(*number), ..template.wanted };
+        ForwardedRequest { key, op: template.op.with_value(text), wanted }
     }
 
-    fn reply((text, tag, _): &Text) -> Reply<'_> {
+    fn reply((text, tag, number): &Text) -> Reply<&[u8]> {
         match tag % 4 {
-            0 => Reply::Done(text),
-            1 => Reply::NotPrimary,
-            2 => Reply::ReplyLimitReached,
-            _ => Reply::Unacknowledged,
+            0 => hit(text),
+            1 => Reply::Refused,
+            2 => Reply::Postponed { value_len: *number as u32 as usize },
+            _ => Reply::Failed(Failure::Unacknowledged),
         }
     }
 
@@ -390,10 +460,9 @@ impl Parts {
         let texts = self.texts.iter();
         match self.kind % 9 {
             0 => {
-                let executors = [ExecuteAs::Primary, ExecuteAs::HedgedRead, ExecuteAs::ReplicaRead];
-                let executor = executors[self.term_ms as usize % executors.len()];
-                let requests = texts.map(Self::request).collect();
-                Message::Execute(Execute { call, deadline_ms: 9, executor, requests })
+                let roles = [Role::Primary, Role::HedgedRead, Role::ReplicaRead];
+                let role = roles[self.term_ms as usize % roles.len()];
+                execute(role, texts.map(Self::request).collect())
             }
             1 => Message::Executed(Executed { call, replies: texts.map(Self::reply).collect() }),
             2 => Message::Replicate(Replicate {

@@ -36,18 +36,22 @@ fn a_new_message_needs_a_new_protocol_version() {
 #[test]
 fn types_in_messages_have_no_new_variants() {
     let found = [
-        ("ExecuteAs", variants(b"\x00\x00\x00", is_message)),
-        ("ClientProtocol", variants(b"\x00\x00\x00\x00\x01", is_message)),
+        ("Role", variants(b"\x00\x00\x00", is_message)),
+        ("Op", variants(b"\x00\x00\x00\x00\x00\x00\x01\x01k", is_message)),
         ("Reply", variants(b"\x01\x00\x01", is_message)),
+        ("Outcome", variants(b"\x01\x00\x01\x00", is_message)),
+        ("Failure", variants(b"\x01\x00\x01\x01", is_message)),
         ("SwimMessage", variants(&[0; 17], |bytes| swim_header(bytes).is_ok())),
         ("SwimState", variants(&[0; 9], |bytes| swim_member(bytes).is_ok())),
         ("NodeState", variants(&[&[2][..], &[0; 15]].concat(), |bytes| decode_info(bytes).is_ok())),
         ("RingPhase", ring_phases()),
     ];
     let golden = [
-        ("ExecuteAs", 3),
-        ("ClientProtocol", 2),
+        ("Role", 3),
+        ("Op", 5),
         ("Reply", 4),
+        ("Outcome", 10),
+        ("Failure", 8),
         ("SwimMessage", 11),
         ("SwimState", 3),
         ("NodeState", 5),

@@ -67,7 +67,7 @@ fn an_unresponsive_node_slows_only_the_first_reads() {
         assert!(later[later.len() / 2] < 10, "{later:?}");
         // From time to time, one slow read probes the node.
         let mut slow = 0;
-        while world.now_ms() < from + 1000 {
+        while world.now_ms() < from + 1100 {
             slow += usize::from(read(&mut world, &mut client, &key) >= HEDGE_MS);
         }
         // Some answers of other nodes are late too. Without the breaker all reads would be slow:

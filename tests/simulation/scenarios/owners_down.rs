@@ -7,8 +7,7 @@ use crate::harness::world::{World, id};
 use ringcached_cluster::{Liveness, NodeState};
 
 /// The errors of a read and of a write when all owners of the key are down.
-const READ_ERROR: &str = "SERVER_ERROR node does not answer\r\n";
-const WRITE_ERROR: &str = "SERVER_ERROR all nodes that keep this key are down\r\n";
+const OWNERS_DOWN: &str = "SERVER_ERROR all nodes that keep this key are down\r\n";
 
 /// A cluster in which only the owners of a key serve it.
 fn world() -> World {
@@ -84,17 +83,17 @@ fn requests_fail_fast_when_all_owners_are_down() {
         read = read.or_else(|| reader.poll(&world));
         written = written.or_else(|| writer.poll(&world));
     }
-    assert_eq!(read, Some(BatchResult::Answer(READ_ERROR.to_owned())));
+    assert_eq!(read, Some(BatchResult::Answer(OWNERS_DOWN.to_owned())));
     assert!(matches!(written, Some(BatchResult::Answer(text)) if text.starts_with("SERVER_ERROR")));
     let before = requests_without_owner(&world);
     let cases = [
-        (format!("get {key}\r\n"), READ_ERROR),
+        (format!("get {key}\r\n"), OWNERS_DOWN),
         (format!("get {key} {key}\r\n"), "END\r\n"),
-        (format!("gat 9 {key}\r\n"), WRITE_ERROR),
-        (format!("mg {key} v\r\n"), READ_ERROR),
-        (format!("set {key} 0 0 1\r\nz\r\n"), WRITE_ERROR),
-        (format!("set {key} 0 0 1 noreply\r\nz\r\nincr {key} 1\r\n"), WRITE_ERROR),
-        (format!("ms {key} 1\r\nz\r\n"), WRITE_ERROR),
+        (format!("gat 9 {key}\r\n"), OWNERS_DOWN),
+        (format!("mg {key} v\r\n"), OWNERS_DOWN),
+        (format!("set {key} 0 0 1\r\nz\r\n"), OWNERS_DOWN),
+        (format!("set {key} 0 0 1 noreply\r\nz\r\nincr {key} 1\r\n"), OWNERS_DOWN),
+        (format!("ms {key} 1\r\nz\r\n"), OWNERS_DOWN),
         (format!("delete {key}\r\nmn\r\n"), "MN\r\n"),
     ];
     for (request, expected) in cases {

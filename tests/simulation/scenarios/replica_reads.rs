@@ -6,7 +6,9 @@ use crate::harness::world::{World, id};
 use crate::{FIVE, FIVE_NEAREST_READS};
 use ringcached_net::{ConnectionHandler, Output};
 use ringcached_node::testing::BATCH_BYTES_HIGH;
-use ringcached_wire::{ClientProtocol, Execute, ExecuteAs, Message, Reply, Request};
+use ringcached_protocol::item::Request;
+use ringcached_protocol::memcache::{ItemRequest, Protocol};
+use ringcached_wire::{Execute, ForwardedRequest, Message, Reply, Role};
 use std::sync::Arc;
 
 fn world(plan: &Plan) -> World {
@@ -193,11 +195,15 @@ fn replica_reads_are_read_only_and_served_only_by_owners() {
     ask(&mut world, &mut Client::new(0), "set key 0 0 1\r\nx\r\n");
     let owners = owners(&world, "key");
     let non_owner = (0..5).find(|node| !owners.contains(node)).unwrap();
-    let mut answer = |to: usize, executor, bytes: &str| {
-        let requests = vec![Request { protocol: ClientProtocol::Text, bytes: bytes.as_bytes() }];
+    let mut answer = |to: usize, role, text: &str| {
+        let command = ItemRequest::parse(Protocol::Text, text.as_bytes(), 0).unwrap();
+        let (Request { key, op, wanted }, _) = command.translate(b"y", world.now());
+        let requests = vec![ForwardedRequest { key: key.key, op, wanted }];
+        let clock_s = world.now().unix_s();
+        let call =
+            Execute { call: 1, deadline_ms: u64::MAX, role, clock_s, room_bytes: 9, requests };
         let mut frame = Vec::new();
-        Message::Execute(Execute { call: 1, deadline_ms: u64::MAX, executor, requests })
-            .encode(&mut frame);
+        Message::Execute(call).encode(&mut frame);
         let now = world.now();
         let up = world.nodes[to].up.as_mut().unwrap();
         let link = up.links.values().next().unwrap().link.clone();
@@ -205,17 +211,17 @@ fn replica_reads_are_read_only_and_served_only_by_owners() {
         let response = link.take_outgoing();
         match Message::decode(&response[4..]) {
             Ok(Message::Executed(response)) => match response.replies[..] {
-                [Reply::Done(bytes)] => Some(bytes.escape_ascii().to_string()),
-                [Reply::NotPrimary] => None,
+                [Reply::Done(_, value)] => Some(value.map(<[u8]>::to_vec)),
+                [Reply::Refused] => None,
                 _ => panic!("{response:?}"),
             },
             other => panic!("{other:?}"),
         }
     };
-    let value = Some(r"VALUE key 0 1\r\nx\r\nEND\r\n".to_owned());
-    assert_eq!(answer(owners[2], ExecuteAs::ReplicaRead, "get key\r\n"), value);
-    assert_eq!(answer(non_owner, ExecuteAs::ReplicaRead, "get key\r\n"), None);
-    for executor in [ExecuteAs::ReplicaRead, ExecuteAs::HedgedRead] {
+    let value = Some(Some(b"x".to_vec()));
+    assert_eq!(answer(owners[2], Role::ReplicaRead, "get key\r\n"), value);
+    assert_eq!(answer(non_owner, Role::ReplicaRead, "get key\r\n"), None);
+    for role in [Role::ReplicaRead, Role::HedgedRead] {
         for write in [
             "set key 0 0 1\r\ny\r\n",
             "gat 9 key\r\n",
@@ -223,10 +229,10 @@ fn replica_reads_are_read_only_and_served_only_by_owners() {
             "mg key T9\r\n",
             "mg new N9\r\n",
         ] {
-            assert_eq!(answer(owners[2], executor, write), None, "{write}");
+            assert_eq!(answer(owners[2], role, write), None, "{write}");
         }
     }
-    assert_eq!(answer(owners[2], ExecuteAs::ReplicaRead, "get key\r\n"), value);
+    assert_eq!(answer(owners[2], Role::ReplicaRead, "get key\r\n"), value);
 }
 
 /// Values read from local copies may have to wait for earlier replies. Their memory must not grow

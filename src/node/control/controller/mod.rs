@@ -199,15 +199,15 @@ impl Controller {
             && self.coordinator.is_idle()
     }
 
-    /// Whether no work is pending that ticks before this time would advance.
+    /// Whether no work is pending that the next ticks would advance.
     #[must_use]
-    pub fn is_idle_until(&self, until: Timestamp) -> bool {
+    pub fn is_idle(&self) -> bool {
         self.is_settled()
             && self.announces.is_idle()
             && self.exits.is_idle()
             && !self.has_many_reads
             && self.reconciler.is_idle()
-            && self.shared.cluster.is_idle_until(until)
+            && self.shared.cluster.is_idle()
     }
 
     /// Whether requests wait for the next ticks, as they do in a hand-over.

@@ -2,18 +2,13 @@
 
 use super::*;
 use crate::observe::watch::Topics;
-use crate::peers::batch::OutgoingBatch;
-use crate::peers::cluster_peers::VersionState;
-use crate::peers::completion::Completion;
 use crate::test_nodes::{START_MS, info, node_of};
 use ringcached_cluster::{Cause, Impairment, LivenessNotice, RingPhase, RingState};
-use ringcached_protocol::memcache::Protocol;
 use ringcached_ring::Node;
 use ringcached_wire::{
-    Ack, Announce, ExecuteAs, Frames, Message, ReplicaBody, ReplicaItem, Replicate,
+    Ack, Announce, Execute, Frames, Message, ReplicaBody, ReplicaItem, Replicate, Role,
 };
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::task::Waker;
 
 const ME: NodeId = NodeId(1);
 const OTHER: NodeId = NodeId(2);
@@ -137,9 +132,10 @@ fn a_shutdown_does_not_wait_for_a_lost_link() {
 fn a_shutdown_is_acknowledged_once_all_calls_to_the_node_ended() {
     let (mut controller, link, shared) = with_peer();
     let cluster = Arc::clone(&shared.cluster);
-    let mut batch = OutgoingBatch::default();
-    batch.add_request(OTHER, ExecuteAs::Primary, Protocol::Text, true, &[b"get k\r\n"]);
-    let _waits = cluster.send(0, batch, VersionState::default(), NOW);
+    let role = Role::Primary;
+    let requests = Vec::new();
+    let execute = Execute { call: 0, deadline_ms: 0, role, clock_s: 0, room_bytes: 0, requests };
+    let _waits = Router::new(&shared, 0).rpc().execute(OTHER, NOW, execute, &[]);
     let [call] = sent(&link).executes[..] else { panic!("one call must be sent") };
     let info = NodeInfo { sequence: 9, state: NodeState::Joining, ..info(OTHER) };
     let bytes = ringcached_wire::encode_info(&info).unwrap();
@@ -230,16 +226,6 @@ fn during_a_hand_over_the_controller_builds_the_ring() {
     controller.follower.follow(rings(&controller, RingPhase::Write, 3));
     controller.advance_ring_follower().unwrap();
     assert_eq!(applied_ring(&controller), (RingPhase::Write, Some(NodeId(3))));
-}
-
-#[test]
-fn a_new_view_ends_the_pauses_before_retries() {
-    let mut controller = controller();
-    let pause = Arc::new(Completion::pause());
-    controller.shared.cluster.timers.wake_at(&pause, Timestamp::from_unix_ms(START_MS + 60_000));
-    assert!(!pause.is_over(Waker::noop()));
-    controller.reconciler.publish(&mut controller.out).unwrap();
-    assert!(pause.is_over(Waker::noop()));
 }
 
 /// Both sides of a partition may join again, and then no serving node knows the others.

@@ -57,14 +57,12 @@ impl ViewPublisher {
         // Other nodes may execute for some keys from now on, and announce no changes of what this one
         // has read.
         shared.watch.announce(ChangeNotice::All, shared.now());
-        shared.cluster.timers.end_pauses();
     }
 
     /// A suspect keeps its slots, so the view stays. A new one would empty the near caches of all
     /// clients, and raise the load just when a node is slow.
     pub(super) fn publish_suspicions(&mut self, known: &Knowledge, out: &mut EffectQueue) {
         self.update_partition_claim(known, out);
-        self.shared.cluster.timers.end_pauses();
     }
 }
 

@@ -13,8 +13,6 @@ use super::seeds::SeedSearch;
 use super::{ring_builder, transfer_thread};
 use crate::clock::now;
 use crate::observe::repeated_lines::IGNORED_GOSSIP;
-use crate::peers::latency::HEDGE_MS;
-use crate::router::LATE_CHECK_MS;
 use crate::settings::{BUILD, random_id};
 use crate::shared::{Shared, ShutdownMode, StopOnPanic};
 use lanes::{BoundLanes, bind_lanes};
@@ -45,16 +43,11 @@ use tokio::task::{JoinError, spawn_local};
 use tokio::time::{Instant, sleep_until, timeout};
 use tracing::{error, info, warn};
 
-/// How often the controller ticks while it has work. Hedged reads and pauses are no finer than
-/// this.
+/// How often the controller ticks while it has work.
 const TICK: Duration = Duration::from_millis(5);
 
 /// How often the controller ticks without work of its own, even if the workers are busy.
 const TICK_IDLE: Duration = Duration::from_millis(25);
-
-// A tick sees the timer of a hedged read before it is due, and another one ends it in time.
-const _: () = assert!(TICK_IDLE.as_millis() as u64 <= *HEDGE_MS.start());
-const _: () = assert!((TICK.as_millis() as u64) < LATE_CHECK_MS);
 
 /// How often the controller ticks while requests wait for it.
 const TICK_URGENT: Duration = Duration::from_millis(1);
@@ -375,18 +368,15 @@ impl ControlLoop {
                     self.tick();
                     tick_at = Instant::now() + TICK_IDLE;
                 }
-                () = inbox.shared.cluster.timers.paused.notified() => {}
                 identity = PeerCertificates::renewed(self.certificates.as_deref()) => {
                     self.all_lanes().for_each(|lane| lane.renew(&identity));
                 }
                 () = stop.notified() => break,
             }
             self.run_effects();
-            // A timer may be late by one short tick.
-            let until = now().after_ms(TICK_IDLE.saturating_sub(TICK).as_millis() as u64);
             let pause = if self.controller.is_urgent() {
                 TICK_URGENT
-            } else if self.controller.is_idle_until(until) {
+            } else if self.controller.is_idle() {
                 TICK_IDLE
             } else {
                 TICK

@@ -1,28 +1,10 @@
 //! The header of binary requests.
 
-use crate::item::Key;
-
 /// The first byte of a request.
 pub const REQUEST_MAGIC: u8 = 0x80;
 
 /// Length of a header in bytes.
 pub const HEADER_BYTES: usize = 24;
-
-/// The opcode of a delete that has no reply if it succeeds.
-const QUIET_DELETE: u8 = 0x14;
-
-/// The header of a quiet delete. The key follows it.
-#[must_use]
-pub fn quiet_delete(key: Key<'_>) -> [u8; HEADER_BYTES] {
-    let mut header = [0; HEADER_BYTES];
-    let len = key.bytes().len() as u8;
-    // A key is shorter than 256 bytes, and is all of the body.
-    header[0] = REQUEST_MAGIC;
-    header[1] = QUIET_DELETE;
-    header[3] = len;
-    header[11] = len;
-    header
-}
 
 /// The header of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -5,6 +5,6 @@ mod parse;
 pub mod reply;
 mod status;
 
-pub use header::{HEADER_BYTES, Header, REQUEST_MAGIC, quiet_delete};
+pub use header::{HEADER_BYTES, Header, REQUEST_MAGIC};
 pub use parse::{BinaryRequest, Head, InvalidRequest, Verb};
 pub use status::Status;

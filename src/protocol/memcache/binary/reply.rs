@@ -1,6 +1,6 @@
 //! Writes binary replies.
 
-use super::{BinaryRequest, Header, Status, Verb};
+use super::{BinaryRequest, Header, Status};
 
 /// The first byte of a reply.
 const REPLY_MAGIC: u8 = 0x81;
@@ -48,37 +48,6 @@ pub fn status_unless_quiet(out: &mut Vec<u8>, request: &BinaryRequest<'_>, resul
     if result != Status::Done || !request.quiet {
         status(out, &request.header, result);
     }
-}
-
-/// Answers a read that found nothing.
-pub fn miss(out: &mut Vec<u8>, to: &BinaryRequest<'_>) {
-    if to.quiet {
-        return;
-    }
-    if matches!(to.verb, Verb::Get { with_key: true, .. }) {
-        let parts = Parts { key: to.key, ..Parts::default() };
-        start(out, &to.header, Status::NotFound, &parts, 0);
-    } else {
-        status(out, &to.header, Status::NotFound);
-    }
-}
-
-/// Returns a reply with another status that answers the request of `reply`.
-#[must_use]
-pub fn instead_of(reply: &[u8], status: Status) -> Vec<u8> {
-    let mut packet = Vec::new();
-    if let Some(&[_, opcode, _, _, _, _, _, _, _, _, _, _, a, b, c, d]) = reply.first_chunk() {
-        let to = Header {
-            opcode,
-            key_len: 0,
-            extras_len: 0,
-            body_len: 0,
-            opaque: u32::from_be_bytes([a, b, c, d]),
-            cas: 0,
-        };
-        self::status(&mut packet, &to, status);
-    }
-    packet
 }
 
 /// Writes one statistic. An empty name and value end the list.

@@ -1,6 +1,6 @@
 //! Parses the flags of meta commands, once for all flags.
 
-use crate::item::{Expiry, Timestamp};
+use crate::item::{Expiry, Timestamp, Ttl};
 use crate::memcache::Tokens;
 use crate::memcache::number::{client_flags, exptime, unsigned};
 use crate::memcache::text::Refusal;
@@ -96,6 +96,12 @@ impl<'a> Flags<'a> {
         self.letters & bit(letter) != 0
     }
 
+    /// Whether any flag asks for something to be returned.
+    #[inline]
+    pub(super) fn has_return_flags(&self) -> bool {
+        self.letters & b"cfhklstO".iter().fold(0, |bits, &letter| bits | bit(letter)) != 0
+    }
+
     /// `b`: whether the key is encoded in base64.
     #[inline]
     #[must_use]
@@ -117,36 +123,34 @@ impl<'a> Flags<'a> {
         self.has(b'I')
     }
 
-    /// The expiry after these flags were applied in their order. `T` sets it, and so does `N` for
-    /// an item that the request creates. `old` is the expiry of an existing item.
-    fn expiry_after<'t>(
-        &self,
-        tokens: impl Iterator<Item = &'t [u8]>,
-        old: Option<Expiry>,
-        now: Timestamp,
-    ) -> Expiry {
-        let expiry = |seconds: i32| Expiry::from_client(seconds.into(), now);
-        tokens.fold(old.unwrap_or(Expiry::Never), |before, token| {
-            let seconds = match token[0] {
-                b'T' => self.ttl,
-                b'N' if old.is_none() => self.vivify,
-                _ => None,
-            };
-            seconds.map_or(before, expiry)
-        })
-    }
-
     /// The expiry of an item that the request creates.
     #[must_use]
     pub fn expiry_of_new_item(&self, now: Timestamp) -> Expiry {
-        self.expiry_after(self.tokens(), None, now)
+        self.last_expiry(self.tokens(), now).unwrap_or(Expiry::Never)
     }
 
-    /// The expiry that the flag `t` reports. memcached applies the flags in the client's order, so
-    /// only those before `t` count.
-    #[must_use]
-    pub fn reported_expiry(&self, old: Option<Expiry>, now: Timestamp) -> Expiry {
-        self.expiry_after(self.tokens().take_while(|token| token[0] != b't'), old, now)
+    /// What the flag `t` reports. memcached applies the flags in the client's order, so only those
+    /// before `t` count.
+    #[cold]
+    pub(super) fn reported_ttl(&self, now: Timestamp) -> ReportedTtl {
+        let before = || self.tokens().take_while(|token| token[0] != b't');
+        let of_new_item = self.last_expiry(before(), now).unwrap_or(Expiry::Never);
+        let touch = self.last_expiry(before().filter(|token| token[0] == b'T'), now);
+        ReportedTtl { of_new_item: of_new_item.ttl(now), touch: touch.map(|it| it.ttl(now)) }
+    }
+
+    /// The expiry that the last `T` or `N` among these flags sets.
+    fn last_expiry<'t>(
+        &self,
+        tokens: impl Iterator<Item = &'t [u8]>,
+        now: Timestamp,
+    ) -> Option<Expiry> {
+        let seconds = tokens.filter_map(|token| match token[0] {
+            b'T' => self.ttl,
+            b'N' => self.vivify,
+            _ => None,
+        });
+        seconds.last().map(|seconds| Expiry::from_client(seconds.into(), now))
     }
 
     /// The flags in the client's order, each with its value.
@@ -154,6 +158,19 @@ impl<'a> Flags<'a> {
     #[must_use]
     pub fn tokens(&self) -> Tokens<'a> {
         Tokens::new(self.tokens)
+    }
+}
+
+/// What the flag `t` reports, depending on whether there was an item.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct ReportedTtl {
+    of_new_item: Ttl,
+    touch: Option<Ttl>,
+}
+
+impl ReportedTtl {
+    pub(super) fn given(self, old: Option<Ttl>) -> Ttl {
+        old.map_or(self.of_new_item, |old| self.touch.unwrap_or(old))
     }
 }
 

@@ -7,3 +7,4 @@ pub mod reply;
 pub use flags::Flags;
 pub use parse::{CountHead, MetaCommand, MetaRequest, SetHead};
 pub(super) use parse::{parse_count, parse_debug, parse_delete, parse_get, parse_set};
+pub use reply::MetaFormat;

@@ -1,157 +1,244 @@
 //! Writes the replies of meta commands.
 
 use super::MetaRequest;
-use crate::item::{Expiry, Meta, Timestamp};
-use crate::memcache::text::reply::{CRLF, number};
+use super::flags::ReportedTtl;
+use crate::item::{ItemFacts, Op, Outcome, Request, Response, Timestamp, Ttl};
+use crate::memcache::Tokens;
+use crate::memcache::text::reply::{CRLF, NO_ROOM, NOT_NUMERIC, number};
 
-/// The command succeeded.
-pub const DONE: &[u8] = b"HD";
-/// The item to read does not exist.
-pub const MISS: &[u8] = b"EN";
-/// The item to change does not exist.
-pub const NOT_FOUND: &[u8] = b"NF";
-/// The condition of the write was not met.
-pub const NOT_STORED: &[u8] = b"NS";
-/// The item has another CAS token.
-pub const EXISTS: &[u8] = b"EX";
 /// The reply to `mn`.
 pub const NOOP: &[u8] = b"MN\r\n";
 
-/// The properties of an item that return flags can ask for.
-#[derive(Clone, Copy, Debug)]
-pub struct ItemView<'a> {
-    /// The item's metadata.
-    pub meta: &'a Meta,
-    /// Length of the value in bytes.
-    pub len: usize,
-    /// The time of the reply.
-    pub now: Timestamp,
-}
+const DONE: &[u8] = b"HD";
+const MISS: &[u8] = b"EN";
+const NOT_FOUND: &[u8] = b"NF";
+const NOT_STORED: &[u8] = b"NS";
+const EXISTS: &[u8] = b"EX";
 
-/// What a reader has to know besides the item itself.
+/// What the reply to a meta command depends on, apart from the response.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct ReaderNotes {
-    /// This reader has won the right to recompute the value.
-    pub won: bool,
-    /// Another reader has won it before.
-    pub lost: bool,
-    /// The node will announce the item's next change.
-    pub is_tracked: bool,
+#[allow(clippy::struct_excessive_bools, reason = "each is a flag of the protocol")]
+pub struct MetaFormat<'a> {
+    /// The key as the client wrote it.
+    key: &'a [u8],
+    /// The flags in the client's order; empty if none of them is returned.
+    flags: &'a [u8],
+    /// What the flag `t` reports, if it is there.
+    ttl: Option<ReportedTtl>,
+    is_quiet: bool,
+    is_base64: bool,
+    with_value: bool,
+    asks_for_tracking: bool,
+    is_tracked: bool,
 }
 
-/// Writes the return flags of an item in the client's order.
-#[inline(always)]
-#[allow(clippy::inline_always, reason = "each `mg` calls it once, and costs 4 % more otherwise")]
-pub fn item_flags(out: &mut Vec<u8>, request: &MetaRequest<'_>, view: &ItemView<'_>) {
-    for token in request.flags.tokens() {
-        match token[0] {
-            b'c' => flag(out, b'c', view.meta.cas),
-            b'f' => flag(out, b'f', u64::from(view.meta.flags)),
-            b'h' => flag(out, b'h', u64::from(view.meta.fetched)),
-            b'l' => flag(out, b'l', u64::from(view.meta.idle_s(view.now))),
-            b's' => flag(out, b's', view.len as u64),
-            b't' => seconds_left(out, view),
-            b'k' => key(out, request),
-            b'O' => word(out, token),
-            _ => {}
+impl<'a> MetaFormat<'a> {
+    #[inline]
+    pub(in crate::memcache) fn new(request: &MetaRequest<'a>, now: Timestamp) -> Self {
+        let flags = &request.flags;
+        Self {
+            key: request.key,
+            flags: if flags.has_return_flags() { flags.tokens().rest() } else { b"" },
+            ttl: flags.has(b't').then(|| flags.reported_ttl(now)),
+            is_quiet: flags.quiet(),
+            is_base64: flags.base64(),
+            with_value: flags.has(b'v'),
+            asks_for_tracking: flags.has(b'A'),
+            is_tracked: false,
         }
     }
-}
 
-/// Writes the return flags that identify the request, for a miss or a failed write.
-fn request_flags(out: &mut Vec<u8>, request: &MetaRequest<'_>) {
-    for token in request.flags.tokens() {
-        match token[0] {
-            b'k' => key(out, request),
-            b'O' => word(out, token),
-            _ => {}
+    pub(in crate::memcache) fn without_flags(key: &'a [u8]) -> Self {
+        Self { key, ..Self::default() }
+    }
+
+    /// Whether the client wants to hear of the item's next change.
+    #[inline]
+    #[must_use]
+    pub fn asks_for_tracking(&self) -> bool {
+        self.asks_for_tracking
+    }
+
+    /// Makes the reply promise that the node will announce the item's next change.
+    pub fn confirm_tracking(&mut self) {
+        self.is_tracked = true;
+    }
+
+    pub(in crate::memcache) fn borrowed(&self) -> [&'a [u8]; 2] {
+        [self.key, self.flags]
+    }
+
+    pub(in crate::memcache) fn borrowing<'b>(&self, [key, flags]: [&'b [u8]; 2]) -> MetaFormat<'b> {
+        MetaFormat { key, flags, ..*self }
+    }
+
+    /// Writes the return flags in the client's order. Those that identify the request are in every
+    /// reply, and `write_other` is asked about the rest.
+    #[expect(
+        clippy::inline_always,
+        reason = "each `mg` calls it once, and costs 4 % more otherwise"
+    )]
+    #[inline(always)]
+    fn write_flags(&self, out: &mut Vec<u8>, write_other: impl Fn(&mut Vec<u8>, u8)) {
+        for token in Tokens::new(self.flags) {
+            match token[0] {
+                b'k' => self.write_key(out),
+                b'O' => word(out, token),
+                letter => write_other(out, letter),
+            }
         }
     }
-}
 
-/// Writes a reply of one word, with the return flags that identify the request.
-pub fn line(out: &mut Vec<u8>, word: &[u8], request: &MetaRequest<'_>) {
-    out.extend_from_slice(word);
-    request_flags(out, request);
-    out.extend_from_slice(CRLF);
-}
-
-/// Writes the reply to a read that found nothing, unless the client wants none.
-pub fn miss(out: &mut Vec<u8>, request: &MetaRequest<'_>) {
-    if !request.flags.quiet() {
-        line(out, MISS, request);
-    }
-}
-
-/// Writes the return flags of a write. A failed write has no CAS token.
-#[inline]
-pub fn write_flags(out: &mut Vec<u8>, request: &MetaRequest<'_>, cas: u64, len: usize) {
-    for token in request.flags.tokens() {
-        match token[0] {
-            b'c' => flag(out, b'c', cas),
-            b's' => flag(out, b's', len as u64),
-            b'k' => key(out, request),
-            b'O' => word(out, token),
-            _ => {}
+    fn write_key(&self, out: &mut Vec<u8>) {
+        out.extend_from_slice(b" k");
+        out.extend_from_slice(self.key);
+        if self.is_base64 {
+            word(out, b"b");
         }
     }
-}
 
-/// Writes the return flags of a count.
-pub fn count_flags(out: &mut Vec<u8>, request: &MetaRequest<'_>, view: &ItemView<'_>) {
-    for token in request.flags.tokens() {
-        match token[0] {
-            b'c' => flag(out, b'c', view.meta.cas),
-            b't' => seconds_left(out, view),
-            b'k' => key(out, request),
-            b'O' => word(out, token),
-            _ => {}
+    fn write_ttl(&self, out: &mut Vec<u8>, response: &Response) {
+        match self.ttl.map(|reported| reported.given(response.old_ttl)) {
+            Some(Ttl::Seconds(seconds)) => flag(out, b't', seconds.into()),
+            Some(Ttl::Forever) | None => word(out, b"t-1"),
         }
     }
+
+    /// Writes a reply of one word.
+    fn write_line(&self, out: &mut Vec<u8>, word: &[u8]) {
+        out.extend_from_slice(word);
+        self.write_flags(out, |_, _| {});
+        out.extend_from_slice(CRLF);
+    }
 }
 
-/// Writes the flags that tell whether the value is stale, which reader recomputes it, and whether the
-/// node will announce a change.
-#[inline(always)]
-#[allow(clippy::inline_always, reason = "each `mg` calls it once, and costs 4 % more otherwise")]
-pub fn reader_flags(out: &mut Vec<u8>, meta: &Meta, notes: ReaderNotes) {
-    if notes.lost {
-        word(out, b"Z");
+/// Writes a response that comes without the item's value.
+pub(in crate::memcache) fn render(
+    out: &mut Vec<u8>,
+    format: &MetaFormat<'_>,
+    request: &Request<'_>,
+    response: &Response,
+) {
+    match (response.outcome, &request.op, &response.item) {
+        (Outcome::Found { .. }, _, Some(item)) if request.wanted.footprint => {
+            debug_line(out, format.key, item);
+        }
+        (Outcome::Found { .. }, _, Some(item)) => {
+            out.extend_from_slice(DONE);
+            found(out, format, response, item);
+        }
+        (Outcome::NoRoom, ..) | (Outcome::TooLarge, Op::Get(_) | Op::Arithmetic(_), _) => {
+            out.extend_from_slice(NO_ROOM);
+        }
+        (_, Op::Get(_), _) | (Outcome::Stored | Outcome::Deleted | Outcome::Counted { .. }, ..)
+            if format.is_quiet => {}
+        (_, Op::Get(_), _) => format.write_line(out, MISS),
+        (outcome, Op::Store(store), item) => {
+            // An append or prepend reports the whole item, and a failed write has no CAS token.
+            let stored = item.filter(|_| outcome == Outcome::Stored);
+            let cas = stored.map_or(0, |item| item.cas);
+            let len = stored.map_or(store.value.len(), |item| item.value_len);
+            out.extend_from_slice(word_for(outcome));
+            format.write_flags(out, |out, letter| match letter {
+                b'c' => flag(out, b'c', cas),
+                b's' => flag(out, b's', len as u64),
+                _ => {}
+            });
+            out.extend_from_slice(CRLF);
+        }
+        (Outcome::Counted { number, .. }, _, Some(item)) => {
+            counted(out, format, response, item.cas, number);
+        }
+        (Outcome::NotNumeric, ..) => out.extend_from_slice(NOT_NUMERIC),
+        (outcome, ..) => format.write_line(out, word_for(outcome)),
     }
-    if meta.recache.stale {
-        word(out, b"X");
-    }
-    if notes.won {
-        word(out, b"W");
-    }
-    if notes.is_tracked {
-        word(out, b"A");
+}
+
+fn word_for(outcome: Outcome) -> &'static [u8] {
+    match outcome {
+        Outcome::Stored | Outcome::Deleted => DONE,
+        Outcome::Exists => EXISTS,
+        Outcome::NotFound => NOT_FOUND,
+        _ => NOT_STORED,
     }
 }
 
 /// Writes the start of a reply with a value.
 #[inline]
-pub fn value_start(out: &mut Vec<u8>, len: usize) {
+pub(in crate::memcache) fn value_start(out: &mut Vec<u8>, len: usize) {
     out.extend_from_slice(b"VA ");
     number(out, len as u64);
 }
 
+/// Writes the rest of the line for an item that was read: the flags that the client has asked for,
+/// and then whether the value is stale, who recomputes it, and whether a change will be announced.
+#[expect(clippy::inline_always, reason = "each `mg` calls it once, and costs 4 % more otherwise")]
+#[inline(always)]
+pub(in crate::memcache) fn found(
+    out: &mut Vec<u8>,
+    format: &MetaFormat<'_>,
+    response: &Response,
+    item: &ItemFacts,
+) {
+    format.write_flags(out, |out, letter| match letter {
+        b'c' => flag(out, b'c', item.cas),
+        b'f' => flag(out, b'f', item.flags.into()),
+        b'h' => flag(out, b'h', item.was_fetched.into()),
+        b'l' => flag(out, b'l', item.idle_s.into()),
+        b's' => flag(out, b's', item.value_len as u64),
+        b't' => format.write_ttl(out, response),
+        _ => {}
+    });
+    if matches!(response.outcome, Outcome::Found { lost: true, .. }) {
+        word(out, b"Z");
+    }
+    if item.is_stale {
+        word(out, b"X");
+    }
+    if matches!(response.outcome, Outcome::Found { won: true, .. }) {
+        word(out, b"W");
+    } else if format.is_tracked {
+        word(out, b"A");
+    }
+    out.extend_from_slice(CRLF);
+}
+
+fn counted(out: &mut Vec<u8>, format: &MetaFormat<'_>, response: &Response, cas: u64, number: u64) {
+    let mut digits = itoa::Buffer::new();
+    let digits = digits.format(number).as_bytes();
+    if format.with_value {
+        value_start(out, digits.len());
+    } else {
+        out.extend_from_slice(DONE);
+    }
+    format.write_flags(out, |out, letter| match letter {
+        b'c' => flag(out, b'c', cas),
+        b't' => format.write_ttl(out, response),
+        _ => {}
+    });
+    out.extend_from_slice(CRLF);
+    if format.with_value {
+        out.extend_from_slice(digits);
+        out.extend_from_slice(CRLF);
+    }
+}
+
 /// Writes the reply to `me`.
-pub fn debug_line(out: &mut Vec<u8>, key: &[u8], view: &ItemView<'_>, memory: usize) {
+fn debug_line(out: &mut Vec<u8>, key: &[u8], item: &ItemFacts) {
     out.extend_from_slice(b"ME ");
     out.extend_from_slice(key);
     out.extend_from_slice(b" exp=");
-    match view.meta.expiry.left_s(view.now) {
-        None => out.extend_from_slice(b"-1"),
-        Some(left) => number(out, u64::from(left)),
+    match item.ttl {
+        Ttl::Forever => out.extend_from_slice(b"-1"),
+        Ttl::Seconds(seconds) => number(out, seconds.into()),
     }
     out.extend_from_slice(b" la=");
-    number(out, u64::from(view.meta.idle_s(view.now)));
+    number(out, item.idle_s.into());
     out.extend_from_slice(b" cas=");
-    number(out, view.meta.cas);
-    out.extend_from_slice(if view.meta.fetched { b" fetch=yes" } else { b" fetch=no" });
+    number(out, item.cas);
+    out.extend_from_slice(if item.was_fetched { b" fetch=yes" } else { b" fetch=no" });
     out.extend_from_slice(b" cls=1 size=");
-    number(out, memory as u64);
+    number(out, item.footprint as u64);
     out.extend_from_slice(CRLF);
 }
 
@@ -159,22 +246,6 @@ pub fn debug_line(out: &mut Vec<u8>, key: &[u8], view: &ItemView<'_>, memory: us
 fn flag(out: &mut Vec<u8>, letter: u8, value: u64) {
     out.extend_from_slice(&[b' ', letter]);
     number(out, value);
-}
-
-fn seconds_left(out: &mut Vec<u8>, view: &ItemView<'_>) {
-    match view.meta.expiry {
-        Expiry::Never => word(out, b"t-1"),
-        expiry @ Expiry::At(_) => flag(out, b't', expiry.left_s(view.now).unwrap_or(0).into()),
-    }
-}
-
-/// Writes the key as the client wrote it.
-fn key(out: &mut Vec<u8>, request: &MetaRequest<'_>) {
-    out.extend_from_slice(b" k");
-    out.extend_from_slice(request.key);
-    if request.flags.base64() {
-        word(out, b"b");
-    }
 }
 
 #[inline]
@@ -185,62 +256,67 @@ fn word(out: &mut Vec<u8>, word: &[u8]) {
 
 #[cfg(test)]
 mod tests {
-    use super::super::MetaCommand;
     use super::*;
-    use crate::item::{RecacheState, Version};
-    use crate::memcache::text::{self, parse};
+    use crate::memcache::{ItemRequest, Protocol, ReplyFormat};
 
-    fn request(line: &str) -> MetaRequest<'_> {
-        match parse(line.as_bytes()) {
-            Ok(text::Command::Meta(MetaCommand::Get(request))) => request,
-            other => panic!("{other:?}"),
+    const ITEM: ItemFacts = ItemFacts {
+        flags: 7,
+        cas: 9,
+        ttl: Ttl::Seconds(30),
+        idle_s: 5,
+        was_fetched: true,
+        is_stale: true,
+        value_len: 5,
+        footprint: 61,
+    };
+
+    fn found(won: bool, lost: bool) -> Response {
+        Response {
+            outcome: Outcome::Found { won, lost },
+            item: Some(ITEM),
+            old_ttl: Some(ITEM.ttl),
         }
     }
 
-    fn meta() -> Meta {
-        Meta {
-            flags: 7,
-            expiry: Expiry::At(130),
-            version: Version(1),
-            cas: 9,
-            recache: RecacheState { stale: true, won: false },
-            fetched: true,
-            accessed_s: 95,
+    fn reply(line: &str, response: &Response) -> String {
+        let line = format!("{line}\r\n");
+        let parsed = ItemRequest::parse(Protocol::Text, line.as_bytes(), 0).unwrap();
+        let (request, mut format) = parsed.translate(b"", Timestamp::from_unix_ms(100_000));
+        if let ReplyFormat::Meta(format) = &mut format
+            && format.asks_for_tracking()
+        {
+            format.confirm_tracking();
         }
-    }
-
-    fn written(write: impl FnOnce(&mut Vec<u8>)) -> String {
         let mut out = Vec::new();
-        write(&mut out);
+        format.render(&request, response, &mut out);
         String::from_utf8(out).unwrap()
     }
 
     #[test]
-    fn flags_are_told_in_the_order_asked() {
-        let meta = meta();
-        let now = Timestamp::from_unix_ms(100_000);
-        let view = ItemView { meta: &meta, len: 5, now };
-        let flags = |line| written(|out| item_flags(out, &request(line), &view));
-        assert_eq!(flags("mg key s v q k t f c O9 h l"), " s5 kkey t30 f7 c9 O9 h1 l5");
-        assert_eq!(flags("mg a2V5 O k b"), " O ka2V5 b");
-        let flags = written(|out| request_flags(out, &request("mg key s v k t O9")));
-        assert_eq!(flags, " kkey O9");
+    fn flags_are_returned_in_the_order_asked() {
+        let hit = found(false, false);
+        assert_eq!(reply("mg key s q k t f c O9 h l", &hit), "HD s5 kkey t30 f7 c9 O9 h1 l5 X\r\n");
+        assert_eq!(reply("mg a2V5 O k b", &hit), "HD O ka2V5 b X\r\n");
+        assert_eq!(reply("mg key s v k t O9", &Response::NOT_FOUND), "EN kkey O9\r\n");
+    }
+
+    #[test]
+    fn only_the_flags_before_t_change_the_ttl_that_it_reports() {
+        let hit = found(false, false);
+        assert_eq!(reply("mg key T60 t", &hit), "HD t60 X\r\n");
+        assert_eq!(reply("mg key N90 t T60", &hit), "HD t30 X\r\n");
+        assert_eq!(reply("mg key N90 t T60", &Response { old_ttl: None, ..hit }), "HD t90 X\r\n");
     }
 
     #[test]
     fn notes_for_the_reader_come_last() {
-        let flags = |notes| written(|out| reader_flags(out, &meta(), notes));
-        let none = ReaderNotes::default();
-        assert_eq!(flags(ReaderNotes { won: true, ..none }), " X W");
-        assert_eq!(flags(ReaderNotes { lost: true, is_tracked: true, ..none }), " Z X A");
+        assert_eq!(reply("mg key s", &found(true, false)), "HD s5 X W\r\n");
+        assert_eq!(reply("mg key A s", &found(false, true)), "HD s5 Z X A\r\n");
     }
 
     #[test]
     fn debugging_shows_an_item() {
-        let meta = meta();
-        let now = Timestamp::from_unix_ms(100_000);
-        let view = ItemView { meta: &meta, len: 5, now };
-        let line = written(|out| debug_line(out, b"k", &view, 61));
+        let line = reply("me k", &found(false, false));
         assert_eq!(line, "ME k exp=30 la=5 cas=9 fetch=yes cls=1 size=61\r\n");
     }
 }

@@ -1,5 +1,7 @@
 //! Writes the replies of classic text commands.
 
+use crate::item::Failure;
+
 /// Ends the reply to a read.
 pub const END: &[u8] = b"END\r\n";
 /// Ends a line or a value.
@@ -24,20 +26,29 @@ pub const RESET: &[u8] = b"RESET\r\n";
 pub const BAD_CHUNK: &[u8] = b"CLIENT_ERROR bad data chunk\r\n";
 /// The value is not a number.
 pub const NOT_NUMERIC: &[u8] = b"CLIENT_ERROR cannot increment or decrement non-numeric value\r\n";
-/// The value is too large.
-pub const TOO_LARGE: &[u8] = b"SERVER_ERROR object too large for cache\r\n";
 /// There is no memory for the item, even after evictions.
 pub const NO_ROOM: &[u8] = b"SERVER_ERROR out of memory storing object\r\n";
-/// The node sees too few other nodes to accept writes.
-pub const TOO_FEW_NODES: &[u8] = b"SERVER_ERROR not enough live nodes for writes\r\n";
-/// The write may have waited while the node stalled, so its client may have written a newer value.
-pub const STALLED: &[u8] = b"SERVER_ERROR write refused because the node stalled\r\n";
 /// The connection is not authenticated.
 pub const UNAUTHENTICATED: &[u8] = b"CLIENT_ERROR unauthenticated\r\n";
 /// The user name or the password is wrong.
 pub const AUTHENTICATION_FAILURE: &[u8] = b"CLIENT_ERROR authentication failure\r\n";
 /// The authentication data is malformed.
 pub const BAD_AUTHENTICATION: &[u8] = b"CLIENT_ERROR bad authentication token format\r\n";
+
+/// The reply to a request that has failed.
+#[must_use]
+pub fn failure(failure: Failure) -> &'static [u8] {
+    match failure {
+        Failure::TooLarge => b"SERVER_ERROR object too large for cache\r\n",
+        Failure::TooFewNodes => b"SERVER_ERROR not enough live nodes for writes\r\n",
+        Failure::Stalled => b"SERVER_ERROR write refused because the node stalled\r\n",
+        Failure::OwnersDown => b"SERVER_ERROR all nodes that keep this key are down\r\n",
+        Failure::Unreachable => b"SERVER_ERROR no link to the node that keeps this key\r\n",
+        Failure::NoMemory => b"SERVER_ERROR out of memory for the answer of another node\r\n",
+        Failure::TimedOut => b"SERVER_ERROR node does not answer\r\n",
+        Failure::Unacknowledged => b"SERVER_ERROR write not acknowledged\r\n",
+    }
+}
 
 /// Writes a number without a line end.
 #[inline]

@@ -1,0 +1,173 @@
+//! Executes the requests of one call. They were routed earlier, by another node or before their
+//! batch had to wait, so this node's right to execute them is checked again.
+
+use super::{Executor, NotPrimary};
+use crate::authority::Primary;
+use crate::peers::completion::CallSet;
+use crate::peers::copies::SentCopies;
+use crate::peers::replies::Replies;
+use crate::router::Router;
+use ringcached_protocol::item::{Failure, Request, WantedValue};
+use ringcached_ring::KeyHash;
+use ringcached_store::{INLINE_VALUE_BYTES_MAX, SharedValue, Store};
+use ringcached_wire::{Reply, Role};
+use smallvec::SmallVec;
+use std::task::Waker;
+
+/// Executes requests one after the other, and collects their replies.
+pub(crate) struct CallExecutor<'a> {
+    router: &'a Router,
+    role: Role,
+    /// The bytes of values that the caller has room for.
+    room_bytes: usize,
+    /// The key of the last request and its reply, if that request was not executed.
+    last_skipped: Option<(KeyHash, Reply<()>)>,
+    replies: Replies,
+    awaited: AwaitedCopies,
+}
+
+/// The position of each reply that waits for copies, and the calls that carry them.
+type AwaitedCopies = SmallVec<[(usize, CallSet); 1]>;
+
+impl<'a> CallExecutor<'a> {
+    pub(crate) fn new(router: &'a Router, role: Role, room_bytes: usize) -> Self {
+        let replies = Replies::default();
+        Self { router, role, room_bytes, last_skipped: None, replies, awaited: SmallVec::new() }
+    }
+
+    /// Executes the next request, and returns its reply without the value.
+    pub(crate) fn execute(
+        &mut self,
+        request: &Request<'_>,
+        shared: Option<&SharedValue>,
+    ) -> Reply<()> {
+        let reply = self.obstacle(request).unwrap_or_else(|| self.run(request, shared));
+        if !matches!(reply, Reply::Done(_, Some(()))) {
+            self.replies.push(reply);
+        }
+        let is_skipped = matches!(reply, Reply::Refused | Reply::Postponed { .. });
+        self.last_skipped = is_skipped.then_some((request.key.hash, reply));
+        let calls = self.router.copies().end_request();
+        if !calls.is_empty() {
+            self.awaited.push((self.replies.len() - 1, calls));
+        }
+        reply
+    }
+
+    /// Sends the copies of what the requests have written.
+    pub(crate) fn finish(self) -> Execution {
+        Execution {
+            replies: self.replies,
+            awaited: self.awaited,
+            copies: self.router.send_copies(),
+        }
+    }
+
+    /// The reply to a request that cannot be executed now.
+    fn obstacle(&self, request: &Request<'_>) -> Option<Reply<()>> {
+        let router = self.router;
+        // A request must not overtake an earlier one for its key.
+        let earlier = self.last_skipped.filter(|&(hash, _)| hash == request.key.hash);
+        if matches!(earlier, Some((_, Reply::Refused))) {
+            return Some(Reply::Refused);
+        }
+        if earlier.is_none() {
+            if let Some(failure) = router.write_refusal().filter(|_| !request.reads()) {
+                return Some(Reply::Failed(failure));
+            }
+            if !self.may_execute(request) {
+                return Some(Reply::Refused);
+            }
+        }
+        let value_len = self.value_len(request);
+        let has_room = self.replies.value_bytes() + value_len <= self.room_bytes || value_len == 0;
+        let may_copy = request.never_writes() || !router.copies().is_full();
+        (earlier.is_some() || !has_room || !may_copy).then_some(Reply::Postponed { value_len })
+    }
+
+    fn may_execute(&self, request: &Request<'_>) -> bool {
+        let hash = request.key.hash;
+        match self.role {
+            Role::Primary if request.never_writes() => {
+                self.router.primary_for_read(hash) == Primary::Me
+            }
+            Role::Primary => self.router.primary(hash) == Primary::Me,
+            Role::HedgedRead | Role::ReplicaRead => {
+                request.reads() && self.router.authority(|it| it.may_read_copy(hash))
+            }
+        }
+    }
+
+    /// The length of the value that the reply would have at the moment.
+    fn value_len(&self, request: &Request<'_>) -> usize {
+        let wanted = request.wanted.value;
+        if wanted == WantedValue::No {
+            return 0;
+        }
+        let item = self.executor().peek(request.key);
+        item.filter(|(meta, _)| wanted.of(meta.cas)).map_or(0, |(_, len)| len)
+    }
+
+    fn run(&mut self, request: &Request<'_>, shared: Option<&SharedValue>) -> Reply<()> {
+        let executor = self.executor();
+        let store = executor.store();
+        let value = request.op.value();
+        // The other node may allow larger items than this one.
+        if Store::item_bytes(request.key.key, value.len()) > store.item_bytes_max() {
+            executor.delete_if_outdated(request);
+            return Reply::Failed(Failure::TooLarge);
+        }
+        // The store would copy a large value under its lock.
+        if value.len() > INLINE_VALUE_BYTES_MAX && shared.is_none() {
+            let mut buffer = store.value_buffer(value.len());
+            buffer.copy_from_slice(value);
+            let shared = store.share(buffer);
+            let op = request.op.with_value(shared.as_ref());
+            return self.run(&Request { op, ..*request }, Some(&shared));
+        }
+        let replies = &mut self.replies;
+        match executor.execute(request, shared, |&it, item| replies.push_with_value(it, item)) {
+            Ok(response) => Reply::Done(response, response.has_value(request.wanted).then_some(())),
+            Err(NotPrimary) => Reply::Refused,
+        }
+    }
+
+    fn executor(&self) -> Executor<'a> {
+        Executor::new(self.router, self.role)
+    }
+}
+
+/// The replies to a call, which must not go out until the other owners have its writes.
+#[derive(Debug)]
+pub(crate) struct Execution {
+    replies: Replies,
+    awaited: AwaitedCopies,
+    copies: Option<SentCopies>,
+}
+
+impl Execution {
+    /// The copies in flight, if the call has written anything.
+    pub(crate) fn copies(&self) -> Option<&SentCopies> {
+        self.copies.as_ref()
+    }
+
+    /// The bytes of the values in the replies.
+    pub(crate) fn value_bytes(&self) -> usize {
+        self.replies.value_bytes()
+    }
+
+    /// Whether all copies have been answered or given up on. If not, `waker` is woken then.
+    pub(crate) fn is_over(&self, waker: &Waker) -> bool {
+        self.copies.as_ref().is_none_or(|copies| copies.completion.is_over(waker))
+    }
+
+    /// The final replies. A write fails unless all live owners have acknowledged it.
+    pub(crate) fn into_replies(mut self) -> Replies {
+        for (position, calls) in self.awaited {
+            if self.copies.as_ref().and_then(|it| it.completion.is_met(calls)) != Some(true) {
+                self.replies.replace(position, Reply::Failed(Failure::Unacknowledged));
+            }
+        }
+        self.replies
+    }
+}

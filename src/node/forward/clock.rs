@@ -1,0 +1,94 @@
+//! The time of a batch that waits: its deadline, and when it next has to be polled.
+
+use crate::router::Router;
+use crate::rpc::timers::Timer;
+use ringcached_cluster::ClusterView;
+use ringcached_protocol::item::Timestamp;
+use std::cell::Cell;
+use std::future::poll_fn;
+use std::rc::Rc;
+use std::task::{Poll, Waker};
+
+/// Keeps the time for one batch. However many of its requests wait, it needs only one timer,
+/// because they are all polled together.
+#[derive(Debug)]
+pub(super) struct BatchClock {
+    router: Rc<Router>,
+    timer: Timer,
+    /// The time of the current poll.
+    now: Cell<Timestamp>,
+    /// The earliest time that anything has asked for during the current poll.
+    alarm: Cell<Timestamp>,
+    /// The time from which the deadline counts.
+    since: Cell<Timestamp>,
+}
+
+impl BatchClock {
+    pub(super) fn start(router: &Rc<Router>) -> Self {
+        let now = router.now();
+        Self {
+            router: Rc::clone(router),
+            timer: Timer::new(router.rpc().timers()),
+            now: Cell::new(now),
+            alarm: Cell::new(now),
+            since: Cell::new(now),
+        }
+    }
+
+    /// Gives the batch all of its time again.
+    pub(super) fn restart(&self) {
+        self.since.set(self.router.shared().now());
+    }
+
+    /// Reads the node's clock. The time in which the node was stalled does not count towards the
+    /// deadline, because the answers from that time are still unread.
+    pub(super) fn begin_poll(&self) {
+        let now = self.router.shared().now();
+        self.now.set(now);
+        self.since.set(self.since.get().max(self.router.cluster().resumed_at(now)));
+        self.alarm.set(self.deadline());
+    }
+
+    /// Has the batch polled again at the deadline, or at any earlier time that was asked for.
+    pub(super) fn end_poll(&self, waker: &Waker) {
+        self.timer.set(self.alarm.get(), waker);
+    }
+
+    pub(super) fn now(&self) -> Timestamp {
+        self.now.get()
+    }
+
+    pub(super) fn deadline(&self) -> Timestamp {
+        self.since.get().after_ms(self.router.shared().settings.deadline_ms)
+    }
+
+    pub(super) fn is_past_deadline(&self) -> bool {
+        self.now() >= self.deadline()
+    }
+
+    /// Whether this time has come. If not, the batch is polled again then.
+    pub(super) fn has_reached(&self, time: Timestamp) -> bool {
+        let has_reached = self.now() >= time;
+        if !has_reached {
+            self.alarm.set(self.alarm.get().min(time));
+        }
+        has_reached
+    }
+
+    pub(super) async fn sleep_ms(&self, ms: u64) {
+        let end = self.now().after_ms(ms);
+        poll_fn(|_| if self.has_reached(end) { Poll::Ready(()) } else { Poll::Pending }).await;
+    }
+
+    /// Waits between two attempts, while the nodes do not agree on a primary.
+    pub(super) async fn pause(&self) {
+        let has_just_changed = self.router.view(ClusterView::has_new_primaries);
+        self.sleep_ms(if has_just_changed { RING_CHANGE_PAUSE_MS } else { RETRY_PAUSE_MS }).await;
+    }
+}
+
+/// Milliseconds between two attempts.
+const RETRY_PAUSE_MS: u64 = 5;
+
+/// The same right after a ring change, which the other nodes learn of within a few milliseconds.
+const RING_CHANGE_PAUSE_MS: u64 = 1;

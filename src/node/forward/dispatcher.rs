@@ -1,0 +1,292 @@
+//! Sends the requests of a batch to the nodes that are to execute them, and takes their replies.
+//! Whom to ask next is for the callers to decide.
+
+use super::call::{Attempt, Call, Patience, Target};
+use super::clock::BatchClock;
+use super::requests::{DeferredRequests, KeyRequests, State};
+use crate::authority::Primary;
+use crate::command::execution::CallExecutor;
+use crate::peers::completion::CallOutcome;
+use crate::peers::copies::{CopyBatch, SentCopies};
+use crate::router::Router;
+use crate::rpc::reply_memory::{FREE_ROOM_BYTES, REPLY_BYTES_HIGH};
+use ringcached_net::Reserved;
+use ringcached_protocol::item::{Failure, Request, WantedValue};
+use ringcached_ring::{KeyHash, NodeId};
+use ringcached_transport::peers::CALL_MS;
+use ringcached_wire::{Execute, ForwardedRequest, Reply, Role};
+use smallvec::SmallVec;
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::sync::atomic::Ordering;
+use std::task::Waker;
+
+/// Some calls of a batch.
+pub(super) type Calls = SmallVec<[Rc<Call>; 2]>;
+
+/// Makes the calls of one batch. Whatever is asked for between two [sends](Dispatcher::send) goes
+/// out as one message for each [`Target`].
+#[derive(Debug)]
+pub(super) struct Dispatcher {
+    router: Rc<Router>,
+    requests: DeferredRequests,
+    clock: BatchClock,
+    /// The copies of what the batch had written here before it had to wait.
+    own_copies: Option<SentCopies>,
+    unsent: RefCell<Calls>,
+    /// Copies that have to reach a primary before the unsent requests do.
+    offers: RefCell<CopyBatch>,
+    holdup: Cell<Option<Holdup>>,
+}
+
+/// What a batch has waited for longest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Holdup {
+    /// A node that was to execute this request, among others.
+    Executor { node: NodeId, request: usize },
+    /// A node that was to acknowledge copies.
+    Replica(NodeId),
+}
+
+impl Dispatcher {
+    /// Takes over the requests of the router's current batch, and sends its copies.
+    pub(super) fn new(router: &Rc<Router>, requests: DeferredRequests) -> Self {
+        Self {
+            router: Rc::clone(router),
+            requests,
+            clock: BatchClock::start(router),
+            own_copies: router.send_copies(),
+            unsent: RefCell::default(),
+            offers: RefCell::default(),
+            holdup: Cell::default(),
+        }
+    }
+
+    pub(super) fn router(&self) -> &Rc<Router> {
+        &self.router
+    }
+
+    pub(super) fn requests(&self) -> &DeferredRequests {
+        &self.requests
+    }
+
+    pub(super) fn clock(&self) -> &BatchClock {
+        &self.clock
+    }
+
+    pub(super) fn own_copies(&self) -> Option<&SentCopies> {
+        self.own_copies.as_ref()
+    }
+
+    /// Whether the batch's own copies are all answered. If not, `waker` is woken when they are.
+    pub(super) fn are_own_copies_answered(&self, waker: &Waker) -> bool {
+        self.own_copies().is_none_or(|copies| copies.completion.is_over(waker))
+    }
+
+    /// Asks a node to execute the open requests for a key.
+    pub(super) fn ask(&self, key: KeyRequests, node: NodeId, role: Role) -> Attempt {
+        let target = Target { node, role, only_reads: self.requests.only_reads(key) };
+        let mut unsent = self.unsent.borrow_mut();
+        let at = unsent.iter().position(|call| call.target() == target).unwrap_or_else(|| {
+            unsent.push(Rc::new(Call::new(target)));
+            unsent.len() - 1
+        });
+        unsent[at].add(self.requests.open_of(key))
+    }
+
+    /// Asks the primary of a key, if there is one. Requests that no node is going to execute fail.
+    pub(super) fn ask_primary(&self, key: KeyRequests, primary: Primary) -> Option<Attempt> {
+        for number in self.requests.open_of(key) {
+            if let Some(failure) = self.hopeless(key.hash(), self.requests.reads(number), primary) {
+                self.requests.set_state(number, State::Failed(failure));
+            }
+        }
+        match primary {
+            _ if !self.requests.has_open(key) => None,
+            Primary::Me => Some(self.ask(key, self.me(), Role::Primary)),
+            Primary::Other(node) => {
+                self.offer_own_copy(node, key.hash());
+                Some(self.ask(key, node, Role::Primary))
+            }
+            Primary::NoneYet | Primary::OwnersDown => None,
+        }
+    }
+
+    /// The owners of a key that serve.
+    pub(super) fn serving_owners(&self, hash: KeyHash) -> SmallVec<[NodeId; 4]> {
+        self.router.view(|view| {
+            let serving = view.read_owners(hash).iter().filter(|&owner| view.executes(owner));
+            serving.map(|owner| view.node(owner)).collect()
+        })
+    }
+
+    /// Why it would be pointless to wait for a request, if it would.
+    fn hopeless(&self, hash: KeyHash, reads: bool, primary: Primary) -> Option<Failure> {
+        let is_unreachable = |node| self.router.cluster().unreachable_nodes.has(node);
+        let refusal = if reads { None } else { self.router.write_refusal() };
+        refusal.or_else(|| match primary {
+            Primary::OwnersDown => Some(Failure::OwnersDown),
+            Primary::Other(node) if is_unreachable(node) => {
+                let is_cut_off =
+                    !reads || self.serving_owners(hash).into_iter().all(is_unreachable);
+                is_cut_off.then_some(Failure::Unreachable)
+            }
+            _ => None,
+        })
+    }
+
+    /// Sends this node's copy of an item ahead, if the primary's may be stale. After a network
+    /// partition, for example, the other side then continues from what was written on this one.
+    fn offer_own_copy(&self, primary: NodeId, hash: KeyHash) {
+        let router = &*self.router;
+        let cluster = router.cluster();
+        // While this node catches up, the others may not be marked as stale yet.
+        if !cluster.stale.has(primary, router.view(|it| it.slot(hash)))
+            && router.executes(self.me())
+        {
+            return;
+        }
+        let since_ms = cluster.in_sync_until_ms.load(Ordering::Relaxed);
+        router.shared().store.find(hash, router.now(), |key, item| {
+            if item.meta().version.unix_ms() >= since_ms {
+                self.offers.borrow_mut().add_unconfirmed(primary, key.bytes(), item);
+            }
+        });
+        if self.offers.borrow().is_full() {
+            self.send_offers();
+        }
+    }
+
+    fn send_offers(&self) {
+        if !self.offers.borrow().is_empty() {
+            self.router.rpc().replicate(&self.offers.take(), self.router.now());
+        }
+    }
+
+    /// Sends the calls that have been asked for, and returns them.
+    pub(super) fn send(&self) -> Calls {
+        self.send_offers();
+        let calls = self.unsent.take();
+        for call in &calls {
+            if call.target().node == self.me() {
+                self.execute_here(call);
+            } else {
+                self.send_call(call);
+            }
+        }
+        calls
+    }
+
+    /// Forgets the calls that have been asked for.
+    pub(super) fn discard_unsent(&self) {
+        self.unsent.take();
+    }
+
+    fn send_call(&self, call: &Call) {
+        let Target { node, role, only_reads } = call.target();
+        let rpc = self.router.rpc();
+        let now = self.router.now();
+        let numbers = call.requests();
+        let (room_bytes, room) = self.reserve_room(&numbers);
+        let requests = numbers.iter().map(|&number| {
+            self.requests.note_forwarded(number);
+            let Request { key, op, wanted } = self.requests.get(number);
+            ForwardedRequest { key: key.key, op, wanted }
+        });
+        let time_left_ms = (self.clock.deadline().since(now).as_millis() as u64).min(CALL_MS);
+        let execute = Execute {
+            call: 0,
+            deadline_ms: self.router.shared().store.version_time(now).unix_ms() + time_left_ms,
+            role,
+            clock_s: self.requests.parsed_at().unix_s(),
+            room_bytes: room_bytes as u32,
+            requests: requests.collect(),
+        };
+        call.sent(rpc.execute(node, now, execute, &self.requests.large_values(&numbers)), room);
+        if only_reads {
+            call.set_patience(Patience::Until(now.after_ms(rpc.hedge_after_ms(node))));
+        }
+    }
+
+    fn execute_here(&self, call: &Call) {
+        let numbers = call.requests();
+        let (room_bytes, room) = self.reserve_room(&numbers);
+        let mut executor = CallExecutor::new(&self.router, call.target().role, room_bytes);
+        for &number in &*numbers {
+            let mut request = self.requests.get(number);
+            request.op = request.op.by_other_clock(self.requests.parsed_at(), self.router.now());
+            executor.execute(&request, self.requests.large_value(number));
+        }
+        call.executed(executor.finish(), room);
+    }
+
+    /// The bytes of values that a call may bring back, and any memory that was reserved for them
+    /// just now.
+    fn reserve_room(&self, numbers: &[usize]) -> (usize, Option<Reserved>) {
+        let mut known_bytes = FREE_ROOM_BYTES;
+        let mut is_any_unknown = false;
+        for &number in numbers {
+            if let State::Open { room_bytes } = *self.requests.state(number) {
+                known_bytes += room_bytes;
+                is_any_unknown |=
+                    room_bytes == 0 && self.requests.wanted(number).value != WantedValue::No;
+            }
+        }
+        let memory = self.router.rpc().reply_memory();
+        let share = is_any_unknown.then(|| memory.reserve_share(REPLY_BYTES_HIGH));
+        (known_bytes + share.as_ref().map_or(0, Reserved::bytes), share)
+    }
+
+    /// Whether an attempt has ended. If so, this takes the replies to those of its requests that are
+    /// still open. If not, `waker` is woken when it ends.
+    pub(super) fn has_ended(&self, attempt: &Attempt, waker: &Waker) -> bool {
+        let Attempt { call, positions } = attempt;
+        let numbers = &call.requests()[positions.clone()];
+        let Some(outcome) = call.poll(waker) else {
+            self.note_waiting(call, numbers[0]);
+            return false;
+        };
+        for (position, &number) in positions.clone().zip(numbers) {
+            let state = match outcome.replies().and_then(|replies| replies.get(position)) {
+                _ if !self.requests.is_open(number) => continue,
+                Some(Reply::Done(..)) => State::Answered(Rc::clone(call), position),
+                Some(Reply::Failed(failure)) => State::Failed(failure),
+                Some(Reply::Postponed { value_len }) => State::Postponed { value_len },
+                Some(Reply::Refused) | None => continue,
+            };
+            self.requests.set_state(number, state);
+        }
+        true
+    }
+
+    /// Whether the requests of an attempt that has ended may have been executed without a reply.
+    pub(super) fn is_lost(attempt: &Attempt) -> bool {
+        match attempt.call.outcome() {
+            Some(CallOutcome::Replied(replies)) => replies.len() < attempt.positions.end,
+            outcome => !matches!(outcome, Some(CallOutcome::Unsent)),
+        }
+    }
+
+    fn note_waiting(&self, call: &Call, request: usize) {
+        let Target { node, role, .. } = call.target();
+        // An owner that answers in place of a late one is not to blame.
+        if role != Role::HedgedRead || self.holdup.get().is_none() {
+            let executor = Holdup::Executor { node, request };
+            self.holdup.set(Some(call.awaited_replica().map_or(executor, Holdup::Replica)));
+        }
+    }
+
+    /// Notes that the batch waits for its own copies, unless one of its calls says otherwise.
+    pub(super) fn note_waiting_for_copies(&self) {
+        self.holdup.set(None);
+    }
+
+    /// What the batch was last seen waiting for.
+    pub(super) fn holdup(&self) -> Option<Holdup> {
+        self.holdup.get().or_else(|| self.own_copies()?.slowest_receiver().map(Holdup::Replica))
+    }
+
+    pub(super) fn me(&self) -> NodeId {
+        self.router.cluster().me
+    }
+}

@@ -1,0 +1,24 @@
+//! Takes a `flush_all` to the other nodes. Those that are down learn of it when they return.
+
+use super::dispatcher::Dispatcher;
+use super::retry::wait_until;
+use ringcached_protocol::item::Version;
+use ringcached_ring::NodeId;
+
+/// Returns once all live nodes have flushed their items up to `floor`.
+pub(super) async fn flush_others(dispatcher: &Dispatcher, floor: Version) {
+    let router = dispatcher.router();
+    let mut nodes: Vec<NodeId> = router.view(|view| view.nodes().to_vec());
+    nodes.retain(|&node| node != dispatcher.me());
+    loop {
+        nodes.retain(|&node| router.is_live(node));
+        let calls = router.cluster().announce_flush(floor, &nodes, router.now());
+        wait_until(|waker| calls.is_over(waker)).await;
+        let missed = (0..).zip(nodes).filter(|&(call, _)| !calls.succeeded(call));
+        nodes = missed.map(|(_, node)| node).filter(|&node| router.is_live(node)).collect();
+        if nodes.is_empty() {
+            return;
+        }
+        dispatcher.clock().pause().await;
+    }
+}

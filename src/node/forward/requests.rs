@@ -1,0 +1,288 @@
+//! The requests of a batch that could not be executed at once, and the order among them.
+//!
+//! Requests for one key are kept in order by one rule: those that are still open always travel
+//! together, in one call, and the receiver executes none of them after one that it has skipped.
+//! Requests for different keys have no order, because different nodes execute them.
+
+use super::call::Call;
+use bytes::Bytes;
+use ringcached_protocol::item::{Failure, HashedKey, Key, Op, Request, Timestamp, Wanted};
+use ringcached_ring::KeyHash;
+use ringcached_store::SharedValue;
+use std::cell::{Cell, Ref, RefCell};
+use std::collections::HashMap;
+use std::hash::{BuildHasherDefault, Hasher};
+use std::iter;
+use std::ops::Range;
+use std::rc::Rc;
+
+/// Requests that a batch defers before it sends them. Each takes a few hundred bytes until it is
+/// answered.
+const REQUESTS_HIGH: usize = 1024;
+
+const _: () = assert!(REQUESTS_HIGH <= ringcached_wire::EXECUTE_REQUESTS_MAX);
+
+/// The deferred requests of one batch, numbered in the order of their arrival.
+#[derive(Debug)]
+pub(crate) struct DeferredRequests {
+    entries: Vec<Entry>,
+    /// The keys and the small values.
+    bytes: Vec<u8>,
+    large_bytes: usize,
+    last_of_key: HashMap<KeyHash, usize, BuildHasherDefault<AlreadyHashed>>,
+    /// The time from which the expiries in the requests count.
+    parsed_at: Timestamp,
+    open: Cell<usize>,
+}
+
+#[derive(Debug)]
+struct Entry {
+    hash: KeyHash,
+    /// The key is followed by the value, unless that is large.
+    key: Range<usize>,
+    value_end: usize,
+    large_value: Option<SharedValue>,
+    op: Op<'static>,
+    wanted: Wanted,
+    reads: bool,
+    /// The neighbours among the requests for the same key.
+    previous: Option<usize>,
+    next: Option<usize>,
+    state: RefCell<State>,
+    was_forwarded: Cell<bool>,
+}
+
+/// What has become of a request.
+#[derive(Debug)]
+pub(super) enum State {
+    /// It has yet to be executed.
+    Open {
+        /// The memory that the batch has reserved for its value, if the length is known.
+        room_bytes: usize,
+    },
+    /// It has to be sent again once there is memory for its value.
+    Postponed {
+        value_len: usize,
+    },
+    /// The reply is at this position of a call.
+    Answered(Rc<Call>, usize),
+    Failed(Failure),
+    /// The client has been given the reply.
+    Delivered,
+}
+
+/// The open requests for one key.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct KeyRequests {
+    first: usize,
+    hash: KeyHash,
+}
+
+impl KeyRequests {
+    pub(super) fn hash(self) -> KeyHash {
+        self.hash
+    }
+}
+
+impl DeferredRequests {
+    pub(crate) fn new(parsed_at: Timestamp) -> Self {
+        Self {
+            entries: Vec::new(),
+            bytes: Vec::new(),
+            large_bytes: 0,
+            last_of_key: HashMap::default(),
+            parsed_at,
+            open: Cell::new(0),
+        }
+    }
+
+    /// Adds a request. Its value is copied, unless it is `large_value`.
+    pub(crate) fn push(&mut self, request: &Request<'_>, large_value: Option<&SharedValue>) {
+        let number = self.entries.len();
+        let previous = self.last_of_key.insert(request.key.hash, number);
+        if let Some(previous) = previous {
+            self.entries[previous].next = Some(number);
+        }
+        let key = request.key.bytes();
+        let small_value = if large_value.is_some() { b"" } else { request.op.value() };
+        let key_start = self.bytes.len();
+        self.bytes.reserve(key.len() + small_value.len());
+        self.bytes.extend_from_slice(key);
+        self.bytes.extend_from_slice(small_value);
+        self.large_bytes += request.op.value().len() - small_value.len();
+        self.entries.push(Entry {
+            hash: request.key.hash,
+            key: key_start..key_start + key.len(),
+            value_end: self.bytes.len(),
+            large_value: large_value.cloned(),
+            op: request.op.with_value(b""),
+            wanted: request.wanted,
+            reads: request.reads(),
+            previous,
+            next: None,
+            state: RefCell::new(State::Open { room_bytes: 0 }),
+            was_forwarded: Cell::new(false),
+        });
+        self.open.set(self.open.get() + 1);
+    }
+
+    /// Whether a request for this key has been deferred, so that later ones have to follow it.
+    #[inline]
+    pub(crate) fn has_key(&self, hash: KeyHash) -> bool {
+        self.last_of_key.contains_key(&hash)
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.entries.len()
+    }
+
+    /// Whether there are too many requests to add another.
+    pub(crate) fn is_full(&self) -> bool {
+        self.len() >= REQUESTS_HIGH
+    }
+
+    /// The bytes of all keys and values.
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes.len() + self.large_bytes
+    }
+
+    pub(crate) fn get(&self, number: usize) -> Request<'_> {
+        let entry = &self.entries[number];
+        let key = Key::new(&self.bytes[entry.key.clone()]).expect("it was a key before");
+        let small_value = &self.bytes[entry.key.end..entry.value_end];
+        let op = entry.op.with_value(entry.large_value.as_ref().map_or(small_value, AsRef::as_ref));
+        Request { key: HashedKey { key, hash: entry.hash }, op, wanted: entry.wanted }
+    }
+
+    pub(super) fn large_value(&self, number: usize) -> Option<&SharedValue> {
+        self.entries[number].large_value.as_ref()
+    }
+
+    /// The large values among these requests.
+    pub(super) fn large_values(&self, numbers: &[usize]) -> Vec<Bytes> {
+        let values = numbers.iter().filter_map(|&number| self.large_value(number));
+        values.cloned().map(Bytes::from_owner).collect()
+    }
+
+    pub(super) fn wanted(&self, number: usize) -> Wanted {
+        self.entries[number].wanted
+    }
+
+    pub(super) fn parsed_at(&self) -> Timestamp {
+        self.parsed_at
+    }
+
+    /// Whether a request only [reads](Request::reads).
+    pub(super) fn reads(&self, number: usize) -> bool {
+        self.entries[number].reads
+    }
+
+    /// The keys that have open requests.
+    pub(super) fn open_keys(&self) -> impl Iterator<Item = KeyRequests> {
+        let is_first = |(number, entry): &(usize, &Entry)| {
+            self.is_open(*number) && entry.previous.is_none_or(|previous| !self.is_open(previous))
+        };
+        let firsts = self.entries.iter().enumerate().filter(is_first);
+        firsts.map(|(first, entry)| KeyRequests { first, hash: entry.hash })
+    }
+
+    /// The open requests for a key, in order.
+    pub(super) fn open_of(&self, key: KeyRequests) -> impl Iterator<Item = usize> {
+        let all = iter::successors(Some(key.first), |&number| self.entries[number].next);
+        all.filter(|&number| self.is_open(number))
+    }
+
+    /// Whether any request for a key is open.
+    pub(super) fn has_open(&self, key: KeyRequests) -> bool {
+        self.open_of(key).next().is_some()
+    }
+
+    /// Whether all open requests for a key are reads, so that any owner may answer them.
+    pub(super) fn only_reads(&self, key: KeyRequests) -> bool {
+        self.open_of(key).all(|number| self.reads(number))
+    }
+
+    pub(super) fn is_open(&self, number: usize) -> bool {
+        matches!(*self.state(number), State::Open { .. })
+    }
+
+    pub(super) fn is_any_open(&self) -> bool {
+        self.open.get() > 0
+    }
+
+    pub(super) fn state(&self, number: usize) -> Ref<'_, State> {
+        self.entries[number].state.borrow()
+    }
+
+    /// Changes the state of a request, and returns the old one.
+    pub(super) fn set_state(&self, number: usize, state: State) -> State {
+        let is_open = matches!(state, State::Open { .. });
+        self.open.set(self.open.get() + usize::from(is_open) - usize::from(self.is_open(number)));
+        self.entries[number].state.replace(state)
+    }
+
+    pub(super) fn note_forwarded(&self, number: usize) {
+        self.entries[number].was_forwarded.set(true);
+    }
+
+    /// Whether another node has been asked to execute a request.
+    pub(super) fn was_forwarded(&self, number: usize) -> bool {
+        self.entries[number].was_forwarded.get()
+    }
+}
+
+/// Uses the hash of a key as it is.
+#[derive(Default)]
+struct AlreadyHashed(u64);
+
+impl Hasher for AlreadyHashed {
+    fn write(&mut self, _: &[u8]) {
+        unreachable!("a key's hash is one word");
+    }
+
+    fn write_u64(&mut self, hash: u64) {
+        self.0 = hash;
+    }
+
+    fn finish(&self) -> u64 {
+        self.0
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ringcached_protocol::item::{Delete, Get};
+
+    const READ: Op<'_> = Op::Get(Get { touch: None, recache: None, unseen: false });
+
+    fn deferred(requests: &[(&str, Op<'_>)]) -> DeferredRequests {
+        let mut deferred = DeferredRequests::new(Timestamp::default());
+        for &(key, op) in requests {
+            let key = HashedKey::new(0, Key::new(key.as_bytes()).unwrap());
+            deferred.push(&Request { key, op, wanted: Wanted::NOTHING }, None);
+        }
+        deferred
+    }
+
+    fn open_by_key(deferred: &DeferredRequests) -> Vec<(Vec<usize>, bool)> {
+        let describe = |key| (deferred.open_of(key).collect(), deferred.only_reads(key));
+        deferred.open_keys().map(describe).collect()
+    }
+
+    #[test]
+    fn the_open_requests_for_a_key_stay_together_and_in_order() {
+        let delete = Op::Delete(Delete::default());
+        let deferred = deferred(&[("a", READ), ("b", READ), ("a", delete), ("a", READ)]);
+        assert_eq!(open_by_key(&deferred), [(vec![0, 2, 3], false), (vec![1], true)]);
+        for number in [0, 2] {
+            deferred.set_state(number, State::Delivered);
+        }
+        assert_eq!(open_by_key(&deferred), [(vec![1], true), (vec![3], true)]);
+        for number in [1, 3] {
+            assert!(deferred.is_any_open());
+            deferred.set_state(number, State::Postponed { value_len: 1 });
+        }
+        assert!(!deferred.is_any_open());
+    }
+}

@@ -1,0 +1,292 @@
+//! Copies of items on their way to other owners, gathered into one message for each node.
+
+use super::completion::{CallSet, Completion};
+use bytes::Bytes;
+use ringcached_protocol::item::{Meta, Timestamp};
+use ringcached_ring::NodeId;
+use ringcached_store::StoredItem;
+use ringcached_wire::{REPLICATE_ITEMS_MAX, ReplicaBody, ReplicaItem};
+use smallvec::SmallVec;
+use std::sync::Arc;
+
+/// Bytes that a batch collects for other nodes before it sends them.
+pub const BATCH_BYTES_HIGH: usize = 256 << 10;
+
+/// Bytes after which one bulk transfer message takes no more items. The buffers stay in a core's
+/// cache and below the allocator's threshold for mapping new memory. The message header is still
+/// negligible.
+const BULK_TURN_BYTES: usize = 56 << 10;
+
+/// Bytes that are allocated at once for a bulk transfer message, so that its last item usually
+/// fits. The allocator maps new memory from 64 KiB on.
+pub const BULK_TURN_ROOM_BYTES: usize = BULK_TURN_BYTES + (4 << 10);
+
+/// The copies of one batch of requests, or of one step of a slot sync.
+#[derive(Debug, Default)]
+pub(crate) struct CopyBatch {
+    calls: Vec<CopyCall>,
+    /// Calls that carry required copies of what the current request wrote.
+    required: CallSet,
+    items: usize,
+    bytes: usize,
+    /// For a batch of a slot sync: the time of versions at which its items were known to be current.
+    transfer_as_of: Option<Timestamp>,
+}
+
+impl CopyBatch {
+    /// Creates a batch for a slot sync, whose items are current at this time of versions.
+    pub(crate) fn for_transfer(as_of: Timestamp) -> Self {
+        Self { transfer_as_of: Some(as_of), ..Self::default() }
+    }
+
+    pub(crate) fn transfer_as_of(&self) -> Option<Timestamp> {
+        self.transfer_as_of
+    }
+
+    pub(crate) fn calls(&self) -> &[CopyCall] {
+        &self.calls
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.calls.is_empty()
+    }
+
+    /// The bytes of all keys and values.
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Whether the batch is large enough to be sent before more is added.
+    pub(crate) fn is_full(&self) -> bool {
+        let bytes_high =
+            if self.transfer_as_of.is_some() { BULK_TURN_BYTES } else { BATCH_BYTES_HIGH };
+        self.items >= REPLICATE_ITEMS_MAX || self.bytes >= bytes_high
+    }
+
+    /// Adds a copy of an item that the current request has written. The reply waits for its
+    /// acknowledgement.
+    pub(crate) fn add_required_copy(
+        &mut self,
+        to: NodeId,
+        slot: u32,
+        key: &[u8],
+        item: &StoredItem<'_>,
+    ) {
+        let call = self.add_item(to, Some(slot), key, item);
+        self.calls[call].is_awaited = true;
+        self.required.push(call as u16);
+    }
+
+    /// Adds a copy that needs no acknowledgement.
+    pub(crate) fn add_copy(&mut self, to: NodeId, slot: u32, key: &[u8], item: &StoredItem<'_>) {
+        self.add_item(to, Some(slot), key, item);
+    }
+
+    /// Adds an item of a slot sync, which is repeated as a whole if a message fails.
+    pub(crate) fn add_transferred(&mut self, to: NodeId, key: &[u8], item: &StoredItem<'_>) {
+        let call = self.add_item(to, None, key, item);
+        self.calls[call].is_awaited = true;
+    }
+
+    /// Adds a copy that the receiver keeps only if it can rule out a later write. It is not sent
+    /// again if it fails, and no later message overtakes it.
+    pub(crate) fn add_unconfirmed(&mut self, to: NodeId, key: &[u8], item: &StoredItem<'_>) {
+        let call = self.add_item(to, None, key, item);
+        self.calls[call].has_unconfirmed = true;
+    }
+
+    /// Ends the current request. Returns the calls that must be acknowledged before the client gets
+    /// the reply.
+    pub(crate) fn end_request(&mut self) -> CallSet {
+        std::mem::take(&mut self.required)
+    }
+
+    /// Returns the number of the call.
+    fn add_item(
+        &mut self,
+        to: NodeId,
+        slot: Option<u32>,
+        key: &[u8],
+        item: &StoredItem<'_>,
+    ) -> usize {
+        let number = self.calls.iter().position(|call| call.to == to).unwrap_or_else(|| {
+            // A transfer message is nearly always filled, so its buffer is allocated at full size.
+            let capacity = if self.transfer_as_of.is_some() { BULK_TURN_ROOM_BYTES } else { 0 };
+            self.calls.push(CopyCall::new(to, capacity));
+            self.calls.len() - 1
+        });
+        self.calls[number].add(slot, key, item);
+        self.items += 1;
+        self.bytes += key.len() + item.value_len();
+        number
+    }
+}
+
+/// The copies for one node.
+#[derive(Debug)]
+pub(crate) struct CopyCall {
+    to: NodeId,
+    items: Vec<CopiedItem>,
+    /// The keys and the small values, one after the other.
+    bytes: Vec<u8>,
+    is_awaited: bool,
+    /// Whether one of the copies may have been replaced without this node's knowledge.
+    has_unconfirmed: bool,
+}
+
+/// A copied item. Its key ends at `key_end`, and its value at `value_end` unless it is large.
+#[derive(Debug)]
+struct CopiedItem {
+    /// The slot to mark as stale if the copy fails.
+    slot: Option<u32>,
+    key_end: usize,
+    value_end: usize,
+    large_value: Option<Bytes>,
+    meta: Meta,
+    is_tombstone: bool,
+}
+
+impl CopyCall {
+    fn new(to: NodeId, capacity: usize) -> Self {
+        let bytes = Vec::with_capacity(capacity);
+        Self { to, items: Vec::new(), bytes, is_awaited: false, has_unconfirmed: false }
+    }
+
+    fn add(&mut self, slot: Option<u32>, key: &[u8], item: &StoredItem<'_>) {
+        let is_tombstone = item.is_tombstone();
+        let large_value = item.large_value().map(Bytes::from_owner);
+        let is_copied = !is_tombstone && large_value.is_none();
+        // The store copies whole words.
+        let value_room = if is_copied { item.value_len().next_multiple_of(4) } else { 0 };
+        self.bytes.reserve(key.len() + value_room);
+        self.bytes.extend_from_slice(key);
+        let key_end = self.bytes.len();
+        if is_copied {
+            item.append_value(&mut self.bytes);
+        }
+        let value_end = self.bytes.len();
+        let meta = item.meta();
+        self.items.push(CopiedItem { slot, key_end, value_end, large_value, meta, is_tombstone });
+    }
+
+    pub(crate) fn receiver(&self) -> NodeId {
+        self.to
+    }
+
+    pub(crate) fn has_unconfirmed(&self) -> bool {
+        self.has_unconfirmed
+    }
+
+    /// The items with the lifetime that is left at `now`, and the values among them that may be
+    /// sent as large ones.
+    pub(crate) fn items(&self, now: Timestamp) -> (Vec<ReplicaItem<'_>>, Vec<Bytes>) {
+        let mut from = 0;
+        let items = self.items.iter().map(|item| {
+            let key = &self.bytes[std::mem::replace(&mut from, item.value_end)..item.key_end];
+            let small_value = &self.bytes[item.key_end..item.value_end];
+            let Meta { flags, expiry, version, cas, recache, .. } = item.meta;
+            let body = (!item.is_tombstone).then(|| {
+                let value = item.large_value.as_deref().unwrap_or(small_value);
+                ReplicaBody { cas, flags, stale: recache.stale, won: recache.won, value }
+            });
+            ReplicaItem { key, version: version.0, left_s: expiry.to_left(now), body }
+        });
+        let large_values = self.items.iter().filter_map(|item| item.large_value.clone());
+        (items.collect(), large_values.filter(|_| !self.has_unconfirmed).collect())
+    }
+
+    /// The number of items, and the bytes of their keys and values.
+    pub(crate) fn size(&self) -> (usize, usize) {
+        let large_values = self.items.iter().flat_map(|item| &item.large_value);
+        (self.items.len(), self.bytes.len() + large_values.map(Bytes::len).sum::<usize>())
+    }
+
+    /// The slots to mark as stale if the call fails.
+    pub(crate) fn slots(&self) -> Vec<u32> {
+        self.items.iter().filter_map(|item| item.slot).collect()
+    }
+}
+
+/// A batch of copies in flight. They are never sent again: if a call fails, its slots are marked
+/// as stale.
+#[derive(Debug)]
+pub(crate) struct SentCopies {
+    pub(crate) completion: Arc<Completion>,
+    pub(crate) at: Timestamp,
+    receivers: SmallVec<[NodeId; 2]>,
+    bytes: usize,
+}
+
+impl SentCopies {
+    pub(crate) fn new(batch: &CopyBatch, now: Timestamp) -> Self {
+        Self {
+            completion: Arc::new(Completion::new(batch.calls.iter().map(|call| call.is_awaited))),
+            at: now,
+            receivers: batch.calls.iter().map(CopyCall::receiver).collect(),
+            bytes: batch.bytes,
+        }
+    }
+
+    /// The bytes that the links hold until the copies are sent.
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// The number and the receiver of each call.
+    pub(crate) fn receivers(&self) -> impl Iterator<Item = (u16, NodeId)> {
+        (0..).zip(self.receivers.iter().copied())
+    }
+
+    /// A node that has not answered yet, or else the one that answered last.
+    pub(crate) fn slowest_receiver(&self) -> Option<NodeId> {
+        let open = self.receivers().map(|(call, _)| call).find(|&it| self.completion.is_open(it));
+        open.or_else(|| self.completion.last_ended()).map(|call| self.receivers[usize::from(call)])
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::test_nodes::{START_MS, node_of};
+    use ringcached_protocol::item::{Expiry, HashedKey, Key, Op, StoreMode, StoreOp};
+    use std::sync::atomic::AtomicU64;
+
+    /// Adds an item with this many bytes of key and value to a batch.
+    fn batch_with(mut batch: CopyBatch, bytes: usize) -> CopyBatch {
+        let shared = node_of(&[NodeId(1)], &Arc::new(AtomicU64::new(START_MS)));
+        let value = vec![7; bytes - 1];
+        let set = Op::Store(StoreOp::new(StoreMode::Set, &value, Expiry::Never));
+        let key = HashedKey::new(0, Key::new(b"k").unwrap());
+        shared.store.apply(key, shared.now(), &set, |_, item| {
+            batch.add_transferred(NodeId(2), b"k", item.unwrap());
+        });
+        batch
+    }
+
+    fn for_transfer() -> CopyBatch {
+        CopyBatch::for_transfer(Timestamp::default())
+    }
+
+    #[test]
+    fn a_transfer_batch_has_its_own_size_limit() {
+        assert!(!batch_with(for_transfer(), BULK_TURN_BYTES - 1).is_full());
+        assert!(batch_with(for_transfer(), BULK_TURN_BYTES).is_full());
+        assert!(!batch_with(CopyBatch::default(), BATCH_BYTES_HIGH - 1).is_full());
+    }
+
+    #[test]
+    fn a_transfer_message_is_allocated_at_full_size() {
+        let batch = batch_with(for_transfer(), BULK_TURN_BYTES);
+        assert_eq!(batch.calls[0].bytes.capacity(), BULK_TURN_ROOM_BYTES);
+        // A batch that may have a single key allocates no more than it needs.
+        assert!(batch_with(CopyBatch::default(), 100).calls[0].bytes.capacity() < 1000);
+    }
+
+    #[test]
+    fn a_large_value_is_shared_with_the_store() {
+        let batch = batch_with(CopyBatch::default(), 100_001);
+        let (items, large_values) = batch.calls[0].items(Timestamp::default());
+        assert!(std::ptr::eq(items[0].body.unwrap().value, &raw const *large_values[0]));
+        assert_eq!((batch.calls[0].bytes.len(), batch.calls[0].size()), (1, (1, 100_001)));
+    }
+}

@@ -1,0 +1,99 @@
+//! Memory for the values that other nodes send back. A caller reserves it before it asks, and tells
+//! the other node how much it has. That node postpones whatever does not fit, so no reply is ever
+//! dropped after its request was executed.
+//!
+//! The size of a value is unknown at first, so a call gets a share of whatever is spare. A
+//! postponed reply says how much it needs, and the caller queues for exactly that.
+
+use ringcached_net::{BUDGET_STEP_BYTES, Budget, Reserved};
+use std::sync::Arc;
+use tokio::sync::Mutex;
+
+/// Bytes of values that a batch fetches at a time, unless a single value is larger. They are held
+/// until the client has read them.
+pub const REPLY_BYTES_HIGH: usize = 1 << 20;
+
+/// Bytes of values that a call may bring without a reservation. The connection limit bounds them.
+pub(crate) const FREE_ROOM_BYTES: usize = BUDGET_STEP_BYTES;
+
+/// A call gets one part in this many of the spare memory. With `n` calls in flight, that settles at
+/// one part in `n` plus this many, so calls share the memory evenly without knowing of each other.
+const SPARE_PARTS: usize = 32;
+
+/// One worker's access to the memory budget of all connections.
+#[derive(Debug)]
+pub(crate) struct ReplyMemory {
+    budget: Arc<Budget>,
+    /// Held by the batch that is next to get memory. Without it, a batch that has just released
+    /// memory would take it again before those that wait.
+    queue: Mutex<()>,
+}
+
+impl ReplyMemory {
+    pub(super) fn new(budget: &Arc<Budget>) -> Self {
+        Self { budget: Arc::clone(budget), queue: Mutex::default() }
+    }
+
+    /// Reserves a share of the spare memory for values of unknown size. That is at most
+    /// `bytes_max`, and may be nothing. Half of the budget is never spare.
+    pub(crate) fn reserve_share(&self, bytes_max: usize) -> Reserved {
+        let spare = self.budget.free().saturating_sub(self.budget.bytes() / 2);
+        self.budget.reserve_unchecked((spare / SPARE_PARTS).min(bytes_max))
+    }
+
+    /// Waits for this many bytes, in turn with the worker's other batches. `pause` gives other
+    /// workers time to release memory.
+    pub(crate) async fn reserve(&self, bytes: usize, pause: impl AsyncFn()) -> Reserved {
+        let _turn = self.queue.lock().await;
+        loop {
+            // The rest is for the requests of clients.
+            if let Some(reserved) = self.budget.reserve(bytes, self.budget.bytes() / 8) {
+                return reserved;
+            }
+            pause().await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures_util::FutureExt;
+    use std::future::poll_fn;
+    use std::pin::pin;
+    use std::task::Poll;
+
+    const BUDGET_BYTES: usize = 64 << 20;
+
+    async fn yield_once() {
+        let mut has_yielded = false;
+        poll_fn(|_| {
+            if std::mem::replace(&mut has_yielded, true) { Poll::Ready(()) } else { Poll::Pending }
+        })
+        .await;
+    }
+
+    #[test]
+    fn shares_shrink_and_leave_half_of_the_budget() {
+        let budget = Budget::new(BUDGET_BYTES);
+        let memory = ReplyMemory::new(&budget);
+        let shares: Vec<_> = (0..1000).map(|_| memory.reserve_share(usize::MAX)).collect();
+        assert_eq!((shares[0].bytes(), shares[999].bytes()), (1 << 20, 0));
+        assert!(budget.used() <= BUDGET_BYTES / 2);
+        drop(shares);
+        assert_eq!(budget.used(), 0);
+    }
+
+    #[test]
+    fn batches_get_memory_in_the_order_they_asked() {
+        let budget = Budget::new(BUDGET_BYTES);
+        let memory = ReplyMemory::new(&budget);
+        let held = memory.reserve(50 << 20, yield_once).now_or_never().unwrap();
+        let mut large = pin!(memory.reserve(20 << 20, yield_once));
+        let mut small = pin!(memory.reserve(1 << 20, yield_once));
+        assert!(large.as_mut().now_or_never().is_none());
+        assert!(small.as_mut().now_or_never().is_none(), "it would fit, but is not next");
+        drop(held);
+        assert!(large.now_or_never().is_some() && small.now_or_never().is_some());
+    }
+}

@@ -1,0 +1,160 @@
+//! Commands that concern no item. `version`, `verbosity`, `cache_memlimit`, `shutdown` and `quit` are
+//! here, and the others have files of their own.
+
+mod cluster;
+mod event_log;
+mod flush;
+pub(super) mod item_dump;
+mod lru_crawler;
+mod stats;
+mod tuning;
+mod watching;
+
+use super::batch::Batch;
+use super::client::{Client, answer};
+use crate::observe::watch::Watcher;
+use crate::settings::{MEMORY_BYTES_MAX, VERSION};
+use crate::shared::ShutdownMode;
+use item_dump::ItemDump;
+use ringcached_net::Output;
+use ringcached_protocol::memcache::binary::{self, BinaryRequest, Status, Verb};
+use ringcached_protocol::memcache::text::{AdminCommand, reply};
+use std::sync::Arc;
+use tuning::{log_tuning, lru, slabs};
+
+/// Minimum bytes of item memory: memcached's lower bound for `cache_memlimit`.
+const MEMORY_BYTES_MIN: u64 = 8 << 20;
+
+/// A larger limit is refused: the client probably gave bytes instead of mebibytes.
+const MEBIBYTES_PLAUSIBLE_MAX: u32 = 1_000_000_000;
+
+/// What the session does after a command.
+pub(super) enum Sequel {
+    Continue,
+    /// The replies so far go out first, and other connections get a turn.
+    EndBatch,
+    /// The command was not executed, because the batch's earlier requests have to finish first.
+    RepeatInNextBatch,
+    Close,
+    Dump(ItemDump),
+    Watch(Arc<Watcher>),
+}
+
+/// Executes a text command.
+pub(super) fn text(batch: &mut Batch<'_>, admin: &AdminCommand<'_>, out: &mut Output) -> Sequel {
+    let client = batch.client();
+    match *admin {
+        AdminCommand::FlushAll { delay, noreply } => {
+            return flush::text(batch, delay, noreply, out);
+        }
+        AdminCommand::Version => {
+            let line = [b"VERSION ", VERSION.as_bytes(), reply::CRLF].concat();
+            out.bytes().extend_from_slice(&line);
+        }
+        AdminCommand::Verbosity { level, noreply } => {
+            set_verbosity(client, level);
+            answer(noreply, reply::OK, out);
+        }
+        AdminCommand::MemoryLimit { mebibytes, noreply } => {
+            answer(noreply, limit_memory(client, mebibytes), out);
+        }
+        AdminCommand::Quit => return Sequel::Close,
+        AdminCommand::Shutdown(mode) => return shut_down(client, mode, out),
+        AdminCommand::Stats(args) => return stats::text(client, args, out),
+        AdminCommand::Slabs(args) => answer(false, log_tuning(client, "slabs", slabs(args)), out),
+        AdminCommand::Lru(args) => answer(false, log_tuning(client, "lru", lru(args)), out),
+        AdminCommand::Crawler(args) => return lru_crawler::text(client, args, out),
+        AdminCommand::Watch(args) => return watching::text(client, args, out),
+        AdminCommand::RefreshCertificates => answer(false, refresh_certificates(client), out),
+        AdminCommand::ConfigCluster => cluster::config(client, out),
+    }
+    Sequel::Continue
+}
+
+/// Executes a binary command.
+pub(super) fn binary(
+    batch: &mut Batch<'_>,
+    request: &BinaryRequest<'_>,
+    out: &mut Output,
+) -> Sequel {
+    let client = batch.client();
+    let header = &request.header;
+    match request.verb {
+        Verb::Quit => {
+            binary::reply::status_unless_quiet(out.bytes(), request, Status::Done);
+            return Sequel::Close;
+        }
+        Verb::Flush => return flush::binary(batch, request, out),
+        Verb::Version => binary::reply::value(out.bytes(), header, 0, VERSION.as_bytes()),
+        Verb::Verbosity => {
+            set_verbosity(client, request.extra_32(0).into());
+            binary::reply::status(out.bytes(), header, Status::Done);
+        }
+        Verb::Stat => {
+            stats::binary(client, request, out);
+            return Sequel::EndBatch;
+        }
+        Verb::SaslList if client.shared().settings.users.is_some() => {
+            binary::reply::value(out.bytes(), header, 0, b"PLAIN");
+        }
+        Verb::SaslList => binary::reply::status(out.bytes(), header, Status::Unknown),
+        _ => binary::reply::status(out.bytes(), header, Status::Done),
+    }
+    Sequel::Continue
+}
+
+fn refresh_certificates(client: Client<'_>) -> &'static [u8] {
+    let Some(refresh) = &client.shared().on_refresh_certificates else {
+        return b"Error TLS not enabled\r\n";
+    };
+    if refresh() {
+        client.log_change("refresh_certs", "new connections will use the new certificates");
+        return reply::OK;
+    }
+    client.log_change("refresh_certs", "keeping the old certificates");
+    b"Error loading the certificates; keeping the current ones\r\n"
+}
+
+fn set_verbosity(client: Client<'_>, level: u64) {
+    let level = u8::try_from(level).unwrap_or(u8::MAX);
+    client.shared().set_verbosity(level);
+    client.log_change("verbosity", format_args!("the log level is now {level}"));
+}
+
+fn limit_memory(client: Client<'_>, mebibytes: u32) -> &'static [u8] {
+    let bytes = u64::from(mebibytes) << 20;
+    if bytes < MEMORY_BYTES_MIN {
+        return b"MEMLIMIT_TOO_SMALL cannot set maxbytes to less than 8m\r\n";
+    }
+    if mebibytes > MEBIBYTES_PLAUSIBLE_MAX {
+        return b"MEMLIMIT_ADJUST_FAILED input value is megabytes not bytes\r\n";
+    }
+    if bytes > MEMORY_BYTES_MAX {
+        return b"MEMLIMIT_ADJUST_FAILED more than any machine has\r\n";
+    }
+    if bytes < client.shared().store.memory_min() {
+        return b"MEMLIMIT_ADJUST_FAILED too little for the largest items\r\n";
+    }
+    client.shared().limit_memory(bytes);
+    client.log_change("cache_memlimit", format_args!("the memory limit is now {mebibytes} MiB"));
+    reply::OK
+}
+
+fn shut_down(client: Client<'_>, mode: Option<&[u8]>, out: &mut Output) -> Sequel {
+    let shared = client.shared();
+    if !shared.settings.shutdown_enabled {
+        answer(false, b"SERVER_ERROR: shutdown not enabled\r\n", out);
+        return Sequel::Continue;
+    }
+    let (shutdown_mode, effect) = match mode {
+        None => (ShutdownMode::Now, "stopping immediately"),
+        Some(b"graceful") => (ShutdownMode::Graceful, "stopping after the requests in flight"),
+        Some(_) => {
+            answer(false, b"CLIENT_ERROR invalid shutdown mode\r\n", out);
+            return Sequel::Continue;
+        }
+    };
+    client.log_change("shutdown", effect);
+    (shared.on_shutdown)(shutdown_mode);
+    Sequel::Close
+}

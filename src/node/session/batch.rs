@@ -1,0 +1,239 @@
+//! Serves the requests for items that arrive together. Each is executed at once if this node may do
+//! that, and is otherwise deferred to the end of the batch, leaving a gap for its reply.
+
+use super::client::Client;
+use super::gaps::{Awaited, Gaps};
+use crate::authority::Primary;
+use crate::command::accounting::{Accounting, Dialect};
+use crate::command::{Executor, NotPrimary};
+use crate::forward::{DeferredRequests, Forwarding};
+use crate::peers::copies::BATCH_BYTES_HIGH;
+use crate::router::Router;
+use ringcached_net::Output;
+use ringcached_protocol::item::{Get, HashedKey, Meta, Op, Request, Version, Wanted};
+use ringcached_protocol::memcache::{ReplyFormat, ValueFormat};
+use ringcached_ring::KeyHash;
+use ringcached_store::SharedValue;
+use ringcached_wire::Role;
+use std::ops::Range;
+use std::rc::Rc;
+
+/// Bytes of replies after which a connection must send before it executes more. One write carries a
+/// whole batch, and a client that does not read its replies takes little memory.
+pub(crate) const OUTPUT_BYTES_HIGH: usize = 256 << 10;
+
+/// The requests of one connection within one batch of its router.
+pub(super) struct Batch<'a> {
+    router: &'a Rc<Router>,
+    client: Client<'a>,
+    accounting: Accounting<'a>,
+    is_clustered: bool,
+    /// None as long as every reply is final.
+    unfinished: Option<Box<Unfinished>>,
+}
+
+struct Unfinished {
+    requests: DeferredRequests,
+    gaps: Gaps,
+    flush: Option<Version>,
+}
+
+impl<'a> Batch<'a> {
+    #[inline]
+    pub(super) fn new(router: &'a Rc<Router>, client: Client<'a>) -> Self {
+        let accounting = client.accounting();
+        Self { router, client, accounting, is_clustered: router.is_clustered(), unfinished: None }
+    }
+
+    #[inline]
+    pub(super) fn client(&self) -> Client<'a> {
+        self.client
+    }
+
+    /// Serves a request. A value that is `shared` is not copied.
+    #[inline]
+    pub(super) fn serve(
+        &mut self,
+        request: &Request<'_>,
+        format: &ReplyFormat<'_>,
+        shared: Option<&SharedValue>,
+        out: &mut Output,
+    ) {
+        if self.is_clustered {
+            return self.serve_in_cluster(request, format, shared, out);
+        }
+        let executed = self.execute(Role::Primary, request, format, shared, out);
+        debug_assert!(executed.is_ok(), "the primary executes every request");
+    }
+
+    /// Serves one key of a `get` or `gets`. Most requests are of this kind, so if this node is the
+    /// primary, the reply is written straight from the item, without a `Response`.
+    pub(super) fn serve_get(&mut self, key: HashedKey<'_>, format: ValueFormat, out: &mut Output) {
+        if self.is_clustered
+            && (self.has_deferred(key.hash)
+                || self.router.primary_for_read(key.hash) != Primary::Me)
+        {
+            let request = Request { key, op: Op::Get(Get::default()), wanted: Wanted::VALUE };
+            return self.serve_in_cluster(&request, &ReplyFormat::Value(format), None, out);
+        }
+        let value_len = Executor::new(self.router, Role::Primary).get(key, |item| {
+            let Meta { flags, cas, .. } = item.meta();
+            format.begin_hit(key.bytes(), flags, cas, item.value_len(), out.bytes());
+            out.value(item);
+            item.value_len()
+        });
+        if value_len.is_some() {
+            format.end_hit(out.bytes());
+        } else {
+            format.end(out.bytes());
+        }
+        self.accounting.record_get(key.bytes(), value_len);
+    }
+
+    #[inline(never)]
+    fn serve_in_cluster(
+        &mut self,
+        request: &Request<'_>,
+        format: &ReplyFormat<'_>,
+        shared: Option<&SharedValue>,
+        out: &mut Output,
+    ) {
+        let from = out.bytes().len();
+        let role = self.role_for(request);
+        if role.is_none_or(|role| self.execute(role, request, format, shared, out).is_err()) {
+            let unfinished = self.unfinished();
+            unfinished.requests.push(request, shared);
+            return unfinished.gaps.push(from..from, format, Awaited::Response);
+        }
+        if role == Some(Role::ReplicaRead) {
+            self.router.counters().reads_from_copies.add(1);
+        }
+        let copies = self.router.copies().end_request();
+        if !copies.is_empty() {
+            self.unfinished().gaps.push(from..out.bytes().len(), format, Awaited::Copies(copies));
+        }
+    }
+
+    /// The role in which this node may execute a request right now, if any.
+    fn role_for(&self, request: &Request<'_>) -> Option<Role> {
+        let router = self.router;
+        let hash = request.key.hash;
+        if self.has_deferred(hash) {
+            return None;
+        }
+        let primary = if request.never_writes() {
+            router.primary_for_read(hash)
+        } else {
+            router.primary(hash)
+        };
+        if !request.reads() {
+            return (primary == Primary::Me && router.write_refusal().is_none())
+                .then_some(Role::Primary);
+        }
+        if primary == Primary::Me {
+            return Some(Role::Primary);
+        }
+        // `me` shows what the primary knows of an item.
+        let replica = router.preferred_replica(hash, primary).filter(|_| !request.wanted.footprint);
+        (replica == Some(router.cluster().me)).then_some(Role::ReplicaRead)
+    }
+
+    /// Whether a request for this key has been deferred, so that later ones have to follow it.
+    fn has_deferred(&self, hash: KeyHash) -> bool {
+        self.unfinished.as_ref().is_some_and(|unfinished| unfinished.requests.has_key(hash))
+    }
+
+    /// Executes a request here, counts it and writes its reply.
+    fn execute(
+        &self,
+        role: Role,
+        request: &Request<'_>,
+        format: &ReplyFormat<'_>,
+        shared: Option<&SharedValue>,
+        out: &mut Output,
+    ) -> Result<(), NotPrimary> {
+        let mut tracked;
+        let format = match format {
+            ReplyFormat::Meta(meta)
+                if meta.asks_for_tracking()
+                    && role == Role::Primary
+                    && matches!(request.op, Op::Get(Get { touch: None, .. }))
+                    && self.accounting.track_read(request.key.bytes()) =>
+            {
+                tracked = *meta;
+                tracked.confirm_tracking();
+                &ReplyFormat::Meta(tracked)
+            }
+            _ => format,
+        };
+        let executed =
+            Executor::new(self.router, role).execute(request, shared, |response, item| {
+                format.render_with_value(request, response, out, |out| out.value(item));
+            });
+        let Ok(response) = &executed else { return Err(NotPrimary) };
+        if !response.has_value(request.wanted) {
+            format.render(request, response, out.bytes());
+        }
+        self.accounting.record(request, Dialect::of(format), response);
+        Ok(())
+    }
+
+    /// Holds back the `reply` to a flush until the other nodes have flushed too. The batch must have
+    /// nothing else to wait for, and has to end here.
+    pub(super) fn await_flush(
+        &mut self,
+        floor: Version,
+        format: &ReplyFormat<'_>,
+        reply: Range<usize>,
+    ) {
+        let unfinished = self.unfinished();
+        unfinished.flush = Some(floor);
+        unfinished.gaps.push(reply, format, Awaited::Flush);
+    }
+
+    /// Whether the batch has requests or copies to send.
+    pub(super) fn has_work_for_others(&self) -> bool {
+        self.unfinished.is_some() || !self.router.copies().is_empty()
+    }
+
+    /// Whether the batch has to end, because it holds enough replies or messages.
+    #[inline]
+    pub(super) fn is_full(&self, out: &Output) -> bool {
+        out.len() >= OUTPUT_BYTES_HIGH || self.is_clustered && self.has_enough_to_send()
+    }
+
+    fn has_enough_to_send(&self) -> bool {
+        let copies = self.router.copies();
+        copies.is_full()
+            || self.unfinished.as_ref().is_some_and(|unfinished| {
+                let requests = &unfinished.requests;
+                requests.is_full() || requests.bytes() + copies.bytes() >= BATCH_BYTES_HIGH
+            })
+    }
+
+    /// Sends what the batch has for other nodes. Returns the gaps in its replies, if it has any, and
+    /// what is going to fill them.
+    #[inline]
+    pub(super) fn end(self) -> Option<(Gaps, Forwarding)> {
+        if !self.is_clustered {
+            return None;
+        }
+        let Some(unfinished) = self.unfinished else {
+            self.router.send_copies();
+            return None;
+        };
+        let Unfinished { requests, gaps, flush } = *unfinished;
+        let forwarding = match flush {
+            Some(floor) => Forwarding::flush(self.router, floor),
+            None => Forwarding::start(self.router, requests),
+        };
+        Some((gaps, forwarding))
+    }
+
+    fn unfinished(&mut self) -> &mut Unfinished {
+        self.unfinished.get_or_insert_with(|| {
+            let requests = DeferredRequests::new(self.router.now());
+            Box::new(Unfinished { requests, gaps: Gaps::default(), flush: None })
+        })
+    }
+}

@@ -1,0 +1,105 @@
+//! The client of a session, as its commands see it.
+
+use crate::command::accounting::Accounting;
+use crate::observe::counters::Counters;
+use crate::observe::repeated_lines::Requester;
+use crate::router::Router;
+use crate::shared::Shared;
+use ringcached_net::{ClientAddress, ConnectionRecord, Output};
+use ringcached_protocol::item::Timestamp;
+use std::fmt;
+use std::net::SocketAddr;
+use tracing::info;
+
+/// A connection, and the worker that serves it.
+#[derive(Clone, Copy)]
+pub(super) struct Client<'a> {
+    router: &'a Router,
+    /// None without a socket.
+    connection: Option<&'a ConnectionRecord>,
+}
+
+impl<'a> Client<'a> {
+    #[inline]
+    pub(super) fn new(router: &'a Router, connection: Option<&'a ConnectionRecord>) -> Self {
+        Self { router, connection }
+    }
+
+    #[inline]
+    pub(super) fn router(self) -> &'a Router {
+        self.router
+    }
+
+    #[inline]
+    pub(super) fn shared(self) -> &'a Shared {
+        self.router.shared()
+    }
+
+    #[inline]
+    pub(super) fn counters(self) -> &'a Counters {
+        self.router.counters()
+    }
+
+    #[inline]
+    pub(super) fn accounting(self) -> Accounting<'a> {
+        Accounting::of_client(self.router, self.connection_id())
+    }
+
+    /// When the current batch began.
+    pub(super) fn now(self) -> Timestamp {
+        self.router.now()
+    }
+
+    /// The number of the connection; zero without a socket.
+    #[inline]
+    pub(super) fn connection_id(self) -> u64 {
+        self.connection.map_or(0, |connection| connection.id)
+    }
+
+    pub(super) fn peer(self) -> &'a ClientAddress {
+        self.connection.map_or(&ClientAddress::Unix, |connection| &connection.peer)
+    }
+
+    /// The client's address; none if it does not use TCP.
+    pub(super) fn address(self) -> Option<SocketAddr> {
+        self.peer().socket_address()
+    }
+
+    /// The client, for a log line about its command. None if the log named it a moment ago.
+    pub(super) fn requester(self, command: &str) -> Option<Requester> {
+        self.shared().requesters.find(command, self.address(), self.shared().now())
+    }
+
+    /// Logs a command that changes how this node works.
+    pub(super) fn log_change(self, command: &str, change: impl fmt::Display) {
+        if let Some(client) = self.requester(command) {
+            info!("{command} by {client}: {change}");
+        }
+    }
+}
+
+/// The result of one step through the input. Each number is the bytes of input consumed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Step {
+    /// The request is answered.
+    Done(usize),
+    /// The request is refused, and the `rest` of it has to be skipped as it arrives.
+    Skip { used: usize, rest: usize },
+    /// The request is incomplete: more input is needed.
+    Partial,
+    /// The replies so far must go out before the session can continue.
+    FlushReplies(usize),
+    /// A value of `len` bytes follows, and is read into a buffer of its own.
+    Value { used: usize, len: usize },
+    /// The session can only continue once the password of a login has been checked.
+    AwaitLogin(usize),
+    /// The connection ends. After a client's error, the faulty bytes do not count as consumed.
+    Close(usize),
+}
+
+/// Writes a reply, unless the client wants none.
+pub(super) fn answer(noreply: bool, text: &[u8], out: &mut Output) {
+    if !noreply {
+        out.bytes().extend_from_slice(text);
+    }
+}

@@ -1,0 +1,185 @@
+//! Sessions of a node whose peer never answers, and whose clock the test sets.
+
+use super::*;
+use crate::authority::Primary;
+use crate::observe::counters::Sums;
+use crate::test_nodes::{START_MS, node_of};
+use ringcached_protocol::item::Key;
+use ringcached_ring::NodeId;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+const ME: NodeId = NodeId(1);
+const OTHER: NodeId = NodeId(2);
+
+const TIMED_OUT: &str = "SERVER_ERROR node does not answer\r\n";
+
+struct Scene {
+    clock_ms: Arc<AtomicU64>,
+    shared: Arc<Shared>,
+    session: Session,
+}
+
+impl Scene {
+    fn new(nodes: &[NodeId]) -> Self {
+        let clock_ms = Arc::new(AtomicU64::new(START_MS));
+        let shared = node_of(nodes, &clock_ms);
+        shared.cluster.tick(shared.now());
+        shared.cluster.leases.set(OTHER, shared.now().after_ms(60_000));
+        Self { session: Session::new(&shared, 0), clock_ms, shared }
+    }
+
+    fn key_of(&self, primary: Primary) -> String {
+        let router = &self.session.router;
+        let hash = |key: &String| router.hashed(Key::new(key.as_bytes()).unwrap()).hash;
+        let mut keys = (0..1000).map(|number| format!("k{number}"));
+        keys.find(|key| router.primary(hash(key)) == primary).unwrap()
+    }
+
+    /// Passes in requests that have waited for this long, and returns the replies so far.
+    fn send_after(&mut self, queued: Duration, input: &[u8]) -> (Next, String) {
+        let mut out = Output::default();
+        self.session.input_ready_since(Instant::now().checked_sub(queued));
+        let progress = self.session.answer(input, &mut out);
+        (progress.next, String::from_utf8_lossy(&out.take()).into_owned())
+    }
+
+    fn send(&mut self, input: &str) -> (Next, String) {
+        self.send_after(Duration::ZERO, input.as_bytes())
+    }
+
+    /// Lets time pass until the waiting batch has its replies.
+    fn finish(&mut self) -> String {
+        while !self.session.has_pending_output(Waker::noop()) {
+            assert!(self.clock_ms.fetch_add(5, Ordering::Relaxed) < START_MS + 60_000);
+            self.shared.cluster.tick(self.shared.now());
+        }
+        self.send("").1
+    }
+
+    /// Has this node wait for the lease of a previous primary.
+    fn hold_back(&self, key: &str) {
+        let slot = self.session.router.view(|view| view.slot(view.hash(key.as_bytes())));
+        self.shared.cluster.held_back.add(&[slot]);
+    }
+}
+
+fn errors(sums: &Sums) -> [u64; 6] {
+    let Sums { get_errors, touch_errors, set_errors, delete_errors, .. } = *sums;
+    [get_errors, touch_errors, set_errors, delete_errors, sums.incr_errors, sums.decr_errors]
+}
+
+#[test]
+fn an_idle_session_is_small() {
+    assert!(size_of::<Session>() <= 64);
+}
+
+#[test]
+fn failed_writes_count_as_requests_and_errors() {
+    let mut scene = Scene::new(&[ME, OTHER]);
+    let key = scene.key_of(Primary::Other(OTHER));
+    let writes = ["gat 0 K", "touch K 0", "set K 0 0 1\r\n1", "delete K noreply", "incr K 1"];
+    let writes = writes.map(|request| request.replace('K', &key) + "\r\n").concat();
+    assert_eq!(scene.send(&writes), (Next::Wait, String::new()));
+    assert_eq!(scene.finish(), TIMED_OUT.repeat(4));
+    let sums = scene.shared.sums();
+    assert_eq!((errors(&sums), sums.requests(), sums.errors()), ([0, 2, 1, 1, 1, 0], 5, 5));
+    // A node that refuses writes answers at once.
+    scene.shared.cluster.lacks_write_quorum.store(true, Ordering::Relaxed);
+    let refusal = "SERVER_ERROR not enough live nodes for writes\r\n";
+    assert_eq!(scene.send(&writes), (Next::Read, refusal.repeat(4)));
+    let sums = scene.shared.sums();
+    assert_eq!((errors(&sums), sums.writes_refused), ([0, 4, 2, 2, 2, 0], 5));
+}
+
+#[test]
+fn a_read_that_nobody_answers_is_a_miss_at_the_deadline() {
+    let mut scene = Scene::new(&[ME, OTHER]);
+    let key = scene.key_of(Primary::Other(OTHER));
+    // So this node cannot answer from its own copy.
+    scene.shared.cluster.step_down();
+    scene.send(&format!("get {key}\r\nmg {key} k\r\nget {key} {key}\r\n"));
+    assert_eq!(scene.finish(), format!("END\r\nEN k{key}\r\nEND\r\n"));
+    let waited_ms = scene.shared.now().unix_ms() - START_MS;
+    assert_eq!(waited_ms, scene.shared.settings.deadline_ms);
+    let sums = scene.shared.sums();
+    assert_eq!((sums.get_misses, sums.failures_as_misses, sums.errors()), (4, 4, 0));
+}
+
+#[test]
+fn requests_that_wait_for_their_own_node_keep_their_order_and_are_not_counted_as_forwarded() {
+    let mut scene = Scene::new(&[ME, OTHER]);
+    let key = scene.key_of(Primary::Me);
+    scene.hold_back(&key);
+    let (next, _) = scene.send(&format!("incr {key} 1\r\nget {key}\r\n"));
+    assert_eq!(next, Next::Wait);
+    assert!(!scene.session.has_pending_output(Waker::noop()), "the read overtakes the write");
+    scene.shared.cluster.held_back.clear();
+    scene.finish();
+    let sums = scene.shared.sums();
+    assert_eq!((sums.requests(), sums.requests_forwarded), (2, 0));
+    assert_eq!(scene.shared.sums_for_peers().requests(), 0);
+}
+
+#[test]
+fn a_delete_after_an_oversized_value_has_no_reply_even_if_it_fails() {
+    let mut scene = Scene::new(&[ME, OTHER]);
+    let key = scene.key_of(Primary::Other(OTHER));
+    assert_eq!(scene.send(&format!("set {key} 0 0 2000000\r\n")).0, Next::Wait);
+    assert_eq!(scene.finish(), "SERVER_ERROR object too large for cache\r\n");
+    assert_eq!(scene.shared.sums().requests(), 1);
+}
+
+#[test]
+fn slow_batches_are_logged_with_their_first_request() {
+    let mut scene = Scene::new(&[ME]);
+    let queued = Duration::from_secs(3);
+    scene.send("get fast\r\n");
+    for input in ["version\r\n", "set part 0 0 9\r\nhalf", "", "lru_crawler metadump all\r\n"] {
+        scene.send_after(queued, input.as_bytes());
+        scene.session = Session::new(&scene.shared, 0);
+    }
+    assert_eq!(scene.shared.slow_log.latest(9), [], "none is a slow request for a key");
+    scene.send_after(queued, b"gets a:b c\r\nset d 0 0 1\r\n1\r\n");
+    let [slow] = &scene.shared.slow_log.latest(9)[..] else { panic!("one batch was slow") };
+    assert_eq!((&slow.command[..], &slow.key[..], slow.batch), ("gets", "a%3Ab", 3));
+    assert!(slow.queue_s >= 3.0, "{slow:?}");
+    assert_eq!((slow.primary_s, slow.copies_s, &slow.waited_for), (0.0, 0.0, &None));
+    // The rest of a refused value comes first.
+    scene.session.input.skip_bytes = 7;
+    scene.send_after(queued, b"value\r\nget e\r\n");
+    let slow = &scene.shared.slow_log.latest(1)[0];
+    assert_eq!((&slow.command[..], &slow.key[..]), ("get", "e"));
+}
+
+#[test]
+fn requests_without_an_answer_are_logged_and_counted_once() {
+    let mut scene = Scene::new(&[ME, OTHER]);
+    let key = scene.key_of(Primary::Other(OTHER));
+    let input = format!("get {key}\r\nset {key} 0 0 1\r\n1\r\n");
+    assert_eq!(scene.send_after(Duration::from_secs(1), input.as_bytes()).0, Next::Wait);
+    assert_eq!(scene.finish(), format!("END\r\n{TIMED_OUT}"));
+    let sums = scene.shared.sums();
+    assert_eq!((sums.requests_timed_out, sums.failures_as_misses, sums.errors()), (2, 1, 1));
+    let [slow] = &scene.shared.slow_log.latest(9)[..] else { panic!("one batch was slow") };
+    assert_eq!((&slow.command[..], &slow.key, slow.batch), ("get", &key, 2));
+    assert!(slow.queue_s >= 1.0 && slow.copies_s == 0.0, "{slow:?}");
+}
+
+#[test]
+fn a_panic_leaves_no_waits_to_the_next_batch() {
+    let scene = Scene::new(&[ME, OTHER]);
+    let router = &scene.session.router;
+    let input = format!("set {} 0 0 1\r\n1\r\n", scene.key_of(Primary::Me));
+    let command = ItemRequest::parse(Protocol::Text, input.as_bytes(), router.seed()).unwrap();
+    let broken = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
+        let _batch = Router::begin_batch(router);
+        let (request, _) = command.translate(b"1", router.now());
+        let executor = crate::command::Executor::new(router, ringcached_wire::Role::Primary);
+        executor.execute(&request, None, |_, _| ()).unwrap();
+        panic!("as a bug in a command would");
+    }));
+    assert!(broken.is_err());
+    assert!(router.copies().end_request().is_empty(), "no reply waits for its copies");
+    assert!(!router.copies().is_empty(), "the copy still goes to the other owner");
+}

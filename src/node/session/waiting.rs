@@ -1,0 +1,86 @@
+//! A batch whose replies wait for other nodes.
+
+use super::client::Client;
+use super::gaps::Gaps;
+use super::timing::WaitTimer;
+use crate::forward::Forwarding;
+use ringcached_net::{Next, Output};
+use std::ops::ControlFlow;
+use std::task::Waker;
+
+/// The replies of a batch, from its end until the last of them is written.
+#[derive(Debug)]
+pub(super) struct WaitingBatch {
+    /// The replies that were there at once.
+    replies: Output,
+    gaps: Gaps,
+    forwarding: Forwarding,
+    stage: Stage,
+    timer: WaitTimer,
+    /// What the connection does after the replies.
+    then: Next,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stage {
+    Waiting,
+    /// Replies can be written.
+    Ready,
+    /// The client has to take the replies so far before postponed values are fetched.
+    Delivering,
+}
+
+impl WaitingBatch {
+    pub(super) fn new(
+        replies: Output,
+        gaps: Gaps,
+        forwarding: Forwarding,
+        timer: WaitTimer,
+        then: Next,
+    ) -> Self {
+        Self { replies, gaps, forwarding, stage: Stage::Waiting, timer, then }
+    }
+
+    /// Whether [`WaitingBatch::write`] has anything to do. If not, `waker` is woken when it may.
+    pub(super) fn is_ready(&mut self, waker: &Waker) -> bool {
+        if self.stage == Stage::Waiting && self.forwarding.poll(waker).is_ready() {
+            self.stage = Stage::Ready;
+        }
+        self.stage != Stage::Waiting
+    }
+
+    /// Writes the replies that are there. The batch is over if this breaks.
+    pub(super) fn write(
+        &mut self,
+        client: Client<'_>,
+        out: &mut Output,
+    ) -> ControlFlow<Next, Next> {
+        match self.stage {
+            Stage::Waiting if !self.forwarding.needs_no_wait() => ControlFlow::Continue(Next::Wait),
+            Stage::Delivering => {
+                self.forwarding.fetch_postponed();
+                self.timer.restart(client);
+                self.stage = Stage::Waiting;
+                ControlFlow::Continue(Next::Wait)
+            }
+            Stage::Waiting | Stage::Ready => {
+                let wait = self.timer.stop(client, &self.gaps, &self.forwarding);
+                let is_over = self.gaps.fill(&mut self.replies, &mut self.forwarding, client, out);
+                self.forwarding.release_room();
+                wait.record(client);
+                self.stage = Stage::Delivering;
+                if is_over {
+                    ControlFlow::Break(self.then)
+                } else {
+                    ControlFlow::Continue(Next::Write)
+                }
+            }
+        }
+    }
+
+    /// Bytes of memory that the batch takes. Large values of this node count only when they are
+    /// sent, because the store shares their memory.
+    pub(super) fn held(&self) -> usize {
+        self.replies.own_bytes() + self.forwarding.held()
+    }
+}

@@ -1,0 +1,248 @@
+//! Renders responses in the protocol that the client speaks.
+
+use super::binary::reply::{self as binary, Parts};
+use super::binary::{Header, Status};
+use super::meta::{MetaFormat, reply as meta};
+use super::text::{reply as text, store_name};
+use crate::item::{CountKind, Failure, Get, ItemFacts, Op, Outcome, Request, Response, StoreMode};
+
+/// How the client wants the reply to a request. It holds what the request itself does not say.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReplyFormat<'a> {
+    /// No reply, because no client has sent the request.
+    Silent,
+    /// A classic read.
+    Value(ValueFormat),
+    /// Any other classic command.
+    Line {
+        /// Whether the client wants no reply.
+        noreply: bool,
+    },
+    /// A meta command.
+    Meta(MetaFormat<'a>),
+    /// The binary protocol.
+    Binary {
+        /// The header of the request.
+        header: Header,
+        /// Whether the usual reply is suppressed.
+        quiet: bool,
+        /// Whether the reply to a read repeats the key.
+        with_key: bool,
+        /// Whether the reply to a read shows the CAS token.
+        with_cas: bool,
+    },
+}
+
+/// The format of the reply to a classic read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ValueFormat {
+    /// Whether the reply shows the CAS token.
+    pub with_cas: bool,
+    /// Whether the key is one of several on its line. Their replies share one end marker, so a key
+    /// can only miss, and not fail.
+    pub is_one_of_many: bool,
+}
+
+impl ValueFormat {
+    /// Writes the line before a value.
+    #[expect(clippy::inline_always, reason = "it is on the path of every read, in another crate")]
+    #[inline(always)]
+    pub fn begin_hit(self, key: &[u8], flags: u32, cas: u64, value_len: usize, out: &mut Vec<u8>) {
+        text::value_line(out, key, flags, value_len, self.with_cas.then_some(cas));
+    }
+
+    /// Writes what follows a value.
+    #[inline]
+    pub fn end_hit(self, out: &mut Vec<u8>) {
+        out.extend_from_slice(text::CRLF);
+        self.end(out);
+    }
+
+    /// Writes the end marker, which is all of a miss.
+    #[inline]
+    pub fn end(self, out: &mut Vec<u8>) {
+        if !self.is_one_of_many {
+            out.extend_from_slice(text::END);
+        }
+    }
+}
+
+impl<'a> ReplyFormat<'a> {
+    /// Keeps CAS tokens out of the replies to classic and binary reads.
+    #[inline]
+    pub fn hide_cas(&mut self) {
+        if let Self::Value(ValueFormat { with_cas, .. }) | Self::Binary { with_cas, .. } = self {
+            *with_cas = false;
+        }
+    }
+
+    /// The bytes of the client's input that the reply may repeat.
+    #[must_use]
+    pub fn borrowed(&self) -> [&'a [u8]; 2] {
+        match self {
+            Self::Meta(format) => format.borrowed(),
+            _ => [b""; 2],
+        }
+    }
+
+    /// The same format with other [borrowed](Self::borrowed) bytes, so that it can outlive the input.
+    #[must_use]
+    pub fn borrowing<'b>(&self, bytes: [&'b [u8]; 2]) -> ReplyFormat<'b> {
+        match *self {
+            Self::Silent => ReplyFormat::Silent,
+            Self::Value(format) => ReplyFormat::Value(format),
+            Self::Line { noreply } => ReplyFormat::Line { noreply },
+            Self::Meta(format) => ReplyFormat::Meta(format.borrowing(bytes)),
+            Self::Binary { header, quiet, with_key, with_cas } => {
+                ReplyFormat::Binary { header, quiet, with_key, with_cas }
+            }
+        }
+    }
+
+    /// Writes a response that comes with the item's value. `write_value` appends that.
+    #[expect(clippy::inline_always, reason = "it is on the path of every read, in another crate")]
+    #[inline(always)]
+    pub fn render_with_value<O: AsMut<Vec<u8>>>(
+        &self,
+        request: &Request<'_>,
+        response: &Response,
+        out: &mut O,
+        write_value: impl FnOnce(&mut O),
+    ) {
+        let Some(item) = &response.item else { return };
+        let key = request.key.bytes();
+        match self {
+            Self::Value(format) => {
+                format.begin_hit(key, item.flags, item.cas, item.value_len, out.as_mut());
+            }
+            Self::Meta(format) => {
+                meta::value_start(out.as_mut(), item.value_len);
+                meta::found(out.as_mut(), format, response, item);
+            }
+            &Self::Binary { ref header, with_key, with_cas, .. } => {
+                let parts = Parts {
+                    cas: if with_cas { item.cas } else { 0 },
+                    extras: &item.flags.to_be_bytes(),
+                    key: if with_key { key } else { b"" },
+                };
+                binary::start(out.as_mut(), header, Status::Done, &parts, item.value_len);
+            }
+            Self::Silent | Self::Line { .. } => return,
+        }
+        write_value(out);
+        match self {
+            Self::Value(format) => format.end_hit(out.as_mut()),
+            Self::Meta(_) => out.as_mut().extend_from_slice(text::CRLF),
+            _ => {}
+        }
+    }
+
+    /// Writes a response that comes without a value.
+    #[inline]
+    pub fn render(&self, request: &Request<'_>, response: &Response, out: &mut Vec<u8>) {
+        match *self {
+            Self::Silent | Self::Line { noreply: true } => {}
+            Self::Value(format) => format.end(out),
+            Self::Line { .. } => render_line(&request.op, response.outcome, out),
+            Self::Meta(ref format) => meta::render(out, format, request, response),
+            Self::Binary { ref header, quiet, with_key, .. } => match request.op {
+                Op::Get(_) if quiet => {}
+                Op::Get(_) if with_key => {
+                    let parts = Parts { key: request.key.bytes(), ..Parts::default() };
+                    binary::start(out, header, Status::NotFound, &parts, 0);
+                }
+                _ if quiet && status_of(&request.op, response.outcome) == Status::Done => {}
+                _ => render_packet(header, &request.op, response, out),
+            },
+        }
+    }
+
+    /// Whether a failure looks like a miss to the client, because there is no room for an error.
+    #[must_use]
+    pub fn can_only_miss(&self) -> bool {
+        matches!(self, Self::Value(format) if format.is_one_of_many)
+    }
+
+    /// Writes an error, if this format has room for one.
+    #[cold]
+    pub fn render_failure(&self, failure: Failure, out: &mut Vec<u8>) {
+        match self {
+            Self::Silent | Self::Line { noreply: true } => {}
+            Self::Value(format) if format.is_one_of_many => {}
+            Self::Binary { header, .. } if failure == Failure::TooLarge => {
+                binary::status(out, header, Status::TooLarge);
+            }
+            Self::Binary { header, .. } => binary::status(out, header, Status::Temporary),
+            _ => out.extend_from_slice(text::failure(failure)),
+        }
+    }
+
+    /// The name of the command, for logs. A binary command has that of its classic counterpart.
+    #[must_use]
+    pub fn command_name(&self, request: &Request<'_>) -> &'static str {
+        let with_cas = matches!(self, Self::Value(format) if format.with_cas);
+        let (classic, meta) = match request.op {
+            _ if request.wanted.footprint => return "me",
+            Op::Get(Get { touch: None, .. }) => (if with_cas { "gets" } else { "get" }, "mg"),
+            Op::Get(_) => (if with_cas { "gats" } else { "gat" }, "mg"),
+            Op::Touch(_) => ("touch", "mg"),
+            Op::Store(store) => (store_name(store.mode, store.compare), "ms"),
+            Op::Delete(_) => ("delete", "md"),
+            Op::Arithmetic(count) if count.kind == CountKind::Increment => ("incr", "ma"),
+            Op::Arithmetic(_) => ("decr", "ma"),
+        };
+        if matches!(self, Self::Meta(_)) { meta } else { classic }
+    }
+}
+
+#[inline]
+fn render_line(op: &Op<'_>, outcome: Outcome, out: &mut Vec<u8>) {
+    out.extend_from_slice(match outcome {
+        Outcome::Counted { number, .. } => return text::number_line(out, number),
+        Outcome::Stored => text::STORED,
+        Outcome::Deleted => text::DELETED,
+        Outcome::Found { .. } => text::TOUCHED,
+        Outcome::NotFound => text::NOT_FOUND,
+        Outcome::Exists => text::EXISTS,
+        Outcome::NotNumeric => text::NOT_NUMERIC,
+        Outcome::NotStored => text::NOT_STORED,
+        // An append may make an item too large, and memcached reports no more than this.
+        Outcome::TooLarge if matches!(op, Op::Store(_)) => text::NOT_STORED,
+        Outcome::TooLarge | Outcome::NoRoom => text::NO_ROOM,
+    });
+}
+
+fn render_packet(header: &Header, op: &Op<'_>, response: &Response, out: &mut Vec<u8>) {
+    let cas = response.item.map_or(0, |item| item.cas);
+    match (response.outcome, response.item) {
+        (Outcome::Stored, _) => binary::value(out, header, cas, b""),
+        (Outcome::Counted { number, .. }, _) => {
+            binary::value(out, header, cas, &number.to_be_bytes());
+        }
+        (Outcome::Found { .. }, Some(ItemFacts { flags, .. })) => {
+            let parts = Parts { cas, extras: &flags.to_be_bytes(), key: b"" };
+            binary::start(out, header, Status::Done, &parts, 0);
+        }
+        (outcome, _) => binary::status(out, header, status_of(op, outcome)),
+    }
+}
+
+fn status_of(op: &Op<'_>, outcome: Outcome) -> Status {
+    match (outcome, op) {
+        (
+            Outcome::Stored | Outcome::Deleted | Outcome::Found { .. } | Outcome::Counted { .. },
+            _,
+        ) => Status::Done,
+        (Outcome::NotFound, _) => Status::NotFound,
+        (Outcome::Exists, _) => Status::Exists,
+        (Outcome::NotNumeric, _) => Status::NotNumeric,
+        // For add and replace, the status names the reason.
+        (Outcome::NotStored | Outcome::TooLarge, Op::Store(store)) => match store.mode {
+            StoreMode::Add => Status::Exists,
+            StoreMode::Replace => Status::NotFound,
+            _ => Status::NotStored,
+        },
+        (Outcome::NotStored, _) => Status::NotStored,
+        (Outcome::TooLarge | Outcome::NoRoom, _) => Status::NoRoom,
+    }
+}

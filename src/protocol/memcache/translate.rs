@@ -1,0 +1,201 @@
+//! Translates the commands of each protocol into requests.
+
+use super::binary::{BinaryRequest, Verb};
+use super::meta::{Flags, MetaCommand, MetaFormat};
+use super::text::{Command, Read};
+use super::{ReplyFormat, ValueFormat};
+use crate::item::{
+    Count, Delete, Expiry, Get, HashedKey, Op, RecacheTerms, Request, StoreMode, StoreOp,
+    Timestamp, Wanted, WantedValue,
+};
+
+/// The expiry with which a binary count asks for no new item.
+const NO_AUTO_CREATE: u32 = u32::MAX;
+
+impl Read<'_> {
+    /// The new expiry of the items, if the command changes it.
+    #[inline]
+    #[must_use]
+    pub fn touch_at(&self, now: Timestamp) -> Option<Expiry> {
+        self.touch.map(|seconds| Expiry::from_client(seconds.into(), now))
+    }
+}
+
+/// Passes the request for a text command to `take`, with the format of its reply. Each command calls
+/// it by itself, so that these large values are built in place.
+#[expect(clippy::inline_always, reason = "see above")]
+#[inline(always)]
+pub(super) fn text<'a, R>(
+    command: &Command<'a>,
+    key: HashedKey<'a>,
+    value: &'a [u8],
+    now: Timestamp,
+    take: impl FnOnce(&mut Request<'a>, &mut ReplyFormat<'a>) -> R,
+) -> R {
+    let expiry = |seconds: i32| Expiry::from_client(seconds.into(), now);
+    let (op, noreply) = match *command {
+        Command::Read(ref read) => {
+            let format = ValueFormat { with_cas: read.with_cas, is_one_of_many: false };
+            let get = Get { touch: read.touch_at(now), ..Get::default() };
+            let mut request = Request { key, op: Op::Get(get), wanted: Wanted::VALUE };
+            return take(&mut request, &mut ReplyFormat::Value(format));
+        }
+        Command::Meta(MetaCommand::Get(ref get)) => {
+            let op = Op::Get(meta_get(&get.flags, now));
+            let mut request = Request { key, op, wanted: wanted_by_meta_get(&get.flags) };
+            return take(&mut request, &mut ReplyFormat::Meta(MetaFormat::new(get, now)));
+        }
+        Command::Meta(ref command) => {
+            let (op, wanted, format) = other_meta(command, value, now);
+            return take(&mut Request { key, op, wanted }, &mut ReplyFormat::Meta(format));
+        }
+        Command::Store(ref head) => {
+            let store = StoreOp::new(head.mode, value, expiry(head.exptime));
+            let op = Op::Store(StoreOp { flags: head.flags, compare: head.compare, ..store });
+            // Watchers are told what an append or prepend has made of the item.
+            let metadata = matches!(head.mode, StoreMode::Append | StoreMode::Prepend);
+            let mut request = Request { key, op, wanted: Wanted { metadata, ..Wanted::NOTHING } };
+            return take(&mut request, &mut ReplyFormat::Line { noreply: head.noreply });
+        }
+        Command::Delete { noreply, .. } => (Op::Delete(Delete::default()), noreply),
+        Command::Count { kind, delta, noreply, .. } => {
+            let count = Count { kind, delta, compare: None, cas: None, vivify: None, touch: None };
+            (Op::Arithmetic(count), noreply)
+        }
+        Command::Touch { exptime, noreply, .. } => (Op::Touch(expiry(exptime)), noreply),
+        Command::MetaNoop | Command::Admin(_) => unreachable!("the command has a key"),
+    };
+    take(&mut Request { key, op, wanted: Wanted::METADATA }, &mut ReplyFormat::Line { noreply })
+}
+
+fn other_meta<'a>(
+    command: &MetaCommand<'a>,
+    value: &'a [u8],
+    now: Timestamp,
+) -> (Op<'a>, Wanted, MetaFormat<'a>) {
+    let expiry = |seconds: i32| Expiry::from_client(seconds.into(), now);
+    let (request, op, wanted) = match command {
+        MetaCommand::Get(request) => {
+            (request, Op::Get(meta_get(&request.flags, now)), wanted_by_meta_get(&request.flags))
+        }
+        MetaCommand::Set(head) => {
+            let flags = &head.request.flags;
+            let extends = matches!(head.mode, StoreMode::Append | StoreMode::Prepend);
+            let store = StoreOp {
+                mode: head.mode,
+                flags: flags.client_flags,
+                expiry: flags.ttl.map_or(Expiry::Never, expiry),
+                value,
+                // An append or prepend with token zero fits any item.
+                compare: flags.compare.filter(|&token| !extends || token != 0),
+                cas: flags.cas,
+                invalidate: flags.invalidate(),
+                vivify: flags.vivify.filter(|_| extends).map(expiry),
+            };
+            (&head.request, Op::Store(store), Wanted::METADATA)
+        }
+        MetaCommand::Delete(request) => {
+            let flags = &request.flags;
+            let delete = Delete {
+                compare: flags.compare,
+                cas: flags.cas,
+                invalidate: flags.invalidate(),
+                drop_value: flags.has(b'x'),
+                flags: flags.client_flags,
+                expiry: flags.ttl.map(expiry),
+            };
+            (request, Op::Delete(delete), Wanted::NOTHING)
+        }
+        MetaCommand::Count(head) => {
+            let flags = &head.request.flags;
+            let count = Count {
+                kind: head.kind,
+                delta: flags.delta.unwrap_or(1),
+                // No item has token zero: as in memcached, it means no comparison.
+                compare: flags.compare.filter(|&token| token != 0),
+                cas: flags.cas,
+                vivify: flags.vivify.map(|_| (flags.initial, flags.expiry_of_new_item(now))),
+                touch: flags.ttl.map(expiry),
+            };
+            let wanted = Wanted { old_ttl: flags.has(b't'), ..Wanted::METADATA };
+            (&head.request, Op::Arithmetic(count), wanted)
+        }
+        MetaCommand::Debug { key, .. } => {
+            let op = Op::Get(Get { unseen: true, ..Get::default() });
+            let wanted = Wanted { footprint: true, ..Wanted::METADATA };
+            return (op, wanted, MetaFormat::without_flags(key));
+        }
+    };
+    (op, wanted, MetaFormat::new(request, now))
+}
+
+#[inline]
+fn wanted_by_meta_get(flags: &Flags<'_>) -> Wanted {
+    let value = flags.compare.map_or(WantedValue::Yes, WantedValue::Unless);
+    let value = if flags.has(b'v') { value } else { WantedValue::No };
+    Wanted { value, old_ttl: flags.has(b't'), ..Wanted::METADATA }
+}
+
+#[expect(clippy::inline_always, reason = "the result is large, and a return copies it")]
+#[inline(always)]
+fn meta_get(flags: &Flags<'_>, now: Timestamp) -> Get {
+    let terms = RecacheTerms {
+        vivify: flags.vivify.map(|_| flags.expiry_of_new_item(now)),
+        recache_s: flags.recache.map(i64::from),
+        cas: flags.cas,
+    };
+    Get {
+        touch: flags.ttl.map(|seconds| Expiry::from_client(seconds.into(), now)),
+        recache: (!flags.has(b'Y')).then_some(terms),
+        unseen: flags.has(b'u'),
+    }
+}
+
+pub(super) fn binary<'a>(
+    request: &BinaryRequest<'_>,
+    key: HashedKey<'a>,
+    value: &'a [u8],
+    now: Timestamp,
+) -> Request<'a> {
+    // Unlike on a text line, the expiry is unsigned, so the greatest numbers are in the future.
+    let expiry_at = |at| Expiry::from_client(request.extra_32(at).into(), now);
+    let compare = request.compare();
+    let op = match request.verb {
+        Verb::Get { touch, .. } => {
+            Op::Get(Get { touch: touch.then(|| expiry_at(0)), ..Get::default() })
+        }
+        Verb::Touch => Op::Touch(expiry_at(0)),
+        Verb::Store(mode) => {
+            // A CAS token names an existing item, so add and replace act like set.
+            let mode = if compare.is_some() { StoreMode::Set } else { mode };
+            let store = StoreOp::new(mode, value, expiry_at(4));
+            Op::Store(StoreOp { flags: request.extra_32(0), compare, ..store })
+        }
+        Verb::Extend(mode) => {
+            Op::Store(StoreOp { compare, ..StoreOp::new(mode, value, Expiry::Never) })
+        }
+        Verb::Delete => Op::Delete(Delete { compare, ..Delete::default() }),
+        Verb::Count(kind) => {
+            let creates_item = request.extra_32(16) != NO_AUTO_CREATE;
+            let vivify = creates_item.then(|| (request.extra_64(8), expiry_at(16)));
+            let delta = request.extra_64(0);
+            Op::Arithmetic(Count { kind, delta, compare, cas: None, vivify, touch: None })
+        }
+        _ => unreachable!("the command has a key"),
+    };
+    let wanted = if matches!(op, Op::Get(_)) { Wanted::VALUE } else { Wanted::METADATA };
+    Request { key, op, wanted }
+}
+
+impl BinaryRequest<'_> {
+    /// The format of the reply.
+    #[must_use]
+    pub fn reply_format(&self) -> ReplyFormat<'static> {
+        ReplyFormat::Binary {
+            header: self.header,
+            quiet: self.quiet,
+            with_key: matches!(self.verb, Verb::Get { with_key: true, .. }),
+            with_cas: true,
+        }
+    }
+}

@@ -1,0 +1,382 @@
+//! The encoding of forwarded requests and their replies. It is spelled out here, so that a change
+//! to the types of `ringcached_protocol` cannot alter it by accident.
+
+use bincode::de::BorrowDecoder;
+use bincode::enc::Encoder;
+use bincode::error::{DecodeError, EncodeError};
+use bincode::{BorrowDecode, Encode};
+use ringcached_protocol::item::{
+    Count, CountKind, Delete, Expiry, Failure, Get, ItemFacts, Key, Op, Outcome, RecacheTerms,
+    Response, StoreMode, StoreOp, Ttl, Wanted, WantedValue,
+};
+
+/// A request for one item, on its way to the node that executes it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ForwardedRequest<'a> {
+    /// The item's key.
+    pub key: Key<'a>,
+    /// The operation, with expiries by the sender's clock.
+    pub op: Op<'a>,
+    /// What the response has to include.
+    pub wanted: Wanted,
+}
+
+/// The reply to a forwarded request. `V` is a value, or the place where one is kept.
+///
+/// Requests for one key are executed in order: if one of them is not executed, neither are those
+/// after it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Reply<V> {
+    /// The request was executed. The value is there if it was wanted.
+    Done(Response, Option<V>),
+    /// The request has failed, and another attempt would not help.
+    Failed(Failure),
+    /// The request was not executed, because the receiver may not do that, or not yet.
+    Refused,
+    /// The request was not executed, because the caller has no room for the reply.
+    Postponed {
+        /// The length of the value that the reply would have had.
+        value_len: usize,
+    },
+}
+
+impl<V> Reply<V> {
+    /// The same reply, with its value in another form.
+    pub fn map_value<'a, W>(&'a self, convert: impl FnOnce(&'a V) -> W) -> Reply<W> {
+        match *self {
+            Self::Done(response, ref value) => Reply::Done(response, value.as_ref().map(convert)),
+            Self::Failed(failure) => Reply::Failed(failure),
+            Self::Refused => Reply::Refused,
+            Self::Postponed { value_len } => Reply::Postponed { value_len },
+        }
+    }
+}
+
+/// Enums without fields are encoded as their position in these lists.
+const STORE_MODES: [StoreMode; 5] =
+    [StoreMode::Set, StoreMode::Add, StoreMode::Replace, StoreMode::Append, StoreMode::Prepend];
+
+const COUNT_KINDS: [CountKind; 2] = [CountKind::Increment, CountKind::Decrement];
+
+const FAILURES: [Failure; 8] = [
+    Failure::TooLarge,
+    Failure::TooFewNodes,
+    Failure::Stalled,
+    Failure::OwnersDown,
+    Failure::Unreachable,
+    Failure::NoMemory,
+    Failure::TimedOut,
+    Failure::Unacknowledged,
+];
+
+const UNKNOWN: DecodeError = DecodeError::Other("unknown variant");
+
+fn position<T: PartialEq + Copy>(all: &[T], variant: T) -> u8 {
+    all.iter().position(|&it| it == variant).expect("the list has every variant") as u8
+}
+
+fn variant<T: Copy>(all: &[T], position: u8) -> Result<T, DecodeError> {
+    all.get(usize::from(position)).copied().ok_or(UNKNOWN)
+}
+
+#[derive(Encode, BorrowDecode)]
+struct WireRequest<'a> {
+    key: &'a [u8],
+    op: WireOp<'a>,
+    metadata: bool,
+    value: WireWantedValue,
+    old_ttl: bool,
+    footprint: bool,
+}
+
+#[derive(Encode, BorrowDecode)]
+enum WireWantedValue {
+    No,
+    Yes,
+    Unless(u64),
+}
+
+/// An [`Op`], with each expiry as a word.
+#[derive(Encode, BorrowDecode)]
+enum WireOp<'a> {
+    Get {
+        touch: Option<u32>,
+        recache: Option<WireRecacheTerms>,
+        unseen: bool,
+    },
+    Store {
+        mode: u8,
+        flags: u32,
+        expiry: u32,
+        compare: Option<u64>,
+        cas: Option<u64>,
+        invalidate: bool,
+        vivify: Option<u32>,
+        value: &'a [u8],
+    },
+    Delete {
+        compare: Option<u64>,
+        cas: Option<u64>,
+        invalidate: bool,
+        drop_value: bool,
+        flags: u32,
+        expiry: Option<u32>,
+    },
+    Count {
+        kind: u8,
+        delta: u64,
+        compare: Option<u64>,
+        cas: Option<u64>,
+        vivify: Option<(u64, u32)>,
+        touch: Option<u32>,
+    },
+    Touch(u32),
+}
+
+#[derive(Encode, BorrowDecode)]
+struct WireRecacheTerms {
+    vivify: Option<u32>,
+    recache_s: Option<i64>,
+    cas: Option<u64>,
+}
+
+impl<'a> WireOp<'a> {
+    fn new(op: Op<'a>) -> Self {
+        let word = |expiry: Option<Expiry>| expiry.map(Expiry::to_word);
+        match op {
+            Op::Get(Get { touch, recache, unseen }) => {
+                let recache = recache.map(|RecacheTerms { vivify, recache_s, cas }| {
+                    WireRecacheTerms { vivify: word(vivify), recache_s, cas }
+                });
+                Self::Get { touch: word(touch), recache, unseen }
+            }
+            Op::Store(StoreOp { mode, flags, expiry, value, compare, cas, invalidate, vivify }) => {
+                let mode = position(&STORE_MODES, mode);
+                let expiry = expiry.to_word();
+                let vivify = word(vivify);
+                Self::Store { mode, flags, expiry, compare, cas, invalidate, vivify, value }
+            }
+            Op::Delete(Delete { compare, cas, invalidate, drop_value, flags, expiry }) => {
+                Self::Delete { compare, cas, invalidate, drop_value, flags, expiry: word(expiry) }
+            }
+            Op::Arithmetic(Count { kind, delta, compare, cas, vivify, touch }) => {
+                let kind = position(&COUNT_KINDS, kind);
+                let vivify = vivify.map(|(number, expiry)| (number, expiry.to_word()));
+                Self::Count { kind, delta, compare, cas, vivify, touch: word(touch) }
+            }
+            Op::Touch(expiry) => Self::Touch(expiry.to_word()),
+        }
+    }
+
+    fn into_op(self) -> Result<Op<'a>, DecodeError> {
+        let time = |word: Option<u32>| word.map(Expiry::from_word);
+        Ok(match self {
+            Self::Get { touch, recache, unseen } => {
+                let recache = recache.map(|WireRecacheTerms { vivify, recache_s, cas }| {
+                    RecacheTerms { vivify: time(vivify), recache_s, cas }
+                });
+                Op::Get(Get { touch: time(touch), recache, unseen })
+            }
+            Self::Store { mode, flags, expiry, compare, cas, invalidate, vivify, value } => {
+                let mode = variant(&STORE_MODES, mode)?;
+                let expiry = Expiry::from_word(expiry);
+                let vivify = time(vivify);
+                Op::Store(StoreOp { mode, flags, expiry, value, compare, cas, invalidate, vivify })
+            }
+            Self::Delete { compare, cas, invalidate, drop_value, flags, expiry } => {
+                let expiry = time(expiry);
+                Op::Delete(Delete { compare, cas, invalidate, drop_value, flags, expiry })
+            }
+            Self::Count { kind, delta, compare, cas, vivify, touch } => {
+                let kind = variant(&COUNT_KINDS, kind)?;
+                let vivify = vivify.map(|(number, word)| (number, Expiry::from_word(word)));
+                Op::Arithmetic(Count { kind, delta, compare, cas, vivify, touch: time(touch) })
+            }
+            Self::Touch(word) => Op::Touch(Expiry::from_word(word)),
+        })
+    }
+}
+
+impl Encode for ForwardedRequest<'_> {
+    fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
+        let Wanted { metadata, value, old_ttl, footprint } = self.wanted;
+        let value = match value {
+            WantedValue::No => WireWantedValue::No,
+            WantedValue::Yes => WireWantedValue::Yes,
+            WantedValue::Unless(cas) => WireWantedValue::Unless(cas),
+        };
+        WireRequest {
+            key: self.key.bytes(),
+            op: WireOp::new(self.op),
+            metadata,
+            value,
+            old_ttl,
+            footprint,
+        }
+        .encode(encoder)
+    }
+}
+
+impl<'de, C> BorrowDecode<'de, C> for ForwardedRequest<'de> {
+    fn borrow_decode<D: BorrowDecoder<'de, Context = C>>(d: &mut D) -> Result<Self, DecodeError> {
+        let WireRequest { key, op, metadata, value, old_ttl, footprint } =
+            BorrowDecode::borrow_decode(d)?;
+        let value = match value {
+            WireWantedValue::No => WantedValue::No,
+            WireWantedValue::Yes => WantedValue::Yes,
+            WireWantedValue::Unless(cas) => WantedValue::Unless(cas),
+        };
+        Ok(Self {
+            key: Key::new(key).map_err(|_| DecodeError::LimitExceeded)?,
+            op: op.into_op()?,
+            wanted: Wanted { metadata, value, old_ttl, footprint },
+        })
+    }
+}
+
+#[derive(Encode, BorrowDecode)]
+enum WireReply<'a> {
+    Done {
+        outcome: WireOutcome,
+        item: Option<WireItem>,
+        old_ttl: Option<WireTtl>,
+        value: Option<&'a [u8]>,
+    },
+    Failed(u8),
+    Refused,
+    Postponed(u32),
+}
+
+#[derive(Encode, BorrowDecode)]
+enum WireOutcome {
+    Found { won: bool, lost: bool },
+    NotFound,
+    Stored,
+    NotStored,
+    Exists,
+    Deleted,
+    Counted { number: u64, created: bool },
+    NotNumeric,
+    TooLarge,
+    NoRoom,
+}
+
+impl WireOutcome {
+    fn new(outcome: Outcome) -> Self {
+        match outcome {
+            Outcome::Found { won, lost } => Self::Found { won, lost },
+            Outcome::NotFound => Self::NotFound,
+            Outcome::Stored => Self::Stored,
+            Outcome::NotStored => Self::NotStored,
+            Outcome::Exists => Self::Exists,
+            Outcome::Deleted => Self::Deleted,
+            Outcome::Counted { number, created } => Self::Counted { number, created },
+            Outcome::NotNumeric => Self::NotNumeric,
+            Outcome::TooLarge => Self::TooLarge,
+            Outcome::NoRoom => Self::NoRoom,
+        }
+    }
+
+    fn into_outcome(self) -> Outcome {
+        match self {
+            Self::Found { won, lost } => Outcome::Found { won, lost },
+            Self::NotFound => Outcome::NotFound,
+            Self::Stored => Outcome::Stored,
+            Self::NotStored => Outcome::NotStored,
+            Self::Exists => Outcome::Exists,
+            Self::Deleted => Outcome::Deleted,
+            Self::Counted { number, created } => Outcome::Counted { number, created },
+            Self::NotNumeric => Outcome::NotNumeric,
+            Self::TooLarge => Outcome::TooLarge,
+            Self::NoRoom => Outcome::NoRoom,
+        }
+    }
+}
+
+#[derive(Encode, BorrowDecode)]
+struct WireItem {
+    flags: u32,
+    cas: u64,
+    ttl: WireTtl,
+    idle_s: u32,
+    was_fetched: bool,
+    is_stale: bool,
+    value_len: u32,
+    footprint: u32,
+}
+
+impl WireItem {
+    fn new(item: ItemFacts) -> Self {
+        let ItemFacts { flags, cas, ttl, idle_s, was_fetched, is_stale, .. } = item;
+        let ttl = WireTtl::new(ttl);
+        let value_len = item.value_len as u32;
+        let footprint = item.footprint as u32;
+        Self { flags, cas, ttl, idle_s, was_fetched, is_stale, value_len, footprint }
+    }
+
+    fn into_facts(self) -> ItemFacts {
+        let Self { flags, cas, idle_s, was_fetched, is_stale, .. } = self;
+        let ttl = self.ttl.into_ttl();
+        let value_len = self.value_len as usize;
+        let footprint = self.footprint as usize;
+        ItemFacts { flags, cas, ttl, idle_s, was_fetched, is_stale, value_len, footprint }
+    }
+}
+
+#[derive(Clone, Copy, Encode, BorrowDecode)]
+enum WireTtl {
+    Forever,
+    Seconds(u32),
+}
+
+impl WireTtl {
+    fn new(ttl: Ttl) -> Self {
+        match ttl {
+            Ttl::Forever => Self::Forever,
+            Ttl::Seconds(seconds) => Self::Seconds(seconds),
+        }
+    }
+
+    fn into_ttl(self) -> Ttl {
+        match self {
+            Self::Forever => Ttl::Forever,
+            Self::Seconds(seconds) => Ttl::Seconds(seconds),
+        }
+    }
+}
+
+impl Encode for Reply<&[u8]> {
+    fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
+        let reply = match *self {
+            Self::Done(Response { outcome, item, old_ttl }, value) => WireReply::Done {
+                outcome: WireOutcome::new(outcome),
+                item: item.map(WireItem::new),
+                old_ttl: old_ttl.map(WireTtl::new),
+                value,
+            },
+            Self::Failed(failure) => WireReply::Failed(position(&FAILURES, failure)),
+            Self::Refused => WireReply::Refused,
+            Self::Postponed { value_len } => WireReply::Postponed(value_len as u32),
+        };
+        reply.encode(encoder)
+    }
+}
+
+impl<'de, C> BorrowDecode<'de, C> for Reply<&'de [u8]> {
+    fn borrow_decode<D: BorrowDecoder<'de, Context = C>>(d: &mut D) -> Result<Self, DecodeError> {
+        Ok(match BorrowDecode::borrow_decode(d)? {
+            WireReply::Done { outcome, item, old_ttl, value } => {
+                let item = item.map(WireItem::into_facts);
+                // The client is told this length, and would lose its place in the replies.
+                if value.is_some_and(|value| item.is_none_or(|it| it.value_len != value.len())) {
+                    return Err(DecodeError::Other("the value does not match the item"));
+                }
+                let old_ttl = old_ttl.map(WireTtl::into_ttl);
+                Self::Done(Response { outcome: outcome.into_outcome(), item, old_ttl }, value)
+            }
+            WireReply::Failed(failure) => Self::Failed(variant(&FAILURES, failure)?),
+            WireReply::Refused => Self::Refused,
+            WireReply::Postponed(value_len) => Self::Postponed { value_len: value_len as usize },
+        })
+    }
+}
