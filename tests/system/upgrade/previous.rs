@@ -6,7 +6,7 @@ use std::process::Command;
 use std::{env, fs};
 
 /// The commit of the previous release.
-const PREVIOUS: &str = "9860df04f6c7f0272d30df8e9a5b90861112dd58";
+const PREVIOUS: &str = "5051a737f7236b8e16117295e8248a981b82d1cf";
 
 /// This variable names a program to use instead.
 const READY_PROGRAM: &str = "PREVIOUS_RINGCACHED";
