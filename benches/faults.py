@@ -283,6 +283,21 @@ def only_copy(start):
     first.kill()
 
 
+def deadline(start):
+    for copies in (2, 1):
+        cluster = start(nodes=3, copies=copies, profile="lan", flags=["--deadline", "100ms"])
+        fill(cluster)
+        first, *others = cluster.members
+        requesters = [[Requester(member, cycle_keys(what)) for member in others] for what in (read, write)]
+        time.sleep(1)
+        first.signal(signal.SIGSTOP)
+        time.sleep(8)
+        reads, writes = ([requester.stop() for requester in some] for some in requesters)
+        yield f"a node frozen, `--deadline 100ms --copies {copies}`: slowest read and write", f"{slowest(reads)}, {slowest(writes)}"
+        first.kill()
+        cluster.shut_down()
+
+
 def replace(start):
     cluster = start(nodes=3)
     fill(cluster, b"x" * 10_000)
@@ -329,7 +344,7 @@ def failover(start):
     yield f"SIGTERM, three copies of {MANY:,} items: slowest write, failed writes", f"{slowest(requesters)}, {failure_rate(requesters)}"
 
 
-PARTS = {part.__name__: part for part in (memory, partition, alone, full, clocks, dead, death, only_copy, replace, restart, failover)}
+PARTS = {part.__name__: part for part in (memory, partition, alone, full, clocks, dead, death, only_copy, deadline, replace, restart, failover)}
 
 
 def run_part(part, program):
@@ -337,9 +352,9 @@ def run_part(part, program):
     folder = Path(tempfile.mkdtemp(prefix="faults-"))
     clusters = []
 
-    def start(nodes, copies=2, profile="local"):
+    def start(nodes, copies=2, profile="local", flags=()):
         options = argparse.Namespace(
-            ringcached=program, seed=1, nodes=nodes, copies=copies, profile=profile, flags=[], ample_memory=True, warm_files=False,
+            ringcached=program, seed=1, nodes=nodes, copies=copies, profile=profile, flags=list(flags), ample_memory=True, warm_files=False,
         )
         for file in folder.iterdir():
             file.unlink()

@@ -60,6 +60,8 @@ const THREE_MAJORITY_WRITES: Plan = Plan { min_nodes_for_writes: 2, ..THREE };
 const FIVE_MAJORITY_WRITES: Plan = Plan { min_nodes_for_writes: 3, ..FIVE };
 /// All live owners have every acknowledged write, so each of them may answer.
 const FIVE_NEAREST_READS: Plan = Plan { read_from: ReadFrom::Nearest, ..FIVE };
+/// Many writes fail while a node stalls, and none of them may come back later.
+const THREE_IMPATIENT: Plan = Plan { deadline_ms: 100, ..THREE };
 
 macro_rules! simulations {
     ($($(#[$more:meta])* $name:ident: $cluster:expr, $faults:expr, $check:ident;)*) => {
@@ -156,4 +158,6 @@ simulations! {
     nearest_reads_resurrect_nothing_after_a_crash: FIVE_NEAREST_READS, Faults::of(Kind::Kill), check_nothing_lost;
     nearest_reads_resurrect_nothing_after_repeated_restarts: FIVE_NEAREST_READS, Faults::of(Kind::Flap), check_nothing_lost;
     nearest_reads_converge_after_a_partition: FIVE_NEAREST_READS, Faults::of(Kind::Partition), check_converged;
+    a_stall_with_a_short_deadline_loses_nothing: THREE_IMPATIENT, Faults::of(Kind::Stall), check_nothing_lost;
+    a_partition_with_a_short_deadline_loses_nothing: THREE_IMPATIENT, Faults::of(Kind::Cut), check_nothing_lost;
 }

@@ -6,6 +6,7 @@ use ringcached_terminal::units;
 use ringcached_transport::gossip::Seed;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::num::NonZeroU32;
+use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -275,6 +276,11 @@ pub(crate) struct ClusterArgs {
     #[arg(long)]
     pub(super) strict_quorum: bool,
 
+    /// How long a request may wait for other nodes, from 50ms to 1m. After that, a read misses and a
+    /// write fails. Set it below your clients' timeout
+    #[arg(long, value_name = "TIME", default_value = "5s", value_parser = deadline)]
+    pub(super) deadline: Duration,
+
     /// Which copy answers reads; with `nearest`, a node that is cut off may return stale values
     #[arg(long, value_name = "OWNER", default_value = "primary")]
     pub(super) read_from: ReadFromName,
@@ -428,6 +434,14 @@ fn delimiter(text: &str) -> Result<u8, String> {
         [byte] => Ok(*byte),
         _ => Err("expected one character".to_owned()),
     }
+}
+
+/// The shortest deadline leaves time for a hedged read, which starts after 25 ms.
+const DEADLINES: RangeInclusive<Duration> = Duration::from_millis(50)..=Duration::from_secs(60);
+
+fn deadline(text: &str) -> Result<Duration, String> {
+    let time = units::time(text)?;
+    DEADLINES.contains(&time).then_some(time).ok_or_else(|| "it must be between 50ms and 1m".into())
 }
 
 impl ServeArgs {

@@ -181,6 +181,7 @@ fn settings(args: &ServeArgs, extended: &Extended, users: Option<Users>) -> Sett
         evict: !args.disable_evictions,
         shutdown_enabled: args.enable_shutdown,
         strict_quorum: args.cluster.strict_quorum,
+        deadline_ms: args.cluster.deadline.as_millis() as u64,
         read_from: match args.cluster.read_from {
             ReadFromName::Primary => ReadFrom::Primary,
             ReadFromName::Nearest => ReadFrom::Nearest,

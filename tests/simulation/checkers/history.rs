@@ -8,6 +8,7 @@ use crate::harness::conditions::Conditions;
 use crate::harness::requests::{
     Command, Done, Form, Observed, Request, RequestResult, parse_batch,
 };
+use crate::harness::run::Plan;
 use std::collections::BTreeMap;
 
 /// A request for one key, and its result.
@@ -135,6 +136,7 @@ pub(crate) struct History {
     /// Whether the fault of this run may refuse requests.
     may_refuse: bool,
     conditions: Conditions,
+    deadline_ms: u64,
     /// The number of events so far.
     ticks: u64,
     /// When the final reads began.
@@ -157,19 +159,25 @@ pub(crate) struct History {
 /// How many errors are shown.
 const VIOLATIONS_SHOWN: usize = 12;
 
-/// No request is retried after five seconds, and the last attempt may wait as long again. The rest
-/// is slack: timers are checked only now and then.
-const WAIT_MS_MAX: u64 = 10_500;
-
-/// A read without an answer for this long counts as a miss.
-const MISS_AFTER_MS: u64 = 4_900;
+/// The time by which a wait may differ from the deadline, because the clocks of nodes drift.
+const DEADLINE_SLACK_MS: u64 = 10;
 
 /// A flush with a delay of two seconds is done on all nodes after this time.
 const DELAYED_FLUSH_MS: u64 = 3_500;
 
 impl History {
     pub(crate) fn new(seed: u64, may_refuse: bool, conditions: Conditions) -> Self {
-        Self { seed, may_refuse, conditions, ..Self::default() }
+        Self {
+            seed,
+            may_refuse,
+            conditions,
+            deadline_ms: Plan::DEFAULT.deadline_ms,
+            ..Self::default()
+        }
+    }
+
+    pub(crate) fn with_deadline_ms(self, deadline_ms: u64) -> Self {
+        Self { deadline_ms, ..self }
     }
 
     pub(crate) fn keys(&self) -> Vec<String> {
@@ -195,7 +203,8 @@ impl History {
     pub(crate) fn end(&mut self, batch: Batch, ended: &BatchResult, waited_ms: u64, at_ms: u64) {
         let Batch { client, number, began, began_ms, requests } = batch;
         let ended_at = self.tick();
-        if waited_ms > WAIT_MS_MAX {
+        // The deadline starts again if the node stalls.
+        if waited_ms > 2 * self.deadline_ms + DEADLINE_SLACK_MS {
             self.impossible
                 .push(format!("at {at_ms} ms client {client} had waited for {waited_ms} ms"));
         }
@@ -253,7 +262,9 @@ impl History {
     fn is_uncertain_miss(&self, request: &Request, waited_ms: u64) -> bool {
         let is_certain = !self.may_refuse && matches!(request.command, Command::GetAndTouch { .. });
         let reads = matches!(request.command, Command::Get { .. });
-        (reads || request.keys.len() > 1) && !is_certain && !(reads && waited_ms <= MISS_AFTER_MS)
+        (reads || request.keys.len() > 1)
+            && !is_certain
+            && !(reads && waited_ms + DEADLINE_SLACK_MS < self.deadline_ms)
     }
 
     fn record(&mut self, key: String, operation: Operation) {

@@ -26,6 +26,7 @@ pub(crate) struct Plan {
     pub(crate) min_nodes_for_writes: usize,
     /// Whether only the owners of a key serve it.
     pub(crate) strict_quorum: bool,
+    pub(crate) deadline_ms: u64,
     pub(crate) clients: usize,
     pub(crate) work_ms: u64,
     pub(crate) faults: Faults,
@@ -41,6 +42,7 @@ impl Plan {
         read_from: ReadFrom::Primary,
         min_nodes_for_writes: 0,
         strict_quorum: false,
+        deadline_ms: 5000,
         clients: 6,
         work_ms: 3000,
         faults: Faults::NONE,
@@ -98,7 +100,8 @@ impl<'a> Run<'a> {
             seed,
             plan,
             world: World::new(seed, plan),
-            history: History::new(seed, plan.faults.may_refuse(), plan.conditions),
+            history: History::new(seed, plan.faults.may_refuse(), plan.conditions)
+                .with_deadline_ms(plan.deadline_ms),
             workload: Workload::new(plan.conditions, flushes, delayed_flushes),
             cold_keys: ColdKeys::default(),
             filler: Filler::new(),

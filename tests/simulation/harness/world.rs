@@ -57,6 +57,7 @@ pub(crate) struct World {
     read_from: ReadFrom,
     min_nodes_for_writes: usize,
     strict_quorum: bool,
+    deadline_ms: u64,
     zones: usize,
     /// Clocks differ by up to this much, and change when a node restarts.
     skew_ms: u64,
@@ -231,6 +232,7 @@ impl World {
             read_from: plan.read_from,
             min_nodes_for_writes: plan.min_nodes_for_writes,
             strict_quorum: plan.strict_quorum,
+            deadline_ms: plan.deadline_ms,
             zones: plan.zones,
             skew_ms: plan.faults.skew_ms,
             loss: plan.faults.loss,
@@ -339,6 +341,7 @@ impl World {
             read_from,
             min_nodes_for_writes: self.min_nodes_for_writes,
             strict_quorum: self.strict_quorum,
+            deadline_ms: self.deadline_ms,
             ..Settings::default()
         };
         let mut shared = Shared::new(store, view, settings, ticks);

@@ -3,7 +3,8 @@
 pub(crate) mod catch_up;
 pub(crate) mod circuit_breaker;
 pub(crate) mod clock_skew;
-pub(crate) mod failover;
+pub(crate) mod deadline;
+mod failover;
 pub(crate) mod get_and_touch;
 pub(crate) mod graceful_stop;
 pub(crate) mod hand_over;
