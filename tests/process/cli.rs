@@ -332,7 +332,8 @@ mod show {
         ];
         assert_eq!(parts[1..7], expected);
         let columns: Vec<&str> = lines[3].split_whitespace().collect();
-        let expected = ["NODE", "ZONE", "WEIGHT", "PRIMARIES", "FAIR", "X", "COPIES", "FAIR", "X"];
+        let expected =
+            ["NODE", "ZONE", "WEIGHT", "PRIMARIES", "FAIR", "RATIO", "COPIES", "FAIR", "RATIO"];
         assert_eq!(columns, expected);
         assert!(lines[4].starts_with("node-0  zone-0       1 "), "{answer}");
         assert!(lines[4].ends_with(['█', '▏', '▎', '▍', '▌', '▋', '▊', '▉']), "{answer}");
