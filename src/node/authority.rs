@@ -1,5 +1,5 @@
-//! Who may execute a key. This is the only place that decides it, for this node's clients and for
-//! other nodes alike.
+//! Decides who may execute a key. This is the only place that does, for this node's clients and
+//! for other nodes alike.
 
 use crate::peers::ClusterPeers;
 use ringcached_cluster::ClusterView;

@@ -5,7 +5,7 @@
 //! exactly as much.
 
 use super::arena::{SEGMENT_BYTES, SEGMENT_WORDS};
-use super::reclaim::{ReclaimReason, SEGMENTS_BYTES_MIN, Step};
+use super::reclaim::{ReclaimReason, ReclaimStep, SEGMENTS_BYTES_MIN};
 use super::shared::StoreShared;
 use super::stripe::Stripe;
 use ringcached_protocol::item::Timestamp;
@@ -64,8 +64,8 @@ impl Stripe {
                 continue;
             }
             match self.step(shared, ReclaimReason::Full, now) {
-                Step::Scanned(scanned) => words += scanned,
-                Step::Stuck => break,
+                ReclaimStep::Scanned(scanned) => words += scanned,
+                ReclaimStep::Stuck => break,
             }
             checked += 1;
         }
@@ -89,7 +89,7 @@ impl Stripe {
         self.kept_words = 0;
         while shared.memory.is_over(0) && self.claimed_bytes() + bytes > before {
             if !self.give_back_spare(shared)
-                && self.step(shared, ReclaimReason::Full, now) == Step::Stuck
+                && self.step(shared, ReclaimReason::Full, now) == ReclaimStep::Stuck
             {
                 break;
             }
@@ -106,8 +106,8 @@ impl Stripe {
                 continue;
             }
             match self.step(shared, ReclaimReason::Full, now) {
-                Step::Scanned(words) => words_due = words_due.saturating_sub(words.max(1)),
-                Step::Stuck => return,
+                ReclaimStep::Scanned(words) => words_due = words_due.saturating_sub(words.max(1)),
+                ReclaimStep::Stuck => return,
             }
         }
     }

@@ -98,7 +98,7 @@ impl<'a> LiveRecord<'a> {
 
 /// The result of one step of eviction or compaction.
 #[derive(PartialEq, Eq)]
-pub(super) enum Step {
+pub(super) enum ReclaimStep {
     /// This many words were scanned.
     Scanned(usize),
     /// There is nothing to scan, or nothing may be evicted.
@@ -185,11 +185,11 @@ impl Stripe {
                 let segment = self.take_segment(shared, queue, words)?;
                 self.queue_up(queue, segment);
             } else if self.is_full(shared) && !self.may_add_tombstones(queue) {
-                if self.step(shared, ReclaimReason::Full, now) == Step::Stuck {
+                if self.step(shared, ReclaimReason::Full, now) == ReclaimStep::Stuck {
                     return None;
                 }
             } else if !self.has_many_dead()
-                || self.step(shared, ReclaimReason::Fragmented, now) == Step::Stuck
+                || self.step(shared, ReclaimReason::Fragmented, now) == ReclaimStep::Stuck
             {
                 let segment = self.take_segment(shared, queue, words)?;
                 if shared.memory.is_over(0) {
@@ -222,7 +222,7 @@ impl Stripe {
                 continue;
             }
             if self.may_exceed_limit(shared, bytes)
-                || self.step(shared, ReclaimReason::Full, now) == Step::Stuck
+                || self.step(shared, ReclaimReason::Full, now) == ReclaimStep::Stuck
             {
                 self.over_limit_bytes += bytes;
                 break;
@@ -249,8 +249,8 @@ impl Stripe {
         let mut words_due = words * SCANNED_PER_WRITTEN_WORD;
         while words_due > 0 && self.spare.is_empty() {
             match self.step(shared, reason, now) {
-                Step::Scanned(words) => words_due = words_due.saturating_sub(words.max(1)),
-                Step::Stuck => {
+                ReclaimStep::Scanned(words) => words_due = words_due.saturating_sub(words.max(1)),
+                ReclaimStep::Stuck => {
                     self.scanned_words += words;
                     return;
                 }
@@ -310,14 +310,14 @@ impl Stripe {
         shared: &StoreShared,
         reason: ReclaimReason,
         now: Timestamp,
-    ) -> Step {
+    ) -> ReclaimStep {
         if self.victim.is_none() {
             self.choose_victim();
         }
         match self.victim.take() {
             Some(victim) => self.compact(shared, victim),
             None if reason == ReclaimReason::Full => self.scan_oldest(shared, now),
-            None => Step::Stuck,
+            None => ReclaimStep::Stuck,
         }
     }
 
@@ -338,13 +338,13 @@ impl Stripe {
         self.victim = segment.map(|segment| Victim { segment, cursor: 0 });
     }
 
-    fn compact(&mut self, shared: &StoreShared, mut victim: Victim) -> Step {
+    fn compact(&mut self, shared: &StoreShared, mut victim: Victim) -> ReclaimStep {
         let (number, segment) = victim.segment.clone();
         if victim.cursor >= segment.filled() || segment.live() == 0 {
             self.emptied(shared, (number, segment));
             // Search for the next one at once: others may be as empty.
             self.scanned_words = VICTIM_SEARCH_WORDS;
-            return Step::Scanned(0);
+            return ReclaimStep::Scanned(0);
         }
         let words = Record::at(&segment, victim.cursor).words();
         if let Some(live) = LiveRecord::at(shared, number, &segment, victim.cursor) {
@@ -352,25 +352,25 @@ impl Stripe {
         }
         victim.cursor += words as u32;
         self.victim = Some(victim);
-        Step::Scanned(words)
+        ReclaimStep::Scanned(words)
     }
 
     /// Considers the oldest record for eviction, in the queue that exceeds its part.
-    fn scan_oldest(&mut self, shared: &StoreShared, now: Timestamp) -> Step {
+    fn scan_oldest(&mut self, shared: &StoreShared, now: Timestamp) -> ReclaimStep {
         let all = self.queued_words();
         if !self.evicts {
             // Only tombstones make room: losing one is better than refusing a write.
             return if self.queue(QueueKind::Tombstones).len() >= TOMBSTONE_SEGMENTS_MIN {
                 self.scan_queue(QueueKind::Tombstones, shared, now)
             } else {
-                Step::Stuck
+                ReclaimStep::Stuck
             };
         }
         let memory = all + self.large_bytes / 4;
         if self.queue(QueueKind::Tombstones).words() > memory / TOMBSTONES_PART {
             match self.scan_queue(QueueKind::Tombstones, shared, now) {
-                Step::Stuck => {}
-                scanned @ Step::Scanned(_) => return scanned,
+                ReclaimStep::Stuck => {}
+                scanned @ ReclaimStep::Scanned(_) => return scanned,
             }
         }
         // If the search has kept too many words already, the small queue has to give room.
@@ -382,10 +382,15 @@ impl Stripe {
             [QueueKind::Main, QueueKind::Small, QueueKind::Tombstones]
         };
         let steps = order.into_iter().map(|queue| self.scan_queue(queue, shared, now));
-        steps.into_iter().find(|step| *step != Step::Stuck).unwrap_or(Step::Stuck)
+        steps.into_iter().find(|step| *step != ReclaimStep::Stuck).unwrap_or(ReclaimStep::Stuck)
     }
 
-    fn scan_queue(&mut self, queue: QueueKind, shared: &StoreShared, now: Timestamp) -> Step {
+    fn scan_queue(
+        &mut self,
+        queue: QueueKind,
+        shared: &StoreShared,
+        now: Timestamp,
+    ) -> ReclaimStep {
         match self.queue(queue).step() {
             Front::Record((number, segment), word) => {
                 let words = Record::at(&segment, word).words();
@@ -393,24 +398,24 @@ impl Stripe {
                 if let Some(live) = LiveRecord::at(shared, number, &segment, word) {
                     self.evict_or_keep(shared, live, queue, now);
                 }
-                Step::Scanned(words)
+                ReclaimStep::Scanned(words)
             }
             Front::Empty(segment) => {
                 self.emptied(shared, segment);
-                Step::Scanned(0)
+                ReclaimStep::Scanned(0)
             }
             Front::Nothing => self.clear_scanned(queue),
         }
     }
 
     /// Clears the queue's only segment if all of it was scanned.
-    fn clear_scanned(&mut self, queue: QueueKind) -> Step {
+    fn clear_scanned(&mut self, queue: QueueKind) -> ReclaimStep {
         let queue = self.queue(queue);
         if queue.words() == 0 && queue.front().is_some_and(|(_, segment)| segment.filled() > 0) {
             queue.start_over();
-            return Step::Scanned(0);
+            return ReclaimStep::Scanned(0);
         }
-        Step::Stuck
+        ReclaimStep::Stuck
     }
 
     fn evict_or_keep(

@@ -41,7 +41,7 @@ pub enum Reply<V> {
 }
 
 impl<V> Reply<V> {
-    /// The same reply, with its value in another form.
+    /// Converts the value, if the reply has one.
     pub fn map_value<'a, W>(&'a self, convert: impl FnOnce(&'a V) -> W) -> Reply<W> {
         match *self {
             Self::Done(response, ref value) => Reply::Done(response, value.as_ref().map(convert)),

@@ -10,7 +10,7 @@ const PURE_CRATES: [(&str, &[&str]); 5] = [
     ("ring", &["xxhash-rust"]),
     ("protocol", &["base64", "itoa", "memchr", "xxhash-rust"]),
     ("cluster", &[]),
-    ("wire", &["bincode", "foca", "xxhash-rust"]),
+    ("wire", &["bincode", "bytes", "foca", "xxhash-rust"]),
     ("report", &["serde", "utoipa"]),
 ];
 

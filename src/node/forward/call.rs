@@ -16,7 +16,7 @@ use std::task::Waker;
 
 /// Whom a call asks, and for what. Requests with the same target share a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Target {
+pub(super) struct CallTarget {
     pub(super) node: NodeId,
     pub(super) role: Role,
     /// Reads have calls of their own, because the reply to a write waits for its replicas.
@@ -25,8 +25,8 @@ pub(super) struct Target {
 
 /// A call, from its first request until its last reply has been delivered.
 #[derive(Debug)]
-pub(super) struct Call {
-    target: Target,
+pub(super) struct ExecuteCall {
+    target: CallTarget,
     /// The numbers of its requests within the batch.
     requests: RefCell<SmallVec<[usize; 2]>>,
     flight: RefCell<Flight>,
@@ -51,8 +51,8 @@ pub(super) enum Patience {
     Over,
 }
 
-impl Call {
-    pub(super) fn new(target: Target) -> Self {
+impl ExecuteCall {
+    pub(super) fn new(target: CallTarget) -> Self {
         Self {
             target,
             requests: RefCell::default(),
@@ -63,7 +63,7 @@ impl Call {
         }
     }
 
-    pub(super) fn target(&self) -> Target {
+    pub(super) fn target(&self) -> CallTarget {
         self.target
     }
 
@@ -91,7 +91,7 @@ impl Call {
         self.room.replace(room);
     }
 
-    /// How the call has ended, as of the last [`Call::poll`].
+    /// How the call has ended, as of the last [`ExecuteCall::poll`].
     pub(super) fn outcome(&self) -> Option<&CallOutcome> {
         self.outcome.get()
     }
@@ -137,7 +137,7 @@ impl Call {
 /// The requests for one key within a call.
 #[derive(Clone, Debug)]
 pub(super) struct Attempt {
-    pub(super) call: Rc<Call>,
+    pub(super) call: Rc<ExecuteCall>,
     pub(super) positions: Range<usize>,
 }
 

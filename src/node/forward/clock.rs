@@ -9,6 +9,10 @@ use std::future::poll_fn;
 use std::rc::Rc;
 use std::task::{Poll, Waker};
 
+/// A node that checks for an answer this many milliseconds late was busy itself. The answer may
+/// have arrived already, and wait to be read.
+pub(super) const LATE_CHECK_MS: u64 = 10;
+
 /// Keeps the time for one batch. However many of its requests wait, it needs only one timer,
 /// because they are all polled together.
 #[derive(Debug)]
@@ -21,6 +25,8 @@ pub(super) struct BatchClock {
     alarm: Cell<Timestamp>,
     /// The time from which the deadline counts.
     since: Cell<Timestamp>,
+    /// The later deadline of a batch whose thread did not run when its time was up.
+    extended_to: Cell<Option<Timestamp>>,
 }
 
 impl BatchClock {
@@ -32,20 +38,26 @@ impl BatchClock {
             now: Cell::new(now),
             alarm: Cell::new(now),
             since: Cell::new(now),
+            extended_to: Cell::default(),
         }
     }
 
     /// Gives the batch all of its time again.
     pub(super) fn restart(&self) {
         self.since.set(self.router.shared().now());
+        self.extended_to.set(None);
     }
 
     /// Reads the node's clock. The time in which the node was stalled does not count towards the
-    /// deadline, because the answers from that time are still unread.
+    /// deadline, because the answers from that time are still unread. A pause that is too short to
+    /// be a stall earns one moment to read them.
     pub(super) fn begin_poll(&self) {
         let now = self.router.shared().now();
         self.now.set(now);
         self.since.set(self.since.get().max(self.router.cluster().resumed_at(now)));
+        if self.extended_to.get().is_none() && now > self.deadline().after_ms(LATE_CHECK_MS) {
+            self.extended_to.set(Some(now.after_ms(LATE_CHECK_MS)));
+        }
         self.alarm.set(self.deadline());
     }
 
@@ -59,7 +71,8 @@ impl BatchClock {
     }
 
     pub(super) fn deadline(&self) -> Timestamp {
-        self.since.get().after_ms(self.router.shared().settings.deadline_ms)
+        let deadline = self.since.get().after_ms(self.router.shared().settings.deadline_ms);
+        self.extended_to.get().map_or(deadline, |later| later.max(deadline))
     }
 
     pub(super) fn is_past_deadline(&self) -> bool {
@@ -90,5 +103,5 @@ impl BatchClock {
 /// Milliseconds between two attempts.
 const RETRY_PAUSE_MS: u64 = 5;
 
-/// The same right after a ring change, which the other nodes learn of within a few milliseconds.
+/// The pause right after a ring change, which the other nodes learn of within a few milliseconds.
 const RING_CHANGE_PAUSE_MS: u64 = 1;

@@ -1,7 +1,7 @@
 //! Sends the requests of a batch to the nodes that are to execute them, and takes their replies.
 //! Whom to ask next is for the callers to decide.
 
-use super::call::{Attempt, Call, Patience, Target};
+use super::call::{Attempt, CallTarget, ExecuteCall, Patience};
 use super::clock::BatchClock;
 use super::requests::{DeferredRequests, KeyRequests, State};
 use crate::authority::Primary;
@@ -22,10 +22,10 @@ use std::sync::atomic::Ordering;
 use std::task::Waker;
 
 /// Some calls of a batch.
-pub(super) type Calls = SmallVec<[Rc<Call>; 2]>;
+pub(super) type Calls = SmallVec<[Rc<ExecuteCall>; 2]>;
 
 /// Makes the calls of one batch. Whatever is asked for between two [sends](Dispatcher::send) goes
-/// out as one message for each [`Target`].
+/// out as one message for each [`CallTarget`].
 #[derive(Debug)]
 pub(super) struct Dispatcher {
     router: Rc<Router>,
@@ -36,6 +36,7 @@ pub(super) struct Dispatcher {
     unsent: RefCell<Calls>,
     /// Copies that have to reach a primary before the unsent requests do.
     offers: RefCell<CopyBatch>,
+    has_sent_offers: Cell<bool>,
     holdup: Cell<Option<Holdup>>,
 }
 
@@ -58,6 +59,7 @@ impl Dispatcher {
             own_copies: router.send_copies(),
             unsent: RefCell::default(),
             offers: RefCell::default(),
+            has_sent_offers: Cell::default(),
             holdup: Cell::default(),
         }
     }
@@ -85,10 +87,10 @@ impl Dispatcher {
 
     /// Asks a node to execute the open requests for a key.
     pub(super) fn ask(&self, key: KeyRequests, node: NodeId, role: Role) -> Attempt {
-        let target = Target { node, role, only_reads: self.requests.only_reads(key) };
+        let target = CallTarget { node, role, only_reads: self.requests.only_reads(key) };
         let mut unsent = self.unsent.borrow_mut();
         let at = unsent.iter().position(|call| call.target() == target).unwrap_or_else(|| {
-            unsent.push(Rc::new(Call::new(target)));
+            unsent.push(Rc::new(ExecuteCall::new(target)));
             unsent.len() - 1
         });
         unsent[at].add(self.requests.open_of(key))
@@ -160,6 +162,7 @@ impl Dispatcher {
     fn send_offers(&self) {
         if !self.offers.borrow().is_empty() {
             self.router.rpc().replicate(&self.offers.take(), self.router.now());
+            self.has_sent_offers.set(true);
         }
     }
 
@@ -182,8 +185,8 @@ impl Dispatcher {
         self.unsent.take();
     }
 
-    fn send_call(&self, call: &Call) {
-        let Target { node, role, only_reads } = call.target();
+    fn send_call(&self, call: &ExecuteCall) {
+        let CallTarget { node, role, only_reads } = call.target();
         let rpc = self.router.rpc();
         let now = self.router.now();
         let numbers = call.requests();
@@ -202,13 +205,16 @@ impl Dispatcher {
             room_bytes: room_bytes as u32,
             requests: requests.collect(),
         };
-        call.sent(rpc.execute(node, now, execute, &self.requests.large_values(&numbers)), room);
+        // A message that shares its large values could overtake the offers.
+        let may_share = !self.has_sent_offers.get();
+        let shared = if may_share { self.requests.large_values(&numbers) } else { Vec::new() };
+        call.sent(rpc.execute(node, now, execute, &shared), room);
         if only_reads {
             call.set_patience(Patience::Until(now.after_ms(rpc.hedge_after_ms(node))));
         }
     }
 
-    fn execute_here(&self, call: &Call) {
+    fn execute_here(&self, call: &ExecuteCall) {
         let numbers = call.requests();
         let (room_bytes, room) = self.reserve_room(&numbers);
         let mut executor = CallExecutor::new(&self.router, call.target().role, room_bytes);
@@ -267,8 +273,8 @@ impl Dispatcher {
         }
     }
 
-    fn note_waiting(&self, call: &Call, request: usize) {
-        let Target { node, role, .. } = call.target();
+    fn note_waiting(&self, call: &ExecuteCall, request: usize) {
+        let CallTarget { node, role, .. } = call.target();
         // An owner that answers in place of a late one is not to blame.
         if role != Role::HedgedRead || self.holdup.get().is_none() {
             let executor = Holdup::Executor { node, request };

@@ -1,7 +1,8 @@
 //! Hedged reads. Every owner that serves has each acknowledged write of a key, or nothing for it.
 //! So when the primary is late or refuses, the other owners are asked, and the first answer counts.
 
-use super::call::{Attempt, Attempts, Call, Patience};
+use super::call::{Attempt, Attempts, ExecuteCall, Patience};
+use super::clock::LATE_CHECK_MS;
 use super::dispatcher::Dispatcher;
 use super::requests::KeyRequests;
 use crate::authority::Primary;
@@ -10,10 +11,6 @@ use ringcached_ring::NodeId;
 use ringcached_wire::Role;
 use std::future::poll_fn;
 use std::task::Poll;
-
-/// A node that checks for an answer this many milliseconds late was busy itself. The answer may
-/// have arrived already, and wait to be read.
-const LATE_CHECK_MS: u64 = 10;
 
 /// The reads for one key, and the nodes that are being asked.
 pub(super) struct HedgedRead<'a> {
@@ -32,10 +29,8 @@ impl<'a> HedgedRead<'a> {
         let Self { dispatcher, key, .. } = self;
         let router = dispatcher.router();
         let breakers = &router.cluster().breakers;
-        // `me` shows what the primary knows of an item.
-        let requests = dispatcher.requests();
-        let needs_primary = || requests.open_of(key).any(|it| requests.wanted(it).footprint);
-        let replica = router.preferred_replica(key.hash(), primary).filter(|_| !needs_primary());
+        let replica = router.preferred_replica(key.hash(), primary);
+        let replica = replica.filter(|_| !dispatcher.requests().needs_primary(key));
         // If this node's own copy were good enough, the request would not have been deferred.
         if let Some(replica) = replica.filter(|&node| node != dispatcher.me()) {
             self.attempts.push(dispatcher.ask(key, replica, Role::ReplicaRead));
@@ -126,7 +121,7 @@ impl<'a> HedgedRead<'a> {
 /// Whether the reads in a call should no longer count on its node. If not, the batch is polled again
 /// when that may have changed. A node that answers other calls is only busy, and asking further
 /// nodes would just add load.
-pub(super) fn is_late(dispatcher: &Dispatcher, call: &Call) -> bool {
+pub(super) fn is_late(dispatcher: &Dispatcher, call: &ExecuteCall) -> bool {
     let clock = dispatcher.clock();
     let due = match call.patience() {
         Patience::Until(due) if clock.has_reached(due) => due,

@@ -29,7 +29,7 @@ use crate::peers::completion::CallSet;
 use crate::peers::copies::SentCopies;
 use crate::peers::replies::Value;
 use crate::router::Router;
-use call::{Attempt, Call};
+use call::{Attempt, ExecuteCall};
 use dispatcher::{Calls, Dispatcher};
 use requests::State;
 use retry::Round;
@@ -50,7 +50,7 @@ pub(crate) struct Forwarding {
     path: Path,
     /// The number of the first request whose answer has not been taken.
     next: usize,
-    /// The same when postponed requests were last fetched.
+    /// Its value when postponed requests were last fetched.
     last_fetched_from: Option<usize>,
     /// The memory for the postponed values that were fetched last.
     room: Option<Reserved>,
@@ -279,7 +279,7 @@ impl fmt::Debug for Forwarding {
 #[derive(Debug)]
 pub(crate) struct Answer {
     /// The call that has the reply, and its position there.
-    result: Result<(Rc<Call>, usize), Failure>,
+    result: Result<(Rc<ExecuteCall>, usize), Failure>,
     was_forwarded: bool,
 }
 

@@ -4,7 +4,7 @@
 //! together, in one call, and the receiver executes none of them after one that it has skipped.
 //! Requests for different keys have no order, because different nodes execute them.
 
-use super::call::Call;
+use super::call::ExecuteCall;
 use bytes::Bytes;
 use ringcached_protocol::item::{Failure, HashedKey, Key, Op, Request, Timestamp, Wanted};
 use ringcached_ring::KeyHash;
@@ -25,7 +25,7 @@ const _: () = assert!(REQUESTS_HIGH <= ringcached_wire::EXECUTE_REQUESTS_MAX);
 /// The deferred requests of one batch, numbered in the order of their arrival.
 #[derive(Debug)]
 pub(crate) struct DeferredRequests {
-    entries: Vec<Entry>,
+    entries: Vec<DeferredRequest>,
     /// The keys and the small values.
     bytes: Vec<u8>,
     large_bytes: usize,
@@ -36,7 +36,7 @@ pub(crate) struct DeferredRequests {
 }
 
 #[derive(Debug)]
-struct Entry {
+struct DeferredRequest {
     hash: KeyHash,
     /// The key is followed by the value, unless that is large.
     key: Range<usize>,
@@ -45,6 +45,8 @@ struct Entry {
     op: Op<'static>,
     wanted: Wanted,
     reads: bool,
+    /// Whether an earlier request of the batch writes the same key.
+    follows_write: bool,
     /// The neighbours among the requests for the same key.
     previous: Option<usize>,
     next: Option<usize>,
@@ -65,7 +67,7 @@ pub(super) enum State {
         value_len: usize,
     },
     /// The reply is at this position of a call.
-    Answered(Rc<Call>, usize),
+    Answered(Rc<ExecuteCall>, usize),
     Failed(Failure),
     /// The client has been given the reply.
     Delivered,
@@ -100,8 +102,11 @@ impl DeferredRequests {
     pub(crate) fn push(&mut self, request: &Request<'_>, large_value: Option<&SharedValue>) {
         let number = self.entries.len();
         let previous = self.last_of_key.insert(request.key.hash, number);
+        let mut follows_write = false;
         if let Some(previous) = previous {
-            self.entries[previous].next = Some(number);
+            let previous = &mut self.entries[previous];
+            previous.next = Some(number);
+            follows_write = previous.follows_write || !previous.reads;
         }
         let key = request.key.bytes();
         let small_value = if large_value.is_some() { b"" } else { request.op.value() };
@@ -110,7 +115,7 @@ impl DeferredRequests {
         self.bytes.extend_from_slice(key);
         self.bytes.extend_from_slice(small_value);
         self.large_bytes += request.op.value().len() - small_value.len();
-        self.entries.push(Entry {
+        self.entries.push(DeferredRequest {
             hash: request.key.hash,
             key: key_start..key_start + key.len(),
             value_end: self.bytes.len(),
@@ -118,6 +123,7 @@ impl DeferredRequests {
             op: request.op.with_value(b""),
             wanted: request.wanted,
             reads: request.reads(),
+            follows_write,
             previous,
             next: None,
             state: RefCell::new(State::Open { room_bytes: 0 }),
@@ -179,8 +185,9 @@ impl DeferredRequests {
 
     /// The keys that have open requests.
     pub(super) fn open_keys(&self) -> impl Iterator<Item = KeyRequests> {
-        let is_first = |(number, entry): &(usize, &Entry)| {
-            self.is_open(*number) && entry.previous.is_none_or(|previous| !self.is_open(previous))
+        let is_first = |(number, entry): &(usize, &DeferredRequest)| {
+            let mut earlier = iter::successors(entry.previous, |&it| self.entries[it].previous);
+            self.is_open(*number) && !earlier.any(|number| self.is_open(number))
         };
         let firsts = self.entries.iter().enumerate().filter(is_first);
         firsts.map(|(first, entry)| KeyRequests { first, hash: entry.hash })
@@ -200,6 +207,13 @@ impl DeferredRequests {
     /// Whether all open requests for a key are reads, so that any owner may answer them.
     pub(super) fn only_reads(&self, key: KeyRequests) -> bool {
         self.open_of(key).all(|number| self.reads(number))
+    }
+
+    /// Whether the open reads for a key should go to its primary even if another owner is nearer.
+    /// The copy of an earlier write may still be on its way, and `me` describes the primary's item.
+    pub(super) fn needs_primary(&self, key: KeyRequests) -> bool {
+        let mut open = self.open_of(key).map(|number| &self.entries[number]);
+        open.any(|entry| entry.follows_write || entry.wanted.footprint)
     }
 
     pub(super) fn is_open(&self, number: usize) -> bool {
@@ -284,5 +298,23 @@ mod tests {
             deferred.set_state(number, State::Postponed { value_len: 1 });
         }
         assert!(!deferred.is_any_open());
+    }
+
+    #[test]
+    fn a_failed_write_does_not_split_its_key() {
+        let deferred = deferred(&[("a", READ), ("a", Op::Delete(Delete::default())), ("a", READ)]);
+        deferred.set_state(1, State::Failed(Failure::TooFewNodes));
+        assert_eq!(open_by_key(&deferred), [(vec![0, 2], true)]);
+    }
+
+    #[test]
+    fn a_read_after_a_finished_write_still_needs_the_primary() {
+        let delete = Op::Delete(Delete::default());
+        let deferred = deferred(&[("a", delete), ("a", READ), ("a", READ), ("b", READ)]);
+        for number in [0, 1] {
+            deferred.set_state(number, State::Delivered);
+        }
+        let needs: Vec<_> = deferred.open_keys().map(|key| deferred.needs_primary(key)).collect();
+        assert_eq!(needs, [true, false]);
     }
 }

@@ -14,15 +14,18 @@ pub(super) type Round = Vec<(KeyRequests, Attempts)>;
 
 /// Makes the first attempt for every key that has open requests.
 pub(super) fn begin_round(dispatcher: &Dispatcher) -> Round {
-    let begin = |key: KeyRequests| {
+    // The keys are listed first, because an attempt may fail some of their requests.
+    let keys = dispatcher.requests().open_keys();
+    let mut round: Round = keys.map(|key| (key, Attempts::new())).collect();
+    for &mut (key, ref mut attempts) in &mut round {
         let primary = dispatcher.router().primary(key.hash());
         if dispatcher.requests().only_reads(key) {
-            (key, HedgedRead::new(dispatcher, key, Attempts::new()).begin(primary))
+            *attempts = HedgedRead::new(dispatcher, key, Attempts::new()).begin(primary);
         } else {
-            (key, dispatcher.ask_primary(key, primary).into_iter().collect())
+            attempts.extend(dispatcher.ask_primary(key, primary));
         }
-    };
-    dispatcher.requests().open_keys().map(begin).collect()
+    }
+    round
 }
 
 /// Finishes all keys of a round, side by side.

@@ -9,7 +9,8 @@ use crate::peers::replies::Replies;
 use crate::replication::verdict::{judge_list, note_forgotten};
 use crate::router::Router;
 use crate::rpc;
-use crate::rpc::reply_memory::FREE_ROOM_BYTES;
+use crate::rpc::reply_memory::{FREE_ROOM_BYTES, REPLY_BYTES_HIGH};
+use crate::rpc::timers::Timer;
 use crate::statistics::node_report;
 use bytes::Bytes;
 use ringcached_cluster::{NodeInfo, RingState, RingVersion};
@@ -37,6 +38,10 @@ use std::time::Duration;
 /// A link is congested once this part of what it can hold waits to be sent. Only small values are
 /// added then, so that there is always room for replies to writes.
 const CONGESTED_PART: usize = 4;
+
+/// Replies go out when only this part of `--deadline` is left, even if a replica has not answered.
+/// Then only the writes that need that replica fail, and not all writes of the call.
+const REPLY_MARGIN_PART: u64 = 5;
 
 /// Executes the requests of other nodes. Belongs to the thread that receives the frames of the
 /// links.
@@ -86,6 +91,9 @@ struct Job {
     link: Arc<Link>,
     call: u32,
     execution: Execution,
+    /// The time at which the wait ends in any case, and the timer for it.
+    due: Timestamp,
+    _timer: Timer,
 }
 
 struct ReadyJobs {
@@ -221,13 +229,18 @@ impl PeerExecutor {
         })
     }
 
-    /// Sends the replies whose copies were acknowledged.
+    /// Sends the replies whose copies were acknowledged, or are overdue.
     pub(crate) fn finish_jobs(&mut self) {
+        if self.jobs.is_empty() {
+            return self.ready.jobs.locked().clear();
+        }
+        let now = self.router.shared().now();
+        self.router.rpc().timers().fire_due(now);
         let ready = std::mem::take(&mut *self.ready.jobs.locked());
         for number in ready {
             let Some(job) = self.jobs.remove(&number) else { continue };
             let waker = self.waker(number);
-            if job.execution.is_over(&waker) {
+            if now >= job.due || job.execution.is_over(&waker) {
                 self.jobs_bytes -= job.execution.value_bytes();
                 if let Some(copies) = job.execution.copies() {
                     self.note_wait(copies);
@@ -275,12 +288,18 @@ impl PeerExecutor {
         }
         let execution = self.run(link, message, now);
         let number = self.next_job;
-        if execution.copies().is_none() || execution.is_over(&self.waker(number)) {
+        let waker = execution.copies().map(|_| self.waker(number));
+        let Some(waker) = waker.filter(|waker| !execution.is_over(waker)) else {
             return send_replies(link, message.call, &execution.into_replies());
-        }
+        };
         self.next_job += 1;
         self.jobs_bytes += execution.value_bytes();
-        self.jobs.insert(number, Job { link: Arc::clone(link), call: message.call, execution });
+        let deadline_ms = self.router.shared().settings.deadline_ms;
+        let due = now.after_ms(deadline_ms - deadline_ms / REPLY_MARGIN_PART);
+        let timer = Timer::new(self.router.rpc().timers());
+        timer.set(due, &waker);
+        let link = Arc::clone(link);
+        self.jobs.insert(number, Job { link, call: message.call, execution, due, _timer: timer });
     }
 
     /// Executes and counts the requests of a call.
@@ -288,7 +307,9 @@ impl PeerExecutor {
         let router = &*self.router;
         let is_congested =
             link.bytes_waiting() + self.jobs_bytes >= link.bytes_waiting_max() / CONGESTED_PART;
-        let room_bytes = if is_congested { FREE_ROOM_BYTES } else { message.room_bytes as usize };
+        let one_window = 2 * REPLY_BYTES_HIGH + router.shared().store.item_bytes_max();
+        let room_bytes_max = FREE_ROOM_BYTES + if is_congested { 0 } else { one_window };
+        let room_bytes = room_bytes_max.min(message.room_bytes as usize);
         let mut executor = CallExecutor::new(router, message.role, room_bytes);
         let accounting = Accounting::of_peers(router);
         let their_now = Timestamp::from_unix_ms(u64::from(message.clock_s) * 1000);

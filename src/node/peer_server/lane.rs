@@ -34,6 +34,7 @@ pub(crate) async fn serve(lane: Lane, shared: Arc<Shared>, worker: usize) {
     let ended = tokio::select! {
         ended = run => ended,
         never = finish => never,
+        () = handler.router.rpc().timers().run(now) => unreachable!("the timers run for ever"),
     };
     if let Err(error) = ended {
         // The control thread accepts the connections of this lane instead.

@@ -77,7 +77,7 @@ pub(crate) struct ClusterPeers {
     /// The number of this node's lanes, without the one for slot transfers.
     lanes: usize,
     peers: RwLock<PeerMap>,
-    /// The same peers, for threads that must not take the lock.
+    /// A copy of the peers, for threads that must not take the lock.
     published_peers: Published<PeerMap>,
     /// The addresses that clients get.
     roster: Mutex<ClientRoster>,

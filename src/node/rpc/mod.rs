@@ -27,7 +27,7 @@ use ringcached_wire::{Execute, Message, Replicate};
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
-use timers::Timers;
+use timers::WorkerTimers;
 
 // An acknowledged write has reached all owners within the time of one call.
 const _: () = assert!(CALL_MS <= IN_FLIGHT_MS);
@@ -37,7 +37,7 @@ pub(crate) struct Rpc {
     shared: Arc<Shared>,
     lane: usize,
     peers: RefCell<Subscriber<PeerMap>>,
-    timers: Rc<Timers>,
+    timers: Rc<WorkerTimers>,
     reply_memory: ReplyMemory,
 }
 
@@ -52,7 +52,7 @@ impl Rpc {
         }
     }
 
-    pub(crate) fn timers(&self) -> &Rc<Timers> {
+    pub(crate) fn timers(&self) -> &Rc<WorkerTimers> {
         &self.timers
     }
 
@@ -107,7 +107,10 @@ impl Rpc {
                 let (items, large_values) = copies.items(now);
                 let current_until = current_until.0;
                 let message = Message::Replicate(Replicate { call, floor, current_until, items });
-                if is_awaited || !large_values.is_empty() {
+                if copies.has_unconfirmed() {
+                    // The requests that follow an offer must not overtake it.
+                    send(link, &message, &[])
+                } else if is_awaited || !large_values.is_empty() {
                     send(link, &message, &large_values)
                 } else {
                     // Copies that no client waits for can share a packet with later messages.

@@ -44,6 +44,9 @@ impl ReplyMemory {
     /// Waits for this many bytes, in turn with the worker's other batches. `pause` gives other
     /// workers time to release memory.
     pub(crate) async fn reserve(&self, bytes: usize, pause: impl AsyncFn()) -> Reserved {
+        if bytes < FREE_ROOM_BYTES {
+            return self.budget.reserve_unchecked(0);
+        }
         let _turn = self.queue.lock().await;
         loop {
             // The rest is for the requests of clients.
@@ -93,6 +96,7 @@ mod tests {
         let mut small = pin!(memory.reserve(1 << 20, yield_once));
         assert!(large.as_mut().now_or_never().is_none());
         assert!(small.as_mut().now_or_never().is_none(), "it would fit, but is not next");
+        assert!(memory.reserve(100, yield_once).now_or_never().is_some(), "it costs nothing");
         drop(held);
         assert!(large.now_or_never().is_some() && small.now_or_never().is_some());
     }

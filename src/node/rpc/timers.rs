@@ -13,7 +13,7 @@ use tokio::time::sleep;
 
 /// All timers of a worker.
 #[derive(Debug, Default)]
-pub(crate) struct Timers {
+pub(crate) struct WorkerTimers {
     entries: RefCell<Vec<Option<(Timestamp, Waker)>>>,
     free: RefCell<Vec<usize>>,
     /// No timer is due before this time.
@@ -21,7 +21,7 @@ pub(crate) struct Timers {
     next_changed: Notify,
 }
 
-impl Timers {
+impl WorkerTimers {
     /// Fires the timers for as long as the worker runs.
     pub(crate) async fn run(&self, now: impl Fn() -> Timestamp) {
         loop {
@@ -35,7 +35,8 @@ impl Timers {
         }
     }
 
-    fn fire_due(&self, now: Timestamp) {
+    /// Wakes the tasks whose time has come.
+    pub(crate) fn fire_due(&self, now: Timestamp) {
         if self.next.get().is_none_or(|next| now < next) {
             return;
         }
@@ -53,12 +54,12 @@ impl Timers {
 /// A timer that can be set again and again. Dropping it cancels it.
 #[derive(Debug)]
 pub(crate) struct Timer {
-    timers: Rc<Timers>,
+    timers: Rc<WorkerTimers>,
     entry: usize,
 }
 
 impl Timer {
-    pub(crate) fn new(timers: &Rc<Timers>) -> Self {
+    pub(crate) fn new(timers: &Rc<WorkerTimers>) -> Self {
         let entry = timers.free.borrow_mut().pop().unwrap_or_else(|| {
             let mut entries = timers.entries.borrow_mut();
             entries.push(None);

@@ -1,7 +1,7 @@
 //! Serves the requests for items that arrive together. Each is executed at once if this node may do
 //! that, and is otherwise deferred to the end of the batch, leaving a gap for its reply.
 
-use super::client::Client;
+use super::client::ClientContext;
 use super::gaps::{Awaited, Gaps};
 use crate::authority::Primary;
 use crate::command::accounting::{Accounting, Dialect};
@@ -23,30 +23,30 @@ use std::rc::Rc;
 pub(crate) const OUTPUT_BYTES_HIGH: usize = 256 << 10;
 
 /// The requests of one connection within one batch of its router.
-pub(super) struct Batch<'a> {
+pub(super) struct RequestBatch<'a> {
     router: &'a Rc<Router>,
-    client: Client<'a>,
+    client: ClientContext<'a>,
     accounting: Accounting<'a>,
     is_clustered: bool,
     /// None as long as every reply is final.
-    unfinished: Option<Box<Unfinished>>,
+    unfinished: Option<Box<PendingWork>>,
 }
 
-struct Unfinished {
+struct PendingWork {
     requests: DeferredRequests,
     gaps: Gaps,
     flush: Option<Version>,
 }
 
-impl<'a> Batch<'a> {
+impl<'a> RequestBatch<'a> {
     #[inline]
-    pub(super) fn new(router: &'a Rc<Router>, client: Client<'a>) -> Self {
+    pub(super) fn new(router: &'a Rc<Router>, client: ClientContext<'a>) -> Self {
         let accounting = client.accounting();
         Self { router, client, accounting, is_clustered: router.is_clustered(), unfinished: None }
     }
 
     #[inline]
-    pub(super) fn client(&self) -> Client<'a> {
+    pub(super) fn client(&self) -> ClientContext<'a> {
         self.client
     }
 
@@ -222,7 +222,7 @@ impl<'a> Batch<'a> {
             self.router.send_copies();
             return None;
         };
-        let Unfinished { requests, gaps, flush } = *unfinished;
+        let PendingWork { requests, gaps, flush } = *unfinished;
         let forwarding = match flush {
             Some(floor) => Forwarding::flush(self.router, floor),
             None => Forwarding::start(self.router, requests),
@@ -230,10 +230,10 @@ impl<'a> Batch<'a> {
         Some((gaps, forwarding))
     }
 
-    fn unfinished(&mut self) -> &mut Unfinished {
+    fn unfinished(&mut self) -> &mut PendingWork {
         self.unfinished.get_or_insert_with(|| {
             let requests = DeferredRequests::new(self.router.now());
-            Box::new(Unfinished { requests, gaps: Gaps::default(), flush: None })
+            Box::new(PendingWork { requests, gaps: Gaps::default(), flush: None })
         })
     }
 }

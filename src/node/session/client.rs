@@ -13,13 +13,13 @@ use tracing::info;
 
 /// A connection, and the worker that serves it.
 #[derive(Clone, Copy)]
-pub(super) struct Client<'a> {
+pub(super) struct ClientContext<'a> {
     router: &'a Router,
     /// None without a socket.
     connection: Option<&'a ConnectionRecord>,
 }
 
-impl<'a> Client<'a> {
+impl<'a> ClientContext<'a> {
     #[inline]
     pub(super) fn new(router: &'a Router, connection: Option<&'a ConnectionRecord>) -> Self {
         Self { router, connection }

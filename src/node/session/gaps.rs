@@ -1,6 +1,6 @@
 //! The gaps in the replies of a batch, and how each is filled once other nodes have answered.
 
-use super::client::Client;
+use super::client::ClientContext;
 use crate::command::accounting::{Accounting, Dialect};
 use crate::forward::{Answer, Forwarding};
 use crate::peers::completion::CallSet;
@@ -85,7 +85,7 @@ impl Gaps {
         &mut self,
         replies: &mut Output,
         forwarding: &mut Forwarding,
-        client: Client<'_>,
+        client: ClientContext<'_>,
         out: &mut Output,
     ) -> bool {
         let writer = AnswerWriter { router: client.router(), accounting: client.accounting() };
@@ -155,8 +155,8 @@ impl AnswerWriter<'_> {
         }
     }
 
-    /// Turns the failure of a read into a miss, which every client can handle. It stays an error if
-    /// the item may well be there and the format allows for one.
+    /// Turns the failure of a read into a miss, which every client can handle. With
+    /// `--strict-quorum` it stays an error, if the format allows for one.
     fn as_miss(
         &self,
         request: &Request<'_>,
@@ -165,7 +165,7 @@ impl AnswerWriter<'_> {
     ) -> Result<(Response, Option<Value<'static>>), Failure> {
         let is_miss = request.reads()
             && !self.router.shared().settings.strict_quorum
-            && !matches!(failure, Failure::NoMemory | Failure::Unacknowledged);
+            && failure != Failure::Unacknowledged;
         if !is_miss && !format.can_only_miss() {
             return Err(failure);
         }

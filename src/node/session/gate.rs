@@ -3,7 +3,7 @@
 //! A connection without any of them has no gate. Requests from other nodes were checked by the node
 //! that received them.
 
-use super::client::{Client, Step, answer};
+use super::client::{ClientContext, Step, answer};
 use super::login::{CREDENTIALS_BYTES_MAX, Login, credentials};
 use super::permissions::{self, Denial};
 use crate::rate_limit::Allowance;
@@ -118,7 +118,7 @@ impl Gate {
     #[inline]
     pub(super) fn check_item(
         &mut self,
-        client: Client<'_>,
+        client: ClientContext<'_>,
         request: &ItemRequest<'_>,
         out: &mut Output,
     ) -> Option<Step> {
@@ -139,7 +139,7 @@ impl Gate {
     /// Checks a line that is no request for exactly one item.
     pub(super) fn check_line(
         &mut self,
-        client: Client<'_>,
+        client: ClientContext<'_>,
         line: InputLine<'_>,
         out: &mut Output,
     ) -> Option<Step> {
@@ -149,7 +149,7 @@ impl Gate {
     /// Checks a binary request that concerns no item.
     pub(super) fn check_binary(
         &mut self,
-        client: Client<'_>,
+        client: ClientContext<'_>,
         request: &BinaryRequest<'_>,
         out: &mut Output,
     ) -> Option<Step> {
@@ -158,7 +158,7 @@ impl Gate {
 
     fn check_text(
         &mut self,
-        client: Client<'_>,
+        client: ClientContext<'_>,
         line: InputLine<'_>,
         item: Option<&ItemRequest<'_>>,
         out: &mut Output,
@@ -206,7 +206,7 @@ impl Gate {
 
     fn check_packet(
         &mut self,
-        client: Client<'_>,
+        client: ClientContext<'_>,
         request: &BinaryRequest<'_>,
         item: Option<&ItemRequest<'_>>,
         out: &mut Output,
@@ -235,7 +235,11 @@ impl Gate {
 
     /// Counts requests against the rate limits. Returns their number if a limit refuses them. A
     /// request that was counted before is admitted again.
-    fn exceeds_limit(&self, client: Client<'_>, requests: impl FnOnce() -> u32) -> Option<u32> {
+    fn exceeds_limit(
+        &self,
+        client: ClientContext<'_>,
+        requests: impl FnOnce() -> u32,
+    ) -> Option<u32> {
         if self.is_counted || self.allowance.is_unlimited() {
             return None;
         }
@@ -248,7 +252,7 @@ impl Gate {
     }
 
     /// Counts a request that the rights of the user do not allow, and logs it.
-    fn note_denial(&self, client: Client<'_>, command: &str, denial: Denial) {
+    fn note_denial(&self, client: ClientContext<'_>, command: &str, denial: Denial) {
         client.counters().requests_denied.add(1);
         let Some(user) = self.user() else { return };
         let user = String::from_utf8_lossy(&user.user.name);
@@ -262,7 +266,7 @@ impl Gate {
     /// Handles a SASL request at the start of the input.
     pub(super) fn log_in_by_sasl(
         &mut self,
-        client: Client<'_>,
+        client: ClientContext<'_>,
         request: &BinaryRequest<'_>,
         input: &[u8],
         out: &mut Output,
@@ -274,7 +278,11 @@ impl Gate {
 
     /// Goes on with a login whose password was being checked, if there is one.
     #[inline]
-    pub(super) fn continue_login(&mut self, client: Client<'_>, out: &mut Output) -> Option<Step> {
+    pub(super) fn continue_login(
+        &mut self,
+        client: ClientContext<'_>,
+        out: &mut Output,
+    ) -> Option<Step> {
         let login = self.login.as_mut().filter(|login| login.is_pending())?;
         let step = login.answer_if_checked(client, 0, out);
         self.apply_user();
@@ -289,7 +297,7 @@ impl Gate {
 
 /// Counts requests that a rate limit has refused as errors of their kind.
 fn count_refused(
-    client: Client<'_>,
+    client: ClientContext<'_>,
     item: Option<&ItemRequest<'_>>,
     command: Option<&Command<'_>>,
     requests: u32,

@@ -1,7 +1,7 @@
 //! Turns the commands for items into requests, and hands them to the batch.
 
-use super::batch::Batch;
-use super::client::{Client, Step, answer};
+use super::batch::RequestBatch;
+use super::client::{ClientContext, Step, answer};
 use super::gate::Gate;
 use crate::command::accounting::Dialect;
 use ringcached_net::Output;
@@ -19,7 +19,7 @@ const BUFFERED_BODY_BYTES_MAX: usize = 64 << 10;
 /// Serves a command for one item, if enough of it has arrived.
 #[inline]
 pub(super) fn serve(
-    batch: &mut Batch<'_>,
+    batch: &mut RequestBatch<'_>,
     gate: Option<&Gate>,
     command: &ItemRequest<'_>,
     out: &mut Output,
@@ -50,7 +50,7 @@ pub(super) fn serve(
 
 /// Serves a write whose body has a buffer of its own. The store keeps that without a copy.
 pub(super) fn serve_large(
-    batch: &mut Batch<'_>,
+    batch: &mut RequestBatch<'_>,
     command: &ItemRequest<'_>,
     mut body: Vec<u8>,
     out: &mut Output,
@@ -66,14 +66,14 @@ pub(super) fn serve_large(
 }
 
 #[inline]
-fn value_format(client: Client<'_>, read: &Read<'_>) -> ValueFormat {
+fn value_format(client: ClientContext<'_>, read: &Read<'_>) -> ValueFormat {
     let with_cas = read.with_cas && client.shared().settings.cas_enabled;
     ValueFormat { with_cas, is_one_of_many: false }
 }
 
 #[inline(never)]
 fn serve_complete(
-    batch: &mut Batch<'_>,
+    batch: &mut RequestBatch<'_>,
     gate: Option<&Gate>,
     command: &ItemRequest<'_>,
     value: &[u8],
@@ -95,7 +95,7 @@ fn serve_complete(
 /// Serves the `keys` of a line that reads several. If the batch gets full, this stops between two
 /// of them, and returns how many bytes of the line are left.
 pub(super) fn serve_many(
-    batch: &mut Batch<'_>,
+    batch: &mut RequestBatch<'_>,
     read: &Read<'_>,
     mut keys: Tokens<'_>,
     out: &mut Output,
@@ -133,14 +133,18 @@ pub(super) fn serve_many(
 }
 
 #[cold]
-fn refuse_bad_value(client: Client<'_>, command: &ItemRequest<'_>, out: &mut Output) {
+fn refuse_bad_value(client: ClientContext<'_>, command: &ItemRequest<'_>, out: &mut Output) {
     let (request, format) = command.translate(b"", client.now());
     client.accounting().record_bad_value(request.key.bytes(), Dialect::of(&format));
     answer(format == ReplyFormat::Line { noreply: true }, reply::BAD_CHUNK, out);
 }
 
 #[cold]
-fn refuse_too_large(batch: &mut Batch<'_>, command: &ItemRequest<'_>, out: &mut Output) -> Step {
+fn refuse_too_large(
+    batch: &mut RequestBatch<'_>,
+    command: &ItemRequest<'_>,
+    out: &mut Output,
+) -> Step {
     let client = batch.client();
     let (request, format) = command.translate(b"", client.now());
     if command.outdates_item() {

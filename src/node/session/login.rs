@@ -1,7 +1,7 @@
 //! The user of a connection, and its logins: by the first `set` of a text connection, by SASL, or
 //! by a TLS certificate.
 
-use super::client::{Client, Step};
+use super::client::{ClientContext, Step};
 use crate::users::{ActiveUser, LoginResult, Users};
 use ringcached_net::Output;
 use ringcached_protocol::memcache::binary::{BinaryRequest, Header, Status, reply as binary};
@@ -68,7 +68,7 @@ impl Login {
     /// in yet. Only a `set` is accepted, of any key, with name and password as its value.
     pub(super) fn by_set(
         &mut self,
-        client: Client<'_>,
+        client: ClientContext<'_>,
         input: &[u8],
         used: usize,
         out: &mut Output,
@@ -97,7 +97,7 @@ impl Login {
     /// SASL PLAIN: an authorization identity, a name and a password, separated by zero bytes.
     pub(super) fn by_sasl(
         &mut self,
-        client: Client<'_>,
+        client: ClientContext<'_>,
         request: &BinaryRequest<'_>,
         input: &[u8],
         out: &mut Output,
@@ -121,7 +121,7 @@ impl Login {
 
     fn check_password(
         &mut self,
-        client: Client<'_>,
+        client: ClientContext<'_>,
         name: &[u8],
         password: &[u8],
         header: Option<Header>,
@@ -146,7 +146,7 @@ impl Login {
     /// the input.
     pub(super) fn answer_if_checked(
         &mut self,
-        client: Client<'_>,
+        client: ClientContext<'_>,
         used: usize,
         out: &mut Output,
     ) -> Step {
@@ -172,7 +172,7 @@ impl Login {
 
     /// Ends a login with this user, or none if it has failed. A failed one also ends an earlier
     /// login. Returns whether it has succeeded.
-    fn finish(&mut self, client: Client<'_>, user: Option<Arc<ActiveUser>>) -> bool {
+    fn finish(&mut self, client: ClientContext<'_>, user: Option<Arc<ActiveUser>>) -> bool {
         let users = client.shared().settings.users.as_ref();
         let has_succeeded = users.is_some_and(|users| self.set_user(users, user));
         client.counters().auth_cmds.add(1);
@@ -191,7 +191,7 @@ impl Login {
 }
 
 /// Logs a failed login, for each machine once in a while: names can be guesses.
-fn log_failure(client: Client<'_>, name: &[u8]) {
+fn log_failure(client: ClientContext<'_>, name: &[u8]) {
     let shared = client.shared();
     if let Some(client) = shared.denials.find("login", client.address(), shared.now()) {
         let name = String::from_utf8_lossy(name);

@@ -1,7 +1,7 @@
 //! Answers the requests of one connection: bytes in, bytes out, no I/O. Nothing in this module ever
 //! blocks.
 //!
-//! A command for an item is parsed once, passes the [`Gate`], and becomes a request in a [`Batch`].
+//! A command for an item is parsed once, passes the [`Gate`], and becomes a request in a [`RequestBatch`].
 //! If the batch needs other nodes, the session keeps it as a [`WaitingBatch`], and reads nothing
 //! more until its replies are out. Commands that concern no item are in [`admin`].
 
@@ -27,8 +27,8 @@ use crate::settings::Binding;
 use crate::shared::Shared;
 use admin::Sequel;
 use admin::item_dump::ItemDump;
-use batch::Batch;
-use client::{Client, Step, answer};
+use batch::RequestBatch;
+use client::{ClientContext, Step, answer};
 use gate::{Gate, InputLine};
 use parsed::ParsedRequests;
 use ringcached_net::{ConnectionHandler, ConnectionRecord, Next, Output, Progress};
@@ -131,14 +131,14 @@ impl ConnectionHandler for Session {
 
     fn answer(&mut self, input: &[u8], out: &mut Output) -> Progress {
         let router = Router::begin_client_batch(&self.router);
-        let client = Client::new(&router, self.connection.as_deref());
+        let client = ClientContext::new(&router, self.connection.as_deref());
         let state = &mut self.input;
         let before = out.len();
         let Progress { used, mut next } = if state.waiting.is_some() {
             Progress { used: 0, next: Next::Wait }
         } else if state.renew_gate(client) {
             let timer = BatchTimer::start(client);
-            let mut batch = Batch::new(&router, client);
+            let mut batch = RequestBatch::new(&router, client);
             // The input may begin with the rest of a refused value, which is no request.
             let requests = &input[state.skip_bytes.min(input.len())..];
             let Progress { used, next } = state.run(&mut batch, input, out);
@@ -164,13 +164,13 @@ impl ConnectionHandler for Session {
 
     fn body(&mut self, body: Vec<u8>, out: &mut Output) -> Progress {
         let router = Router::begin_client_batch(&self.router);
-        let client = Client::new(&router, self.connection.as_deref());
+        let client = ClientContext::new(&router, self.connection.as_deref());
         let state = &mut self.input;
         let Some(Unfinished::Value(head)) = state.unfinished.take().map(|request| *request) else {
             return Progress { used: 0, next: Next::Read };
         };
         let timer = BatchTimer::start(client);
-        let mut batch = Batch::new(&router, client);
+        let mut batch = RequestBatch::new(&router, client);
         let before = out.len();
         client.counters().bytes_read.add(body.len() as u64);
         if let Some(command) = ItemRequest::parse(state.protocol(), &head, router.seed()) {
@@ -214,7 +214,7 @@ impl InputState {
     /// Takes over changes of the users and rate limits since the last batch. Returns false if the
     /// connection has to end, because its user may not have the rest of a long reply any more.
     #[inline]
-    fn renew_gate(&mut self, client: Client<'_>) -> bool {
+    fn renew_gate(&mut self, client: ClientContext<'_>) -> bool {
         let shared = client.shared();
         if self.limits_version != shared.rates.version() {
             self.renew_allowance(client);
@@ -228,7 +228,7 @@ impl InputState {
     }
 
     #[cold]
-    fn renew_allowance(&mut self, client: Client<'_>) {
+    fn renew_allowance(&mut self, client: ClientContext<'_>) {
         let shared = client.shared();
         self.limits_version = shared.rates.version();
         let allowance = shared.rates.allowance(client.peer(), shared.elapsed());
@@ -239,7 +239,7 @@ impl InputState {
 
     /// Handles requests until the input ends or the batch is full.
     #[inline]
-    fn run(&mut self, batch: &mut Batch<'_>, input: &[u8], out: &mut Output) -> Progress {
+    fn run(&mut self, batch: &mut RequestBatch<'_>, input: &[u8], out: &mut Output) -> Progress {
         let mut used = 0;
         let mut parsed = ParsedRequests::default();
         while !batch.is_full(out) {
@@ -272,7 +272,7 @@ impl InputState {
     #[inline]
     fn end_batch(
         &mut self,
-        batch: Batch<'_>,
+        batch: RequestBatch<'_>,
         timer: BatchTimer<'_>,
         requests: &[u8],
         next: Next,
@@ -289,7 +289,7 @@ impl InputState {
     }
 
     /// Writes those replies of the waiting batch that are there. `rest` is the input after it.
-    fn write_waiting(&mut self, client: Client<'_>, rest: &[u8], out: &mut Output) -> Next {
+    fn write_waiting(&mut self, client: ClientContext<'_>, rest: &[u8], out: &mut Output) -> Next {
         let Some(waiting) = &mut self.waiting else { return Next::Read };
         let next = match waiting.write(client, out) {
             ControlFlow::Continue(next) => return next,
@@ -304,7 +304,7 @@ impl InputState {
     #[inline]
     fn step<'a>(
         &mut self,
-        batch: &mut Batch<'_>,
+        batch: &mut RequestBatch<'_>,
         input: &'a [u8],
         parsed: &mut ParsedRequests<'a>,
         out: &mut Output,
@@ -348,7 +348,7 @@ impl InputState {
     /// have no line end.
     fn other_line(
         &mut self,
-        batch: &mut Batch<'_>,
+        batch: &mut RequestBatch<'_>,
         input: &[u8],
         searched: usize,
         out: &mut Output,
@@ -400,7 +400,12 @@ impl InputState {
     }
 
     /// Handles a binary request that concerns no item, or is invalid.
-    fn other_packet(&mut self, batch: &mut Batch<'_>, input: &[u8], out: &mut Output) -> Step {
+    fn other_packet(
+        &mut self,
+        batch: &mut RequestBatch<'_>,
+        input: &[u8],
+        out: &mut Output,
+    ) -> Step {
         let client = batch.client();
         let request = match Head::find(input) {
             Head::Complete(request) => request,
@@ -428,7 +433,7 @@ impl InputState {
     /// Goes on after an admin command that takes `used` bytes of the input.
     fn follow(
         &mut self,
-        client: Client<'_>,
+        client: ClientContext<'_>,
         sequel: Sequel,
         used: usize,
         out: &mut Output,
@@ -450,7 +455,12 @@ impl InputState {
         }
     }
 
-    fn continue_unfinished(&mut self, client: Client<'_>, input: &[u8], out: &mut Output) -> Step {
+    fn continue_unfinished(
+        &mut self,
+        client: ClientContext<'_>,
+        input: &[u8],
+        out: &mut Output,
+    ) -> Step {
         match self.unfinished.as_deref_mut() {
             Some(Unfinished::Dump(dump)) => {
                 if dump.proceed(&client.shared().store, client.now(), out) {
@@ -475,7 +485,7 @@ fn has_long_key(read: &Read<'_>, line: &[u8]) -> bool {
 
 /// Refuses a line, and skips the value that it announces.
 fn refuse_line(
-    client: Client<'_>,
+    client: ClientContext<'_>,
     refusal: Refusal,
     line: &[u8],
     used: usize,
@@ -491,7 +501,7 @@ fn refuse_line(
     Step::Skip { used, rest: text::claimed_body(line).unwrap_or(0) }
 }
 
-fn refuse_packet(client: Client<'_>, invalid: InvalidRequest, out: &mut Output) -> Step {
+fn refuse_packet(client: ClientContext<'_>, invalid: InvalidRequest, out: &mut Output) -> Step {
     client.counters().requests_invalid.add(1);
     match invalid {
         InvalidRequest::Magic => Step::Close(0),

@@ -1,6 +1,6 @@
 //! Times batches, for the latency histograms and the slow log.
 
-use super::client::Client;
+use super::client::ClientContext;
 use super::gaps::Gaps;
 use crate::forward::{Forwarding, Holdup};
 use crate::observe::latency::{RequestCounts, RequestPath};
@@ -20,7 +20,7 @@ const COMMAND_BYTES_MAX: usize = 16;
 /// Times the part of a batch that this node does alone.
 #[derive(Clone, Copy)]
 pub(super) struct BatchTimer<'a> {
-    client: Client<'a>,
+    client: ClientContext<'a>,
     began: Instant,
     /// The time for which the input had waited for this thread.
     queued: Duration,
@@ -30,7 +30,7 @@ pub(super) struct BatchTimer<'a> {
 
 impl<'a> BatchTimer<'a> {
     #[inline]
-    pub(super) fn start(client: Client<'a>) -> Self {
+    pub(super) fn start(client: ClientContext<'a>) -> Self {
         let began = Instant::now();
         let ready_since = client.router().marks().take_ready_since().unwrap_or(began);
         let queued = began.saturating_duration_since(ready_since);
@@ -97,7 +97,7 @@ struct LocalPart {
 
 impl LocalPart {
     /// The start of an entry for the slow log, if the batch belongs there.
-    fn entry(self, client: Client<'_>, waited: Duration) -> Option<SlowRequest> {
+    fn entry(self, client: ClientContext<'_>, waited: Duration) -> Option<SlowRequest> {
         let shared = client.shared();
         let total = self.queued + self.lock_wait + self.executed + waited;
         if !shared.slow_log.is_slow(total) {
@@ -139,7 +139,7 @@ impl WaitTimer {
     /// Stops the timer, before the gaps are filled.
     pub(super) fn stop(
         &self,
-        client: Client<'_>,
+        client: ClientContext<'_>,
         gaps: &Gaps,
         forwarding: &Forwarding,
     ) -> EndedWait {
@@ -164,7 +164,7 @@ impl WaitTimer {
     }
 
     /// Starts the timer again, for replies that were postponed.
-    pub(super) fn restart(&mut self, client: Client<'_>) {
+    pub(super) fn restart(&mut self, client: ClientContext<'_>) {
         self.local = LocalPart::default();
         self.requests = RequestCounts::default();
         self.began = client.shared().elapsed();
@@ -188,7 +188,7 @@ impl WaitTimer {
 
 impl EndedWait {
     /// Records the wait for all requests that have been counted by now.
-    pub(super) fn record(self, client: Client<'_>) {
+    pub(super) fn record(self, client: ClientContext<'_>) {
         let requests = self.requests.and(take_requests(client));
         let latencies = client.shared().latencies(client.router().worker());
         latencies.record(RequestPath::Remote, requests, self.waited);
@@ -201,7 +201,7 @@ impl EndedWait {
 
 /// The requests that the client's worker has counted since it last recorded any.
 #[inline]
-fn take_requests(client: Client<'_>) -> RequestCounts {
+fn take_requests(client: ClientContext<'_>) -> RequestCounts {
     client.router().marks().take_requests(client.counters())
 }
 
@@ -244,7 +244,7 @@ mod tests {
         let shared = node_of(&[NodeId(1)], &Arc::new(AtomicU64::new(START_MS)));
         shared.slow_log.set_threshold(0);
         let router = Router::new(&shared, 0);
-        let timer = BatchTimer::start(Client::new(&router, None));
+        let timer = BatchTimer::start(ClientContext::new(&router, None));
         router.counters().cmd_get.add(1);
         let key = router.hashed(Key::new(b"k").unwrap());
         let lock_briefly = || shared.store.version(key, shared.now());

@@ -1,6 +1,6 @@
 //! A batch whose replies wait for other nodes.
 
-use super::client::Client;
+use super::client::ClientContext;
 use super::gaps::Gaps;
 use super::timing::WaitTimer;
 use crate::forward::Forwarding;
@@ -52,7 +52,7 @@ impl WaitingBatch {
     /// Writes the replies that are there. The batch is over if this breaks.
     pub(super) fn write(
         &mut self,
-        client: Client<'_>,
+        client: ClientContext<'_>,
         out: &mut Output,
     ) -> ControlFlow<Next, Next> {
         match self.stage {

@@ -24,7 +24,7 @@ impl<'a> Op<'a> {
         if let Op::Store(store) = self { store.value } else { b"" }
     }
 
-    /// The same operation with another [value](Self::value), so that it can outlive its input.
+    /// Replaces the [value](Self::value), so that the operation can outlive its input.
     #[must_use]
     pub fn with_value<'b>(&self, value: &'b [u8]) -> Op<'b> {
         match *self {

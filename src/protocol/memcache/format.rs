@@ -85,7 +85,7 @@ impl<'a> ReplyFormat<'a> {
         }
     }
 
-    /// The same format with other [borrowed](Self::borrowed) bytes, so that it can outlive the input.
+    /// Replaces the [borrowed](Self::borrowed) bytes, so that the format can outlive the input.
     #[must_use]
     pub fn borrowing<'b>(&self, bytes: [&'b [u8]; 2]) -> ReplyFormat<'b> {
         match *self {

@@ -43,10 +43,15 @@ fn only_the_writes_that_need_a_stalled_node_fail() {
     let unacknowledged = "SERVER_ERROR write not acknowledged\r\n";
     assert_eq!(ask_in_time(&mut world, 2, &set(&copied_to_it, 'y')), unacknowledged);
     assert_eq!(ask_in_time(&mut world, 0, &set(&unrelated, 'y')), "STORED\r\n");
+    assert_eq!(
+        ask_in_time(&mut world, 0, &(set(&copied_to_it, 'z') + &set(&unrelated, 'y'))),
+        format!("{unacknowledged}STORED\r\n"),
+        "writes for one primary do not share their fate"
+    );
     let reads = format!("mg {its_own} v\r\nmg {unrelated} v\r\n");
     assert_eq!(
         ask_in_time(&mut world, 0, &(set(&copied_to_it, 'z') + &reads)),
-        format!("{timed_out}VA 1\r\nx\r\nVA 1\r\ny\r\n"),
+        format!("{unacknowledged}VA 1\r\nx\r\nVA 1\r\ny\r\n"),
         "reads do not share the fate of a write in their batch"
     );
     assert_eq!(ask_in_time(&mut world, 0, "flush_all\r\n"), unacknowledged);

@@ -1,7 +1,7 @@
 //! `config get cluster`: lists all nodes, for clients that discover them through one.
 
 use crate::peers::overview::ClientRoster;
-use crate::session::client::Client;
+use crate::session::client::ClientContext;
 use ringcached_net::Output;
 use ringcached_protocol::memcache::text::{Refusal, reply};
 use std::io::Write;
@@ -10,7 +10,7 @@ use std::io::Write;
 ///
 /// A node without a cluster uses its start time as the version of the list. Clients thus accept
 /// the list of a restarted node as newer, perhaps with another port.
-pub(super) fn config(client: Client<'_>, out: &mut Output) {
+pub(super) fn config(client: ClientContext<'_>, out: &mut Output) {
     let now = client.now();
     let shared = client.shared();
     let out = out.bytes();

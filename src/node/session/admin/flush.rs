@@ -4,8 +4,8 @@
 //! have applied it. Nodes that are down learn the version from the node infos when they return.
 
 use super::Sequel;
-use crate::session::batch::Batch;
-use crate::session::client::{Client, answer};
+use crate::session::batch::RequestBatch;
+use crate::session::client::{ClientContext, answer};
 use ringcached_net::Output;
 use ringcached_protocol::item::{Expiry, Timestamp, Version};
 use ringcached_protocol::memcache::ReplyFormat;
@@ -16,7 +16,7 @@ use tracing::warn;
 
 /// `delay` is none if the client has sent an invalid one.
 pub(super) fn text(
-    batch: &mut Batch<'_>,
+    batch: &mut RequestBatch<'_>,
     delay: Option<i32>,
     noreply: bool,
     out: &mut Output,
@@ -39,7 +39,7 @@ pub(super) fn text(
 }
 
 pub(super) fn binary(
-    batch: &mut Batch<'_>,
+    batch: &mut RequestBatch<'_>,
     request: &BinaryRequest<'_>,
     out: &mut Output,
 ) -> Sequel {
@@ -59,7 +59,7 @@ pub(super) fn binary(
 
 /// Flushes this node, and makes the reply that `confirm` writes wait for the others.
 fn flush_everywhere(
-    batch: &mut Batch<'_>,
+    batch: &mut RequestBatch<'_>,
     delay: i32,
     format: &ReplyFormat<'_>,
     out: &mut Output,
@@ -83,7 +83,7 @@ fn flush_everywhere(
 /// Makes all items unreadable, now or after a delay. The delay ends at the start of its last
 /// second, so a delay of one second takes effect at once. Returns up to which version the other
 /// nodes have to flush their items, if any.
-fn flush(client: Client<'_>, delay: i32) -> Option<Version> {
+fn flush(client: ClientContext<'_>, delay: i32) -> Option<Version> {
     let now = client.now();
     client.counters().flushes.add(1);
     let expiry = Expiry::from_client(delay.into(), now);

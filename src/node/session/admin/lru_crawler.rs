@@ -3,7 +3,7 @@
 use super::Sequel;
 use super::item_dump::{DumpFormat, ItemDump};
 use super::tuning::{self, number};
-use crate::session::client::{Client, answer};
+use crate::session::client::{ClientContext, answer};
 use ringcached_net::Output;
 use ringcached_protocol::memcache::Tokens;
 use ringcached_protocol::memcache::text::{Refusal, reply};
@@ -13,7 +13,7 @@ use std::sync::Arc;
 /// The greatest class number in memcached. All items here are in class 1.
 const CLASS_MAX: i64 = 63;
 
-pub(super) fn text(client: Client<'_>, mut args: Tokens<'_>, out: &mut Output) -> Sequel {
+pub(super) fn text(client: ClientContext<'_>, mut args: Tokens<'_>, out: &mut Output) -> Sequel {
     let text: &[u8] = match (args.next(), args.next()) {
         // The crawler always runs, so it cannot be started.
         (Some(b"enable"), None) => b"ERROR failed to start lru crawler thread\r\n",
@@ -36,7 +36,12 @@ pub(super) fn text(client: Client<'_>, mut args: Tokens<'_>, out: &mut Output) -
     Sequel::Continue
 }
 
-fn start_dump(client: Client<'_>, form: DumpFormat, classes: &[u8], out: &mut Output) -> Sequel {
+fn start_dump(
+    client: ClientContext<'_>,
+    form: DumpFormat,
+    classes: &[u8],
+    out: &mut Output,
+) -> Sequel {
     if !client.shared().settings.dump_enabled {
         let text: &[u8] = if form == DumpFormat::Mgdump {
             b"ERROR mgdump not allowed\r\n"

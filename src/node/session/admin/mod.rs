@@ -10,8 +10,8 @@ mod stats;
 mod tuning;
 mod watching;
 
-use super::batch::Batch;
-use super::client::{Client, answer};
+use super::batch::RequestBatch;
+use super::client::{ClientContext, answer};
 use crate::observe::watch::Watcher;
 use crate::settings::{MEMORY_BYTES_MAX, VERSION};
 use crate::shared::ShutdownMode;
@@ -41,7 +41,11 @@ pub(super) enum Sequel {
 }
 
 /// Executes a text command.
-pub(super) fn text(batch: &mut Batch<'_>, admin: &AdminCommand<'_>, out: &mut Output) -> Sequel {
+pub(super) fn text(
+    batch: &mut RequestBatch<'_>,
+    admin: &AdminCommand<'_>,
+    out: &mut Output,
+) -> Sequel {
     let client = batch.client();
     match *admin {
         AdminCommand::FlushAll { delay, noreply } => {
@@ -73,7 +77,7 @@ pub(super) fn text(batch: &mut Batch<'_>, admin: &AdminCommand<'_>, out: &mut Ou
 
 /// Executes a binary command.
 pub(super) fn binary(
-    batch: &mut Batch<'_>,
+    batch: &mut RequestBatch<'_>,
     request: &BinaryRequest<'_>,
     out: &mut Output,
 ) -> Sequel {
@@ -103,7 +107,7 @@ pub(super) fn binary(
     Sequel::Continue
 }
 
-fn refresh_certificates(client: Client<'_>) -> &'static [u8] {
+fn refresh_certificates(client: ClientContext<'_>) -> &'static [u8] {
     let Some(refresh) = &client.shared().on_refresh_certificates else {
         return b"Error TLS not enabled\r\n";
     };
@@ -115,13 +119,13 @@ fn refresh_certificates(client: Client<'_>) -> &'static [u8] {
     b"Error loading the certificates; keeping the current ones\r\n"
 }
 
-fn set_verbosity(client: Client<'_>, level: u64) {
+fn set_verbosity(client: ClientContext<'_>, level: u64) {
     let level = u8::try_from(level).unwrap_or(u8::MAX);
     client.shared().set_verbosity(level);
     client.log_change("verbosity", format_args!("the log level is now {level}"));
 }
 
-fn limit_memory(client: Client<'_>, mebibytes: u32) -> &'static [u8] {
+fn limit_memory(client: ClientContext<'_>, mebibytes: u32) -> &'static [u8] {
     let bytes = u64::from(mebibytes) << 20;
     if bytes < MEMORY_BYTES_MIN {
         return b"MEMLIMIT_TOO_SMALL cannot set maxbytes to less than 8m\r\n";
@@ -140,7 +144,7 @@ fn limit_memory(client: Client<'_>, mebibytes: u32) -> &'static [u8] {
     reply::OK
 }
 
-fn shut_down(client: Client<'_>, mode: Option<&[u8]>, out: &mut Output) -> Sequel {
+fn shut_down(client: ClientContext<'_>, mode: Option<&[u8]>, out: &mut Output) -> Sequel {
     let shared = client.shared();
     if !shared.settings.shutdown_enabled {
         answer(false, b"SERVER_ERROR: shutdown not enabled\r\n", out);

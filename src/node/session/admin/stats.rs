@@ -3,7 +3,7 @@
 use super::Sequel;
 use super::item_dump::ItemDump;
 use super::tuning::count;
-use crate::session::client::Client;
+use crate::session::client::ClientContext;
 use crate::statistics;
 use crate::statistics::report::StatsWriter;
 use ringcached_net::Output;
@@ -11,7 +11,7 @@ use ringcached_protocol::memcache::Tokens;
 use ringcached_protocol::memcache::binary::{self, BinaryRequest, Status};
 use ringcached_protocol::memcache::text::{Refusal, reply};
 
-pub(super) fn text(client: Client<'_>, mut args: Tokens<'_>, out: &mut Output) -> Sequel {
+pub(super) fn text(client: ClientContext<'_>, mut args: Tokens<'_>, out: &mut Output) -> Sequel {
     let topic = args.next();
     let text: &[u8] = match topic {
         Some(b"reset") => {
@@ -42,7 +42,7 @@ pub(super) fn text(client: Client<'_>, mut args: Tokens<'_>, out: &mut Output) -
 }
 
 /// `stats detail`: statistics by prefix. Returns the end of the reply.
-fn detail(client: Client<'_>, action: Option<&[u8]>, out: &mut Output) -> &'static [u8] {
+fn detail(client: ClientContext<'_>, action: Option<&[u8]>, out: &mut Output) -> &'static [u8] {
     let prefixes = &client.shared().prefixes;
     match action {
         Some(b"on") => prefixes.enable(true),
@@ -56,7 +56,7 @@ fn detail(client: Client<'_>, action: Option<&[u8]>, out: &mut Output) -> &'stat
     reply::OK
 }
 
-fn cachedump(client: Client<'_>, args: Tokens<'_>, out: &mut Output) -> Sequel {
+fn cachedump(client: ClientContext<'_>, args: Tokens<'_>, out: &mut Output) -> Sequel {
     match cachedump_limit(client, args) {
         Ok(limit) => Sequel::Dump(ItemDump::cachedump(limit)),
         Err(text) => {
@@ -67,7 +67,7 @@ fn cachedump(client: Client<'_>, args: Tokens<'_>, out: &mut Output) -> Sequel {
 }
 
 /// The number of items to list, or an error reply.
-fn cachedump_limit(client: Client<'_>, mut args: Tokens<'_>) -> Result<u32, &'static [u8]> {
+fn cachedump_limit(client: ClientContext<'_>, mut args: Tokens<'_>) -> Result<u32, &'static [u8]> {
     let (Some(class), Some(limit)) = (args.next(), args.next()) else {
         return Err(Refusal::StatsCachedump.reply());
     };
@@ -84,7 +84,7 @@ fn cachedump_limit(client: Client<'_>, mut args: Tokens<'_>) -> Result<u32, &'st
     }
 }
 
-pub(super) fn binary(client: Client<'_>, request: &BinaryRequest<'_>, out: &mut Output) {
+pub(super) fn binary(client: ClientContext<'_>, request: &BinaryRequest<'_>, out: &mut Output) {
     let header = &request.header;
     let mut args = Tokens::new(request.key);
     let is_known = match args.next() {

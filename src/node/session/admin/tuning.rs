@@ -1,7 +1,7 @@
 //! Commands that tune memcached's slabs and LRU queues. The store has neither: valid commands are
 //! accepted and change nothing.
 
-use crate::session::client::Client;
+use crate::session::client::ClientContext;
 use ringcached_protocol::memcache::Tokens;
 use ringcached_protocol::memcache::text::{Refusal, reply};
 
@@ -12,7 +12,11 @@ const SLEEP_MAX: u32 = 1_000_000;
 const WARMER_PERCENT_MAX: u64 = 80;
 
 /// Logs an accepted command, for its sender may expect an effect.
-pub(super) fn log_tuning(client: Client<'_>, command: &str, text: &'static [u8]) -> &'static [u8] {
+pub(super) fn log_tuning(
+    client: ClientContext<'_>,
+    command: &str,
+    text: &'static [u8],
+) -> &'static [u8] {
     if text == reply::OK {
         client.log_change(command, "accepted, but there is nothing to tune");
     }

@@ -2,7 +2,7 @@
 
 use super::Sequel;
 use crate::observe::watch::{Topic, Topics, Watcher};
-use crate::session::client::Client;
+use crate::session::client::ClientContext;
 use crate::shared::Shared;
 use ringcached_net::Output;
 use ringcached_protocol::item::{Timestamp, UriEncoded};
@@ -10,14 +10,17 @@ use ringcached_protocol::memcache::Tokens;
 use ringcached_protocol::memcache::text::{Refusal, reply};
 use std::sync::Arc;
 
-pub(super) fn text(client: Client<'_>, args: Tokens<'_>, out: &mut Output) -> Sequel {
+pub(super) fn text(client: ClientContext<'_>, args: Tokens<'_>, out: &mut Output) -> Sequel {
     let subscribed = subscribe(client, args);
     out.bytes().extend_from_slice(subscribed.as_ref().err().unwrap_or(&reply::OK));
     subscribed.map_or(Sequel::Continue, Sequel::Watch)
 }
 
 /// The error is the reply.
-fn subscribe(client: Client<'_>, mut args: Tokens<'_>) -> Result<Arc<Watcher>, &'static [u8]> {
+fn subscribe(
+    client: ClientContext<'_>,
+    mut args: Tokens<'_>,
+) -> Result<Arc<Watcher>, &'static [u8]> {
     if !client.shared().settings.watch_enabled {
         return Err(b"CLIENT_ERROR watch commands not allowed\r\n");
     }
