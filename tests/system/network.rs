@@ -165,6 +165,13 @@ impl Net {
         run(&format!("ip netns exec {namespace} iptables -w {rule}")).unwrap();
     }
 
+    /// The number of packets that a node has sent so far.
+    pub(crate) fn packets_sent(&self, node: usize) -> u64 {
+        // The bridge's end of the pair receives what the node sends.
+        let counter = format!("/sys/class/net/{}/statistics/rx_packets", self.namespace(node));
+        fs::read_to_string(counter).unwrap().trim().parse().unwrap()
+    }
+
     /// Ends all losses and cuts.
     pub(crate) fn heal(&self) {
         for number in 0..self.nodes.len() {

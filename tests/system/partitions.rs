@@ -266,3 +266,40 @@ fn a_node_reachable_only_by_gossip_withdraws() {
     }
     assert_no_node_marked_down(&net.nodes[2]);
 }
+
+fn wait_for_lanes(node: &Node, lanes: usize) {
+    wait_until("the workers have that many links", || {
+        let lines = node.connect().lines("stats cluster\r\n");
+        lines.iter().any(|line| line.ends_with(&format!(":lanes {lanes}")))
+    });
+}
+
+#[test]
+#[ignore = "needs root, ip and iptables"]
+fn the_links_of_idle_workers_send_almost_nothing() {
+    const SPAN: Duration = Duration::from_secs(2);
+    let net = Net::start("idle", 2, "--profile lan -t 16");
+    wait_for_lanes(&net.nodes[0], 16);
+    // A keep-alive each second would be 16 packets for the workers alone.
+    wait_until("an idle node sends fewer than 16 packets a second", || {
+        let before = net.packets_sent(0);
+        thread::sleep(SPAN);
+        net.packets_sent(0) - before < 16 * SPAN.as_secs()
+    });
+}
+
+#[test]
+#[ignore = "needs root, ip and iptables"]
+fn requests_take_the_first_link_once_the_ports_of_workers_are_blocked() {
+    let net = Net::start("lanes", 2, "--profile local -t 1");
+    let node = &net.nodes[0];
+    wait_for_lanes(node, 1);
+    net.close_port(1, PEER_PORT + 2);
+    // With two copies, every write needs the other node.
+    let first = node.connect().lines("set first 0 0 1\r\nx\r\nget none\r\n");
+    assert!(first[0].starts_with("SERVER_ERROR "), "{first:?}");
+    wait_until("a write succeeds", || {
+        node.connect().lines("set next 0 0 1\r\nx\r\nget none\r\n") == ["STORED"]
+    });
+    assert_no_node_marked_down(node);
+}

@@ -288,14 +288,21 @@ impl Peer {
         }
     }
 
-    /// Ends the calls past their deadline, and sends messages that waited for others.
+    /// Ends the calls past their deadline, and sends messages that waited for others. A worker's link
+    /// ends too if nothing has arrived on it in all that time, so that its calls take the first link.
     pub(crate) fn tick(&self, now: Timestamp) -> Vec<FailedCall> {
         let mut overdue = Vec::new();
-        for mut state in self.lock_all() {
+        let workers = 1..self.links.len() - 1;
+        for (lane, mut state) in self.lock_all().enumerate() {
             let link = state.link.clone();
-            overdue.append(&mut state.calls.overdue(now));
+            let mut expired = state.calls.overdue(now);
+            let is_dead = !expired.is_empty() && state.is_slow(now, CALL_MS);
             drop(state);
+            overdue.append(&mut expired);
             if let Some(link) = link {
+                if is_dead && workers.contains(&lane) {
+                    link.end("no call on it was answered");
+                }
                 link.flush();
                 self.measure(&link, now);
             }
@@ -444,6 +451,25 @@ mod tests {
         assert_eq!(peer.calls_of_no_worker(), 1);
         std::mem::swap(&mut lock(&peer.links[0]).calls, &mut lock(&peer.links[1]).calls);
         assert_eq!((peer.calls(), peer.calls_of_no_worker()), (1, 0));
+    }
+
+    #[test]
+    fn only_a_workers_link_ends_when_it_answers_nothing() {
+        let at = Timestamp::from_unix_ms;
+        let is_ended = |lane: usize, answered_ms| {
+            let peer = Peer::new(NodeId(1), 2);
+            let link = Arc::new(Link::detached(NodeId(1), 1, 1 << 20, || {}));
+            drop(peer.linked(&link));
+            begin_call(&peer, 5000).unwrap();
+            peer.note_progress(&link, at(answered_ms));
+            let first = std::mem::take(&mut *lock(&peer.links[0]));
+            *lock(&peer.links[lane]) = first;
+            assert_eq!(peer.tick(at(5000 + CALL_MS)).len(), 1);
+            link.is_ended()
+        };
+        assert!(is_ended(1, 4999));
+        assert!(!is_ended(1, 5001), "the node is only slow");
+        assert!(!is_ended(0, 4999) && !is_ended(2, 4999), "these have keep-alives");
     }
 
     #[test]

@@ -163,14 +163,19 @@ impl LaneConfig {
     /// Defaults for machines in one local network.
     #[must_use]
     pub fn new(certificate: NodeCertificate, hello: Hello, listen: SocketAddr) -> Self {
+        let (idle_timeout, keep_alive) = if transport::is_for_worker(hello.lane) {
+            (transport::WORKER_IDLE, transport::WORKER_KEEP_ALIVE)
+        } else {
+            (Duration::from_millis(PEER_IDLE_MS), transport::KEEP_ALIVE)
+        };
         Self {
             certificate,
             hello,
             listen,
             outbox_bytes_max: 16 << 20,
             frame_bytes_max: 8 << 20,
-            idle_timeout: Duration::from_millis(PEER_IDLE_MS),
-            keep_alive: Duration::from_secs(1),
+            idle_timeout,
+            keep_alive,
             segmentation_offload: true,
             socket_buffer_bytes: 4 << 20,
         }

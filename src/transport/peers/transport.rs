@@ -20,12 +20,22 @@ use std::sync::Arc;
 use std::time::Duration;
 use tracing::warn;
 
-/// Milliseconds of silence after which a link ends, and its calls fail.
+/// Milliseconds of silence after which the first link to a node ends, and all calls to it fail.
 ///
 /// A stalled replica is declared down before that in a local network, so writes that wait for it
 /// succeed. It is less than `CALL_MS`, so a primary that has lost a replica still answers the
 /// node that forwarded the write.
 pub const PEER_IDLE_MS: u64 = CALL_MS - 500;
+
+/// The interval of keep-alives on the first link to a node, and on those for slot transfers.
+pub(super) const KEEP_ALIVE: Duration = Duration::from_secs(1);
+
+/// The interval of keep-alives on the links of workers. These end with the first link to their node,
+/// so they only have to stay in the tables of firewalls, which keep a flow for 30 s or more.
+pub(super) const WORKER_KEEP_ALIVE: Duration = Duration::from_secs(25);
+
+/// Silence after which the link of a worker ends by itself: three lost keep-alives.
+pub(super) const WORKER_IDLE: Duration = Duration::from_secs(80);
 
 /// Streams of each kind that a peer may open: one in both directions, and on the lanes of workers
 /// one for its frames with large values.
@@ -99,9 +109,14 @@ pub(super) fn server_config(certificate: &NodeCertificate, config: &LaneConfig) 
     server
 }
 
+/// Whether a lane belongs to a worker, and not to the control thread or the transfer thread.
+pub(super) fn is_for_worker(lane: u16) -> bool {
+    ![0, BULK_LANE].contains(&lane)
+}
+
 fn transport(config: &LaneConfig) -> TransportConfig {
     let idle_ms = u32::try_from(config.idle_timeout.as_millis()).unwrap_or(u32::MAX);
-    let is_for_worker = ![0, BULK_LANE].contains(&config.hello.lane);
+    let is_for_worker = is_for_worker(config.hello.lane);
     let mut cubic = CubicConfig::default();
     cubic.initial_window(INITIAL_WINDOW_BYTES);
     let mut transport = TransportConfig::default();

@@ -455,7 +455,10 @@ impl ControlLoop {
                         spawn_local(dismissals::ask(Arc::clone(&self.inbox.shared), link.node()));
                     }
                 }
-                ControlEvent::Unlinked(link) => log_failure(self.controller.handle_unlinked(&link)),
+                ControlEvent::Unlinked(link) => {
+                    log_failure(self.controller.handle_unlinked(&link));
+                    self.unlink_lanes(&link);
+                }
                 ControlEvent::Ended(instance) => {
                     self.controller.handle_process_exit(instance, now);
                 }
@@ -531,6 +534,12 @@ impl ControlLoop {
             let lane = number as u16 + 1;
             self.lanes[ours].add_peer(link.node(), lane, theirs, link.generation());
         }
+    }
+
+    /// Ends the links of the workers with the first link to a node. Only that one notices silence, so
+    /// that an idle node costs the same however many workers it has.
+    fn unlink_lanes(&self, link: &Link) {
+        self.lanes.iter().for_each(|lane| lane.forget(link.node()));
     }
 
     fn all_lanes(&self) -> impl Iterator<Item = &LaneLinks> {

@@ -163,6 +163,7 @@ impl NodeSpec {
         let identity = self.identity.clone().unwrap_or_else(from_secret);
         let mut config = LaneConfig::new(identity, self.hello(), self.listen);
         config.idle_timeout = self.idle_timeout;
+        config.keep_alive = Duration::from_secs(1);
         config.outbox_bytes_max = self.outbox_bytes_max;
         config.frame_bytes_max = config.frame_bytes_max.min(self.outbox_bytes_max);
         config
