@@ -44,7 +44,7 @@ impl<'a> Authority<'a> {
             Some(_) if cluster.held_back.has(view.slot(hash)) => Primary::NoneYet,
             Some(_) => Primary::Me,
             // Only a node that is in touch with the others would know if an owner were alive.
-            None if cluster.has_ticked_lately(now())
+            None if cluster.stalls.has_ticked_lately(now())
                 && self.executes(cluster.me)
                 && view.are_all_owners_down(hash) =>
             {

@@ -34,7 +34,7 @@ impl StopRisk {
                 |info: &NodeInfo| !matches!(info.state, NodeState::Leaving | NodeState::Stopping);
             member.liveness == Liveness::Alive
                 && member.current_info().is_some_and(stays)
-                && cluster.is_linked(node)
+                && cluster.peers.is_linked(node)
         };
         let members = overview.members.iter();
         let answering = members.filter(|&(node, member)| answers(node, member));

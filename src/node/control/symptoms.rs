@@ -132,7 +132,7 @@ impl NeighbourProbe {
         let ended = self.call.take_if(|call| call.is_complete());
         let is_answered = ended.is_some_and(|call| call.is_accepted());
         self.unanswered_checks = self.unanswered_checks.filter(|_| !is_answered).map(|it| it + 1);
-        if self.call.is_none() && now >= self.next_at && cluster.is_linked(node) {
+        if self.call.is_none() && now >= self.next_at && cluster.peers.is_linked(node) {
             self.call = Some(out.call(vec![node], ControlCall::PathProbe(&PROBE_PADDING), now));
             self.next_at = now + PROBE_PERIOD;
             self.unanswered_checks.get_or_insert(0);

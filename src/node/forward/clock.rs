@@ -54,7 +54,7 @@ impl BatchClock {
     pub(super) fn begin_poll(&self) {
         let now = self.router.shared().now();
         self.now.set(now);
-        self.since.set(self.since.get().max(self.router.cluster().resumed_at(now)));
+        self.since.set(self.since.get().max(self.router.cluster().stalls.resumed_at(now)));
         if self.extended_to.get().is_none() && now > self.deadline().after_ms(LATE_CHECK_MS) {
             self.extended_to.set(Some(now.after_ms(LATE_CHECK_MS)));
         }

@@ -144,7 +144,7 @@ impl Dispatcher {
         let cluster = router.cluster();
         // While this node catches up, the others may not be marked as stale yet.
         if !cluster.stale.has(primary, router.view(|it| it.slot(hash)))
-            && router.executes(self.me())
+            && router.replica().executes(self.me())
         {
             return;
         }

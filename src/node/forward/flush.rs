@@ -11,11 +11,12 @@ pub(super) async fn flush_others(dispatcher: &Dispatcher, floor: Version) {
     let mut nodes: Vec<NodeId> = router.view(|view| view.nodes().to_vec());
     nodes.retain(|&node| node != dispatcher.me());
     loop {
-        nodes.retain(|&node| router.is_live(node));
+        nodes.retain(|&node| router.replica().is_live(node));
         let calls = router.cluster().announce_flush(floor, &nodes, router.now());
         wait_until(|waker| calls.is_over(waker)).await;
         let missed = (0..).zip(nodes).filter(|&(call, _)| !calls.succeeded(call));
-        nodes = missed.map(|(_, node)| node).filter(|&node| router.is_live(node)).collect();
+        nodes =
+            missed.map(|(_, node)| node).filter(|&node| router.replica().is_live(node)).collect();
         if nodes.is_empty() {
             return;
         }

@@ -207,7 +207,7 @@ impl PeerExecutor {
             }
             Message::ApplyPhase(ApplyPhase { call, rings }) => {
                 let rings = ringcached_wire::decode_rings(rings).map_err(|_| InvalidMessage)?;
-                let is_live = self.router.is_live(link.node());
+                let is_live = self.router.replica().is_live(link.node());
                 if let Some(call) = call.filter(|_| !is_live) {
                     acknowledge(link, call, false);
                 }
@@ -219,7 +219,7 @@ impl PeerExecutor {
                 Some(ControlMessage::PhaseApplied(version))
             }
             Message::LeaseRequest(LeaseRequest { call, term_ms }) => {
-                let accepted = self.router.is_live(link.node());
+                let accepted = self.router.replica().is_live(link.node());
                 acknowledge(link, call, accepted);
                 let term = Duration::from_millis(term_ms.into());
                 accepted.then_some(ControlMessage::LeaseRequest(term))
@@ -337,14 +337,14 @@ impl PeerExecutor {
     }
 
     fn store_copies(&mut self, link: &Arc<Link>, message: &Replicate<'_>, now: Timestamp) {
-        let mut accepted = self.router.accepts_copies_from(link.node());
+        let mut accepted = self.router.replica().accepts_copies_from(link.node());
         if accepted {
             if Version(message.floor) > self.router.shared().store.flush_floor(now) {
                 self.router.shared().apply_flush(Version(message.floor));
             }
             let source = CopySource {
                 current_until: Version(message.current_until),
-                has_current_expiry: !self.router.is_syncing(link.node()),
+                has_current_expiry: !self.router.replica().is_syncing(link.node()),
             };
             let mut hashes = SmallVec::<[_; PREFETCH_MAX]>::new();
             let seed = self.router.seed();
@@ -390,12 +390,20 @@ impl PeerExecutor {
                     acknowledge(link, call, false);
                     return Ok(());
                 }
-                (call, router.digests(slots).into_iter().flat_map(u64::to_le_bytes).collect())
+                (
+                    call,
+                    router
+                        .replica()
+                        .digests(slots)
+                        .into_iter()
+                        .flat_map(u64::to_le_bytes)
+                        .collect(),
+                )
             }
-            Message::CompareItems(list) if router.accepts_copies_from(from) => {
+            Message::CompareItems(list) if router.replica().accepts_copies_from(from) => {
                 (list.call, judge_list(router, from, list, now).map_err(|_| InvalidMessage)?)
             }
-            Message::Confirm(list) if router.accepts_copies_from(from) => {
+            Message::Confirm(list) if router.replica().accepts_copies_from(from) => {
                 let is_settled =
                     note_forgotten(router, from, list, now).map_err(|_| InvalidMessage)?;
                 (list.call, vec![is_settled.into()])
@@ -421,11 +429,11 @@ impl PeerExecutor {
     ) -> bool {
         let Ok(key) = Key::new(item.key) else { return false };
         let key = HashedKey { key, hash };
-        match self.router.merge(key, &to_replicated_item(item, now), source, now) {
+        match self.router.replica().merge(key, &to_replicated_item(item, now), source, now) {
             Some(outcome) => matches!(outcome, MergeOutcome::Stored | MergeOutcome::Outdated),
             // An owner sends needless copies at the end of a ring change. Any other sender stands in
             // for owners that this node still takes for live, and counts on this copy.
-            None => self.router.receives_writes(hash, from),
+            None => self.router.replica().receives_writes(hash, from),
         }
     }
 }

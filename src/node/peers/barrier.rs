@@ -55,7 +55,7 @@ impl Barrier {
         let to = self.to;
         let includes_requests = self.includes_requests;
         let calls = self.calls.get_or_insert_with(|| {
-            let peers = cluster.peers().into_iter();
+            let peers = cluster.peers.all().into_iter();
             let peers = peers.filter(|peer| to.is_none_or(|to| peer.node == to));
             peers.map(|peer| PeerCalls { calls: peer.in_flight(includes_requests), peer }).collect()
         });
@@ -89,7 +89,7 @@ mod tests {
     fn call(cluster: &ClusterPeers, slots: Vec<u32>) -> u32 {
         let call = Call { slots, ..Call::awaited_by(&Arc::new(Completion::for_all(1)), 0, NOW) };
         let mut call_number = 0;
-        let peer = cluster.peer(OTHER).unwrap();
+        let peer = cluster.peers.get(OTHER).unwrap();
         let send = |number, _: &Link| {
             call_number = number;
             Ok(())
@@ -100,7 +100,12 @@ mod tests {
 
     fn answer(cluster: &ClusterPeers, number: u32) {
         let link = Link::detached(OTHER, 1, 1 << 20, || {});
-        cluster.peer(OTHER).unwrap().answered(&link, number, CallOutcome::Accepted, NOW).unwrap();
+        cluster
+            .peers
+            .get(OTHER)
+            .unwrap()
+            .answered(&link, number, CallOutcome::Accepted, NOW)
+            .unwrap();
     }
 
     #[test]

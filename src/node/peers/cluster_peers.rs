@@ -7,6 +7,7 @@ use super::completion::{CallOutcome, Completion};
 use super::copies::CopyBatch;
 use super::counters::{FailoverCounters, SyncCounters};
 use super::departures::Departures;
+use super::directory::PeerDirectory;
 use super::draining::DrainHandle;
 use super::held_leases::HeldLeases;
 use super::outdated::OutdatedSlots;
@@ -16,6 +17,7 @@ use super::purge::Purges;
 use super::reach::UnreachableNodes;
 use super::slots::SharedSlotSet;
 use super::stale_slots::StaleSlots;
+use super::stall::StallWatch;
 use super::transfers::Transfers;
 use super::unconfirmed::Unconfirmed;
 use super::wait_times::WaitTimes;
@@ -26,23 +28,12 @@ use ringcached_cluster::{ClusterView, NodeInfo};
 use ringcached_protocol::item::{HashedKey, Timestamp, Version};
 use ringcached_ring::NodeId;
 use ringcached_store::StoredItem;
-use ringcached_sync::{Locked, Published, Subscriber};
+use ringcached_sync::Locked;
 use ringcached_transport::peers::Link;
 use ringcached_wire::{BULK_LANE, Clocks, Flush, Message, SyncDone};
-use std::collections::BTreeMap;
-use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::{Arc, Mutex};
 use tracing::{info, warn};
-
-/// A node without a tick for this long has stalled. Its peers may consider it down.
-const STALL_MS: u64 = 1000;
-
-/// After a long stall, requests that have waited for this node are read within this time.
-const OLD_REQUESTS_MS: u64 = 250;
-
-/// The nodes that this one has had a link to.
-pub(crate) type PeerMap = BTreeMap<NodeId, Arc<Peer>>;
 
 /// The other nodes, as this one sees them.
 #[derive(Debug, Default)]
@@ -74,22 +65,14 @@ pub(crate) struct ClusterPeers {
     pub(crate) breakers: Breakers,
     /// The nodes that have gone, for operators.
     pub(crate) departures: Mutex<Departures>,
-    /// The number of this node's lanes, without the one for slot transfers.
-    lanes: usize,
-    peers: RwLock<PeerMap>,
-    /// A copy of the peers, for threads that must not take the lock.
-    published_peers: Published<PeerMap>,
+    pub(crate) peers: PeerDirectory,
+    pub(crate) stalls: StallWatch,
     /// The addresses that clients get.
     roster: Mutex<ClientRoster>,
     /// What this node knows of the cluster.
     pub(crate) overviews: OverviewCell,
     /// The highest flush version that was announced to all other nodes, or is being announced.
     announced_floor: AtomicU64,
-    /// The time of the last tick, and of the last tick after a stall, in Unix milliseconds.
-    ticked_ms: AtomicU64,
-    resumed_ms: AtomicU64,
-    /// The time at which this node resumed after a stall in which others could take over.
-    replaced_ms: AtomicU64,
 }
 
 impl ClusterPeers {
@@ -97,8 +80,8 @@ impl ClusterPeers {
     /// The last lane belongs to the transfer thread.
     pub(crate) fn new(me: NodeId, write_ack: WriteAck, threads: usize) -> Self {
         let active_batches = ActiveBatches::new(threads);
-        let lanes = threads.saturating_sub(1);
-        Self { me, write_ack, active_batches, lanes, ..Self::default() }
+        let peers = PeerDirectory::new(threads.saturating_sub(1));
+        Self { me, write_ack, active_batches, peers, ..Self::default() }
     }
 
     /// Adds copies of an item that was written here for all other live owners.
@@ -131,21 +114,9 @@ impl ClusterPeers {
         }
     }
 
-    /// A list of the peers that keeps itself up to date, for one thread.
-    pub(crate) fn subscribe(&self) -> Subscriber<PeerMap> {
-        self.published_peers.reader()
-    }
-
     pub(crate) fn linked(&self, link: &Arc<Link>) {
         let node = link.node();
-        let mut peers = self.peers.write().unwrap_or_else(PoisonError::into_inner);
-        let peer = peers.get(&node).cloned().unwrap_or_else(|| {
-            let peer = Arc::new(Peer::new(node, self.lanes));
-            peers.insert(node, Arc::clone(&peer));
-            self.published_peers.publish(peers.clone());
-            peer
-        });
-        drop(peers);
+        let peer = self.peers.get_or_add(node);
         self.close_breaker(node);
         self.mark_all_stale(node, peer.linked(link));
         if link.lane() == BULK_LANE {
@@ -154,7 +125,7 @@ impl ClusterPeers {
     }
 
     pub(crate) fn unlinked(&self, link: &Arc<Link>) {
-        if let Some(peer) = self.peer(link.node()) {
+        if let Some(peer) = self.peers.get(link.node()) {
             self.mark_all_stale(peer.node, peer.unlinked(link));
         }
     }
@@ -163,7 +134,7 @@ impl ClusterPeers {
     pub(crate) fn declared_down(&self, node: NodeId) {
         self.down(node);
         self.unconfirmed.forget(node);
-        if let Some(peer) = self.peer(node) {
+        if let Some(peer) = self.peers.get(node) {
             peer.end_links();
         }
     }
@@ -172,7 +143,7 @@ impl ClusterPeers {
     pub(crate) fn down(&self, node: NodeId) {
         self.breakers.clear(node);
         self.wall_clocks.forget(node);
-        if let Some(peer) = self.peer(node) {
+        if let Some(peer) = self.peers.get(node) {
             self.mark_all_stale(node, peer.give_up());
         }
     }
@@ -201,10 +172,7 @@ impl ClusterPeers {
     /// Removes a node that is no longer a member.
     pub(crate) fn forget(&self, node: NodeId) {
         self.down(node);
-        let mut peers = self.peers.write().unwrap_or_else(PoisonError::into_inner);
-        peers.remove(&node);
-        self.published_peers.publish(peers.clone());
-        drop(peers);
+        self.peers.remove(node);
         self.stale.forget(node);
         self.unconfirmed.forget(node);
     }
@@ -233,7 +201,7 @@ impl ClusterPeers {
 
     /// Sends a node a message without a reply. Returns whether it was sent.
     pub(crate) fn tell(&self, node: NodeId, message: &Message<'_>) -> bool {
-        self.peer(node).is_some_and(|peer| peer.send(|frame| message.encode(frame)))
+        self.peers.get(node).is_some_and(|peer| peer.send(|frame| message.encode(frame)))
     }
 
     /// Announces a flush to the given nodes. The completion ends when all of them have applied it.
@@ -271,7 +239,7 @@ impl ClusterPeers {
         for (number, &node) in to.iter().enumerate() {
             let call = Call::awaited_by(&completion, number as u16, now);
             let send = |call, link: &Link| link.send(|frame| message(call).encode(frame));
-            match self.peer(node) {
+            match self.peers.get(node) {
                 // A failed call is reported through `completion`.
                 Some(peer) => drop(peer.call(0, call, send)),
                 None => call.end(CallOutcome::Unsent),
@@ -299,43 +267,6 @@ impl ClusterPeers {
         self.overviews.last()
     }
 
-    /// Whether this node has ticked within the last second. After a stall its peers may consider it
-    /// down, so it must not execute before it knows. Failure detection always takes longer than
-    /// that.
-    pub(crate) fn has_ticked_lately(&self, now: Timestamp) -> bool {
-        let ticked = self.ticked_ms.load(Ordering::Acquire);
-        ticked == 0 || now.unix_ms().saturating_sub(ticked) < STALL_MS
-    }
-
-    /// Whether requests may have waited for a worker while it was stuck, or while this node stalled
-    /// and others took over. Their clients have given up on them by now, and may have written newer
-    /// values elsewhere.
-    pub(crate) fn may_have_old_requests(&self, stuck_at: Timestamp, now: Timestamp) -> bool {
-        let replaced = Timestamp::from_unix_ms(self.replaced_ms.load(Ordering::Acquire));
-        now < replaced.max(stuck_at).after_ms(OLD_REQUESTS_MS) || self.has_lost_leases(now)
-    }
-
-    /// Whether leases of this node have ended in a stall, so that others may have taken over.
-    fn has_lost_leases(&self, now: Timestamp) -> bool {
-        !self.has_ticked_lately(now) && !self.leases.holds_for_all(now)
-    }
-
-    /// Must be called before each tick.
-    pub(crate) fn check_leases(&self, now: Timestamp) {
-        if self.has_lost_leases(now) {
-            self.replaced_ms.store(now.unix_ms(), Ordering::Release);
-        }
-    }
-
-    /// The time at which this node last resumed after a stall.
-    pub(crate) fn resumed_at(&self, now: Timestamp) -> Timestamp {
-        if self.has_ticked_lately(now) {
-            Timestamp::from_unix_ms(self.resumed_ms.load(Ordering::Acquire))
-        } else {
-            now
-        }
-    }
-
     /// Stops executing requests. Other nodes take over as soon as they learn of it.
     pub(crate) fn step_down(&self) {
         self.stepped_down.store(true, Ordering::SeqCst);
@@ -350,7 +281,7 @@ impl ClusterPeers {
     /// nor stepped down.
     #[inline]
     pub(crate) fn may_execute(&self, now: Timestamp) -> bool {
-        self.is_in_service() && self.has_ticked_lately(now)
+        self.is_in_service() && self.stalls.has_ticked_lately(now)
     }
 
     /// Whether this node has not stepped down.
@@ -365,49 +296,19 @@ impl ClusterPeers {
             WriteAck::One => peer.calls(),
             WriteAck::All => peer.calls_of_no_worker(),
         };
-        self.peers().iter().all(|peer| calls(peer) == 0)
+        self.peers.all().iter().all(|peer| calls(peer) == 0)
     }
 
     /// Ends all calls past their deadline.
     pub(crate) fn tick(&self, now: Timestamp) {
-        if !self.has_ticked_lately(now) {
-            self.resumed_ms.store(now.unix_ms(), Ordering::Release);
-        }
-        self.ticked_ms.store(now.unix_ms(), Ordering::Release);
-        for peer in self.peers() {
+        self.stalls.tick(now);
+        for peer in self.peers.all() {
             let overdue = peer.tick(now);
             if !overdue.is_empty() {
                 self.count_timeout(peer.node, now);
             }
             self.mark_all_stale(peer.node, overdue);
         }
-    }
-
-    pub(crate) fn peers(&self) -> Vec<Arc<Peer>> {
-        let peers = self.peers.read().unwrap_or_else(PoisonError::into_inner);
-        peers.values().cloned().collect()
-    }
-
-    pub(crate) fn peer(&self, node: NodeId) -> Option<Arc<Peer>> {
-        self.peers.read().unwrap_or_else(PoisonError::into_inner).get(&node).cloned()
-    }
-
-    pub(crate) fn is_linked(&self, node: NodeId) -> bool {
-        self.peer(node).is_some_and(|peer| peer.is_linked())
-    }
-
-    /// How long a read waits for a node before it asks another owner.
-    pub(crate) fn hedge_after_ms(&self, node: NodeId) -> u64 {
-        self.peer(node).map_or(0, |peer| peer.hedge_after_ms())
-    }
-
-    /// The address for slot transfers to a node, and the node's generation.
-    pub(crate) fn bulk_address(&self, node: NodeId) -> Option<(SocketAddr, u64)> {
-        self.peer(node)?.bulk_address()
-    }
-
-    pub(crate) fn has_bulk_link(&self, node: NodeId) -> bool {
-        self.peer(node).is_some_and(|peer| peer.has_bulk_link())
     }
 
     fn mark_all_stale(&self, node: NodeId, failed: Vec<FailedCall>) {

@@ -60,7 +60,7 @@ impl Confirmation {
         now: Timestamp,
         waker: &Waker,
     ) -> Option<TransferOutcome> {
-        if !router.is_live(self.to) {
+        if !router.replica().is_live(self.to) {
             return Some(TransferOutcome::Lost);
         }
         if let Some(call) = self.call.take_if(|call| call.is_over(waker)) {

@@ -27,10 +27,10 @@ impl Failover {
     /// view changes.
     pub(crate) fn peers_stopped_executing(&mut self, nodes: impl IntoIterator<Item = NodeId>) {
         let failed: BTreeSet<NodeId> =
-            nodes.into_iter().filter(|&node| self.router.executes(node)).collect();
+            nodes.into_iter().filter(|&node| self.router.replica().executes(node)).collect();
         if !failed.is_empty() {
-            self.may_copies_differ |= self.router.has_several_replicas();
-            self.hold_back(&self.router.slots_taken_over(&failed));
+            self.may_copies_differ |= self.router.replica().has_several_replicas();
+            self.hold_back(&self.router.replica().slots_taken_over(&failed));
         }
     }
 

@@ -166,7 +166,7 @@ impl Pass {
             && self.lists.is_empty()
             && self.wanted.is_empty()
             && self.sent.is_empty();
-        for part in self.parts.values_mut().filter(|part| !router.is_live(part.node)) {
+        for part in self.parts.values_mut().filter(|part| !router.replica().is_live(part.node)) {
             part.outcome = TransferOutcome::Lost;
         }
         let has_ended = |part: &&Part| is_complete || part.outcome == TransferOutcome::Lost;
@@ -292,7 +292,7 @@ impl Pass {
         let mut batches = BTreeMap::new();
         let Some(first) = self.wanted.front() else { return batches };
         // A node that does not serve may lack newer writes, and relies on the receiver's verdict.
-        let known_at = if router.is_up_to_date(now) { now } else { first.listed_at };
+        let known_at = if router.replica().is_up_to_date(now) { now } else { first.listed_at };
         let store = &router.shared().store;
         let outdated = router.cluster().outdated.locked().clone();
         let mut repaired = 0;
@@ -305,7 +305,7 @@ impl Pass {
             self.ahead_bytes -= entry.bytes;
             let Some(part) = self.parts.get(&by) else { continue };
             let slot = store.slot(entry.hash);
-            let has_other_source = || router.catches_up_on(by, slot);
+            let has_other_source = || router.replica().catches_up_on(by, slot);
             let Some(current_until) = outdated.current_until(slot, by, known_at, has_other_source)
             else {
                 continue;

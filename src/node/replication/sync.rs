@@ -62,7 +62,7 @@ impl SlotSync {
     pub(crate) fn sync_node(&mut self, node: NodeId, announced: InfoVersion, ring: u64) {
         // Slots that the node is only about to own are transferred by the plan of the ring change,
         // each from one owner.
-        self.schedule_sync(node, self.router.slots_of(node));
+        self.schedule_sync(node, self.router.replica().slots_of(node));
         self.to_notify.insert(node, (announced, ring));
     }
 
@@ -113,17 +113,17 @@ impl SlotSync {
         let router = &self.router;
         let cluster = router.cluster();
         for to in cluster.stale.due(now) {
-            if !cluster.is_linked(to) || !router.is_live(to) {
+            if !cluster.peers.is_linked(to) || !router.replica().is_live(to) {
                 continue;
             }
             let mut marks = cluster.stale.begin_sync(to);
-            if !router.executes(cluster.me) && !router.executes(to) {
+            if !router.replica().executes(cluster.me) && !router.replica().executes(to) {
                 // The items here are not confirmed yet, and a node that catches up cannot judge them.
                 // It gets the slot from the owner that serves it.
-                marks.slots = router.slots_without_executing_owner(&marks.slots);
-                marks.missed = router.slots_without_executing_owner(&marks.missed);
+                marks.slots = router.replica().slots_without_executing_owner(&marks.slots);
+                marks.missed = router.replica().slots_without_executing_owner(&marks.missed);
             }
-            if router.has_items() {
+            if router.replica().has_items() {
                 self.comparisons.insert(to, DigestComparison::begin(to, marks, SyncReason::Stale));
             } else {
                 // An empty node has nothing to compare, but may have tombstones or have forgotten.
@@ -146,7 +146,8 @@ impl SlotSync {
         match &mut self.check {
             PeriodicCheck::DueAt(at) if now >= *at && is_settled => {
                 let marks = |(node, slots)| (node, Marks { slots, ..Marks::default() });
-                let remaining = self.router.shared_slots().into_iter().map(marks).collect();
+                let remaining =
+                    self.router.replica().shared_slots().into_iter().map(marks).collect();
                 let differing = BTreeMap::new();
                 self.check = PeriodicCheck::Comparing { remaining, running: None, differing };
             }
@@ -186,7 +187,7 @@ impl SlotSync {
         let cluster = self.router.cluster();
         let floor = router.shared().store.flush_floor(now);
         self.to_notify.retain(|&node, &mut (announced, ring)| {
-            let is_reachable = cluster.is_linked(node) && router.is_live(node);
+            let is_reachable = cluster.peers.is_linked(node) && router.replica().is_live(node);
             let is_due = is_reachable && cluster.stale.is_synced(node);
             !is_due || !cluster.send_sync_done(node, announced, ring, floor)
         });

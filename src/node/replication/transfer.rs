@@ -124,7 +124,9 @@ impl SlotTransfer {
         // One such pass at a time, so that the doubts of many nodes share the next one. These nodes
         // have a link open already.
         if !self.passes.iter().any(Pass::confirms) {
-            let can_ask = |node| self.router.is_live(node) && self.router.cluster().is_linked(node);
+            let can_ask = |node| {
+                self.router.replica().is_live(node) && self.router.cluster().peers.is_linked(node)
+            };
             let doubted = self.router.cluster().unconfirmed.begin(now, can_ask).into_iter();
             let pass =
                 self.new_pass(doubted.map(|(node, versions)| (node, PassTask::Confirm(versions))));
@@ -160,7 +162,7 @@ impl SlotTransfer {
         let is_ready = |&(node, (_, since)): &(&NodeId, &(SyncScope, Timestamp))| {
             let is_link_pending =
                 self.open_links.contains_key(node) && now < since.after_ms(BULK_LINK_MS);
-            !is_link_pending || self.router.cluster().has_bulk_link(*node)
+            !is_link_pending || self.router.cluster().peers.has_bulk_link(*node)
         };
         let ready: Vec<NodeId> =
             self.waiting.iter().filter(is_ready).map(|(&node, _)| node).collect();
@@ -168,7 +170,12 @@ impl SlotTransfer {
     }
 
     fn open_link(&mut self, to: NodeId, now: Timestamp) {
-        let address = self.router.cluster().bulk_address(to).filter(|_| self.router.has_items());
+        let address = self
+            .router
+            .cluster()
+            .peers
+            .bulk_address(to)
+            .filter(|_| self.router.replica().has_items());
         if let (Some(links), Some((address, generation))) = (&self.links, address) {
             links.add_peer(to, BULK_LANE, address, generation);
             self.open_links.insert(to, now);

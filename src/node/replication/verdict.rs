@@ -41,7 +41,7 @@ pub(crate) fn judge_list(
         doubts: router.cluster().stale.doubts(from),
         is_periodic: message.is_periodic,
         is_nearly_full: store.is_nearly_full(),
-        is_sender_current: !router.is_syncing(from),
+        is_sender_current: !router.replica().is_syncing(from),
         floor: store.flush_floor(now),
         now,
     };

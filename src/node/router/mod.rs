@@ -13,6 +13,7 @@ use crate::peers::copies::{CopyBatch, SentCopies};
 use crate::rpc::Rpc;
 use crate::shared::Shared;
 use crate::shared_view::ViewReader;
+use replica::LocalReplica;
 use ringcached_cluster::{ClusterView, ReadCandidate, ReadFrom, nearest};
 use ringcached_protocol::item::{Failure, HashedKey, Timestamp};
 use ringcached_ring::{KeyHash, NodeId};
@@ -73,7 +74,8 @@ impl Router {
     pub(crate) fn begin_client_batch(router: &Rc<Self>) -> BatchGuard {
         let guard = Self::begin_batch(router);
         let stuck_at = router.shared.heartbeats.found_stuck_at(router.worker);
-        if router.cluster().may_have_old_requests(stuck_at, router.now()) {
+        let cluster = router.cluster();
+        if cluster.stalls.may_have_old_requests(&cluster.leases, stuck_at, router.now()) {
             router.age.set(RequestAge::MaybeOld);
         }
         guard
@@ -125,6 +127,11 @@ impl Router {
     #[inline]
     pub(crate) fn authority<R>(&self, ask: impl FnOnce(Authority<'_>) -> R) -> R {
         self.view(|view| ask(Authority::new(self.cluster(), view)))
+    }
+
+    /// The copies that this node keeps.
+    pub(crate) fn replica(&self) -> LocalReplica<'_> {
+        LocalReplica::new(self)
     }
 
     /// The seed with which all nodes hash keys.

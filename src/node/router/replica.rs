@@ -3,30 +3,42 @@
 use super::Router;
 use crate::observe::watch::Topic;
 use crate::peers::slots::SlotSet;
+use ringcached_cluster::ClusterView;
 use ringcached_protocol::item::{HashedKey, ReplicatedItem, Timestamp};
 use ringcached_ring::{KeyHash, NodeId};
 use ringcached_store::{CopySource, MergeOutcome};
 use std::collections::{BTreeMap, BTreeSet};
 
-impl Router {
+/// This node as one of the owners of its keys, by the view of a router.
+#[derive(Clone, Copy)]
+pub(crate) struct LocalReplica<'a> {
+    router: &'a Router,
+}
+
+impl<'a> LocalReplica<'a> {
+    pub(super) fn new(router: &'a Router) -> Self {
+        Self { router }
+    }
+
     /// The current digests of these slots on this node.
     ///
     /// A slot whose writes this node does not receive has digest zero. Its items are about to be
     /// removed, so other nodes must not rely on them.
-    pub(crate) fn digests(&self, slots: impl Iterator<Item = u32>) -> Vec<u64> {
-        let mut reader = self.view.borrow_mut();
+    pub(crate) fn digests(self, slots: impl Iterator<Item = u32>) -> Vec<u64> {
+        let mut reader = self.router.view.borrow_mut();
         let view = reader.view();
-        let receives = |slot| view.receives_slot_writes(slot, self.me());
-        let digest = |slot| self.shared.store.digest(slot as usize).filter(|_| receives(slot));
+        let receives = |slot| view.receives_slot_writes(slot, self.router.me());
+        let digest =
+            |slot| self.router.shared.store.digest(slot as usize).filter(|_| receives(slot));
         slots.map(|slot| digest(slot).unwrap_or_default()).collect()
     }
 
     /// The slots that this node owns together with each other node that executes.
-    pub(crate) fn shared_slots(&self) -> BTreeMap<NodeId, SlotSet> {
-        let mut reader = self.view.borrow_mut();
+    pub(crate) fn shared_slots(self) -> BTreeMap<NodeId, SlotSet> {
+        let mut reader = self.router.view.borrow_mut();
         let view = reader.view();
         let mut shared: BTreeMap<NodeId, SlotSet> = BTreeMap::new();
-        let Some(me) = view.index_of(self.me()) else { return shared };
+        let Some(me) = view.index_of(self.router.me()) else { return shared };
         for (slot, owners) in (0..).zip(view.read_table().slots()) {
             let others = owners.iter().filter(|&owner| owner != me && view.executes(owner));
             for owner in others.filter(|_| owners.contains(me)) {
@@ -37,81 +49,81 @@ impl Router {
     }
 
     /// Those of these slots that no owner serves.
-    pub(crate) fn slots_without_executing_owner(&self, slots: &SlotSet) -> SlotSet {
-        let mut reader = self.view.borrow_mut();
+    pub(crate) fn slots_without_executing_owner(self, slots: &SlotSet) -> SlotSet {
+        let mut reader = self.router.view.borrow_mut();
         let view = reader.view();
         slots.iter().filter(|&slot| !view.has_executing_owner(slot)).collect()
     }
 
     /// Whether `node` keeps copies.
-    pub(crate) fn is_live(&self, node: NodeId) -> bool {
-        self.view(|view| view.index_of(node).is_some_and(|index| view.keeps_copies(index)))
+    pub(crate) fn is_live(self, node: NodeId) -> bool {
+        self.router.view(|view| view.index_of(node).is_some_and(|index| view.keeps_copies(index)))
     }
 
     /// Whether this node accepts copies from `node`.
-    pub(crate) fn accepts_copies_from(&self, node: NodeId) -> bool {
-        self.view(|view| view.accepts_writes_from(node))
+    pub(crate) fn accepts_copies_from(self, node: NodeId) -> bool {
+        self.router.view(|view| view.accepts_writes_from(node))
     }
 
     /// The slots that `node` owns by the ring for reads.
-    pub(crate) fn slots_of(&self, node: NodeId) -> Vec<u32> {
-        self.view(|view| view.slots_of(node))
+    pub(crate) fn slots_of(self, node: NodeId) -> Vec<u32> {
+        self.router.view(|view| view.slots_of(node))
     }
 
     /// The slots whose writes this node receives.
-    pub(crate) fn own_slots(&self) -> SlotSet {
-        self.view(|view| view.slots_kept_by(self.me()).into_iter().collect())
+    pub(crate) fn own_slots(self) -> SlotSet {
+        self.router.view(|view| view.slots_kept_by(self.router.me()).into_iter().collect())
     }
 
     /// Whether this node stores any item.
-    pub(crate) fn has_items(&self) -> bool {
-        self.shared.store.stats().items > 0
+    pub(crate) fn has_items(self) -> bool {
+        self.router.shared.store.stats().items > 0
     }
 
     /// How many copies of each key the ring asks for.
-    pub(crate) fn copies_per_key(&self) -> usize {
-        self.view.borrow_mut().view().read_table().owners(KeyHash(0)).len()
+    pub(crate) fn copies_per_key(self) -> usize {
+        self.router.view(|view| view.read_table().owners(KeyHash(0)).len())
     }
 
     /// Whether a primary sends some writes to more than one node. During a ring change, the future
     /// owners get them too.
-    pub(crate) fn has_several_replicas(&self) -> bool {
-        self.copies_per_key() > 2 || self.view.borrow_mut().view().is_changing()
+    pub(crate) fn has_several_replicas(self) -> bool {
+        self.copies_per_key() > 2 || self.router.view(ClusterView::is_changing)
     }
 
     /// Whether this node is up to date with all others, as far as it knows.
-    pub(crate) fn is_up_to_date(&self, now: Timestamp) -> bool {
-        self.authority(|it| it.is_up_to_date(now))
+    pub(crate) fn is_up_to_date(self, now: Timestamp) -> bool {
+        self.router.authority(|it| it.is_up_to_date(now))
     }
 
     /// Whether the view lets a node execute.
-    pub(crate) fn executes(&self, node: NodeId) -> bool {
-        self.authority(|it| it.executes(node))
+    pub(crate) fn executes(self, node: NodeId) -> bool {
+        self.router.authority(|it| it.executes(node))
     }
 
     /// Whether a node is still catching up with nodes that execute.
-    pub(crate) fn is_syncing(&self, node: NodeId) -> bool {
+    pub(crate) fn is_syncing(self, node: NodeId) -> bool {
         !self.executes(node) && self.has_executor()
     }
 
     /// Whether a node does not execute, and an owner of the slot does.
-    pub(crate) fn catches_up_on(&self, node: NodeId, slot: u32) -> bool {
-        !self.executes(node) && self.view.borrow_mut().view().has_executing_owner(slot)
+    pub(crate) fn catches_up_on(self, node: NodeId, slot: u32) -> bool {
+        !self.executes(node) && self.router.view(|view| view.has_executing_owner(slot))
     }
 
     /// Whether the view lets any node execute.
-    pub(crate) fn has_executor(&self) -> bool {
-        self.view.borrow_mut().view().has_executor()
+    pub(crate) fn has_executor(self) -> bool {
+        self.router.view(ClusterView::has_executor)
     }
 
     /// The slots that this node becomes the primary of if these nodes fail.
-    pub(crate) fn slots_taken_over(&self, dead: &BTreeSet<NodeId>) -> Vec<u32> {
-        self.view.borrow_mut().view().slots_taken_over(dead, self.me())
+    pub(crate) fn slots_taken_over(self, dead: &BTreeSet<NodeId>) -> Vec<u32> {
+        self.router.view(|view| view.slots_taken_over(dead, self.router.me()))
     }
 
     /// Whether the view sends a node the writes of a key.
-    pub(crate) fn receives_writes(&self, hash: KeyHash, node: NodeId) -> bool {
-        self.view.borrow_mut().view().receives_writes(hash, node)
+    pub(crate) fn receives_writes(self, hash: KeyHash, node: NodeId) -> bool {
+        self.router.view(|view| view.receives_writes(hash, node))
     }
 
     /// Stores another node's copy of an item, unless the copy is of no use.
@@ -119,16 +131,17 @@ impl Router {
     /// It is of no use if this node is up to date and its rings send it no writes of the key. The
     /// copy would go stale here, and would be served once this node owns the slot again.
     pub(crate) fn merge(
-        &self,
+        self,
         key: HashedKey<'_>,
         copied: &ReplicatedItem<'_>,
         source: CopySource,
         now: Timestamp,
     ) -> Option<MergeOutcome> {
-        let accepts = self.receives_writes(key.hash, self.me()) || !self.is_up_to_date(now);
-        let outcome = accepts.then(|| self.shared.store.merge_from(key, now, copied, source));
-        if accepts && self.shared.watch.wants(Topic::Changes) {
-            self.shared.watch.announce_change(key.bytes(), now);
+        let accepts = self.receives_writes(key.hash, self.router.me()) || !self.is_up_to_date(now);
+        let outcome =
+            accepts.then(|| self.router.shared.store.merge_from(key, now, copied, source));
+        if accepts && self.router.shared.watch.wants(Topic::Changes) {
+            self.router.shared.watch.announce_change(key.bytes(), now);
         }
         outcome
     }

@@ -10,9 +10,9 @@ pub(crate) mod timers;
 
 use crate::peers::ClusterPeers;
 use crate::peers::calls::Call;
-use crate::peers::cluster_peers::PeerMap;
 use crate::peers::completion::{CallOutcome, Completion};
 use crate::peers::copies::{CopyBatch, SentCopies};
+use crate::peers::directory::PeerMap;
 use crate::peers::latency::HEDGE_MS;
 use crate::peers::peer::{Peer, failed};
 use crate::shared::Shared;
@@ -46,7 +46,7 @@ impl Rpc {
         Self {
             shared: Arc::clone(shared),
             lane: shared.lane(worker),
-            peers: RefCell::new(shared.cluster.subscribe()),
+            peers: RefCell::new(shared.cluster.peers.subscribe()),
             timers: Rc::default(),
             reply_memory: ReplyMemory::new(&shared.buffers),
         }

@@ -302,7 +302,7 @@ fn other_member(node: NodeId, member: &Member, cluster: &ClusterPeers) -> Member
     let info = member.info.as_ref().map(member_info).unwrap_or_default();
     // An impaired node that is down without having withdrawn has died after all.
     let has_withdrawn = member.current_info().is_some_and(|info| info.fitness.is_withdrawn());
-    let peer = cluster.peer(node);
+    let peer = cluster.peers.get(node);
     let linked = peer.as_ref().filter(|peer| peer.is_linked());
     let round_trip_s = linked.map(|peer| peer.round_trip().as_secs_f64());
     MemberReport {

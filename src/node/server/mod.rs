@@ -372,7 +372,7 @@ impl Running {
     /// The number of other nodes with an open link.
     #[must_use]
     pub fn links(&self) -> usize {
-        self.shared.cluster.peers().iter().filter(|peer| peer.is_linked()).count()
+        self.shared.cluster.peers.all().iter().filter(|peer| peer.is_linked()).count()
     }
 
     /// A handle that makes the node leave its cluster for good. None without a cluster.

@@ -101,7 +101,7 @@ fn peer_stats(node: NodeId, member: &Member, cluster: &ClusterPeers, report: &mu
         None => report.stat(format_args!("{node}:generation"), member.generation),
     }
     let health = member.liveness.name();
-    let peer = cluster.peer(node);
+    let peer = cluster.peers.get(node);
     report.stat(format_args!("{node}:health"), health);
     let linked = peer.as_ref().is_some_and(|peer| peer.is_linked());
     report.yes_no(format_args!("{node}:linked"), linked);

@@ -185,7 +185,7 @@ fn member(info: &NodeInfo, health: &'static str, is_up: bool) {
 
 fn peer(node: NodeId, name: &str, other: &Member, cluster: &ClusterPeers) {
     let health = other.liveness.name();
-    let peer = cluster.peer(node);
+    let peer = cluster.peers.get(node);
     let is_linked = peer.as_ref().is_some_and(|peer| peer.is_linked());
     if let Some(info) = &other.info {
         member(info, health, other.is_live() && is_linked);

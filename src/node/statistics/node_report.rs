@@ -125,7 +125,8 @@ fn nearest_round_trip(cluster: &ClusterPeers) -> Option<Duration> {
     let zone = &overview.info.as_ref()?.zone;
     let is_near =
         |node: NodeId| overview.members.current_info(node).is_some_and(|it| it.zone == *zone);
-    let near = cluster.peers().into_iter().filter(|peer| peer.is_linked() && is_near(peer.node));
+    let near =
+        cluster.peers.all().into_iter().filter(|peer| peer.is_linked() && is_near(peer.node));
     near.map(|peer| peer.round_trip()).filter(|time| !time.is_zero()).min()
 }
 

@@ -76,7 +76,7 @@ impl CatchUp {
                 witnesses.finish(&self.shared.store);
                 self.shared.store.forgotten().thaw();
             }
-            self.shared.cluster.stale.note_served(self.router.slots_of(known.me()));
+            self.shared.cluster.stale.note_served(self.router.replica().slots_of(known.me()));
         }
     }
 
@@ -84,7 +84,7 @@ impl CatchUp {
     /// whole cluster starts.
     pub(super) fn note_first_ring(&mut self) {
         if let Some(witnesses) = &mut self.witnesses
-            && !self.router.has_executor()
+            && !self.router.replica().has_executor()
         {
             witnesses.note_cold_start();
         }
@@ -98,7 +98,11 @@ impl CatchUp {
         for (index, &node) in (0..).zip(view.nodes()) {
             if node != known.me() && !view.executes(index) {
                 // A node that this one has not seen serving may have been away for any time.
-                let since = if self.router.executes(node) { in_sync_until } else { Version::ZERO };
+                let since = if self.router.replica().executes(node) {
+                    in_sync_until
+                } else {
+                    Version::ZERO
+                };
                 cluster.stale.begin_absence(node, since);
             }
         }

@@ -158,7 +158,7 @@ impl Fallback {
             return;
         }
         let Self { serving, late, is_primary, began, .. } = self;
-        let is_replicated = self.router.copies_per_key() > 1;
+        let is_replicated = self.router.replica().copies_per_key() > 1;
         for &slot in serving.iter().filter(|it| is_replicated || *is_primary && late.contains(it)) {
             self.shared.store.forgotten().inherit(slot, *began);
         }

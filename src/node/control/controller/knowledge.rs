@@ -92,7 +92,7 @@ impl Knowledge {
         // The link of a node that shuts down ends soon. A copy under way would be lost, and its write
         // would fail.
         let ending = self.membership.shutting_down();
-        let is_linked = |node| self.shared.cluster.is_linked(node) && !ending.contains(&node);
+        let is_linked = |node| self.shared.cluster.peers.is_linked(node) && !ending.contains(&node);
         let view = ClusterView::of_rings(rings, info, members, is_linked, &mut self.tables)?;
         if self.shared.settings.strict_quorum {
             return Ok(view);
@@ -145,7 +145,7 @@ impl Knowledge {
     }
 
     pub(super) fn is_linked(&self, node: NodeId) -> bool {
-        self.shared.cluster.is_linked(node)
+        self.shared.cluster.peers.is_linked(node)
     }
 
     pub(super) fn name(&self, node: NodeId) -> Box<str> {

@@ -453,10 +453,10 @@ impl Controller {
 
     fn tick(&mut self, now: Timestamp) -> Result<(), RingError> {
         let cluster = &self.shared.cluster;
-        if !cluster.has_ticked_lately(now) {
+        if !cluster.stalls.has_ticked_lately(now) {
             self.reconciler.step_down_after_stall(now, &mut self.out)?;
         }
-        cluster.check_leases(now);
+        cluster.stalls.check_leases(&cluster.leases, now);
         cluster.tick(now);
         self.exits.check(&mut self.reconciler, now, &mut self.out)?;
         // A worker may have sent a call by the previous view just before this one replaced it.

@@ -148,7 +148,8 @@ impl PeerSyncs {
         if !input.awaits_seeds {
             self.sync.notify_synced(now);
         }
-        let is_back = |node| known.membership().can_execute(node) && self.router.executes(node);
+        let is_back =
+            |node| known.membership().can_execute(node) && self.router.replica().executes(node);
         self.shared.cluster.stale.end_absences(is_back);
     }
 

@@ -43,7 +43,7 @@ impl ExitProbes {
         // The probe repeats the latest flush that all nodes know of. Any answer proves that the node
         // is alive.
         let probe = out.call(vec![ended.node], ControlCall::Flush(me.flush_floor), now);
-        let until = now.after_ms(2 * cluster.hedge_after_ms(ended.node));
+        let until = now.after_ms(2 * cluster.peers.hedge_after_ms(ended.node));
         self.exits.push(PossibleExit { ended, probe, until });
     }
 

@@ -120,7 +120,7 @@ impl Purging {
     }
 
     fn given_up_slots(&self, fallback: &Fallback) -> SlotSet {
-        let own = self.router.own_slots();
+        let own = self.router.replica().own_slots();
         let is_given_up = |&slot: &u32| !own.contains(slot) && !fallback.holds(slot);
         (0..self.shared.store.slots()).filter(is_given_up).collect()
     }

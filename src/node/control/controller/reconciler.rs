@@ -326,7 +326,7 @@ impl Reconciler {
                 self.rediscovery.found(node);
                 // A node that was down may have kept links, which cannot outlive its generation. If
                 // the next view counted on them, the writes with copies on them would fail.
-                if let Some(peer) = self.shared.cluster.peer(node) {
+                if let Some(peer) = self.shared.cluster.peers.get(node) {
                     peer.end_links_before(change.generation);
                 }
                 // A node may have synced this one before gossip reported it for the first time.
@@ -418,7 +418,7 @@ impl Reconciler {
         if fingerprint_before != self.known.ring_fingerprint() {
             self.syncs.restart_catch_ups(&self.known);
         }
-        if fingerprint_before == 0 && self.router.has_items() {
+        if fingerprint_before == 0 && self.router.replica().has_items() {
             // This node joined with data that the other owners may lack.
             self.syncs.sync_all(&self.known);
         }

@@ -379,7 +379,7 @@ impl RingFollower {
     /// How long moving slots may have no primary before the old owners continue. Between distant
     /// nodes the limit grows with the latency, because messages take most of the time.
     pub(super) fn hand_over_limit(&self, known: &Knowledge) -> Duration {
-        let hedge_after_ms = |info: &NodeInfo| self.shared.cluster.hedge_after_ms(info.node);
+        let hedge_after_ms = |info: &NodeInfo| self.shared.cluster.peers.hedge_after_ms(info.node);
         let farthest_ms = known.membership().live_infos().map(hedge_after_ms).max();
         Duration::from_millis(HAND_OVER_MS.max(2 * farthest_ms.unwrap_or_default()))
     }

@@ -61,8 +61,8 @@ impl Takeover {
                 // A node that leaves stops executing first, so its leases do not matter. Neither do
                 // those of a node that never executed. A joining node cannot rely on the latter:
                 // its previous generation may have granted a lease.
-                let never_executed =
-                    known.info().state != NodeState::Joining && !self.router.executes(node);
+                let never_executed = known.info().state != NodeState::Joining
+                    && !self.router.replica().executes(node);
                 if change.cause == Cause::Itself || never_executed {
                     self.leases.forget_peer(node);
                 } else {

@@ -40,9 +40,9 @@ fn nothing_executes_by_the_old_view_after_a_step_down() {
     let mut controller = serving_controller(&shared);
     let router = Rc::new(Router::new(&shared, 0));
     cluster.tick(NOW);
-    assert!(router.is_up_to_date(NOW));
+    assert!(router.replica().is_up_to_date(NOW));
     controller.reconciler.transition(LifecycleInput::StepDown, &mut controller.out).unwrap();
-    assert!(!router.is_up_to_date(NOW), "others may have written newer data");
+    assert!(!router.replica().is_up_to_date(NOW), "others may have written newer data");
     // This batch begins after the step-down, and before the other nodes know of it.
     let batch = Router::begin_batch(&router);
     for _ in 0..3 {

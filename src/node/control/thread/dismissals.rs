@@ -33,7 +33,7 @@ pub(super) async fn keep_asking(shared: Arc<Shared>) {
             continue;
         }
         let members = overview.members.iter().map(|(node, _)| node);
-        let linked: Vec<NodeId> = members.filter(|&node| cluster.is_linked(node)).collect();
+        let linked: Vec<NodeId> = members.filter(|&node| cluster.peers.is_linked(node)).collect();
         turn = turn.wrapping_add(1);
         if let Some(at) = turn.checked_rem(linked.len() as u64) {
             ask(Arc::clone(&shared), linked[at as usize]).await;
