@@ -267,10 +267,10 @@ fn a_node_reachable_only_by_gossip_withdraws() {
     assert_no_node_marked_down(&net.nodes[2]);
 }
 
-fn wait_for_lanes(node: &Node, lanes: usize) {
+fn wait_for_lanes(node: &Node, count: usize) {
     wait_until("the workers have that many links", || {
         let lines = node.connect().lines("stats cluster\r\n");
-        lines.iter().any(|line| line.ends_with(&format!(":lanes {lanes}")))
+        lines.iter().any(|line| line.ends_with(&format!(":lanes {count}")))
     });
 }
 
