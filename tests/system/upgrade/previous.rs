@@ -6,7 +6,7 @@ use std::process::Command;
 use std::{env, fs};
 
 /// The commit of the previous release.
-const PREVIOUS: &str = "5051a737f7236b8e16117295e8248a981b82d1cf";
+const PREVIOUS: &str = "d70348fe414c7bbd640aba28caf021f88ac4eac1";
 
 /// This variable names a program to use instead.
 const READY_PROGRAM: &str = "PREVIOUS_RINGCACHED";
