@@ -278,13 +278,13 @@ fn wait_for_lanes(node: &Node, count: usize) {
 #[ignore = "needs root, ip and iptables"]
 fn the_links_of_idle_workers_send_almost_nothing() {
     const SPAN: Duration = Duration::from_secs(2);
-    let net = Net::start("idle", 2, "--profile lan -t 16");
-    wait_for_lanes(&net.nodes[0], 16);
-    // A keep-alive each second would be 16 packets for the workers alone.
-    wait_until("an idle node sends fewer than 16 packets a second", || {
+    let net = Net::start("idle", 2, "--profile lan -t 32");
+    wait_for_lanes(&net.nodes[0], 32);
+    // A keep-alive each second would be 32 packets for the workers alone.
+    wait_until("an idle node sends fewer than 32 packets a second", || {
         let before = net.packets_sent(0);
         thread::sleep(SPAN);
-        net.packets_sent(0) - before < 16 * SPAN.as_secs()
+        net.packets_sent(0) - before < 32 * SPAN.as_secs()
     });
 }
 
