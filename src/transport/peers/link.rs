@@ -159,7 +159,7 @@ impl Link {
     }
 
     /// The number of the link among those to the same node. Zero is the link for cluster control,
-    /// and greater numbers connect the lanes. [`BULK_LANE`](ringcached_wire::BULK_LANE) is the link on
+    /// and greater numbers connect the lanes. [`BULK_LANE`] is the link on
     /// which this node sends a slot transfer.
     #[must_use]
     pub fn lane(&self) -> u16 {

@@ -154,7 +154,7 @@ impl PeerSyncs {
     }
 
     /// Raises the in-sync watermark: all owners have every write with an older version. Requests
-    /// need not carry older items: see [`Router::ask_primary`].
+    /// need not carry older items: see `Dispatcher::offer_own_copy`.
     pub(super) fn record_in_sync(&self, known: &Knowledge, now: Timestamp) {
         let are_in_sync = known.membership().live_infos().next().is_some()
             && *known.lifecycle() == Lifecycle::Serving
