@@ -22,7 +22,7 @@ use ringcached_ring::{KeyHash, NODES_MAX, NodeId};
 use ringcached_store::{CopySource, MergeOutcome, PREFETCH_MAX, RECENT_READS_MAX};
 use ringcached_sync::Locked;
 use ringcached_transport::gossip::ClusterTime;
-use ringcached_transport::peers::Link;
+use ringcached_transport::peers::{CALL_MS, Link, PEER_IDLE_MS};
 use ringcached_wire::{
     Ack, Announce, ApplyPhase, CompareDigests, CompareItems, Confirm, Execute, Inspect, Inspected,
     LeaseRequest, Message, NeverServed, PhaseApplied, RecentReads, Replicate, Reply,
@@ -38,10 +38,6 @@ use std::time::Duration;
 /// A link is congested once this part of what it can hold waits to be sent. Only small values are
 /// added then, so that there is always room for replies to writes.
 const CONGESTED_PART: usize = 4;
-
-/// Replies go out when only this part of `--deadline` is left, even if a replica has not answered.
-/// Then only the writes that need that replica fail, and not all writes of the call.
-const REPLY_MARGIN_PART: u64 = 5;
 
 /// Executes the requests of other nodes. Belongs to the thread that receives the frames of the
 /// links.
@@ -294,8 +290,7 @@ impl PeerExecutor {
         };
         self.next_job += 1;
         self.jobs_bytes += execution.value_bytes();
-        let deadline_ms = self.router.shared().settings.deadline_ms;
-        let due = now.after_ms(deadline_ms - deadline_ms / REPLY_MARGIN_PART);
+        let due = now.after_ms(replica_wait_ms(self.router.shared().settings.deadline_ms));
         let timer = Timer::new(self.router.rpc().timers());
         timer.set(due, &waker);
         let link = Arc::clone(link);
@@ -438,6 +433,13 @@ impl PeerExecutor {
     }
 }
 
+/// How long replies wait for a replica. They go out before the caller gives up, so that only the
+/// writes that need that replica fail, and not all writes of the call.
+fn replica_wait_ms(deadline_ms: u64) -> u64 {
+    let margin_ms = (deadline_ms / 5).min(CALL_MS - PEER_IDLE_MS);
+    deadline_ms.min(CALL_MS) - margin_ms
+}
+
 /// Sends an answer. If there is no room for it, the deadline of the call ends it, and the other node
 /// asks again.
 pub(crate) fn respond(link: &Link, answer: &Message<'_>) {
@@ -574,6 +576,11 @@ mod tests {
         );
         assert_eq!(replies(&shared, 9, &["get a\r\n"]), [Value(6)]);
         assert_eq!(shared.sums_for_peers().cmd_touch, 0);
+    }
+
+    #[test]
+    fn replies_go_out_before_the_deadline_and_before_the_call_ends() {
+        assert_eq!([100, 5000, 60_000].map(replica_wait_ms), [80, 4500, 4500]);
     }
 
     #[test]

@@ -23,8 +23,7 @@ use tracing::warn;
 /// Milliseconds of silence after which the first link to a node ends, and all calls to it fail.
 ///
 /// A stalled replica is declared down before that in a local network, so writes that wait for it
-/// succeed. It is less than `CALL_MS`, so a primary that has lost a replica still answers the
-/// node that forwarded the write.
+/// succeed.
 pub const PEER_IDLE_MS: u64 = CALL_MS - 500;
 
 /// The interval of keep-alives on the first link to a node, and on those for slot transfers.
