@@ -112,6 +112,8 @@ fn client() -> Client {
 fn check_splits(bytes: &[u8], cuts: &[Index]) -> Result<(), TestCaseError> {
     let mut whole = client();
     let answer = whole.send(bytes);
+    // A mutation may make a request for the general statistics, which contain the CPU time.
+    prop_assume!(!answer.escape_ascii().to_string().contains("rusage_user"));
     let mut split = client();
     prop_assert_eq!(
         &split.send_split(bytes, 1).escape_ascii().to_string(),
