@@ -7,11 +7,12 @@
 //! On the lanes of workers, frames with large values travel on a second stream of lower priority, so
 //! that small ones need not wait for them.
 
+use super::purpose::LinkPurpose;
 use bytes::Bytes;
 use quinn::VarInt;
 use ringcached_ring::NodeId;
 use ringcached_sync::Locked;
-use ringcached_wire::{BULK_LANE, FRAME_PREFIX_BYTES, knows_message};
+use ringcached_wire::{FRAME_PREFIX_BYTES, knows_message};
 use std::net::SocketAddr;
 use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
@@ -159,8 +160,8 @@ impl Link {
     }
 
     /// The number of the link among those to the same node. Zero is the link for cluster control,
-    /// and greater numbers connect the lanes. [`BULK_LANE`] is the link on
-    /// which this node sends a slot transfer.
+    /// and greater numbers connect the lanes. [`BULK_LANE`](ringcached_wire::BULK_LANE) is the
+    /// link on which this node sends a slot transfer.
     #[must_use]
     pub fn lane(&self) -> u16 {
         self.lane
@@ -217,7 +218,7 @@ impl Link {
     /// As [`Link::send`].
     pub fn send_large(&self, pieces: Vec<Bytes>) -> Result<(), SendRefused> {
         // What these links carry has to stay in order, and no client waits for it.
-        if self.lane == BULK_LANE || self.lane == 0 {
+        if LinkPurpose::of(self.lane) != LinkPurpose::Lane {
             return self.send(|frame| pieces.iter().for_each(|it| frame.extend_from_slice(it)));
         }
         let bytes: usize = pieces.iter().map(Bytes::len).sum();

@@ -17,6 +17,7 @@ mod datagrams;
 mod handshake;
 mod link;
 mod liveness;
+mod purpose;
 mod refusal;
 mod registry;
 mod renewal;
@@ -32,6 +33,7 @@ pub use run::LINK_PIECE_BYTES;
 pub use transport::PEER_IDLE_MS;
 
 use certificate::Proof;
+use purpose::LinkPurpose;
 use registry::{PeerRegistry, Target, Wakeup};
 use ringcached_ring::NodeId;
 use ringcached_wire::{BULK_LANE, FRAME_BYTES_MAX, Hello};
@@ -163,7 +165,7 @@ impl LaneConfig {
     /// Defaults for machines in one local network.
     #[must_use]
     pub fn new(certificate: NodeCertificate, hello: Hello, listen: SocketAddr) -> Self {
-        let (idle_timeout, keep_alive) = if transport::is_for_worker(hello.lane) {
+        let (idle_timeout, keep_alive) = if LinkPurpose::of(hello.lane) == LinkPurpose::Lane {
             (transport::WORKER_IDLE, transport::WORKER_KEEP_ALIVE)
         } else {
             (Duration::from_millis(PEER_IDLE_MS), transport::KEEP_ALIVE)

@@ -2,12 +2,13 @@
 
 use super::handshake::{self, GreetedPeer};
 use super::link::{Link, LinkParts};
+use super::purpose::LinkPurpose;
 use super::refusal::LinkRefusal;
 use super::registry::{RegisteredLink, Target};
 use super::{BULK_IN, Dial, LaneShared, PeerHandler, RunningLane};
 use quinn::{Connection, Incoming, ReadError, RecvStream, SendStream, WriteError};
 use ringcached_ring::NodeId;
-use ringcached_wire::{BULK_LANE, FRAME_PREFIX_BYTES, FrameTooLong, Frames, Hello, NodeGeneration};
+use ringcached_wire::{FRAME_PREFIX_BYTES, FrameTooLong, Frames, Hello, NodeGeneration};
 use std::convert::Infallible;
 use std::error::Error;
 use std::rc::Rc;
@@ -79,24 +80,6 @@ pub(super) async fn accept(running: Rc<RunningLane>) {
                 running.handler.refused(addr, &why);
             }
         });
-    }
-}
-
-/// The purpose of a link.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum LinkPurpose {
-    First,
-    Lane,
-    Bulk,
-}
-
-impl LinkPurpose {
-    fn of(lane: u16) -> Self {
-        match lane {
-            0 => Self::First,
-            BULK_LANE => Self::Bulk,
-            _ => Self::Lane,
-        }
     }
 }
 

@@ -4,6 +4,7 @@
 use super::LaneConfig;
 use super::certificate::NodeCertificate;
 use super::datagrams::LaneRuntime;
+use super::purpose::LinkPurpose;
 use crate::peers::CALL_MS;
 use quinn::congestion::CubicConfig;
 use quinn::{
@@ -12,7 +13,6 @@ use quinn::{
 };
 use ring::hmac::{HMAC_SHA256, Key};
 use ring::rand::{SecureRandom, SystemRandom};
-use ringcached_wire::BULK_LANE;
 use socket2::{Domain, Protocol, Socket, Type};
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
@@ -108,14 +108,9 @@ pub(super) fn server_config(certificate: &NodeCertificate, config: &LaneConfig) 
     server
 }
 
-/// Whether a lane belongs to a worker, and not to the control thread or the transfer thread.
-pub(super) fn is_for_worker(lane: u16) -> bool {
-    ![0, BULK_LANE].contains(&lane)
-}
-
 fn transport(config: &LaneConfig) -> TransportConfig {
     let idle_ms = u32::try_from(config.idle_timeout.as_millis()).unwrap_or(u32::MAX);
-    let is_for_worker = is_for_worker(config.hello.lane);
+    let is_for_worker = LinkPurpose::of(config.hello.lane) == LinkPurpose::Lane;
     let mut cubic = CubicConfig::default();
     cubic.initial_window(INITIAL_WINDOW_BYTES);
     let mut transport = TransportConfig::default();
@@ -192,6 +187,7 @@ mod tests {
     use super::*;
     use crate::Secret;
     use ringcached_ring::{Layout, NodeId};
+    use ringcached_wire::BULK_LANE;
     use ringcached_wire::{Hello, Versions, layout_fingerprint};
     use std::net::Ipv4Addr;
     use tokio::runtime::Builder;
