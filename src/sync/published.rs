@@ -103,13 +103,6 @@ impl<V> Subscriber<V> {
         self.is_held = true;
     }
 
-    /// Whether a view is pinned.
-    #[inline]
-    #[must_use]
-    pub fn is_pinned(&self) -> bool {
-        self.is_held
-    }
-
     /// Unpins the view: later calls see the current one.
     #[inline]
     pub fn unpin(&mut self) {
