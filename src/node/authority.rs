@@ -41,7 +41,7 @@ impl<'a> Authority<'a> {
             // Another node may have become primary. This node has to find out before it executes.
             Some(_) if !self.has_lease(hash, now()) => Primary::NoneYet,
             // The previous primary may still hold a lease.
-            Some(_) if cluster.held_back.has(view.slot(hash)) => Primary::NoneYet,
+            Some(_) if cluster.held_back.contains(view.slot(hash)) => Primary::NoneYet,
             Some(_) => Primary::Me,
             // Only a node that is in touch with the others would know if an owner were alive.
             None if cluster.stalls.has_ticked_lately(now())

@@ -163,10 +163,11 @@ impl Shared {
         let counters = || (0..threads).map(|_| Counters::default()).collect();
         // A node that is in no cluster is the only one in its view.
         let me = view.reader().view().nodes().first().copied().unwrap_or(NodeId(0));
+        let cluster = Arc::new(ClusterPeers::new(me, WriteAck::default(), threads, store.slots()));
         Self {
             store,
             view,
-            cluster: Arc::new(ClusterPeers::new(me, WriteAck::default(), threads)),
+            cluster,
             is_joinable: false,
             prefixes: Prefixes::new(settings.prefix_delimiter, settings.detail_enabled),
             rates: RateLimits::new(settings.rate_limits),
@@ -241,8 +242,8 @@ impl Shared {
     /// Lets other nodes join this one.
     #[must_use]
     pub fn joinable(self, me: NodeId, write_ack: WriteAck) -> Self {
-        let cluster = Arc::new(ClusterPeers::new(me, write_ack, self.workers.len()));
-        Self { cluster, is_joinable: true, ..self }
+        let cluster = ClusterPeers::new(me, write_ack, self.workers.len(), self.store.slots());
+        Self { cluster: Arc::new(cluster), is_joinable: true, ..self }
     }
 
     /// The slot transfers to other nodes; `None` for a node that cannot be part of a cluster.

@@ -1,13 +1,11 @@
 //! A view that many threads read and that is replaced as a whole, such as that of the cluster.
 
-use crate::Locked;
+use arc_swap::ArcSwap;
+use std::ops::Deref;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 
-/// The place where the current view is published.
-///
-/// Publishing a view takes the lock. So does a new reader, and each worker once after every change.
-/// Lookups take no lock.
+/// The place where the current view is published. Neither readers nor writers take a lock.
 #[derive(Debug)]
 pub struct Published<V>(Arc<Latest<V>>);
 
@@ -16,34 +14,53 @@ struct Latest<V> {
     /// Raised after `current` is replaced: a reader that sees the new number finds that view or a
     /// newer one.
     number: AtomicU64,
-    current: Mutex<Arc<V>>,
+    current: ArcSwap<V>,
 }
 
 impl<V> Published<V> {
     /// Publishes the first view.
     #[must_use]
     pub fn new(view: V) -> Self {
-        let current = Mutex::new(Arc::new(view));
-        Self(Arc::new(Latest { number: AtomicU64::new(0), current }))
+        Self(Arc::new(Latest { number: AtomicU64::new(0), current: ArcSwap::from_pointee(view) }))
     }
 
     /// Replaces the view. Readers see the new view at their next call. The old view is freed when
     /// the last reader has moved on.
     pub fn publish(&self, view: V) {
-        let view = Arc::new(view);
-        let mut current = self.0.current.locked();
-        let old = std::mem::replace(&mut *current, view);
+        let old = self.0.current.swap(Arc::new(view));
         self.0.number.fetch_add(1, Ordering::Release);
-        drop(current);
-        // The old view is freed outside the lock.
+        // Freeing a view may take long, and subscribers should not go on using it meanwhile.
         drop(old);
+    }
+
+    /// Publishes a changed copy of the view. If another thread publishes first, `change` is called
+    /// again on a copy of that view.
+    pub fn update<R>(&self, mut change: impl FnMut(&mut V) -> R) -> R
+    where
+        V: Clone,
+    {
+        loop {
+            let old = self.0.current.load();
+            let mut new = V::clone(&old);
+            let result = change(&mut new);
+            if Arc::ptr_eq(&self.0.current.compare_and_swap(&old, Arc::new(new)), &old) {
+                self.0.number.fetch_add(1, Ordering::Release);
+                return result;
+            }
+        }
+    }
+
+    /// The current view, for a short look. A [`Subscriber`] is faster for a thread that looks often.
+    #[must_use]
+    pub fn load(&self) -> impl Deref<Target = Arc<V>> + use<V> {
+        self.0.current.load()
     }
 
     /// Creates a reader for one worker.
     #[must_use]
     pub fn reader(&self) -> Subscriber<V> {
         let number = self.0.number.load(Ordering::Acquire);
-        let view = self.0.current();
+        let view = self.0.current.load_full();
         let published = Arc::clone(&self.0);
         Subscriber { view, number, is_held: false, published }
     }
@@ -61,15 +78,8 @@ impl<V> Clone for Published<V> {
     }
 }
 
-impl<V> Latest<V> {
-    fn current(&self) -> Arc<V> {
-        Arc::clone(&self.current.locked())
-    }
-}
-
 /// The access of one worker to the current view. It caches the last view, so a lookup costs one
-/// atomic load and a comparison. It takes no lock, and workers do not contend for a reference
-/// count.
+/// atomic load and a comparison. Workers do not contend for a reference count.
 #[derive(Debug)]
 pub struct Subscriber<V> {
     view: Arc<V>,
@@ -119,7 +129,7 @@ impl<V> Subscriber<V> {
 
     #[cold]
     fn replace_view(&mut self, number: u64) {
-        self.view = self.published.current();
+        self.view = self.published.current.load_full();
         self.number = number;
     }
 }
@@ -144,6 +154,19 @@ mod tests {
         assert_eq!(*early.view(), 3);
         assert_eq!(*other.view(), 3);
         assert_eq!(*shared.reader().view(), 3);
+    }
+
+    #[test]
+    fn an_update_is_repeated_if_another_one_came_first() {
+        let shared = Published::new(1);
+        let mut reader = shared.reader();
+        let seen = shared.update(|number| {
+            if *number == 1 {
+                shared.publish(10);
+            }
+            std::mem::replace(number, *number + 1)
+        });
+        assert_eq!((seen, **shared.load(), *reader.view()), (10, 11, 11));
     }
 
     #[test]

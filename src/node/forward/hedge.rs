@@ -35,7 +35,6 @@ impl<'a> HedgedRead<'a> {
         if let Some(replica) = replica.filter(|&node| node != dispatcher.me()) {
             self.attempts.push(dispatcher.ask(key, replica, Role::ReplicaRead));
         } else if let Primary::Other(node) = primary
-            && breakers.are_any()
             && !breakers.may_ask(node, router.now())
             && self.ask_owners_except(Some(node))
         {

@@ -80,7 +80,7 @@ mod tests {
     const OTHER: NodeId = NodeId(2);
 
     fn cluster() -> ClusterPeers {
-        let cluster = ClusterPeers::new(NodeId(1), WriteAck::All, 2);
+        let cluster = ClusterPeers::new(NodeId(1), WriteAck::All, 2, 256);
         cluster.linked(&Arc::new(Link::detached(OTHER, 1, 1 << 20, || {})));
         cluster
     }

@@ -4,10 +4,9 @@
 
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::NodeId;
-use ringcached_sync::Locked;
+use ringcached_sync::Published;
 use std::collections::BTreeMap;
-use std::sync::Mutex;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicIsize, AtomicU64, Ordering};
 
 /// Number of unanswered reads in a row after which a node gets no more reads. Each of them has
 /// delayed a client until a hedged read was sent.
@@ -67,56 +66,63 @@ impl Breaker {
 /// The breakers of all nodes with recent failures.
 #[derive(Debug, Default)]
 pub(crate) struct Breakers {
-    failing: Mutex<BTreeMap<NodeId, Breaker>>,
-    /// The length of `failing`. It is usually zero, and that case takes no lock.
-    count: AtomicUsize,
+    failing: Published<BTreeMap<NodeId, Breaker>>,
+    /// The length of `failing`. It is usually zero, which saves a look at the map.
+    count: AtomicIsize,
     opened: AtomicU64,
     skipped_reads: AtomicU64,
 }
 
 impl Breakers {
     /// Whether a read may be sent to a node.
-    pub(crate) fn may_ask(&self, node: NodeId, now: Timestamp) -> bool {
-        let mut failing = self.failing.locked();
-        let Some(breaker) = failing.get_mut(&node) else { return true };
-        let (next, is_allowed) = breaker.try_read(now);
-        *breaker = next;
-        is_allowed
-    }
-
-    /// Whether any node has recent failures.
     #[inline]
-    pub(crate) fn are_any(&self) -> bool {
-        self.count.load(Ordering::Relaxed) > 0
+    pub(crate) fn may_ask(&self, node: NodeId, now: Timestamp) -> bool {
+        let Some(breaker) = self.get(node) else { return true };
+        match breaker.try_read(now) {
+            (next, is_allowed) if next == breaker => is_allowed,
+            // Only one worker gets to send the probe.
+            (next, _) => self.failing.update(|failing| {
+                let unchanged = failing.get_mut(&node).filter(|it| **it == breaker);
+                unchanged.map(|it| *it = next).is_some()
+            }),
+        }
     }
 
     /// Counts an unanswered read. Returns whether the breaker opens now.
     pub(crate) fn failed(&self, node: NodeId, now: Timestamp) -> bool {
-        let mut failing = self.failing.locked();
-        let before = failing.get(&node).copied().unwrap_or_else(|| Breaker::new(now));
-        let next = before.failed(now);
-        failing.insert(node, next);
-        self.count.store(failing.len(), Ordering::Relaxed);
-        let opens = next.is_open() && !before.is_open();
-        self.opened.fetch_add(u64::from(opens), Ordering::Relaxed);
+        if self.is_open(node) {
+            return false;
+        }
+        let (before, next) = self.failing.update(|failing| {
+            let next = failing.get(&node).copied().unwrap_or(Breaker::new(now)).failed(now);
+            (failing.insert(node, next), next)
+        });
+        self.count.fetch_add(before.is_none().into(), Ordering::Relaxed);
+        let opens = next.is_open() && !before.is_some_and(Breaker::is_open);
+        self.opened.fetch_add(opens.into(), Ordering::Relaxed);
         opens
     }
 
     /// Closes the breaker of a node that answers or has restarted. Returns whether it was open.
     #[inline]
     pub(crate) fn clear(&self, node: NodeId) -> bool {
-        self.are_any() && self.clear_known(node)
+        self.get(node).is_some() && self.remove(node).is_some_and(Breaker::is_open)
     }
 
-    fn clear_known(&self, node: NodeId) -> bool {
-        let mut failing = self.failing.locked();
-        let before = failing.remove(&node);
-        self.count.store(failing.len(), Ordering::Relaxed);
-        before.is_some_and(Breaker::is_open)
+    fn remove(&self, node: NodeId) -> Option<Breaker> {
+        let removed = self.failing.update(|failing| failing.remove(&node))?;
+        self.count.fetch_sub(1, Ordering::Relaxed);
+        Some(removed)
     }
 
     pub(crate) fn is_open(&self, node: NodeId) -> bool {
-        self.are_any() && self.failing.locked().get(&node).is_some_and(|breaker| breaker.is_open())
+        self.get(node).is_some_and(Breaker::is_open)
+    }
+
+    #[inline]
+    fn get(&self, node: NodeId) -> Option<Breaker> {
+        let are_any = self.count.load(Ordering::Relaxed) != 0;
+        are_any.then(|| self.failing.load().get(&node).copied())?
     }
 
     /// Counts a read that went to another owner because of an open breaker.

@@ -77,11 +77,13 @@ pub(crate) struct ClusterPeers {
 
 impl ClusterPeers {
     /// `threads` counts the workers, the control thread and the transfer thread. Each has a lane.
-    /// The last lane belongs to the transfer thread.
-    pub(crate) fn new(me: NodeId, write_ack: WriteAck, threads: usize) -> Self {
+    /// The last lane belongs to the transfer thread. `slots` is the number of slots on the ring.
+    pub(crate) fn new(me: NodeId, write_ack: WriteAck, threads: usize, slots: u32) -> Self {
+        let stale = StaleSlots::new(slots);
+        let held_back = SharedSlotSet::new(slots);
         let active_batches = ActiveBatches::new(threads);
         let peers = PeerDirectory::new(threads.saturating_sub(1));
-        Self { me, write_ack, active_batches, peers, ..Self::default() }
+        Self { me, write_ack, stale, held_back, active_batches, peers, ..Self::default() }
     }
 
     /// Adds copies of an item that was written here for all other live owners.

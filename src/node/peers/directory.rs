@@ -5,7 +5,7 @@ use ringcached_ring::NodeId;
 use ringcached_sync::{Published, Subscriber};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 /// Peers by their IDs.
 pub(crate) type PeerMap = BTreeMap<NodeId, Arc<Peer>>;
@@ -15,9 +15,7 @@ pub(crate) type PeerMap = BTreeMap<NodeId, Arc<Peer>>;
 pub(crate) struct PeerDirectory {
     /// The number of this node's lanes, without the one for slot transfers.
     lanes: usize,
-    peers: RwLock<PeerMap>,
-    /// A copy of the peers, for threads that must not take the lock.
-    published: Published<PeerMap>,
+    peers: Published<PeerMap>,
 }
 
 impl PeerDirectory {
@@ -27,32 +25,25 @@ impl PeerDirectory {
 
     /// A list of the peers that keeps itself up to date, for one thread.
     pub(crate) fn subscribe(&self) -> Subscriber<PeerMap> {
-        self.published.reader()
+        self.peers.reader()
     }
 
     pub(super) fn get_or_add(&self, node: NodeId) -> Arc<Peer> {
-        let mut peers = self.peers.write().unwrap_or_else(PoisonError::into_inner);
-        peers.get(&node).cloned().unwrap_or_else(|| {
-            let peer = Arc::new(Peer::new(node, self.lanes));
-            peers.insert(node, Arc::clone(&peer));
-            self.published.publish(peers.clone());
-            peer
-        })
+        let new = || Arc::new(Peer::new(node, self.lanes));
+        let add = |peers: &mut PeerMap| Arc::clone(peers.entry(node).or_insert_with(new));
+        self.get(node).unwrap_or_else(|| self.peers.update(add))
     }
 
     pub(super) fn remove(&self, node: NodeId) {
-        let mut peers = self.peers.write().unwrap_or_else(PoisonError::into_inner);
-        peers.remove(&node);
-        self.published.publish(peers.clone());
+        self.peers.update(|peers| peers.remove(&node));
     }
 
     pub(crate) fn all(&self) -> Vec<Arc<Peer>> {
-        let peers = self.peers.read().unwrap_or_else(PoisonError::into_inner);
-        peers.values().cloned().collect()
+        self.peers.load().values().cloned().collect()
     }
 
     pub(crate) fn get(&self, node: NodeId) -> Option<Arc<Peer>> {
-        self.peers.read().unwrap_or_else(PoisonError::into_inner).get(&node).cloned()
+        self.peers.load().get(&node).cloned()
     }
 
     pub(crate) fn is_linked(&self, node: NodeId) -> bool {

@@ -3,22 +3,23 @@
 use ringcached_cluster::ClusterView;
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::{KeyHash, NodeId};
+use ringcached_sync::Published;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{PoisonError, RwLock, RwLockWriteGuard};
 
 /// A failure may be detected this fraction of a term after the end of a lease, and the next primary
 /// still takes over at once. The holder pauses that much longer, so it has a full term to learn of it.
 pub(super) const LATE_DETECTION: u32 = 4;
 
-/// The leases that other nodes have granted to this one. All workers read them.
+/// The leases that other nodes have granted to this one. The control thread changes them, and all
+/// workers read them.
 #[derive(Debug, Default)]
 pub(crate) struct HeldLeases {
     pub(super) term_ms: AtomicU64,
     /// The time at which the first of the leases ends, in Unix milliseconds.
     all_until: AtomicU64,
     /// The last lease from each node.
-    leases: RwLock<BTreeMap<NodeId, PrimaryLease>>,
+    leases: Published<BTreeMap<NodeId, PrimaryLease>>,
     /// This node sees less than a majority of the nodes on the ring.
     pub(crate) in_minority: AtomicBool,
 }
@@ -45,7 +46,7 @@ impl HeldLeases {
     }
 
     fn owners_hold(&self, view: &ClusterView, hash: KeyHash, me: NodeId, now: Timestamp) -> bool {
-        let leases = self.leases.read().unwrap_or_else(PoisonError::into_inner);
+        let leases = self.leases.load();
         let term_ms = self.term_ms.load(Ordering::Relaxed);
         let pause_ms = term_ms + term_ms / u64::from(LATE_DETECTION);
         let in_minority = self.in_minority.load(Ordering::Relaxed);
@@ -68,7 +69,7 @@ impl HeldLeases {
 
     /// Whether this node holds a lease from `node`.
     pub(crate) fn holds_from(&self, node: NodeId, now: Timestamp) -> bool {
-        let leases = self.leases.read().unwrap_or_else(PoisonError::into_inner);
+        let leases = self.leases.load();
         leases.get(&node).is_some_and(|lease| now < lease.until)
     }
 
@@ -77,7 +78,7 @@ impl HeldLeases {
     pub(crate) fn set_required(&self, view: &ClusterView, me: NodeId, now: Timestamp) {
         let executing = (0..).zip(view.nodes()).filter(|&(index, _)| view.executes(index));
         let executing = executing.map(|(_, &node)| node).filter(|&node| node != me);
-        let mut leases = self.leases();
+        let mut leases = self.copy();
         let live =
             |node: &NodeId| view.index_of(*node).is_some_and(|index| view.keeps_copies(index));
         leases.retain(|node, _| live(node));
@@ -86,29 +87,30 @@ impl HeldLeases {
             let none = PrimaryLease { until: now, is_required: true };
             leases.entry(node).or_insert(none).is_required = true;
         }
-        self.update_all_until(&leases);
+        self.publish(leases);
     }
 
     /// Notes until when `node` has granted a lease.
     pub(crate) fn set(&self, node: NodeId, until: Timestamp) {
-        let mut leases = self.leases();
+        let mut leases = self.copy();
         let first = PrimaryLease { until, is_required: false };
         leases.entry(node).or_insert(first).until = until;
-        self.update_all_until(&leases);
+        self.publish(leases);
     }
 
     /// Forgets the lease of a node that has restarted.
     pub(super) fn forget(&self, node: NodeId) {
-        self.leases().remove(&node);
+        self.leases.update(|leases| leases.remove(&node));
     }
 
-    fn update_all_until(&self, leases: &BTreeMap<NodeId, PrimaryLease>) {
+    fn publish(&self, leases: BTreeMap<NodeId, PrimaryLease>) {
         let required = leases.values().filter(|lease| lease.is_required);
         let first = required.map(|lease| lease.until.unix_ms()).min().unwrap_or(u64::MAX);
         self.all_until.store(first, Ordering::Release);
+        self.leases.publish(leases);
     }
 
-    fn leases(&self) -> RwLockWriteGuard<'_, BTreeMap<NodeId, PrimaryLease>> {
-        self.leases.write().unwrap_or_else(PoisonError::into_inner)
+    fn copy(&self) -> BTreeMap<NodeId, PrimaryLease> {
+        BTreeMap::clone(&self.leases.load())
     }
 }

@@ -203,7 +203,7 @@ mod tests {
     }
 
     fn begin() -> (Arc<ClusterPeers>, PrimaryLeases) {
-        let cluster = Arc::new(ClusterPeers::new(ME, WriteAck::All, 1));
+        let cluster = Arc::new(ClusterPeers::new(ME, WriteAck::All, 1, 256));
         let leases = PrimaryLeases::new(&cluster, TERM);
         (cluster, leases)
     }

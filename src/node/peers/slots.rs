@@ -1,8 +1,8 @@
 //! Sets of slots.
 
-use ringcached_sync::Locked;
-use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::iter;
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicU32, AtomicU64};
 
 /// A set of slots. It takes one bit for each slot up to the greatest that it ever had.
 #[derive(Clone, Debug, Default)]
@@ -55,37 +55,103 @@ impl FromIterator<u32> for SlotSet {
     }
 }
 
-/// Slots that need special care after a node has failed. All workers read the set. It is usually
-/// empty, and that case takes no lock.
+/// A set of slots that any thread reads and adds to without a lock. Only one thread at a time may
+/// remove slots.
 #[derive(Debug, Default)]
 pub(crate) struct SharedSlotSet {
-    is_any: AtomicBool,
-    slots: Mutex<SlotSet>,
+    words: Box<[AtomicU64]>,
+    /// Raised before a slot is added and lowered after it is removed, so zero proves that the set is
+    /// empty.
+    len_max: AtomicU32,
 }
 
 impl SharedSlotSet {
+    /// Creates an empty set for a ring with this many slots.
+    pub(crate) fn new(slots: u32) -> Self {
+        let words = iter::repeat_with(AtomicU64::default).take(slots.div_ceil(64) as usize);
+        Self { words: words.collect(), len_max: AtomicU32::new(0) }
+    }
+
     #[inline]
-    pub(crate) fn has(&self, slot: u32) -> bool {
-        self.are_any() && self.slots.locked().contains(slot)
+    pub(crate) fn contains(&self, slot: u32) -> bool {
+        !self.is_empty() && self.words[slot as usize / 64].load(SeqCst) & 1 << (slot % 64) != 0
     }
 
-    pub(crate) fn are_any(&self) -> bool {
-        self.is_any.load(Ordering::Acquire)
+    #[inline]
+    pub(crate) fn is_empty(&self) -> bool {
+        self.len_max.load(SeqCst) == 0
     }
 
-    pub(crate) fn len(&self) -> u32 {
-        self.slots.locked().len()
+    pub(crate) fn snapshot(&self) -> SlotSet {
+        if self.is_empty() {
+            return SlotSet::default();
+        }
+        SlotSet(self.words.iter().map(|word| word.load(SeqCst)).collect())
     }
 
-    pub(crate) fn add(&self, slots: &[u32]) {
-        self.slots.locked().extend(slots.iter().copied());
-        self.is_any.store(true, Ordering::Release);
+    pub(crate) fn add(&self, slots: impl IntoIterator<Item = u32>) {
+        // Workers add the same slots again and again. If they only read, they share the cache line.
+        for slot in slots.into_iter().filter(|&slot| !self.contains(slot)) {
+            self.add_bits(slot as usize / 64, 1 << (slot % 64));
+        }
+    }
+
+    /// Moves all slots to another set. A thread that looks here first and there next misses none.
+    pub(crate) fn move_to(&self, other: &Self) {
+        for (at, bits) in self.snapshot().0.into_iter().enumerate().filter(|&(_, it)| it != 0) {
+            other.add_bits(at, bits);
+            self.remove_bits(at, bits);
+        }
     }
 
     pub(crate) fn clear(&self) {
-        if self.are_any() {
-            *self.slots.locked() = SlotSet::default();
-            self.is_any.store(false, Ordering::Release);
+        for (at, bits) in self.snapshot().0.into_iter().enumerate().filter(|&(_, it)| it != 0) {
+            self.remove_bits(at, bits);
+        }
+    }
+
+    fn add_bits(&self, at: usize, bits: u64) {
+        self.len_max.fetch_add(bits.count_ones(), SeqCst);
+        let there_already = self.words[at].fetch_or(bits, SeqCst) & bits;
+        self.len_max.fetch_sub(there_already.count_ones(), SeqCst);
+    }
+
+    fn remove_bits(&self, at: usize, bits: u64) {
+        let removed = self.words[at].fetch_and(!bits, SeqCst) & bits;
+        self.len_max.fetch_sub(removed.count_ones(), SeqCst);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::sync::atomic::AtomicBool;
+    use std::thread;
+
+    #[test]
+    fn no_slot_is_missed_while_it_moves() {
+        const SLOTS: u32 = 1 << 10;
+        for _ in 0..200 {
+            let [new, taken] = [(); 2].map(|()| SharedSlotSet::new(SLOTS));
+            let is_over = AtomicBool::new(false);
+            let missed = thread::scope(|scope| {
+                scope.spawn(|| {
+                    while !is_over.load(SeqCst) {
+                        new.move_to(&taken);
+                    }
+                });
+                let is_missed = |&slot: &u32| {
+                    new.add([slot, slot]);
+                    !(0..20).all(|_| new.contains(slot) || taken.contains(slot))
+                };
+                let missed = (0..SLOTS).filter(is_missed).count();
+                is_over.store(true, SeqCst);
+                missed
+            });
+            new.move_to(&taken);
+            assert_eq!((missed, new.is_empty(), taken.snapshot().len()), (0, true, SLOTS));
+            taken.clear();
+            assert!(taken.is_empty());
         }
     }
 }

@@ -1,16 +1,17 @@
-//! Stale slots: which copies on other nodes may lack writes, and since when. Marks take one bit for
-//! each slot and node, and store no items.
+//! Stale slots: which copies on other nodes may lack writes, and since when. Marks take a few bits
+//! for each slot and node, and store no items.
+//!
+//! While a node is down, workers mark a slot for every write and look one up for every forwarded
+//! request. They take no lock for either.
 
-use super::slots::SlotSet;
+use super::slots::{SharedSlotSet, SlotSet};
 use super::transfers::TransferOutcome;
 use ringcached_protocol::item::{Timestamp, Version};
 use ringcached_ring::{NODES_MAX, NodeId};
 use ringcached_store::Forgotten;
-use ringcached_sync::Locked;
+use ringcached_sync::{Locked, Published};
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
-use std::{iter, mem};
 
 /// Milliseconds between two attempts to sync a node.
 pub(crate) const SYNC_PAUSE_MS: u64 = 1000;
@@ -22,9 +23,10 @@ pub(crate) const SYNC_TRIES: u32 = 3;
 /// The slots whose copies on other nodes may be older than this node's.
 #[derive(Debug, Default)]
 pub(crate) struct StaleSlots {
-    copies: Mutex<BTreeMap<NodeId, StaleCopies>>,
-    /// Whether any slot is stale, so that requests need no lock in the usual case.
-    are_any: AtomicBool,
+    /// The number of slots on the ring.
+    slots: u32,
+    /// An entry stays until its node is forgotten, because a worker may be about to mark it.
+    copies: Published<BTreeMap<NodeId, Arc<StaleCopies>>>,
     /// Nodes that have been away, each with the lowest version that it may have missed.
     absences: Mutex<BTreeMap<NodeId, Version>>,
     /// The slots that this node has served, and has not purged since. In other slots, the lack of an
@@ -33,11 +35,24 @@ pub(crate) struct StaleSlots {
 }
 
 /// The copies of one node that may lack writes.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct StaleCopies {
-    marked: Marks,
-    /// The marks that were taken for the sync in progress.
-    in_sync: Option<Marks>,
+    /// The marks since the last sync began.
+    new: SharedMarks,
+    /// The marks that a sync has taken. They stay here until one succeeds.
+    taken: SharedMarks,
+    attempts: Mutex<SyncAttempts>,
+}
+
+#[derive(Debug)]
+struct SharedMarks {
+    may_differ: SharedSlotSet,
+    missed: SharedSlotSet,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct SyncAttempts {
+    is_running: bool,
     /// How often in a row the node has refused items.
     refusals: u32,
     /// The time of the next attempt after a sync that failed.
@@ -54,24 +69,71 @@ pub(crate) struct Marks {
     pub(crate) missed: SlotSet,
 }
 
-impl Marks {
-    fn extend(&mut self, other: &Self) {
-        self.slots.extend(other.slots.iter());
-        self.missed.extend(other.missed.iter());
+impl SharedMarks {
+    fn new(slots: u32) -> Self {
+        Self { may_differ: SharedSlotSet::new(slots), missed: SharedSlotSet::new(slots) }
+    }
+
+    fn contains(&self, slot: u32) -> bool {
+        self.may_differ.contains(slot) || self.missed.contains(slot)
+    }
+
+    fn is_empty(&self) -> bool {
+        self.may_differ.is_empty() && self.missed.is_empty()
+    }
+
+    fn snapshot(&self) -> Marks {
+        let missed = self.missed.snapshot();
+        let mut slots = self.may_differ.snapshot();
+        slots.insert_all(&missed);
+        Marks { slots, missed }
+    }
+
+    fn move_to(&self, other: &Self) {
+        self.may_differ.move_to(&other.may_differ);
+        self.missed.move_to(&other.missed);
+    }
+
+    fn clear(&self) {
+        self.may_differ.clear();
+        self.missed.clear();
     }
 }
 
 impl StaleCopies {
-    fn marks(&self) -> impl Iterator<Item = &Marks> {
-        iter::once(&self.marked).chain(&self.in_sync)
+    fn new(slots: u32) -> Self {
+        let attempts = Mutex::default();
+        Self { new: SharedMarks::new(slots), taken: SharedMarks::new(slots), attempts }
+    }
+
+    /// Marks only ever move from the first of these to the second, so a reader misses none.
+    fn marks(&self) -> [&SharedMarks; 2] {
+        [&self.new, &self.taken]
+    }
+
+    fn snapshot(&self) -> Marks {
+        let [mut all, taken] = self.marks().map(SharedMarks::snapshot);
+        all.slots.insert_all(&taken.slots);
+        all.missed.insert_all(&taken.missed);
+        all
+    }
+
+    fn has_marks(&self) -> bool {
+        !self.marks().into_iter().all(SharedMarks::is_empty)
+    }
+
+    fn attempts(&self) -> SyncAttempts {
+        *self.attempts.locked()
     }
 
     fn is_clean(&self) -> bool {
-        self.in_sync.is_none() && self.marked.slots.is_empty()
+        !self.has_marks() && !self.attempts().is_running
     }
+}
 
+impl SyncAttempts {
     /// Whether the node keeps refusing items.
-    fn refuses(&self) -> bool {
+    fn are_refused(self) -> bool {
         self.refusals >= SYNC_TRIES
     }
 }
@@ -101,30 +163,33 @@ impl Doubts {
 }
 
 impl StaleSlots {
+    /// Creates the marks for a ring with this many slots.
+    pub(crate) fn new(slots: u32) -> Self {
+        Self { slots, ..Self::default() }
+    }
+
     /// Marks slots that a node has to get, as far as they differ. The next sync begins at once.
     pub(crate) fn mark(&self, node: NodeId, slots: impl IntoIterator<Item = u32>) {
-        self.update(node, |copies| {
-            copies.refusals = 0;
-            copies.retry_at = None;
-            copies.marked.slots.extend(slots);
+        self.add(node, slots, |marks| &marks.may_differ);
+        self.look(node, |copies| {
+            let mut attempts = copies.attempts.locked();
+            attempts.refusals = 0;
+            attempts.retry_at = None;
         });
     }
 
     /// Marks slots in which a node missed a write.
     pub(crate) fn mark_missed(&self, node: NodeId, slots: impl IntoIterator<Item = u32>) {
-        self.update(node, |copies| {
-            for slot in slots {
-                copies.marked.slots.insert(slot);
-                copies.marked.missed.insert(slot);
-            }
-        });
+        self.add(node, slots, |marks| &marks.missed);
     }
 
     /// Whether a node has missed a write that it has not been sent since.
     pub(crate) fn has_missed(&self, node: NodeId) -> bool {
-        self.copies.locked().get(&node).is_some_and(|copies| {
-            !copies.refuses() && copies.marks().any(|marks| !marks.missed.is_empty())
-        })
+        let has_missed = |copies: &StaleCopies| {
+            copies.marks().iter().any(|it| !it.missed.is_empty())
+                && !copies.attempts().are_refused()
+        };
+        self.look(node, has_missed).unwrap_or(false)
     }
 
     /// Notes that a node does not serve, and may miss writes from this version on. An absence
@@ -156,76 +221,87 @@ impl StaleSlots {
 
     /// What a node may have missed, as far as it is known now.
     pub(crate) fn doubts(&self, node: NodeId) -> Doubts {
-        let mut missed = SlotSet::default();
-        for marks in self.copies.locked().get(&node).into_iter().flat_map(StaleCopies::marks) {
-            missed.insert_all(&marks.missed);
-        }
+        let Marks { missed, .. } = self.look(node, StaleCopies::snapshot).unwrap_or_default();
         let absent_since = self.absences.locked().get(&node).copied();
         Doubts { absent_since, missed, served: Arc::clone(&self.served.locked()) }
     }
 
     /// Takes all marks of a node for a sync. No other sync of the node may be in progress.
     pub(crate) fn begin_sync(&self, node: NodeId) -> Marks {
-        self.update(node, |copies| copies.in_sync.insert(mem::take(&mut copies.marked)).clone())
+        let begin = |copies: &StaleCopies| {
+            copies.attempts.locked().is_running = true;
+            copies.new.move_to(&copies.taken);
+            copies.taken.snapshot()
+        };
+        self.look(node, begin).unwrap_or_default()
     }
 
     /// Ends the sync of a node. If it has failed, its marks count again after a pause.
     pub(crate) fn end_sync(&self, node: NodeId, outcome: TransferOutcome, now: Timestamp) {
-        self.update(node, |copies| {
-            let marks = copies.in_sync.take().unwrap_or_default();
-            copies.retry_at = Some(now.after_ms(SYNC_PAUSE_MS));
-            match outcome {
-                TransferOutcome::Done => {
-                    copies.refusals = 0;
-                    copies.retry_at = None;
-                }
-                TransferOutcome::Refused => {
-                    copies.refusals += 1;
-                    if !copies.refuses() {
-                        copies.marked.extend(&marks);
-                    }
-                }
-                TransferOutcome::Lost => copies.marked.extend(&marks),
+        self.look(node, |copies| {
+            let mut attempts = copies.attempts.locked();
+            attempts.is_running = false;
+            attempts.retry_at = Some(now.after_ms(SYNC_PAUSE_MS));
+            attempts.refusals += u32::from(outcome == TransferOutcome::Refused);
+            let is_over = match outcome {
+                TransferOutcome::Done => true,
+                TransferOutcome::Refused => attempts.are_refused(),
+                TransferOutcome::Lost => false,
+            };
+            if is_over {
+                copies.taken.clear();
+            }
+            if outcome == TransferOutcome::Done || !copies.has_marks() {
+                *attempts = SyncAttempts::default();
             }
         });
     }
 
     /// The number of stale slots of a node, without those of the sync in progress.
     pub(crate) fn count(&self, node: NodeId) -> u32 {
-        self.copies.locked().get(&node).map_or(0, |copies| copies.marked.slots.len())
+        let waiting = |copies: &StaleCopies| {
+            if copies.attempts().is_running { copies.new.snapshot() } else { copies.snapshot() }
+        };
+        self.look(node, waiting).map_or(0, |marks| marks.slots.len())
     }
 
     /// Whether a node has everything that this one has for it, or keeps refusing the rest.
     pub(crate) fn is_synced(&self, node: NodeId) -> bool {
-        self.copies.locked().get(&node).is_none_or(StaleCopies::refuses)
+        self.look(node, |copies| copies.is_clean() || copies.attempts().are_refused())
+            .unwrap_or(true)
     }
 
     /// Whether no node has stale slots.
     pub(crate) fn are_all_synced(&self) -> bool {
-        !self.are_any.load(Ordering::Acquire)
+        self.copies.load().values().all(|copies| copies.is_clean())
     }
 
     /// Whether a slot is stale on a node.
     #[inline]
     pub(crate) fn has(&self, node: NodeId, slot: u32) -> bool {
-        let has_slot = |copies: &StaleCopies| copies.marks().any(|it| it.slots.contains(slot));
-        self.are_any.load(Ordering::Acquire)
-            && self.copies.locked().get(&node).is_some_and(has_slot)
+        self.look(node, |copies| copies.marks().iter().any(|it| it.contains(slot))).unwrap_or(false)
+    }
+
+    /// The nodes that have had stale slots, and have not been forgotten since.
+    pub(crate) fn nodes(&self) -> Vec<NodeId> {
+        self.copies.load().keys().copied().collect()
     }
 
     /// All stale slots by node, including those of syncs in progress.
     pub(crate) fn lacking(&self) -> BTreeMap<NodeId, SlotSet> {
-        let slots = |copies: &StaleCopies| copies.marks().flat_map(|it| it.slots.iter()).collect();
-        self.copies.locked().iter().map(|(&node, copies)| (node, slots(copies))).collect()
+        let all = self.copies.load();
+        let stale = all.iter().filter(|(_, copies)| !copies.is_clean());
+        stale.map(|(&node, copies)| (node, copies.snapshot().slots)).collect()
     }
 
     /// The nodes whose sync may begin.
     pub(crate) fn due(&self, now: Timestamp) -> Vec<NodeId> {
         let is_due = |copies: &StaleCopies| {
-            copies.in_sync.is_none() && copies.retry_at.is_none_or(|at| now >= at)
+            let SyncAttempts { is_running, retry_at, .. } = copies.attempts();
+            copies.has_marks() && !is_running && retry_at.is_none_or(|at| now >= at)
         };
-        let copies = self.copies.locked();
-        copies.iter().filter(|(_, copies)| is_due(copies)).map(|(&node, _)| node).collect()
+        let all = self.copies.load();
+        all.iter().filter(|(_, copies)| is_due(copies)).map(|(&node, _)| node).collect()
     }
 
     /// Removes the marks of a node whose copies no longer count. A sync in progress still ends by
@@ -235,22 +311,34 @@ impl StaleSlots {
             // It may have missed a new expiry for an item of any age.
             self.absences.locked().entry(node).and_modify(|since| *since = Version::ZERO);
         }
-        self.update(node, |copies| {
-            let in_sync = copies.in_sync.take().map(|_| Marks::default());
-            *copies = StaleCopies { in_sync, ..StaleCopies::default() };
+        let is_running = self.look(node, |copies| {
+            let mut attempts = copies.attempts.locked();
+            copies.marks().into_iter().for_each(SharedMarks::clear);
+            *attempts = SyncAttempts { is_running: attempts.is_running, ..SyncAttempts::default() };
+            attempts.is_running
         });
+        if is_running == Some(false) {
+            self.copies.update(|all| all.remove(&node));
+        }
     }
 
-    /// Changes the marks of a node, and drops them once they are empty.
-    fn update<R>(&self, node: NodeId, change: impl FnOnce(&mut StaleCopies) -> R) -> R {
-        let mut all = self.copies.locked();
-        let copies = all.entry(node).or_default();
-        let result = change(copies);
-        if copies.is_clean() {
-            all.remove(&node);
+    #[inline]
+    fn look<R>(&self, node: NodeId, look: impl FnOnce(&StaleCopies) -> R) -> Option<R> {
+        self.copies.load().get(&node).map(|copies| look(copies))
+    }
+
+    fn add(
+        &self,
+        node: NodeId,
+        slots: impl IntoIterator<Item = u32>,
+        kind: impl Fn(&SharedMarks) -> &SharedSlotSet,
+    ) {
+        let mut slots = slots.into_iter().peekable();
+        if slots.peek().is_some() && self.look(node, |_| ()).is_none() {
+            let copies = Arc::new(StaleCopies::new(self.slots));
+            self.copies.update(|all| _ = all.entry(node).or_insert(Arc::clone(&copies)));
         }
-        self.are_any.store(!all.is_empty(), Ordering::Release);
-        result
+        self.look(node, |copies| kind(&copies.new).add(slots));
     }
 }
 
@@ -259,6 +347,9 @@ mod tests {
     use super::*;
     use crate::test_nodes::{START_MS, node_of};
     use std::sync::atomic::AtomicU64;
+    use std::sync::mpsc;
+    use std::thread;
+    use std::time::Duration;
 
     const NODE: NodeId = NodeId(2);
 
@@ -272,7 +363,7 @@ mod tests {
 
     #[test]
     fn slots_are_stale_until_their_sync_has_ended() {
-        let stale = StaleSlots::default();
+        let stale = StaleSlots::new(256);
         stale.mark(NODE, [3, 255, 3]);
         stale.mark(NodeId(3), []);
         assert_eq!((stale.count(NODE), stale.due(at(0))), (2, vec![NODE]));
@@ -287,9 +378,40 @@ mod tests {
         assert!(stale.is_synced(NODE) && stale.are_all_synced());
     }
 
+    #[test]
+    fn workers_do_not_wait_for_the_threads_that_sync() {
+        let stale = StaleSlots::new(256);
+        stale.mark(NODE, [3]);
+        let copies = Arc::clone(&stale.copies.load()[&NODE]);
+        let held = (copies.attempts.locked(), stale.absences.locked(), stale.served.locked());
+        let (done, result) = mpsc::channel();
+        thread::scope(|scope| {
+            scope.spawn(|| {
+                stale.mark_missed(NODE, [9]);
+                done.send([3, 4, 9].map(|slot| stale.has(NODE, slot))).unwrap();
+            });
+            let result = result.recv_timeout(Duration::from_secs(20));
+            drop(held);
+            assert_eq!(result, Ok([true, false, true]));
+        });
+    }
+
+    #[test]
+    fn a_node_that_is_forgotten_during_its_sync_gets_no_marks_back() {
+        let stale = StaleSlots::new(256);
+        stale.mark_missed(NODE, [3]);
+        stale.begin_sync(NODE);
+        stale.forget(NODE);
+        assert!(!stale.has(NODE, 3) && !stale.is_synced(NODE));
+        stale.end_sync(NODE, TransferOutcome::Lost, at(0));
+        assert!(stale.are_all_synced());
+        stale.forget(NODE);
+        assert_eq!(stale.nodes(), []);
+    }
+
     /// The number of attempts, with pauses between them, until a sync with this outcome is given up.
     fn attempts(outcome: TransferOutcome) -> u32 {
-        let stale = StaleSlots::default();
+        let stale = StaleSlots::new(256);
         stale.mark_missed(NODE, [7]);
         let mut attempts = 0;
         while !stale.is_synced(NODE) && attempts < 10 {
@@ -316,7 +438,7 @@ mod tests {
         for (slot, version) in [(1, 10), (2, 10), (3, 30), (4, 30)] {
             forgotten.raise(slot, Version(version));
         }
-        let stale = StaleSlots::default();
+        let stale = StaleSlots::new(256);
         let doubted = || [0, 1, 2, 3, 4].map(|slot| stale.doubts(NODE).up_to(slot, forgotten).0);
         stale.note_served(0..4);
         assert_eq!(doubted(), [0; 5]);

@@ -37,7 +37,7 @@ impl Failover {
     /// Holds back slots that this node takes over from nodes which may still execute.
     pub(crate) fn hold_back(&mut self, slots: &[u32]) {
         if !slots.is_empty() {
-            self.router.cluster().held_back.add(slots);
+            self.router.cluster().held_back.add(slots.iter().copied());
             self.held_back_since.get_or_insert(self.router.shared().elapsed());
         }
     }
@@ -86,14 +86,14 @@ mod tests {
         failover.release_slots();
         assert_eq!(cluster.failovers.counts().0, 0, "no node has failed");
         failover.peers_stopped_executing([OTHER]);
-        let slots = cluster.held_back.len();
+        let slots = cluster.held_back.snapshot().len();
         assert!(slots > 0 && slots < shared.store.slots(), "{slots} slots had the other primary");
         clock_ms.fetch_add(120, Ordering::Relaxed);
         let last_version = shared.store.last_version();
         failover.release_slots();
         assert!(failover.is_idle());
         assert!(!failover.take_need_for_check(), "the only other copy is gone");
-        assert_eq!(cluster.held_back.len(), 0);
+        assert_eq!(cluster.held_back.snapshot().len(), 0);
         assert_eq!(cluster.failovers.counts(), (1, Duration::from_millis(120)));
         assert!(shared.store.last_version().unix_ms() > last_version.unix_ms());
     }

@@ -60,7 +60,7 @@ impl Scene {
     /// Has this node wait for the lease of a previous primary.
     fn hold_back(&self, key: &str) {
         let slot = self.session.router.view(|view| view.slot(view.hash(key.as_bytes())));
-        self.shared.cluster.held_back.add(&[slot]);
+        self.shared.cluster.held_back.add([slot]);
     }
 }
 

@@ -67,7 +67,7 @@ fn failovers(cluster: &ClusterPeers) {
     set(
         "ringcached_slots_in_failover",
         "Slots that this node is still taking over from failed nodes, whose requests are waiting",
-        cluster.held_back.len().into(),
+        cluster.held_back.snapshot().len().into(),
     );
 }
 

@@ -130,7 +130,7 @@ impl PeerSyncs {
     pub(super) fn forget_marks(&self, known: &Knowledge) {
         let Some(rings) = known.rings() else { return };
         let stale = &self.shared.cluster.stale;
-        for node in stale.lacking().into_keys() {
+        for node in stale.nodes() {
             if !rings.has(node) && known.members().find(node).is_none() {
                 stale.forget(node);
             }
