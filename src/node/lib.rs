@@ -59,7 +59,7 @@ pub use crate::warm::WarmFile;
 pub mod testing {
     pub use crate::control::controller::coordinator::PHASE_WAIT_LOG_MS;
     pub use crate::control::controller::ring_follower::HAND_OVER_MS;
-    pub use crate::control::controller::{ControlEffect, Controller, ControllerConfig};
+    pub use crate::control::controller::{ControlEffect, Controller, ControllerConfig, Transmit};
     pub use crate::observe::counters::Sums;
     pub use crate::peers::copies::BATCH_BYTES_HIGH;
     pub use crate::replication::transfer::SlotTransfer;

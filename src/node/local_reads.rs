@@ -104,7 +104,6 @@ fn value(found: &StoredItem<'_>) -> Bytes {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::peers::leases::PrimaryLeases;
     use crate::shared_view::SharedView;
     use crate::test_nodes::{START_MS, node_of};
     use ringcached_protocol::item::{Expiry, Op, StoreMode, StoreOp};
@@ -146,7 +145,7 @@ mod tests {
     /// Gives the node leases from all others for this long.
     fn lease(shared: &Shared, term: Duration) {
         let cluster = &shared.cluster;
-        PrimaryLeases::new(cluster, Duration::from_secs(4));
+        cluster.leases.set_term(Duration::from_secs(4));
         cluster.leases.set_required(shared.view.reader().view(), ME, shared.now());
         cluster.leases.set(OTHER, shared.now() + term);
     }

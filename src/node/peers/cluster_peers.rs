@@ -11,7 +11,7 @@ use super::directory::PeerDirectory;
 use super::draining::DrainHandle;
 use super::held_leases::HeldLeases;
 use super::outdated::OutdatedSlots;
-use super::overview::{ClientRoster, ClusterOverview, InfoVersion, OverviewCell};
+use super::overview::{ClientRoster, ClusterOverview, OverviewCell};
 use super::peer::{FailedCall, Peer};
 use super::purge::Purges;
 use super::reach::UnreachableNodes;
@@ -30,7 +30,7 @@ use ringcached_ring::NodeId;
 use ringcached_store::StoredItem;
 use ringcached_sync::Locked;
 use ringcached_transport::peers::Link;
-use ringcached_wire::{BULK_LANE, Clocks, Flush, Message, SyncDone};
+use ringcached_wire::{BULK_LANE, Flush, Message};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use tracing::{info, warn};
@@ -179,31 +179,11 @@ impl ClusterPeers {
         self.unconfirmed.forget(node);
     }
 
-    /// Tells a node that this one has sent it everything it lacked. `announced` is the node info
-    /// that the receiver had announced, and `ring` the ring by which it owns its slots. The message
-    /// carries the flush floor, this node's own info version and the live nodes. Returns whether it
-    /// was sent.
-    pub(crate) fn send_sync_done(
-        &self,
-        node: NodeId,
-        announced: InfoVersion,
-        ring: u64,
-        floor: Version,
-    ) -> bool {
-        let InfoVersion { generation, sequence } = announced;
-        let overview = self.overview();
-        let live = overview.members.iter().filter(|(_, member)| member.is_live());
-        let live = live.filter(|&(other, member)| other != node && member.is_compatible());
-        let live: Vec<u8> = live.flat_map(|(other, _)| other.0.to_le_bytes()).collect();
-        let own_sequence = overview.info.as_ref().map_or(0, |info| info.sequence);
-        let floor = floor.0;
-        let message = SyncDone { floor, generation, sequence, ring, own_sequence, live: &live };
-        self.tell(node, &Message::SyncDone(message))
-    }
-
-    /// Sends a node a message without a reply. Returns whether it was sent.
-    pub(crate) fn tell(&self, node: NodeId, message: &Message<'_>) -> bool {
-        self.peers.get(node).is_some_and(|peer| peer.send(|frame| message.encode(frame)))
+    /// Sends a node a message without a reply. It is lost if there is no link, or no room on it.
+    pub(crate) fn tell(&self, node: NodeId, message: &Message<'_>) {
+        if let Some(peer) = self.peers.get(node) {
+            peer.send(|frame| message.encode(frame));
+        }
     }
 
     /// Announces a flush to the given nodes. The completion ends when all of them have applied it.
@@ -238,8 +218,20 @@ impl ClusterPeers {
         message: impl Fn(u32) -> Message<'m>,
     ) -> Arc<Completion> {
         let completion = Arc::new(Completion::for_all(to.len()));
+        self.send_calls(&completion, to, now, message);
+        completion
+    }
+
+    /// Does what [`Self::call_all`] does, for a completion that exists already.
+    pub(crate) fn send_calls<'m>(
+        &self,
+        completion: &Arc<Completion>,
+        to: &[NodeId],
+        now: Timestamp,
+        message: impl Fn(u32) -> Message<'m>,
+    ) {
         for (number, &node) in to.iter().enumerate() {
-            let call = Call::awaited_by(&completion, number as u16, now);
+            let call = Call::awaited_by(completion, number as u16, now);
             let send = |call, link: &Link| link.send(|frame| message(call).encode(frame));
             match self.peers.get(node) {
                 // A failed call is reported through `completion`.
@@ -247,7 +239,6 @@ impl ClusterPeers {
                 None => call.end(CallOutcome::Unsent),
             }
         }
-        completion
     }
 
     /// Sets the addresses that clients get from now on.
@@ -322,12 +313,5 @@ impl ClusterPeers {
     /// Marks the slots of copies that did not reach a node as stale.
     pub(crate) fn mark_stale(&self, node: NodeId, failed: FailedCall) {
         self.stale.mark_missed(node, failed.slots);
-    }
-
-    /// Announces this node's clocks to these nodes.
-    pub(crate) fn announce_clocks(&self, clocks: Clocks, to: &[NodeId]) {
-        for &node in to {
-            self.tell(node, &Message::Clocks(clocks));
-        }
     }
 }

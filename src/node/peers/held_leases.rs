@@ -6,16 +6,17 @@ use ringcached_ring::{KeyHash, NodeId};
 use ringcached_sync::Published;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
 
 /// A failure may be detected this fraction of a term after the end of a lease, and the next primary
 /// still takes over at once. The holder pauses that much longer, so it has a full term to learn of it.
-pub(super) const LATE_DETECTION: u32 = 4;
+pub(crate) const LATE_DETECTION: u32 = 4;
 
 /// The leases that other nodes have granted to this one. The control thread changes them, and all
 /// workers read them.
 #[derive(Debug, Default)]
 pub(crate) struct HeldLeases {
-    pub(super) term_ms: AtomicU64,
+    term_ms: AtomicU64,
     /// The time at which the first of the leases ends, in Unix milliseconds.
     all_until: AtomicU64,
     /// The last lease from each node.
@@ -90,6 +91,11 @@ impl HeldLeases {
         self.publish(leases);
     }
 
+    /// Sets how long a lease lasts.
+    pub(crate) fn set_term(&self, term: Duration) {
+        self.term_ms.store(term.as_millis() as u64, Ordering::Relaxed);
+    }
+
     /// Notes until when `node` has granted a lease.
     pub(crate) fn set(&self, node: NodeId, until: Timestamp) {
         let mut leases = self.copy();
@@ -99,7 +105,7 @@ impl HeldLeases {
     }
 
     /// Forgets the lease of a node that has restarted.
-    pub(super) fn forget(&self, node: NodeId) {
+    pub(crate) fn forget(&self, node: NodeId) {
         self.leases.update(|leases| leases.remove(&node));
     }
 

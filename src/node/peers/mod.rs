@@ -15,7 +15,6 @@ pub(crate) mod draining;
 pub(crate) mod held_leases;
 pub(crate) mod inspection;
 pub(crate) mod latency;
-pub(crate) mod leases;
 pub(crate) mod outdated;
 pub(crate) mod overview;
 pub(crate) mod peer;

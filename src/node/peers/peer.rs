@@ -150,11 +150,10 @@ impl Peer {
         call.map_or(Ok(()), |call| Err(unsent(call)))
     }
 
-    /// Sends a message without a reply. It is lost if there is no link or no room. Returns whether
-    /// it was sent.
-    pub(crate) fn send(&self, write: impl FnOnce(&mut Vec<u8>)) -> bool {
+    /// Sends a message without a reply. It is lost if there is no link or no room.
+    pub(crate) fn send(&self, write: impl FnOnce(&mut Vec<u8>)) {
         let link = self.lock_first().link.clone();
-        link.is_some_and(|link| link.send(write).is_ok())
+        _ = link.map(|link| link.send(write));
     }
 
     /// Whether the node has sent no reply on this lane for `ms` milliseconds. A node that answers

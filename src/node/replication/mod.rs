@@ -3,22 +3,21 @@
 //! Writes reach the other owners as they happen. Whatever else makes two copies differ is mended by
 //! one mechanism, the slot sync. A node syncs some slots of another one in three steps:
 //!
-//! 1. They compare the [`digests`] of the slots, and leave out those that are equal.
+//! 1. They compare the digests of the slots, and leave out those that are equal.
 //! 2. The sender lists its items by hash and version, and sends those that the receiver asks for
 //!    ([`pass`], [`verdict`]).
 //! 3. The sender says what it has forgotten in each slot. If the receiver may have missed such a
 //!    write, it lists its own items in turn, and drops those that the sender lacks
 //!    ([`confirmation`]).
 //!
-//! [`sync`] decides when a sync begins, and [`transfer`] carries it out on a thread of its own.
+//! The controller decides when a sync begins, and does the first step. [`transfer`] does the others on
+//! a thread of its own.
 
 mod confirmation;
-pub(crate) mod digests;
 pub(crate) mod failover;
 mod in_flight;
 mod pass;
 pub(crate) mod recent_reads;
-pub(crate) mod sync;
 pub(crate) mod transfer;
 mod transfer_rate;
 pub(crate) mod verdict;

@@ -7,32 +7,36 @@
 use crate::shared::Shared;
 use ringcached_ring::NodeId;
 use ringcached_store::RECENT_READS_MAX;
-use ringcached_wire::{Message, RecentReads};
 use std::collections::BTreeMap;
 
-/// Sends the other owners the items that were read since the last call. Returns whether they were so
-/// many that the next call has to follow soon, or some would be lost.
-pub(crate) fn send_to_owners(shared: &Shared) -> bool {
+/// The items that were read since the last report.
+#[derive(Debug, Default)]
+pub(crate) struct ReadReports {
+    /// The encoded hashes for each of their other owners. If a report is lost, the next reads of the
+    /// same items are reported again.
+    pub(crate) by_owner: BTreeMap<NodeId, Vec<u8>>,
+    /// Whether they are so many that the next report has to follow soon, or some would be lost.
+    pub(crate) are_many: bool,
+}
+
+/// Takes the reads since the last call.
+pub(crate) fn take_reports(shared: &Shared) -> ReadReports {
     let reads = shared.store.take_recent_reads();
     if reads.is_empty() {
-        return false;
+        return ReadReports::default();
     }
     let mut reader = shared.view.reader();
     let view = reader.view();
-    let mut hashes: BTreeMap<NodeId, Vec<u8>> = BTreeMap::new();
+    let mut by_owner: BTreeMap<NodeId, Vec<u8>> = BTreeMap::new();
     for &hash in &reads {
         for owner in view.read_owners(hash).iter().map(|owner| view.node(owner)) {
             if owner != shared.cluster.me {
-                hashes.entry(owner).or_default().extend(hash.0.to_le_bytes());
+                by_owner.entry(owner).or_default().extend(hash.0.to_le_bytes());
             }
         }
     }
-    for (node, hashes) in hashes {
-        // If the message is lost, the next reads of the same items are reported again.
-        shared.cluster.tell(node, &Message::RecentReads(RecentReads { hashes: &hashes }));
-    }
     // A long tick takes five short ones.
-    reads.len() > RECENT_READS_MAX / 8
+    ReadReports { by_owner, are_many: reads.len() > RECENT_READS_MAX / 8 }
 }
 
 #[cfg(test)]
@@ -54,11 +58,11 @@ mod tests {
         // Reads are recorded once half of the memory is in use.
         let set = Op::Store(StoreOp::new(StoreMode::Set, &[0; 10_000], Expiry::Never));
         keys.clone().for_each(|key| shared.store.apply(key, shared.now(), &set, |_, _| ()));
-        assert!(!send_to_owners(&shared));
+        assert!(!take_reports(&shared).are_many);
         assert_eq!(
             keys.filter_map(|key| shared.store.get(key, shared.now(), |_| ())).count(),
             4000
         );
-        assert!(send_to_owners(&shared) && !send_to_owners(&shared));
+        assert!(take_reports(&shared).are_many && !take_reports(&shared).are_many);
     }
 }

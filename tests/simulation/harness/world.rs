@@ -613,6 +613,9 @@ impl World {
                         up.controller.handle_frame(&link_end.link, &frame, now).unwrap(),
                         "the frame is not a message"
                     );
+                    while let Some(transmit) = up.controller.poll_transmit() {
+                        transmit.send(&up.shared);
+                    }
                 }
                 up.controller.handle_idle().unwrap();
                 self.process_effects(to);
@@ -744,6 +747,9 @@ impl World {
             let Some(up) = &mut self.nodes[number].up else { return };
             while let Some(event) = up.agent.poll_event() {
                 up.controller.handle_event(&event, now).unwrap();
+            }
+            while let Some(transmit) = up.controller.poll_transmit() {
+                transmit.send(&up.shared);
             }
             let mut effects = Vec::new();
             while let Some(effect) = up.controller.poll_effect() {

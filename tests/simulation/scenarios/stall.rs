@@ -129,10 +129,12 @@ fn a_write_succeeds_despite_a_stalled_replica() {
     }
 }
 
-/// Among many nodes, one stall in nine is detected only after the primary's lease has ended.
+/// Some stalls are detected only after the primary's lease of 3.4 s has ended. That costs nothing more,
+/// unless it is so late that the primary may have gone on without a lease.
 #[test]
 fn writes_resume_soon_after_a_stalled_primary_is_declared_down() {
-    for seed in 0..20 {
+    let mut late_detections = 0;
+    for seed in 0..24 {
         let mut world =
             World::with_latency(seed, &Plan { nodes: 8, ..THREE }, 0, GossipConfig::lan());
         wait_until_settled(&mut world, seed, "at the start");
@@ -141,12 +143,23 @@ fn writes_resume_soon_after_a_stalled_primary_is_declared_down() {
         world.stall(2, 30_000);
         let from = world.now_ms();
         let set = format!("set {key} 0 0 1\r\nx\r\n");
+        let members =
+            |world: &World| world.nodes[1].up.as_ref().unwrap().controller.members().clone();
+        while members(&world).iter().all(|(_, member)| member.is_live()) {
+            world.step();
+            assert!(world.now_ms() < from + 5000, "seed {seed}: the stall is not detected");
+        }
+        let down_ms = world.now_ms() - from;
+        let limit_ms = 50 + if down_ms < 3800 { down_ms.max(3400) } else { down_ms + 3400 };
+        late_detections += u32::from((3400..3800).contains(&down_ms));
         while ask(&mut world, &mut Client::new(0), &set) != "STORED\r\n" {
             world.step();
-            assert!(world.now_ms() < from + 4000, "seed {seed}: writes still fail");
+            assert!(world.now_ms() < from + limit_ms, "seed {seed}: writes still fail");
         }
-        assert!(world.now_ms() < from + 4000, "seed {seed}: {} ms", world.now_ms() - from);
+        let took_ms = world.now_ms() - from;
+        assert!(took_ms < limit_ms, "seed {seed}: down after {down_ms} ms, stored after {took_ms}");
     }
+    assert!(late_detections > 0, "no seed tests a detection that is a little late");
 }
 
 /// Nodes that hear that it joins take over its slots, and accept no more copies from it.

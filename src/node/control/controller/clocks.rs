@@ -1,6 +1,7 @@
 //! Clocks: tells the other nodes the time, and warns if this machine's clock is wrong.
 
 use super::effects::{ControlEffect, EffectQueue};
+use super::transmit::ControlNotice;
 use crate::shared::Shared;
 use ringcached_protocol::item::Timestamp;
 use ringcached_report::CLOCK_OFF_MS;
@@ -37,7 +38,7 @@ impl ClockWatch {
     ) {
         if now >= self.next_report_at {
             self.next_report_at = now.after_ms(CLOCK_SEND_MS);
-            out.tell_clocks(others.to_vec(), shared.clocks());
+            out.tell(others.to_vec(), ControlNotice::Clocks(shared.clocks()));
             self.check_wall_clock(shared, out);
         }
     }

@@ -2,13 +2,13 @@
 //! Both are plain values, and nothing in here carries them out.
 
 use super::coordinator::PhaseWait;
-use super::transmit::{Answers, ControlCall, ControlReply, Transmit};
+use super::transmit::{Answers, ControlCall, ControlNotice, ControlReply, Transmit};
 use ringcached_cluster::{Fitness, MemberChange, NodeInfo, PartitionClaim, PlanFlaw, RingPhase};
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::NodeId;
 use ringcached_transport::peers::Link;
+use ringcached_wire::NodeGeneration;
 use ringcached_wire::gossip::Identity;
-use ringcached_wire::{Clocks, NodeGeneration};
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -75,18 +75,18 @@ impl EffectQueue {
 
     /// Queues a message for this very link, because call numbers mean nothing on any other.
     pub(super) fn reply(&mut self, link: &Arc<Link>, reply: ControlReply) {
-        self.transmits.push_back(Transmit::Reply(Arc::clone(link), reply));
+        self.transmits.push_back(Transmit::reply(link, reply));
     }
 
     /// Queues a call to each of these nodes. Its deadline counts from `now`.
     pub(crate) fn call(&mut self, to: Vec<NodeId>, call: ControlCall, now: Timestamp) -> Answers {
-        let answers = Answers::default();
-        self.transmits.push_back(Transmit::Call { to, call, at: now, answers: answers.clone() });
+        let (transmit, answers) = Transmit::call(to, call, now);
+        self.transmits.push_back(transmit);
         answers
     }
 
-    pub(super) fn tell_clocks(&mut self, to: Vec<NodeId>, clocks: Clocks) {
-        self.transmits.push_back(Transmit::Clocks(to, clocks));
+    pub(super) fn tell(&mut self, to: Vec<NodeId>, notice: ControlNotice) {
+        self.transmits.push_back(Transmit::notice(to, notice));
     }
 
     pub(super) fn pop_effect(&mut self) -> Option<ControlEffect> {

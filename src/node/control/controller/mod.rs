@@ -11,19 +11,20 @@
 //! 3. The [`Knowledge`](knowledge::Knowledge) of this node, the members and the ring, which all
 //!    others only read.
 //!
-//! The parts put what they want done into an [`EffectQueue`]. The caller takes each
-//! [`ControlEffect`] with [`Controller::poll_effect`] and carries it out. Messages for other nodes
-//! cannot wait that long, because they must keep their order with the replies and the slot syncs on
-//! the same links. So the controller hands them to [`transmit`] between its steps.
+//! The parts put what they want done into an [`EffectQueue`]. After each input, the caller takes the
+//! messages for other nodes with [`Controller::poll_transmit`] and sends them. It takes everything
+//! else with [`Controller::poll_effect`].
 
 mod announces;
 mod catching_up;
 mod clocks;
 pub(crate) mod coordinator;
+mod digests;
 pub(crate) mod effects;
 mod fallback;
 mod joining;
 mod knowledge;
+mod leases;
 mod leaving;
 mod lifecycle;
 mod membership;
@@ -34,6 +35,7 @@ mod purging;
 mod reachability;
 mod reconciler;
 pub(crate) mod ring_follower;
+mod slot_sync;
 mod status;
 mod takeover;
 #[cfg(test)]
@@ -44,6 +46,7 @@ mod withdrawal;
 mod witnesses;
 
 pub use effects::ControlEffect;
+pub use transmit::Transmit;
 
 use crate::peer_server::executor::{ControlMessage, InvalidMessage, PeerExecutor};
 use crate::peers::barrier::Barrier;
@@ -77,7 +80,7 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
-use transmit::ControlReply;
+use transmit::{ControlNotice, ControlReply};
 use withdrawal::Withdrawal;
 
 /// How a [`Controller`] takes part in its cluster.
@@ -282,7 +285,6 @@ impl Controller {
         if !self.has_served() {
             // A peer that catches up must know that this node is no witness for it.
             self.out.reply(link, ControlReply::NeverServed);
-            self.send_messages();
         }
         self.unlinked.check_soon();
         self.check_links()?;
@@ -348,7 +350,6 @@ impl Controller {
     pub fn handle_process_exit(&mut self, ended: NodeGeneration, now: Timestamp) {
         let me = self.reconciler.known().info();
         self.exits.begin(ended, me, &self.shared.cluster, now, &mut self.out);
-        self.send_messages();
     }
 
     /// Handles a frame from another node. Returns false if the frame is invalid and the link must
@@ -381,7 +382,9 @@ impl Controller {
                 self.coordinator.handle_newer_ring(&rings, &mut self.follower, known);
             }
             ControlMessage::PhaseApplied(version) => self.coordinator.note_applied(node, version),
-            ControlMessage::LeaseRequest(term) => self.reconciler.leases().grant(node, term, now),
+            ControlMessage::LeaseRequest(term) => {
+                self.reconciler.leases().grant(node, term, now, &mut self.out)
+            }
             ControlMessage::NeverServed(message) => {
                 if message.receiver_generation == self.info().generation {
                     let peer = NodeGeneration { node, generation: link.generation() };
@@ -392,7 +395,6 @@ impl Controller {
             ControlMessage::Announce(_, info) if info.node != node => return Ok(false),
             ControlMessage::Announce(call, info) => self.handle_announce(link, call, info, now)?,
         }
-        self.send_messages();
         Ok(true)
     }
 
@@ -446,12 +448,6 @@ impl Controller {
     /// # Errors
     /// See [`Controller::handle_event`].
     pub fn handle_tick(&mut self, now: Timestamp) -> Result<(), RingError> {
-        let result = self.tick(now);
-        self.send_messages();
-        result
-    }
-
-    fn tick(&mut self, now: Timestamp) -> Result<(), RingError> {
         let cluster = &self.shared.cluster;
         if !cluster.stalls.has_ticked_lately(now) {
             self.reconciler.step_down_after_stall(now, &mut self.out)?;
@@ -487,12 +483,12 @@ impl Controller {
     fn keep_peers_up_to_date(&mut self, now: Timestamp) {
         let others = self.reconciler.known().membership().live_others();
         self.clocks.advance(&self.shared, &others, now, &mut self.out);
-        // The next three steps send at once, and must not overtake what is queued.
-        self.send_messages();
-        self.has_many_reads = recent_reads::send_to_owners(&self.shared);
-        self.reconciler.leases().step(&others, now, |cluster, node, term_ms| {
-            transmit::request_lease(cluster, node, term_ms, now)
-        });
+        let reads = recent_reads::take_reports(&self.shared);
+        self.has_many_reads = reads.are_many;
+        for (owner, hashes) in reads.by_owner {
+            self.out.tell(vec![owner], ControlNotice::RecentReads(hashes));
+        }
+        self.reconciler.leases().step(&others, now, &mut self.out);
         let input = SyncInput {
             is_settled: self.is_settled(),
             awaits_seeds: self.awaits_seeds(now),
@@ -501,7 +497,6 @@ impl Controller {
         self.reconciler.advance_syncs(input, now, &mut self.out);
         self.reconciler.greet_lost_nodes(others.len(), now, &mut self.out);
         self.reconciler.announce_flush_floor(now, &mut self.out);
-        self.send_messages();
     }
 
     /// Advances the changes that this node drives: its join, its stop or drain, and the ring change
@@ -516,11 +511,7 @@ impl Controller {
             &mut self.out,
         )?;
         self.leaver.advance(&self.follower, &self.coordinator, reconciler, &mut self.out)?;
-        // An announcement to no peers is accepted once it is sent, and may make this node the
-        // coordinator.
-        self.send_messages();
         self.coordinator.advance(&mut self.follower, &mut self.reconciler, now, &mut self.out);
-        self.send_messages();
         Ok(())
     }
 
@@ -531,24 +522,21 @@ impl Controller {
             self.follower.apply(phase, &mut self.reconciler, &mut self.out)?;
         }
         self.follower.advance(&mut self.reconciler, &mut self.out);
-        self.send_messages();
         Ok(())
     }
 
     fn acknowledge_announces(&mut self) {
         let membership = self.reconciler.known().membership();
         self.announces.acknowledge(&self.shared.cluster, membership, &mut self.out);
-        self.send_messages();
     }
 
     fn check_links(&mut self) -> Result<(), RingError> {
         self.unlinked.check(&self.shared, &self.withdrawal, &mut self.reconciler, &mut self.out)
     }
 
-    fn send_messages(&mut self) {
-        while let Some(transmit) = self.out.pop_transmit() {
-            transmit.send(&self.shared.cluster);
-        }
+    /// Takes the next message for other nodes.
+    pub fn poll_transmit(&mut self) -> Option<Transmit> {
+        self.out.pop_transmit()
     }
 
     /// Takes the next action for the caller to carry out.
@@ -568,7 +556,6 @@ impl Controller {
         // A shutdown publishes no view, so nothing can fail.
         let _ = self.reconciler.transition(LifecycleInput::ShutDown, &mut self.out);
         let _ = self.reconciler.check_begun_work(&mut self.out);
-        self.send_messages();
         let own = self.reconciler.known().own();
         *own.lifecycle() == Lifecycle::Ended && own.is_announcement_answered()
     }

@@ -1,8 +1,9 @@
 //! Decides which peers this node syncs, and when. [`SlotSync`] does the syncing.
 
+use super::effects::EffectQueue;
 use super::knowledge::Knowledge;
 use super::lifecycle::Lifecycle;
-use crate::replication::sync::SlotSync;
+use super::slot_sync::SlotSync;
 use crate::router::Router;
 use crate::shared::Shared;
 use ringcached_cluster::{Liveness, MemberChange, MemberChangeKind};
@@ -142,11 +143,17 @@ impl PeerSyncs {
         self.sync.check_soon(now);
     }
 
-    pub(super) fn advance(&mut self, input: SyncInput, known: &Knowledge, now: Timestamp) {
-        self.sync.step(now);
-        self.sync.step_check(input.is_settled, now);
+    pub(super) fn advance(
+        &mut self,
+        input: SyncInput,
+        known: &Knowledge,
+        now: Timestamp,
+        out: &mut EffectQueue,
+    ) {
+        self.sync.step(now, out);
+        self.sync.step_check(input.is_settled, now, out);
         if !input.awaits_seeds {
-            self.sync.notify_synced(now);
+            self.sync.notify_synced(now, out);
         }
         let is_back =
             |node| known.membership().can_execute(node) && self.router.replica().executes(node);

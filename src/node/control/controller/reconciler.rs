@@ -9,6 +9,7 @@ use super::catching_up::CatchUp;
 use super::effects::{ControlEffect, EffectQueue};
 use super::fallback::Fallback;
 use super::knowledge::Knowledge;
+use super::leases::PrimaryLeases;
 use super::lifecycle::{LifecycleEffect, LifecycleInput};
 use super::peer_syncs::{PeerSyncs, SyncInput};
 use super::purging::{Purging, Receivers};
@@ -19,7 +20,6 @@ use super::view_publisher::ViewPublisher;
 use crate::control::rediscovery::Rediscovery;
 use crate::peer_server::executor::SyncedBy;
 use crate::peers::barrier::Barrier;
-use crate::peers::leases::PrimaryLeases;
 use crate::peers::overview::InfoVersion;
 use crate::router::Router;
 use crate::shared::Shared;
@@ -243,6 +243,7 @@ impl Reconciler {
             return;
         }
         if self.shared.cluster.needs_flush_announcement(floor) {
+            self.shared.cluster.note_flush_announced(floor);
             // The flush was scheduled, so no client waits for the answers.
             out.call(self.known.membership().live_others(), ControlCall::Flush(floor), now);
         }
@@ -485,7 +486,7 @@ impl Reconciler {
         let are_items_judged = self.catch_up.judge_items_before_sync(input, &self.known, now, out);
         self.catch_up.drop_unconfirmed();
         if are_items_judged && !self.catch_up.has_unconfirmed_items() {
-            self.syncs.advance(input, &self.known, now);
+            self.syncs.advance(input, &self.known, now, out);
         }
         self.syncs.record_in_sync(&self.known, now);
     }

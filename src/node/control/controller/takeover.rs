@@ -2,8 +2,8 @@
 //! expired, and the copies that they sent are stored.
 
 use super::knowledge::Knowledge;
+use super::leases::PrimaryLeases;
 use crate::peers::barrier::Barrier;
-use crate::peers::leases::PrimaryLeases;
 use crate::replication::failover::Failover;
 use crate::router::Router;
 use crate::shared::Shared;

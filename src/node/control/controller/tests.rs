@@ -62,7 +62,7 @@ fn with_peer() -> (Controller, Arc<Link>, Arc<Shared>) {
     controller.handle_event(&MemberEvent::NodeInfo(info(OTHER)), NOW).unwrap();
     let link = Arc::new(Link::detached(OTHER, 1, 1 << 20, || {}));
     controller.handle_linked(&link).unwrap();
-    drop(link.take_outgoing());
+    sent(&mut controller, &link);
     (controller, link, shared)
 }
 
@@ -85,7 +85,11 @@ struct SentBytes {
     acknowledged: Vec<u32>,
 }
 
-fn sent(link: &Link) -> SentBytes {
+/// Sends the controller's messages, and returns all that have been sent on this link.
+fn sent(controller: &mut Controller, link: &Link) -> SentBytes {
+    while let Some(transmit) = controller.poll_transmit() {
+        transmit.send(&controller.shared);
+    }
     let mut sent = SentBytes::default();
     let mut frames = Frames::new(1 << 20);
     frames.push(&link.take_outgoing());
@@ -108,13 +112,16 @@ fn a_shutdown_waits_until_the_peers_acknowledge_it() {
     let router = Rc::new(Router::new(&shared, 0));
     let batch = Router::begin_batch(&router);
     assert!(!controller.poll_shutdown());
-    assert!(sent(&link).infos.is_empty(), "a batch is still under way");
+    assert!(sent(&mut controller, &link).infos.is_empty(), "a batch is still under way");
     drop(batch);
     assert!(!controller.poll_shutdown());
-    let infos = sent(&link).infos;
+    let infos = sent(&mut controller, &link).infos;
     let [(call, ref info)] = infos[..] else { panic!("{infos:?}") };
     assert_eq!((info.node, info.state), (ME, NodeState::Joining));
-    assert!(!controller.poll_shutdown() && sent(&link).infos.is_empty(), "announced again");
+    assert!(
+        !controller.poll_shutdown() && sent(&mut controller, &link).infos.is_empty(),
+        "announced again"
+    );
     let ack = message(&Message::Ack(Ack { call, accepted: true }));
     assert!(controller.handle_frame(&link, &ack, NOW).unwrap());
     assert!(controller.poll_shutdown());
@@ -124,6 +131,7 @@ fn a_shutdown_waits_until_the_peers_acknowledge_it() {
 fn a_shutdown_does_not_wait_for_a_lost_link() {
     let (mut controller, link, _shared) = with_peer();
     assert!(!controller.poll_shutdown());
+    assert_eq!(sent(&mut controller, &link).infos.len(), 1);
     controller.handle_unlinked(&link).unwrap();
     assert!(controller.poll_shutdown());
 }
@@ -136,7 +144,7 @@ fn a_shutdown_is_acknowledged_once_all_calls_to_the_node_ended() {
     let requests = Vec::new();
     let execute = Execute { call: 0, deadline_ms: 0, role, clock_s: 0, room_bytes: 0, requests };
     let _waits = Router::new(&shared, 0).rpc().execute(OTHER, NOW, execute, &[]);
-    let [call] = sent(&link).executes[..] else { panic!("one call must be sent") };
+    let [call] = sent(&mut controller, &link).executes[..] else { panic!("one call must be sent") };
     let info = NodeInfo { sequence: 9, state: NodeState::Joining, ..info(OTHER) };
     let bytes = ringcached_wire::encode_info(&info).unwrap();
     let announce = message(&Message::Announce(Announce { call: 5, info: &bytes }));
@@ -144,11 +152,11 @@ fn a_shutdown_is_acknowledged_once_all_calls_to_the_node_ended() {
     controller.handle_tick(NOW).unwrap();
     assert!(!controller.reconciler.known().membership().can_execute(OTHER));
     assert!(shared.view.reader().view().is_unavailable(OTHER), "it gets no more copies");
-    assert!(sent(&link).acknowledged.is_empty(), "a call is still open");
+    assert!(sent(&mut controller, &link).acknowledged.is_empty(), "a call is still open");
     let ack = message(&Message::Ack(Ack { call, accepted: true }));
     assert!(controller.handle_frame(&link, &ack, NOW).unwrap());
     controller.handle_idle().unwrap();
-    assert_eq!(sent(&link).acknowledged, [5]);
+    assert_eq!(sent(&mut controller, &link).acknowledged, [5]);
     assert!(cluster.stale.is_synced(OTHER), "a node that shuts down is not synced");
 }
 

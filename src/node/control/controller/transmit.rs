@@ -3,24 +3,30 @@
 
 use crate::peer_server::executor::{acknowledge, respond};
 use crate::peers::ClusterPeers;
-use crate::peers::completion::Completion;
+use crate::peers::completion::{CallOutcome, Completion};
+use crate::peers::overview::InfoVersion;
+use crate::shared::Shared;
 use ringcached_cluster::RingVersion;
 use ringcached_protocol::item::{Timestamp, Version};
 use ringcached_ring::NodeId;
 use ringcached_transport::peers::Link;
 use ringcached_wire::{
-    Announce, ApplyPhase, Clocks, LeaseRequest, Message, NeverServed, PathProbe, PhaseApplied,
+    Announce, ApplyPhase, Clocks, CompareDigests, Flush, LeaseRequest, Message, NeverServed,
+    PathProbe, PhaseApplied, RecentReads, SyncDone,
 };
-use std::cell::OnceCell;
 use std::rc::Rc;
 use std::sync::Arc;
 
-/// A message that waits to be sent.
+/// A message that the controller has for other nodes. Its caller has to [send](Self::send) it.
 #[derive(Debug)]
-pub(super) enum Transmit {
+#[must_use]
+pub struct Transmit(Outgoing);
+
+#[derive(Debug)]
+enum Outgoing {
     Reply(Arc<Link>, ControlReply),
     Call { to: Vec<NodeId>, call: ControlCall, at: Timestamp, answers: Answers },
-    Clocks(Vec<NodeId>, Clocks),
+    Notice(Vec<NodeId>, ControlNotice),
 }
 
 /// A message for one link, which gets no answer.
@@ -36,7 +42,7 @@ pub(super) enum ControlReply {
     NeverServed,
 }
 
-/// A message that its receivers accept or refuse.
+/// A message that its receivers answer.
 #[derive(Debug)]
 pub(crate) enum ControlCall {
     /// The encoded info of this node.
@@ -46,21 +52,67 @@ pub(crate) enum ControlCall {
     Flush(Version),
     /// Tests whether a packet with this padding gets through.
     PathProbe(&'static [u8]),
+    LeaseRequest {
+        term_ms: u32,
+    },
+    /// The encoded slots whose digests are wanted.
+    CompareDigests(Vec<u8>),
+}
+
+/// A message that gets no answer, and may be lost.
+#[derive(Debug)]
+pub(super) enum ControlNotice {
+    Clocks(Clocks),
+    /// The encoded hashes of keys that were read here.
+    RecentReads(Vec<u8>),
+    /// This node has sent the receiver everything that it lacked when it announced this info, in the
+    /// slots that it owns by this ring. `live` holds the encoded IDs of the other live nodes.
+    SyncDone {
+        announced: InfoVersion,
+        ring: u64,
+        floor: Version,
+        own_sequence: u64,
+        live: Vec<u8>,
+    },
 }
 
 /// The answers to a call. A call that has not been sent yet counts as unanswered.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Answers(Rc<OnceCell<Arc<Completion>>>);
+#[derive(Clone, Debug)]
+pub(crate) struct Answers(Arc<Completion>);
 
 impl Transmit {
-    pub(super) fn send(self, cluster: &ClusterPeers) {
-        match self {
-            Self::Reply(link, reply) => reply.send(&link),
-            Self::Call { to, call, at, answers } => {
-                answers.0.get_or_init(|| call.send(cluster, &to, at));
+    pub(super) fn reply(link: &Arc<Link>, reply: ControlReply) -> Self {
+        Self(Outgoing::Reply(Arc::clone(link), reply))
+    }
+
+    pub(super) fn call(to: Vec<NodeId>, call: ControlCall, at: Timestamp) -> (Self, Answers) {
+        let answers = Answers(Arc::new(Completion::for_all(to.len())));
+        (Self(Outgoing::Call { to, call, at, answers: answers.clone() }), answers)
+    }
+
+    pub(super) fn notice(to: Vec<NodeId>, notice: ControlNotice) -> Self {
+        Self(Outgoing::Notice(to, notice))
+    }
+
+    /// Writes the message to the links of the node whose controller it comes from.
+    pub fn send(self, shared: &Shared) {
+        let cluster = &shared.cluster;
+        match self.0 {
+            Outgoing::Reply(link, reply) => reply.send(&link),
+            Outgoing::Call { to, call, at, answers } => {
+                cluster.send_calls(&answers.0, &to, at, |number| call.message(number));
             }
-            Self::Clocks(to, clocks) => cluster.announce_clocks(clocks, &to),
+            Outgoing::Notice(to, notice) => {
+                to.into_iter().for_each(|node| notice.send(cluster, node));
+            }
         }
+    }
+
+    /// Answers a call in place of its only receiver.
+    #[cfg(test)]
+    pub(super) fn answer(self, answer: impl FnOnce(NodeId, &ControlCall) -> CallOutcome) {
+        let Outgoing::Call { to, call, answers, .. } = self.0 else { panic!("it is no call") };
+        answers.0.answer(0, answer(to[0], &call));
     }
 }
 
@@ -86,17 +138,32 @@ impl ControlReply {
 }
 
 impl ControlCall {
-    fn send(&self, cluster: &ClusterPeers, to: &[NodeId], now: Timestamp) -> Arc<Completion> {
+    fn message(&self, call: u32) -> Message<'_> {
         match self {
-            Self::Announce(info) => {
-                cluster.call_all(to, now, |call| Message::Announce(Announce { call, info }))
+            Self::Announce(info) => Message::Announce(Announce { call, info }),
+            Self::ApplyPhase(rings) => Message::ApplyPhase(ApplyPhase { call: Some(call), rings }),
+            Self::Flush(floor) => Message::Flush(Flush { call, floor: floor.0 }),
+            Self::PathProbe(padding) => Message::PathProbe(PathProbe { call, padding }),
+            &Self::LeaseRequest { term_ms } => {
+                Message::LeaseRequest(LeaseRequest { call, term_ms })
             }
-            Self::ApplyPhase(rings) => cluster.call_all(to, now, |call| {
-                Message::ApplyPhase(ApplyPhase { call: Some(call), rings })
-            }),
-            Self::Flush(floor) => cluster.announce_flush(*floor, to, now),
-            Self::PathProbe(padding) => {
-                cluster.call_all(to, now, |call| Message::PathProbe(PathProbe { call, padding }))
+            Self::CompareDigests(slots) => Message::CompareDigests(CompareDigests { call, slots }),
+        }
+    }
+}
+
+impl ControlNotice {
+    fn send(&self, cluster: &ClusterPeers, to: NodeId) {
+        match *self {
+            Self::Clocks(clocks) => cluster.tell(to, &Message::Clocks(clocks)),
+            Self::RecentReads(ref hashes) => {
+                cluster.tell(to, &Message::RecentReads(RecentReads { hashes }));
+            }
+            Self::SyncDone { announced, ring, floor, own_sequence, ref live } => {
+                let InfoVersion { generation, sequence } = announced;
+                let done =
+                    SyncDone { floor: floor.0, generation, sequence, ring, own_sequence, live };
+                cluster.tell(to, &Message::SyncDone(done));
             }
         }
     }
@@ -105,27 +172,21 @@ impl ControlCall {
 impl Answers {
     /// Whether every receiver has answered, or its call has failed.
     pub(crate) fn is_complete(&self) -> bool {
-        self.0.get().is_some_and(|completion| completion.is_complete())
+        self.0.is_complete()
     }
 
     /// Whether the only receiver has accepted the call.
     pub(crate) fn is_accepted(&self) -> bool {
-        self.0.get().is_some_and(|completion| completion.succeeded(0))
+        self.0.succeeded(0)
     }
 
     /// Whether all receivers that are still live have accepted the call.
     pub(super) fn are_all_met(&self) -> bool {
-        self.0.get().is_some_and(|completion| completion.all_met())
+        self.0.all_met()
     }
-}
 
-/// Asks a node for a lease. This call skips the queue, because
-/// [`PrimaryLeases`](crate::peers::leases::PrimaryLeases) keeps the completion itself.
-pub(super) fn request_lease(
-    cluster: &ClusterPeers,
-    node: NodeId,
-    term_ms: u32,
-    now: Timestamp,
-) -> Arc<Completion> {
-    cluster.call_all(&[node], now, |call| Message::LeaseRequest(LeaseRequest { call, term_ms }))
+    /// Takes the outcome of the call to the only receiver, if it has ended.
+    pub(super) fn take(&self) -> Option<CallOutcome> {
+        self.0.take(0)
+    }
 }

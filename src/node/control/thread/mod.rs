@@ -404,6 +404,7 @@ impl ControlLoop {
         let until = Instant::now() + Duration::from_millis(PEER_CLOSE_MS);
         let inbox = Arc::clone(&self.inbox);
         while !self.controller.poll_shutdown() && Instant::now() < until {
+            self.send_messages();
             let _ = timeout(TICK, inbox.wait()).await;
             self.handle_events();
             // A tick also sends the messages that wait to be batched.
@@ -415,6 +416,7 @@ impl ControlLoop {
         let began = Instant::now();
         self.check_seeds();
         log_failure(self.controller.handle_tick(now()));
+        self.send_messages();
         let rest_max = if self.controller.is_urgent() { TICK } else { TICK_IDLE };
         self.rest_until = Instant::now() + (began.elapsed() * TICK_REST).min(rest_max);
     }
@@ -490,8 +492,17 @@ impl ControlLoop {
                     }
                 }
             }
+            // The replies to later frames must not overtake these.
+            self.send_messages();
         }
         log_failure(self.controller.handle_idle());
+        self.send_messages();
+    }
+
+    fn send_messages(&mut self) {
+        while let Some(transmit) = self.controller.poll_transmit() {
+            transmit.send(&self.inbox.shared);
+        }
     }
 
     /// Stops this process if another one with the same node ID has taken its place, as when it

@@ -18,16 +18,16 @@
 //! its own clock: they are always listed. A change of expiry is not covered, because it has no
 //! version of its own. Two different slots have equal 64-bit digests by accident once in 10^19 slots.
 
-use crate::peers::completion::Completion;
+use super::effects::EffectQueue;
+use super::transmit::{Answers, ControlCall};
+use crate::peers::completion::CallOutcome;
 use crate::peers::stale_slots::Marks;
 use crate::peers::transfers::{SyncReason, SyncScope};
 use crate::router::Router;
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::NodeId;
-use ringcached_wire::{CompareDigests, Message, SYNC_ENTRIES_MAX};
+use ringcached_wire::SYNC_ENTRIES_MAX;
 use std::mem;
-use std::sync::Arc;
-use std::task::Waker;
 
 /// Maximum digest requests to one node at a time. A ring of 2^20 slots takes 16 round trips.
 const COMPARES_MAX: usize = 16;
@@ -38,7 +38,7 @@ pub(super) struct DigestComparison {
     to: NodeId,
     /// Slots to ask for, taken from the end.
     remaining: Vec<u32>,
-    in_flight: Vec<(Vec<u32>, Arc<Completion>)>,
+    in_flight: Vec<(Vec<u32>, Answers)>,
     scope: SyncScope,
 }
 
@@ -64,23 +64,27 @@ impl DigestComparison {
     }
 
     /// Continues the comparison.
-    pub(super) fn step(&mut self, router: &Router, now: Timestamp) -> ComparisonState {
+    pub(super) fn step(
+        &mut self,
+        router: &Router,
+        now: Timestamp,
+        out: &mut EffectQueue,
+    ) -> ComparisonState {
         for (slots, call) in mem::take(&mut self.in_flight) {
-            if !call.is_over(Waker::noop()) {
-                self.in_flight.push((slots, call));
-                continue;
-            }
-            match call.take_answer().filter(|digests| digests.len() == 8 * slots.len()) {
-                Some(digests) => self.compare(router, &slots, &digests),
-                None => return ComparisonState::Lost,
+            match call.take() {
+                None => self.in_flight.push((slots, call)),
+                Some(CallOutcome::Answered(digests)) if digests.len() == 8 * slots.len() => {
+                    self.compare(router, &slots, &digests);
+                }
+                Some(_) => return ComparisonState::Lost,
             }
         }
         while self.in_flight.len() < COMPARES_MAX && !self.remaining.is_empty() {
             let from = self.remaining.len().saturating_sub(SYNC_ENTRIES_MAX);
             let slots = self.remaining.split_off(from);
-            let bytes: Vec<u8> = slots.iter().flat_map(|slot| slot.to_le_bytes()).collect();
-            let message = |call| Message::CompareDigests(CompareDigests { call, slots: &bytes });
-            self.in_flight.push((slots, router.rpc().call(self.to, now, message)));
+            let bytes = slots.iter().flat_map(|slot| slot.to_le_bytes()).collect();
+            let answers = out.call(vec![self.to], ControlCall::CompareDigests(bytes), now);
+            self.in_flight.push((slots, answers));
         }
         if !self.in_flight.is_empty() {
             return ComparisonState::UnderWay;
@@ -106,10 +110,10 @@ impl DigestComparison {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::peers::completion::CallOutcome;
     use crate::test_nodes::{START_MS, node_of};
     use ringcached_transport::peers::Link;
-    use ringcached_wire::Frames;
+    use ringcached_wire::{Frames, Message};
+    use std::sync::Arc;
     use std::sync::atomic::AtomicU64;
 
     const OTHER: NodeId = NodeId(2);
@@ -135,7 +139,12 @@ mod tests {
         }
 
         fn step(&mut self) -> ComparisonState {
-            self.comparison.step(&self.router, NOW)
+            let mut out = EffectQueue::default();
+            let state = self.comparison.step(&self.router, NOW, &mut out);
+            while let Some(transmit) = out.pop_transmit() {
+                transmit.send(self.router.shared());
+            }
+            state
         }
 
         /// Answers the requests so far, and returns their number.

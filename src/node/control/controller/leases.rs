@@ -11,15 +11,15 @@
 //! learns of it before the lease ends, and goes on alone. When the primary fails, the next primary
 //! learns of it shortly before it may take over, or within that quarter.
 
-use super::ClusterPeers;
-use super::completion::{CallOutcome, Completion};
-use super::held_leases::LATE_DETECTION;
+use super::effects::EffectQueue;
+use super::transmit::{Answers, ControlCall};
+use crate::peers::ClusterPeers;
+use crate::peers::completion::CallOutcome;
+use crate::peers::held_leases::LATE_DETECTION;
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::NodeId;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
-use std::task::Waker;
 use std::time::Duration;
 
 /// A lease is renewed after this fraction of its term.
@@ -32,7 +32,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(50);
 const TERM_MAX: Duration = Duration::from_secs(60);
 
 /// Grants leases to other nodes, and requests leases from them. Belongs to the control thread.
-pub(crate) struct PrimaryLeases {
+pub(super) struct PrimaryLeases {
     cluster: Arc<ClusterPeers>,
     term: Duration,
     /// The last lease granted to each node.
@@ -53,22 +53,34 @@ struct GrantedLease {
 struct RequestedLease {
     at: Timestamp,
     next: Timestamp,
-    completion: Option<Arc<Completion>>,
+    /// None once the answer has been taken.
+    answers: Option<Answers>,
 }
 
 impl PrimaryLeases {
     /// `term` is the time within which a failed node is normally detected.
-    pub(crate) fn new(cluster: &Arc<ClusterPeers>, term: Duration) -> Self {
+    pub(super) fn new(cluster: &Arc<ClusterPeers>, term: Duration) -> Self {
         let term = term.min(TERM_MAX);
-        cluster.leases.term_ms.store(term.as_millis() as u64, Ordering::Relaxed);
+        cluster.leases.set_term(term);
         let granted = BTreeMap::new();
         let requested = BTreeMap::new();
         let blocked = BTreeMap::new();
         Self { cluster: Arc::clone(cluster), term, granted, requested, blocked }
     }
 
-    /// Grants a lease to a live node.
-    pub(crate) fn grant(&mut self, node: NodeId, term: Duration, now: Timestamp) {
+    /// Grants a lease to a live node. If the lease from that node is soon to be renewed, it is renewed
+    /// now, so that the request shares a packet with the grant.
+    pub(super) fn grant(
+        &mut self,
+        node: NodeId,
+        term: Duration,
+        now: Timestamp,
+        out: &mut EffectQueue,
+    ) {
+        // A node that has stalled must first see that its leases have run out.
+        if self.requested.contains_key(&node) && self.cluster.may_execute(now) {
+            self.renew(node, now + self.term / RENEWALS / 2, now, out);
+        }
         let term = term.min(TERM_MAX);
         let until = now + term;
         let lease = GrantedLease { until, late_until: until + term / LATE_DETECTION };
@@ -78,7 +90,7 @@ impl PrimaryLeases {
 
     /// Notes that a node is down. The node may still be alive and rely on a lease, from this node
     /// or from others. So its slots stay blocked until the lease has ended.
-    pub(crate) fn peer_down(&mut self, node: NodeId, now: Timestamp) {
+    pub(super) fn peer_down(&mut self, node: NodeId, now: Timestamp) {
         // A lease that has long expired proves nothing: the node may execute without one, see
         // `owners_hold`.
         let granted = self.granted.remove(&node).filter(|lease| lease.late_until > now);
@@ -89,13 +101,13 @@ impl PrimaryLeases {
     }
 
     /// Ends all leases of a node whose process has exited.
-    pub(crate) fn ended(&mut self, node: NodeId) {
+    pub(super) fn ended(&mut self, node: NodeId) {
         self.blocked.remove(&node);
         self.granted.remove(&node);
     }
 
     /// Forgets the leases of the last generation of a node that has restarted.
-    pub(crate) fn forget_peer(&mut self, node: NodeId) {
+    pub(super) fn forget_peer(&mut self, node: NodeId) {
         self.granted.remove(&node);
         self.requested.remove(&node);
         self.cluster.leases.forget(node);
@@ -106,45 +118,43 @@ impl PrimaryLeases {
     ///
     /// Times are whole milliseconds, and those of two nodes do not begin together. So the last one
     /// of a lease has to pass too.
-    pub(crate) fn may_take_over(&self, now: Timestamp, had_slots: impl Fn(NodeId) -> bool) -> bool {
+    pub(super) fn may_take_over(&self, now: Timestamp, had_slots: impl Fn(NodeId) -> bool) -> bool {
         self.blocked.iter().all(|(&node, &until)| now > until || !had_slots(node))
     }
 
     /// Renews the leases of all nodes in `live`, which are the other nodes that are alive.
-    pub(crate) fn step(
-        &mut self,
-        live: &[NodeId],
-        now: Timestamp,
-        request: impl Fn(&ClusterPeers, NodeId, u32) -> Arc<Completion>,
-    ) {
-        let term_ms = self.term.as_millis() as u32;
+    pub(super) fn step(&mut self, live: &[NodeId], now: Timestamp, out: &mut EffectQueue) {
         self.blocked.retain(|_, until| *until >= now);
         for &node in live {
-            let first = RequestedLease { at: now, next: now, completion: None };
-            let requested = self.requested.entry(node).or_insert(first);
-            if let Some(ended) = requested.completion.take_if(|it| it.is_over(Waker::noop())) {
-                match ended.take(0) {
-                    // The lease counts from before the request was sent. The other node starts its
-                    // term later, so it ends later.
-                    Some(CallOutcome::Accepted) => {
-                        self.cluster.leases.set(node, requested.at + self.term);
-                    }
-                    // The other node considers this node down, or does not know it yet.
-                    Some(CallOutcome::Refused) => {
-                        self.cluster.leases.set(node, now);
-                        requested.next = requested.next.min(now + RETRY_DELAY);
-                    }
-                    // There is no link at the moment.
-                    _ => requested.next = requested.next.min(now + RETRY_DELAY),
+            self.renew(node, now, now, out);
+        }
+    }
+
+    /// Takes a node's answer to the last request, and asks again if that is due by this time.
+    fn renew(&mut self, node: NodeId, due_by: Timestamp, now: Timestamp, out: &mut EffectQueue) {
+        let first = RequestedLease { at: now, next: now, answers: None };
+        let requested = self.requested.entry(node).or_insert(first);
+        if let Some(outcome) = requested.answers.as_ref().and_then(Answers::take) {
+            requested.answers = None;
+            match outcome {
+                // The lease counts from before the request was sent. The other node starts its
+                // term later, so it ends later.
+                CallOutcome::Accepted => self.cluster.leases.set(node, requested.at + self.term),
+                // The other node considers this node down, or does not know it yet.
+                CallOutcome::Refused => {
+                    self.cluster.leases.set(node, now);
+                    requested.next = requested.next.min(now + RETRY_DELAY);
                 }
+                // There is no link at the moment.
+                _ => requested.next = requested.next.min(now + RETRY_DELAY),
             }
-            // One request at a time, unless the answer would come too late to be of use.
-            let is_pending = requested.completion.is_some() && now < requested.at + self.term;
-            if now >= requested.next && !is_pending {
-                let completion = Some(request(&self.cluster, node, term_ms));
-                let next = now + self.term / RENEWALS;
-                *requested = RequestedLease { at: now, next, completion };
-            }
+        }
+        // One request at a time, unless the answer would come too late to be of use.
+        let is_pending = requested.answers.is_some() && now < requested.at + self.term;
+        if due_by >= requested.next && !is_pending {
+            let call = ControlCall::LeaseRequest { term_ms: self.term.as_millis() as u32 };
+            let answers = Some(out.call(vec![node], call, now));
+            *requested = RequestedLease { at: now, next: now + self.term / RENEWALS, answers };
         }
     }
 }
@@ -190,16 +200,16 @@ mod tests {
         now: Timestamp,
         answers: &[CallOutcome],
     ) {
-        let answer_request = |_: &ClusterPeers, node: NodeId, term_ms| {
-            assert_eq!(u64::from(term_ms), TERM.as_millis() as u64);
-            let completion = Completion::for_all(1);
-            let number = OTHERS.iter().position(|&other| other == node).unwrap();
-            completion.answer(0, answers[number].clone());
-            Arc::new(completion)
-        };
+        let mut out = EffectQueue::default();
         cluster.leases.set_required(&view(), ME, now);
-        leases.step(&OTHERS, now, answer_request);
-        leases.step(&OTHERS, now, answer_request);
+        leases.step(&OTHERS, now, &mut out);
+        while let Some(request) = out.pop_transmit() {
+            request.answer(|node, call| {
+                assert!(matches!(call, ControlCall::LeaseRequest { term_ms: 4000 }));
+                answers[OTHERS.iter().position(|&other| other == node).unwrap()].clone()
+            });
+        }
+        leases.step(&OTHERS, now, &mut out);
     }
 
     fn begin() -> (Arc<ClusterPeers>, PrimaryLeases) {
@@ -229,6 +239,21 @@ mod tests {
     }
 
     #[test]
+    fn a_request_that_is_nearly_due_goes_out_with_a_grant() {
+        let (cluster, mut leases) = begin();
+        request_leases(&cluster, &mut leases, s(1.0), &ALL_ACCEPT);
+        cluster.tick(s(1.0));
+        let mut asks_too = |node, at| {
+            let mut out = EffectQueue::default();
+            leases.grant(node, TERM, s(at), &mut out);
+            out.pop_transmit().is_some()
+        };
+        assert_eq!([1.2, 1.3, 1.3].map(|at| asks_too(OTHERS[0], at)), [false, true, false]);
+        assert!(!asks_too(NodeId(9), 1.3), "no lease is needed from that node");
+        assert!(!asks_too(OTHERS[1], 9.0), "this node has stalled");
+    }
+
+    #[test]
     fn a_refused_request_ends_the_lease_at_once() {
         let (cluster, mut leases) = begin();
         let view = view();
@@ -243,8 +268,8 @@ mod tests {
     #[test]
     fn slots_are_taken_over_when_the_lease_has_ended() {
         let (_, mut leases) = begin();
-        leases.grant(OTHERS[0], TERM, s(1.0));
-        leases.grant(OTHERS[0], TERM / 40, s(1.1));
+        leases.grant(OTHERS[0], TERM, s(1.0), &mut EffectQueue::default());
+        leases.grant(OTHERS[0], TERM / 40, s(1.1), &mut EffectQueue::default());
         leases.peer_down(OTHERS[0], s(3.0));
         assert!(!leases.may_take_over(s(4.9), |_| true));
         assert!(leases.may_take_over(s(4.9), |node| node == OTHERS[1]), "the node had no slots");
@@ -259,8 +284,8 @@ mod tests {
     #[test]
     fn a_failure_that_is_detected_a_little_late_costs_no_second_term() {
         let (_, mut leases) = begin();
-        leases.grant(OTHERS[0], TERM, s(1.0));
-        leases.grant(OTHERS[1], TERM, s(1.0));
+        leases.grant(OTHERS[0], TERM, s(1.0), &mut EffectQueue::default());
+        leases.grant(OTHERS[1], TERM, s(1.0), &mut EffectQueue::default());
         leases.peer_down(OTHERS[0], s(5.9));
         assert!(leases.may_take_over(s(5.9), |_| true));
         leases.peer_down(OTHERS[1], s(6.0));
@@ -270,7 +295,7 @@ mod tests {
     #[test]
     fn a_restart_ends_the_leases_of_a_node() {
         let (_, mut leases) = begin();
-        leases.grant(OTHERS[0], TERM, s(1.0));
+        leases.grant(OTHERS[0], TERM, s(1.0), &mut EffectQueue::default());
         leases.forget_peer(OTHERS[0]);
         assert!(leases.may_take_over(s(1.0), |_| true));
     }

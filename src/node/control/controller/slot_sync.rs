@@ -4,10 +4,13 @@
 //! it, and from time to time without any of these reasons.
 
 use super::digests::{ComparisonState, DigestComparison};
+use super::effects::EffectQueue;
+use super::transmit::ControlNotice;
 use crate::peers::overview::InfoVersion;
 use crate::peers::stale_slots::Marks;
 use crate::peers::transfers::{SyncReason, SyncScope, TransferOutcome};
 use crate::router::Router;
+use ringcached_cluster::Members;
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::NodeId;
 use std::collections::BTreeMap;
@@ -23,7 +26,7 @@ const CHECK_PAUSE: Duration = Duration::from_secs(240);
 const CHECK_PAUSE_FACTOR: u32 = 50;
 
 /// Starts the slot syncs of this node. Belongs to the control thread.
-pub(crate) struct SlotSync {
+pub(super) struct SlotSync {
     router: Rc<Router>,
     /// Nodes with stale slots whose digests are being compared.
     comparisons: BTreeMap<NodeId, DigestComparison>,
@@ -53,13 +56,13 @@ impl fmt::Debug for SlotSync {
 }
 
 impl SlotSync {
-    pub(crate) fn new(router: Rc<Router>, now: Timestamp) -> Self {
+    pub(super) fn new(router: Rc<Router>, now: Timestamp) -> Self {
         let check = PeriodicCheck::DueAt(now + CHECK_PAUSE);
         Self { router, comparisons: BTreeMap::new(), to_notify: BTreeMap::new(), check }
     }
 
     /// Syncs a node that has joined or returned: it may lack anything that it owns by `ring`.
-    pub(crate) fn sync_node(&mut self, node: NodeId, announced: InfoVersion, ring: u64) {
+    pub(super) fn sync_node(&mut self, node: NodeId, announced: InfoVersion, ring: u64) {
         // Slots that the node is only about to own are transferred by the plan of the ring change,
         // each from one owner.
         self.schedule_sync(node, self.router.replica().slots_of(node));
@@ -67,7 +70,7 @@ impl SlotSync {
     }
 
     /// Syncs these slots of a node, as far as they differ.
-    pub(crate) fn schedule_sync(&mut self, node: NodeId, slots: Vec<u32>) {
+    pub(super) fn schedule_sync(&mut self, node: NodeId, slots: Vec<u32>) {
         // The digests so far may come from an earlier generation.
         self.stop_comparison(node);
         self.router.cluster().stale.mark(node, slots);
@@ -82,7 +85,7 @@ impl SlotSync {
 
     /// Brings the next periodic check forward, because a primary has failed. Its last writes may have
     /// reached only some of the other owners.
-    pub(crate) fn check_soon(&mut self, now: Timestamp) {
+    pub(super) fn check_soon(&mut self, now: Timestamp) {
         if let PeriodicCheck::DueAt(at) = &mut self.check {
             *at = now;
         }
@@ -91,25 +94,25 @@ impl SlotSync {
     /// Handles a repeated join of a node. If a sync for this generation is already in progress,
     /// only the announced node info is updated, because the node has lost nothing since. Returns
     /// whether that is the case.
-    pub(crate) fn update_repeated_join(&mut self, node: NodeId, announced: InfoVersion) -> bool {
+    pub(super) fn update_repeated_join(&mut self, node: NodeId, announced: InfoVersion) -> bool {
         let known = self.to_notify.get_mut(&node).map(|(known, _)| known);
         let known = known.filter(|known| known.generation == announced.generation);
         known.map(|known| *known = announced.max(*known)).is_some()
     }
 
     /// Forgets a node that is no longer a member.
-    pub(crate) fn forget(&mut self, node: NodeId) {
+    pub(super) fn forget(&mut self, node: NodeId) {
         self.to_notify.remove(&node);
         self.stop_comparison(node);
     }
 
     /// Whether no node is known to lack anything.
-    pub(crate) fn is_idle(&self) -> bool {
+    pub(super) fn is_idle(&self) -> bool {
         self.to_notify.is_empty() && self.router.cluster().stale.are_all_synced()
     }
 
     /// Continues all syncs of stale slots, and starts those that are due.
-    pub(crate) fn step(&mut self, now: Timestamp) {
+    pub(super) fn step(&mut self, now: Timestamp, out: &mut EffectQueue) {
         let router = &self.router;
         let cluster = router.cluster();
         for to in cluster.stale.due(now) {
@@ -131,7 +134,7 @@ impl SlotSync {
             }
         }
         self.comparisons.retain(|&to, comparison| {
-            match comparison.step(router, now) {
+            match comparison.step(router, now, out) {
                 ComparisonState::UnderWay => return true,
                 ComparisonState::Over(scope) => cluster.transfers.request(to, scope),
                 ComparisonState::Lost => cluster.stale.end_sync(to, TransferOutcome::Lost, now),
@@ -141,7 +144,7 @@ impl SlotSync {
     }
 
     /// Continues the periodic check. It runs only while this node serves and no ring changes.
-    pub(crate) fn step_check(&mut self, is_settled: bool, now: Timestamp) {
+    pub(super) fn step_check(&mut self, is_settled: bool, now: Timestamp, out: &mut EffectQueue) {
         let transfers = &self.router.cluster().transfers;
         match &mut self.check {
             PeriodicCheck::DueAt(at) if now >= *at && is_settled => {
@@ -155,13 +158,15 @@ impl SlotSync {
                 self.check = PeriodicCheck::DueAt(now);
             }
             PeriodicCheck::Comparing { running: running @ Some(_), differing, .. } => {
-                running.take_if(|(node, comparison)| match comparison.step(&self.router, now) {
-                    ComparisonState::UnderWay => false,
-                    ComparisonState::Over(scope) if !scope.differing.is_empty() => {
-                        differing.insert(*node, scope);
-                        true
+                running.take_if(|(node, comparison)| {
+                    match comparison.step(&self.router, now, out) {
+                        ComparisonState::UnderWay => false,
+                        ComparisonState::Over(scope) if !scope.differing.is_empty() => {
+                            differing.insert(*node, scope);
+                            true
+                        }
+                        ComparisonState::Over(_) | ComparisonState::Lost => true,
                     }
-                    ComparisonState::Over(_) | ComparisonState::Lost => true,
                 });
             }
             PeriodicCheck::Comparing { remaining, running, differing } => {
@@ -182,14 +187,27 @@ impl SlotSync {
     }
 
     /// Tells nodes that they are synced. Do not call it while this node may lack data itself.
-    pub(crate) fn notify_synced(&mut self, now: Timestamp) {
+    pub(super) fn notify_synced(&mut self, now: Timestamp, out: &mut EffectQueue) {
         let router = &self.router;
         let cluster = self.router.cluster();
         let floor = router.shared().store.flush_floor(now);
         self.to_notify.retain(|&node, &mut (announced, ring)| {
             let is_reachable = cluster.peers.is_linked(node) && router.replica().is_live(node);
             let is_due = is_reachable && cluster.stale.is_synced(node);
-            !is_due || !cluster.send_sync_done(node, announced, ring, floor)
+            if is_due {
+                // If it is lost, the node announces again that it joins.
+                let overview = cluster.overview();
+                let own_sequence = overview.info.as_ref().map_or(0, |info| info.sequence);
+                let live = encode_live_nodes(&overview.members, node);
+                let done = ControlNotice::SyncDone { announced, ring, floor, own_sequence, live };
+                out.tell(vec![node], done);
+            }
+            !is_due
         });
     }
+}
+
+fn encode_live_nodes(members: &Members, except: NodeId) -> Vec<u8> {
+    let live = members.iter().filter(|(_, member)| member.is_live() && member.is_compatible());
+    live.filter(|&(node, _)| node != except).flat_map(|(node, _)| node.0.to_le_bytes()).collect()
 }
