@@ -4,20 +4,23 @@
 //! reads until the socket is empty, so it makes one extra call after each packet that arrives
 //! alone. Here a read that does not fill its buffers ends the batch, and the runtime reports the
 //! next packet. quinn also polls for writability before each packet. Here that poll waits only
-//! after a failed send.
+//! after a failed send. Long runs of packets are sent as one [`Burst`].
 
+use super::burst::{self, Burst, TRANSMIT_PACKETS_MAX};
 use quinn::udp::{RecvMeta, Transmit, UdpSocketState};
 use quinn::{AsyncTimer, AsyncUdpSocket, Runtime, TokioRuntime, UdpPoller};
+use ringcached_sync::Locked;
 use std::fmt;
 use std::future::Future;
 use std::io::{self, IoSliceMut};
 use std::net::{SocketAddr, UdpSocket};
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, Weak};
 use std::task::{Context, Poll, ready};
 use std::time::Instant;
 use tokio::io::Interest;
+use tokio::task::yield_now;
 
 /// Tokio's runtime, with [`Datagrams`] as its UDP socket.
 #[derive(Debug)]
@@ -33,11 +36,7 @@ impl Runtime for LaneRuntime {
     }
 
     fn wrap_udp_socket(&self, socket: UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {
-        Ok(Arc::new(Datagrams {
-            state: UdpSocketState::new((&socket).into())?,
-            socket: tokio::net::UdpSocket::from_std(socket)?,
-            is_full: AtomicBool::new(false),
-        }))
+        Ok(Datagrams::new(socket)?)
     }
 
     fn now(&self) -> Instant {
@@ -52,6 +51,52 @@ struct Datagrams {
     /// Whether the last send failed because the socket was full, and the socket has not been
     /// reported as writable since.
     is_full: AtomicBool,
+    /// Packets that count as sent, and wait for more. Only the lane's thread takes this lock.
+    burst: Mutex<Burst>,
+    this: Weak<Self>,
+}
+
+impl Datagrams {
+    fn new(socket: UdpSocket) -> io::Result<Arc<Self>> {
+        let state = UdpSocketState::new((&socket).into())?;
+        let socket = tokio::net::UdpSocket::from_std(socket)?;
+        Ok(Arc::new_cyclic(|this| Self {
+            socket,
+            state,
+            is_full: AtomicBool::new(false),
+            burst: Mutex::default(),
+            this: Weak::clone(this),
+        }))
+    }
+
+    fn send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
+        let sent = self
+            .socket
+            .try_io(Interest::WRITABLE, || self.state.send((&self.socket).into(), transmit));
+        if sent.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock) {
+            self.is_full.store(true, Ordering::Relaxed);
+        }
+        sent
+    }
+
+    /// Sends a burst and empties it. If the socket is full, the burst stays as it is.
+    fn send_burst(&self, burst: &mut Burst) -> io::Result<()> {
+        if let Some(transmit) = burst.transmit() {
+            self.send(&transmit)?;
+            burst.clear();
+        }
+        Ok(())
+    }
+
+    /// Sends the burst once quinn has had its turn, in case nothing else has sent it by then.
+    async fn send_burst_soon(self: Arc<Self>) {
+        yield_now().await;
+        while self.send_burst(&mut self.burst.locked()).is_err() {
+            if self.socket.writable().await.is_err() {
+                return;
+            }
+        }
+    }
 }
 
 impl AsyncUdpSocket for Datagrams {
@@ -60,13 +105,22 @@ impl AsyncUdpSocket for Datagrams {
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        let sent = self
-            .socket
-            .try_io(Interest::WRITABLE, || self.state.send((&self.socket).into(), transmit));
-        if sent.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock) {
-            self.is_full.store(true, Ordering::Relaxed);
+        let burst = &mut *self.burst.locked();
+        if burst.transmit().is_some() && burst.try_add(transmit) {
+            if !burst::is_full(transmit) {
+                // If the socket is full, the burst's task tries again.
+                let _ = self.send_burst(burst);
+            }
+            return Ok(());
         }
-        sent
+        self.send_burst(burst)?;
+        match self.this.upgrade() {
+            Some(this) if burst.try_add(transmit) => {
+                tokio::spawn(this.send_burst_soon());
+                Ok(())
+            }
+            _ => self.send(transmit),
+        }
     }
 
     fn poll_recv(
@@ -102,7 +156,7 @@ impl AsyncUdpSocket for Datagrams {
     }
 
     fn max_transmit_segments(&self) -> usize {
-        self.state.max_gso_segments()
+        self.state.max_gso_segments().min(TRANSMIT_PACKETS_MAX)
     }
 
     fn max_receive_segments(&self) -> usize {
@@ -186,14 +240,38 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn packets_arrive_in_order_even_if_none_follow_a_burst() {
+        let [ours, theirs] = [0, 1].map(|_| UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap());
+        theirs.set_nonblocking(true).unwrap();
+        let theirs = tokio::net::UdpSocket::from_std(theirs).unwrap();
+        let socket = Datagrams::new(ours).unwrap();
+        socket.socket.writable().await.unwrap();
+        let destination = theirs.local_addr().unwrap();
+        let mut packets = Vec::new();
+        let full = TRANSMIT_PACKETS_MAX;
+        for (number, (count, bytes)) in
+            (0..).zip([(full, 90), (1, 95), (full, 90), (1, 9), (full, 90)])
+        {
+            let contents = &vec![number; count * bytes];
+            let segment_size = (count > 1).then_some(bytes);
+            let transmit =
+                Transmit { destination, ecn: None, src_ip: None, contents, segment_size };
+            socket.try_send(&transmit).unwrap();
+            packets.extend(contents.chunks(bytes).map(<[u8]>::to_vec));
+        }
+        for packet in packets {
+            let mut buffer = [0; 100];
+            let bytes = timeout(PATIENCE, theirs.recv(&mut buffer)).await.expect("it is sent");
+            assert_eq!(buffer[..bytes.unwrap()], packet);
+        }
+    }
+
+    #[tokio::test]
     async fn a_full_socket_is_waited_for_once() {
         let ours = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         ours.set_nonblocking(true).unwrap();
-        let socket = Arc::new(Datagrams {
-            state: UdpSocketState::new((&ours).into()).unwrap(),
-            socket: tokio::net::UdpSocket::from_std(ours).unwrap(),
-            is_full: AtomicBool::new(true),
-        });
+        let socket = Datagrams::new(ours).unwrap();
+        socket.is_full.store(true, Ordering::Relaxed);
         let mut pollers = [0, 1].map(|_| Arc::clone(&socket).create_io_poller());
         for poller in &mut pollers {
             let writable = poll_fn(|cx| poller.as_mut().poll_writable(cx));

@@ -12,6 +12,7 @@
 //! Membership is not decided here either: a link is made to every node that proves to know the
 //! cluster's secret. The handler decides whether to answer.
 
+mod burst;
 mod certificate;
 mod datagrams;
 mod handshake;

@@ -2,6 +2,7 @@
 //! internet.
 
 use super::LaneConfig;
+use super::burst::{BURST_BYTES_MAX, TRANSMIT_PACKETS_MAX};
 use super::certificate::NodeCertificate;
 use super::datagrams::LaneRuntime;
 use super::purpose::LinkPurpose;
@@ -48,14 +49,15 @@ const INITIAL_WINDOW_BYTES: u64 = 256 << 10;
 /// only use memory for a slow peer.
 const WINDOW_BYTES: u32 = 4 << 20;
 
-/// Bytes of a packet with items, at most, where the network allows it. A packet costs both
-/// ends more time than a kilobyte of its content. quinn sends ten packets at once, and Linux takes
-/// 65,507 bytes.
-const PACKET_BYTES_MAX: u16 = 6500;
+/// Bytes of a packet with items, at most, where the network allows it. A packet costs both ends more
+/// time than a kilobyte of its content. This fills a jumbo frame of 9,000 bytes over IPv6.
+const PACKET_BYTES_MAX: u16 = 8952;
+
+const _: () = assert!(TRANSMIT_PACKETS_MAX * PACKET_BYTES_MAX as usize <= BURST_BYTES_MAX);
 
 /// Packets that may wait for an acknowledgement. One that is sent alone costs both ends as much as a
-/// packet with data, so it should wait for the next request or reply. Eight large packets are a fifth
-/// of the initial window and eight small ones a twentieth, so the sender does not have to wait.
+/// packet with data, so it should wait for the next request or reply. Eight large packets are a
+/// quarter of the initial window and eight small ones a twentieth, so the sender does not have to wait.
 const PACKETS_PER_ACK: u32 = 8;
 
 /// The longest wait of an acknowledgement. After heavy loss a window may hold fewer than
