@@ -54,6 +54,11 @@ impl<'a> CallExecutor<'a> {
         reply
     }
 
+    /// Prepares for this many more requests like those so far.
+    pub(crate) fn expect(&mut self, requests: usize) {
+        self.replies.reserve(requests);
+    }
+
     /// Sends the copies of what the requests have written.
     pub(crate) fn finish(self) -> Execution {
         Execution {

@@ -98,6 +98,13 @@ impl DeferredRequests {
         }
     }
 
+    /// Makes room for this many more reads with keys of this length.
+    pub(crate) fn reserve(&mut self, reads: usize, key_len: usize) {
+        self.entries.reserve(reads);
+        self.bytes.reserve(reads * key_len);
+        self.last_of_key.reserve(reads);
+    }
+
     /// Adds a request. Its value is copied, unless it is `large_value`.
     pub(crate) fn push(&mut self, request: &Request<'_>, large_value: Option<&SharedValue>) {
         let number = self.entries.len();

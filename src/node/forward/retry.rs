@@ -16,7 +16,8 @@ pub(super) type Round = Vec<(KeyRequests, Attempts)>;
 pub(super) fn begin_round(dispatcher: &Dispatcher) -> Round {
     // The keys are listed first, because an attempt may fail some of their requests.
     let keys = dispatcher.requests().open_keys();
-    let mut round: Round = keys.map(|key| (key, Attempts::new())).collect();
+    let mut round = Round::with_capacity(dispatcher.requests().len());
+    round.extend(keys.map(|key| (key, Attempts::new())));
     for &mut (key, ref mut attempts) in &mut round {
         let primary = dispatcher.router().primary(key.hash());
         if dispatcher.requests().only_reads(key) {

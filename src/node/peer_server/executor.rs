@@ -310,6 +310,7 @@ impl PeerExecutor {
         let their_now = Timestamp::from_unix_ms(u64::from(message.clock_s) * 1000);
         let seed = router.seed();
         let mut keys = SmallVec::<[_; PREFETCH_MAX]>::new();
+        let mut after_first = Some(message.requests.len().saturating_sub(1)).filter(|&it| it > 0);
         for chunk in message.requests.chunks(PREFETCH_MAX) {
             keys.clear();
             keys.extend(chunk.iter().map(|request| HashedKey::new(seed, request.key)));
@@ -325,6 +326,9 @@ impl PeerExecutor {
                         accounting.record_failure(&request, Dialect::Classic, failure);
                     }
                     Reply::Refused | Reply::Postponed { .. } => {}
+                }
+                if let Some(requests) = after_first.take() {
+                    executor.expect(requests);
                 }
             }
         }

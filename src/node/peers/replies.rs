@@ -49,6 +49,15 @@ impl Replies {
         Self { list, small_values, value_bytes }
     }
 
+    /// Makes room for this many more replies, with values as long as those so far. The guess stays
+    /// below the size from which the allocator maps new memory.
+    pub(crate) fn reserve(&mut self, replies: usize) {
+        let guess = self.small_values.len().saturating_mul(replies) / self.len().max(1);
+        let room = INLINE_VALUE_BYTES_MAX.saturating_sub(self.small_values.len() + 1024);
+        self.small_values.reserve_exact((guess + 4 * replies).min(room));
+        self.list.reserve(replies);
+    }
+
     /// Adds a reply without a value.
     pub(crate) fn push(&mut self, reply: Reply<()>) {
         self.list.push(reply.map_value(|()| KeptValue::Small(0..0)));

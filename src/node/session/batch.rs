@@ -13,7 +13,7 @@ use ringcached_net::Output;
 use ringcached_protocol::item::{Get, HashedKey, Meta, Op, Request, Version, Wanted};
 use ringcached_protocol::memcache::{ReplyFormat, ValueFormat};
 use ringcached_ring::KeyHash;
-use ringcached_store::SharedValue;
+use ringcached_store::{PREFETCH_MAX, SharedValue};
 use ringcached_wire::Role;
 use std::ops::Range;
 use std::rc::Rc;
@@ -102,6 +102,11 @@ impl<'a> RequestBatch<'a> {
         let role = self.role_for(request);
         if role.is_none_or(|role| self.execute(role, request, format, shared, out).is_err()) {
             let unfinished = self.unfinished();
+            // A batch has either a single request, or many. Growing step by step would be slow.
+            if unfinished.requests.len() == 2 {
+                unfinished.requests.reserve(PREFETCH_MAX, request.key.bytes().len());
+                unfinished.gaps.reserve(PREFETCH_MAX);
+            }
             unfinished.requests.push(request, shared);
             return unfinished.gaps.push(from..from, format, Awaited::Response);
         }

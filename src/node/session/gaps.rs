@@ -64,6 +64,10 @@ impl Gaps {
         });
     }
 
+    pub(super) fn reserve(&mut self, gaps: usize) {
+        self.open.reserve(gaps);
+    }
+
     pub(super) fn len(&self) -> usize {
         self.open.len()
     }
