@@ -2,19 +2,26 @@
 
 use super::admission::Admission;
 use super::config::GossipConfig;
-use super::duplicate_id::IdInUse;
+use super::detector::{FailureDetector, GossipNews, StateChange};
+use super::dispute::OwnClaim;
+use super::duplicate_id::{IdGuard, IdInUse, must_stop};
 use super::effects::{Effects, Task};
-use super::infos::packed;
-use super::ledger::{Codec, GossipLedger, NodeInfoHandler, bytes_of};
-use super::reported::ReportedMembers;
-use super::seeds::SEEDS_MAX;
-use foca::{Foca, State, Timer};
+use super::exchange::InfoExchange;
+use super::ledger::GossipLedger;
+use super::participation::Participation;
+use super::seed_addresses::SeedAddresses;
+use rand::SeedableRng;
 use rand::rngs::SmallRng;
-use rand::{RngExt, SeedableRng};
-use ringcached_cluster::{Cause, ClusterId, MemberEvent, NodeInfo, PartitionClaim};
+use ringcached_cluster::{
+    Cause, ClusterId, Fitness, LivenessNotice, MemberEvent, NodeInfo, PartitionClaim,
+};
 use ringcached_ring::NodeId;
-use ringcached_wire::gossip::{GOSSIP_BYTES_MAX, GossipMessage, Identity, Recipient};
-use std::collections::{BTreeMap, VecDeque};
+use ringcached_wire::gossip::{
+    GossipMessage, Identity, Recipient, SwimState, decode_gossip, swim_header,
+};
+use std::cmp::Ordering;
+use std::collections::VecDeque;
+use std::mem::take;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -22,16 +29,9 @@ use std::time::Duration;
 /// taken. A packet causes some tens of events.
 const EVENTS_MAX: usize = 4096;
 
-/// Bytes of a packet of the failure detector: a gossip message without its tag and length.
-const SWIM_BYTES_MAX: usize = GOSSIP_BYTES_MAX - 4;
-
 /// Repetitions of the message that this node leaves, and the pause between them.
 const LEAVE_REPEATS: u8 = 3;
 const LEAVE_PAUSE: Duration = Duration::from_millis(40);
-
-/// The longest and the shortest delay before this node rejoins after it was declared down.
-const REJOIN_DELAY_MAX: Duration = Duration::from_secs(5);
-const REJOIN_DELAY_MIN: Duration = Duration::from_millis(100);
 
 /// One node's part in gossip: SWIM membership and the exchange of node infos.
 ///
@@ -45,41 +45,16 @@ const REJOIN_DELAY_MIN: Duration = Duration::from_millis(100);
 /// The failure detector is `foca`. The agent adds the search for lost members, the spread of node
 /// infos, warnings to suspects, and longer timeouts while this node itself is slow.
 pub struct Agent {
-    pub(super) config: GossipConfig,
-    pub(super) swim: Foca<Identity, Codec, SmallRng, NodeInfoHandler>,
-    pub(super) ledger: GossipLedger,
-    pub(super) effects: Effects,
-    pub(super) reported: ReportedMembers,
-    pub(super) events: VecDeque<MemberEvent>,
-    pub(super) rng: SmallRng,
-    pub(super) gossiped_at: Duration,
-    /// How many more times missing node infos are requested.
-    pub(super) catch_up_rounds: u8,
-    pub(super) partition_claim: PartitionClaim,
-    /// Set after a stall of this node. Until this time its partition claim may be outdated, because
-    /// others may have taken over its slots.
-    pub(super) claim_uncertain_until: Duration,
-    pub(super) state: AgentState,
-    pub(super) admission: Admission,
-    /// The addresses of the seeds, and whom each may introduce.
-    seeds: BTreeMap<SocketAddr, Recipient>,
-    rejoined_at: Duration,
-    rejoin_delay: Duration,
-    rejoin_cause: Cause,
-    /// Newcomers that use the id of a live node, and since when.
-    pub(super) id_claims: BTreeMap<NodeId, (Identity, Duration)>,
-    pub(super) id_in_use: Option<IdInUse>,
-    /// When this node, as a newcomer, was last told that its id is in use.
-    pub(super) refused_at: Option<Duration>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum AgentState {
-    Running,
-    /// The node was declared down and waits to rejoin with a new generation.
-    Rejoining,
-    Leaving,
-    Left,
+    config: GossipConfig,
+    detector: FailureDetector,
+    infos: InfoExchange,
+    participation: Participation,
+    claim: OwnClaim,
+    id_guard: IdGuard,
+    admission: Admission,
+    seeds: SeedAddresses,
+    effects: Effects,
+    events: VecDeque<MemberEvent>,
 }
 
 impl Agent {
@@ -88,34 +63,19 @@ impl Agent {
     pub fn new(config: GossipConfig, me: NodeInfo, seed: u64, now: Duration) -> Self {
         let mut rng = SmallRng::seed_from_u64(seed);
         let ledger = GossipLedger::new(me.node);
-        let swim = Foca::with_custom_broadcast(
-            Identity::new(me.node, me.generation, me.peer),
-            config.swim(0, SWIM_BYTES_MAX),
-            SmallRng::from_rng(&mut rng),
-            Codec(ledger.clone()),
-            NodeInfoHandler(ledger.clone()),
-        );
+        let identity = Identity::new(me.node, me.generation, me.peer);
+        let detector_rng = SmallRng::from_rng(&mut rng);
         let mut agent = Self {
-            config,
-            swim,
-            ledger,
-            effects: Effects::new(now),
-            reported: ReportedMembers::default(),
-            events: VecDeque::new(),
-            rng,
-            gossiped_at: now,
-            catch_up_rounds: 0,
-            partition_claim: PartitionClaim::NEWCOMER,
-            claim_uncertain_until: Duration::ZERO,
-            state: AgentState::Running,
+            detector: FailureDetector::new(identity, &config, ledger.clone(), detector_rng, now),
+            infos: InfoExchange::new(ledger),
+            participation: Participation::new(now),
+            claim: OwnClaim::new(),
+            id_guard: IdGuard::new(&config),
             admission: Admission::new(me.node, me.generation),
-            seeds: BTreeMap::new(),
-            rejoined_at: now,
-            rejoin_delay: REJOIN_DELAY_MIN,
-            rejoin_cause: Cause::Itself,
-            id_claims: BTreeMap::new(),
-            id_in_use: None,
-            refused_at: None,
+            seeds: SeedAddresses::default(),
+            effects: Effects::new(now, rng),
+            events: VecDeque::new(),
+            config,
         };
         agent.put_info(me);
         agent.effects.plan(agent.config.exchange_period, Task::Exchange);
@@ -126,20 +86,20 @@ impl Agent {
     /// The current generation of this node.
     #[must_use]
     pub fn generation(&self) -> u64 {
-        self.swim.identity().generation
+        self.detector.me().generation
     }
 
     /// The number of other members that are alive or suspect.
     #[must_use]
     pub fn live(&self) -> usize {
-        self.swim.num_members()
+        self.detector.live()
     }
 
     /// Introduces this node to another one, which may have restarted since. A node of another cluster
     /// that has the address now ignores it, unless the address is a seed.
     pub fn greet(&mut self, to: Identity, now: Duration) {
         self.effects.now = now;
-        self.greet_member(to);
+        self.send_hello(to.address, self.seeds.recipient(to));
     }
 
     /// Sends a packet whose only use is that its seal tells the cluster's time.
@@ -157,15 +117,13 @@ impl Agent {
     /// member is known there.
     pub fn set_seeds(&mut self, seeds: &[SocketAddr], now: Duration) {
         self.effects.now = now;
-        let me = self.swim.identity().address;
-        let others = seeds.iter().copied().filter(|&seed| seed != me);
+        let me = self.detector.me().address;
         let had_seeds = !self.seeds.is_empty();
-        let recipient = |seed| self.seeds.get(&seed).copied().unwrap_or(Recipient::Anyone);
-        self.seeds = others.take(SEEDS_MAX).map(|seed| (seed, recipient(seed))).collect();
+        self.seeds.set(seeds.iter().copied().filter(|&seed| seed != me));
         if !had_seeds && !self.seeds.is_empty() {
             self.expect_seeds(now);
         }
-        for (seed, to) in self.unknown_seeds() {
+        for (seed, to) in self.seeds.unknown(&self.detector) {
             self.send_hello(seed, to);
         }
     }
@@ -176,30 +134,50 @@ impl Agent {
     /// reports [`MemberEvent::Renewed`] instead.
     pub fn set_info(&mut self, info: NodeInfo, now: Duration) {
         self.effects.now = now;
-        if self.has_withdrawn(self.swim.identity()) && !info.fitness.is_withdrawn() {
-            return self.plan_rejoin(Cause::Itself);
+        if self.infos.has_withdrawn(&self.detector.me()) && !info.fitness.is_withdrawn() {
+            return self.participation.plan_rejoin(Cause::Itself, &mut self.effects);
         }
         self.put_info(info);
-        let _ = self.swim.broadcast(&mut self.effects);
+        self.detector.broadcast(&mut self.effects);
         self.settle();
+    }
+
+    /// Sets this node's claim for disputes. Without a majority the node reports others as suspect
+    /// where it has declared them down. A live node can refute that.
+    pub fn set_claim(&mut self, claim: PartitionClaim, now: Duration) {
+        self.effects.now = now;
+        self.claim.set(claim);
+        self.detector.set_claim(claim);
+    }
+
+    /// Declares a node down because its process has ended, without waiting for the failure
+    /// detector. If the node still runs, a dispute follows.
+    pub fn process_ended(&mut self, node: NodeId, generation: u64, now: Duration) {
+        self.effects.now = now;
+        let known =
+            self.detector.find_member(node).filter(|known| known.identity.generation == generation);
+        if let Some(known) = known {
+            self.detector.declare_down(known, &mut self.effects);
+            self.settle();
+        }
     }
 
     /// Announces that this node leaves. The message is repeated a few times; then
     /// [`has_left`](Self::has_left) returns true.
     pub fn leave(&mut self, now: Duration) {
         self.effects.now = now;
-        if matches!(self.state, AgentState::Leaving | AgentState::Left) {
+        if !self.participation.takes_part() {
             return;
         }
-        self.state = AgentState::Leaving;
-        let _ = self.swim.leave_cluster(&mut self.effects);
+        self.participation.begin_leaving();
+        self.detector.leave(&mut self.effects);
         self.effects.plan(LEAVE_PAUSE, Task::RepeatLeave(LEAVE_REPEATS));
     }
 
     /// Whether the announcement that this node leaves has been repeated often enough.
     #[must_use]
     pub fn has_left(&self) -> bool {
-        self.state == AgentState::Left
+        self.participation.has_left()
     }
 
     /// Handles a packet that was received from an address.
@@ -224,18 +202,6 @@ impl Agent {
         }
     }
 
-    /// Detects a stall of this node by a timer that is late. All timers are then postponed by the
-    /// delay, so that no member is blamed for it.
-    fn detect_stall(&mut self, now: Duration) {
-        self.effects.now = now;
-        let late = self.next_timeout().map_or(Duration::ZERO, |due| now.saturating_sub(due));
-        if late > self.config.lag_max {
-            self.effects.timers.postpone(late);
-            self.effects.health.missed();
-            self.claim_uncertain_until = now + self.config.detection_time();
-        }
-    }
-
     /// When to call [`handle_timeout`](Self::handle_timeout) next.
     #[must_use]
     pub fn next_timeout(&self) -> Option<Duration> {
@@ -252,283 +218,544 @@ impl Agent {
         self.events.pop_front()
     }
 
-    fn run_task(&mut self, task: Task) {
-        match task {
-            Task::Swim(timer) => {
-                if matches!(timer, Timer::ProbeRandomMember(_)) {
-                    self.update_health();
-                }
-                let _ = self.swim.handle_timer(timer, &mut self.effects);
-            }
-            Task::DeclareDown(timer, granted) => {
-                if self.is_still_suspect(&timer)
-                    && let Some(timer) = self.effects.extend_suspicion(timer, granted, &self.config)
-                {
-                    let _ = self.swim.handle_timer(timer, &mut self.effects);
-                }
-            }
-            Task::WarnSuspect(of, incarnation) => self.warn_suspect(of, incarnation),
-            Task::Exchange => self.exchange(),
-            Task::CatchUp => self.catch_up(),
-            Task::Search => self.search(),
-            Task::Rejoin => self.rejoin(),
-            Task::RepeatLeave(left) => self.repeat_leave(left),
+    /// Another process with this node's id, after that process has reported itself.
+    pub fn poll_id_in_use(&mut self) -> Option<IdInUse> {
+        self.id_guard.take_in_use()
+    }
+
+    /// Detects a stall of this node by a timer that is late. All timers are then postponed by the
+    /// delay, so that no member is blamed for it.
+    fn detect_stall(&mut self, now: Duration) {
+        self.effects.now = now;
+        let late = self.next_timeout().map_or(Duration::ZERO, |due| now.saturating_sub(due));
+        if late > self.config.lag_max {
+            self.effects.timers.postpone(late);
+            self.effects.health.missed();
+            self.claim.doubt_until(now + self.config.detection_time());
         }
     }
 
-    /// Whether the suspicion behind this timer still holds. After a refutation the failure detector
-    /// would keep the member alive here, but still tell the member that it is down.
-    fn is_still_suspect(&self, timer: &Timer<Identity>) -> bool {
-        let Timer::ChangeSuspectToDown { member_id, incarnation, .. } = timer else { return true };
-        self.swim.iter_membership_state().any(|member| {
-            member.id() == member_id
-                && member.incarnation() == *incarnation
-                && member.state() == State::Suspect
-        })
-    }
-
-    /// Updates this node's health from the probe that ends. A missing answer counts only if the
-    /// probed member was alive, because a suspect is expected to be silent.
-    fn update_health(&mut self) {
-        let Some(probe) = self.ledger.lock().probe.take() else {
+    /// Handles one message. A message that cannot be decoded, or is meant for another process, is
+    /// dropped as if the network had lost it.
+    fn handle_message(&mut self, from: SocketAddr, plain: &[u8]) {
+        let Ok(message) = decode_gossip(plain) else {
             return;
         };
-        if probe.answered {
-            self.effects.health.answered();
-        } else if self.reported.is_alive(probe.node) {
-            self.effects.health.missed();
+        if !self.admits(&message) || self.answer_former_member(&message) {
+            return;
+        }
+        let me = self.detector.me();
+        let takes_part = self.participation.takes_part();
+        match message {
+            GossipMessage::Swim(data) => {
+                // A sender that has not noticed this node's restart may be its only way to a
+                // member.
+                let outdated = self.detector.handle_packet(data, &mut self.effects);
+                if let Some(sender) = outdated.filter(|_| takes_part) {
+                    self.detector.announce(sender, &mut self.effects);
+                }
+            }
+            GossipMessage::Hello { from, incarnation, .. } => self.handle_hello(from, incarnation),
+            GossipMessage::SuspectNotice { from, of, incarnation } if takes_part => {
+                self.detector.refute_suspicion(from, &of, incarnation, &mut self.effects);
+            }
+            GossipMessage::InfoSummary { from, infos, checksum, .. } => {
+                self.send_recent_deaths(from);
+                self.infos.answer_summary(me, from, (infos, checksum), &mut self.effects);
+            }
+            GossipMessage::InfoVersions { from, first, last, versions, .. } => {
+                let difference = self.infos.compare(NodeId(first), NodeId(last), &versions);
+                if !difference.newer.is_empty() {
+                    self.send_recent_deaths(from);
+                }
+                difference.resolve(me, from, &mut self.effects);
+            }
+            GossipMessage::InfoRequest { from, nodes, .. } => {
+                self.infos.answer_request(me, from, &nodes, &mut self.effects);
+            }
+            GossipMessage::InfoUpdate { infos, .. } => self.infos.store_infos(&infos),
+            GossipMessage::Dispute { from, of, founded: (generation, by), has_majority } => {
+                let founded = ClusterId { generation, founder: NodeId(by) };
+                self.answer_dispute(from, &of, PartitionClaim { cluster: founded, has_majority });
+            }
+            GossipMessage::IdInUse { by, of } if of == me && takes_part => {
+                let state = self.infos.own_state();
+                self.id_guard.note_in_use(by, from, state, &self.detector, self.effects.now);
+            }
+            GossipMessage::SuspectNotice { .. }
+            | GossipMessage::IdInUse { .. }
+            | GossipMessage::Time => {}
         }
     }
 
-    /// Warns a suspect, again and again until it refutes the suspicion or is declared down. A
-    /// member that stalled finds the warning when it resumes, and its refutation comes straight to
-    /// this node.
-    fn warn_suspect(&mut self, of: Identity, incarnation: u16) {
-        if !self.reported.is_suspect(&of, incarnation) {
+    fn admits(&self, message: &GossipMessage<'_>) -> bool {
+        let Some(to) = message.recipient() else { return false };
+        let theirs = match *message {
+            GossipMessage::Hello { founded: Some((generation, by)), .. } => {
+                Some(ClusterId { generation, founder: NodeId(by) })
+            }
+            _ => None,
+        };
+        let clusters = self.claim.cluster().zip(theirs);
+        self.admission.admits(to, self.generation(), clusters, self.effects.now)
+    }
+
+    /// Answers a sender that the other nodes no longer count as a member: this node has declared it
+    /// down, or another process has taken its place. Returns whether it is one.
+    fn answer_former_member(&mut self, message: &GossipMessage<'_>) -> bool {
+        let me = self.detector.me().node();
+        // Another process with this node's id learns that from its introduction.
+        let Some(from) = sender(message).filter(|from| from.node() != me) else { return false };
+        if self.detector.reported().is_down(&from) {
+            self.dispute(from);
+        } else if let Some(holder) = self.detector.reported().replacement(&from) {
+            self.effects.send(from.address, &GossipMessage::IdInUse { by: holder, of: from });
+        } else {
+            return false;
+        }
+        true
+    }
+
+    /// Handles a node that introduces itself and knew only this address.
+    fn handle_hello(&mut self, from: Identity, incarnation: u16) {
+        let me = self.detector.me();
+        let effects = &mut self.effects;
+        if from.node() == me.node() {
+            if self.participation.takes_part() && must_stop(from, me, self.infos.own_state()) {
+                effects.send(from.address, &GossipMessage::IdInUse { by: me, of: from });
+            }
             return;
         }
-        let from = *self.swim.identity();
-        self.effects.send(of.address, &GossipMessage::SuspectNotice { from, of, incarnation });
-        self.effects.plan(self.config.suspicion / 4, Task::WarnSuspect(of, incarnation));
+        if self.id_guard.is_waiting_for_id(effects.now)
+            || self.id_guard.must_wait_for_holder(from, incarnation, &self.detector, effects)
+        {
+            return;
+        }
+        self.infos.send_known_generation(me, from, effects);
+        self.detector.welcome(from, incarnation, effects);
+    }
+
+    /// Reports recent deaths along with node infos, which do not contain them. A node that only
+    /// received the node info of a dead node would take that node for alive.
+    fn send_recent_deaths(&mut self, to: Identity) {
+        if self.participation.takes_part() && self.claim.has_majority() {
+            self.detector.send_recent_deaths(to, &mut self.effects);
+        }
+    }
+
+    /// Sends a node that this node has declared down a notice with this node's claim.
+    fn dispute(&mut self, of: Identity) {
+        if self.participation.takes_part() {
+            self.effects.send(of.address, &self.claim.notice(self.detector.me(), of));
+        }
+    }
+
+    /// Handles the message of a node that has declared this one down: the node with the lesser
+    /// claim rejoins.
+    fn answer_dispute(&mut self, by: Identity, of: &Identity, theirs: PartitionClaim) {
+        let is_over = *of != self.detector.me() || self.detector.reported().is_outdated(&by);
+        if is_over || !self.participation.is_running() {
+            return;
+        }
+        let order = self.claim.compare(&by, theirs, self.detector.reported(), self.effects.now);
+        if order != Ordering::Less {
+            self.dispute(by);
+        }
+        if order != Ordering::Greater {
+            self.participation.plan_rejoin(Cause::ReportedBy(by.node()), &mut self.effects);
+        }
+    }
+
+    fn run_task(&mut self, task: Task) {
+        let effects = &mut self.effects;
+        match task {
+            Task::Swim(timer) => self.detector.handle_timer(timer, effects),
+            Task::DeclareDown(timer, granted) => {
+                if self.detector.is_still_suspect(&timer)
+                    && let Some(timer) = effects.extend_suspicion(timer, granted, &self.config)
+                {
+                    self.detector.handle_timer(timer, effects);
+                }
+            }
+            Task::WarnSuspect(of, incarnation) => {
+                self.detector.warn_suspect(of, incarnation, &self.config, effects);
+            }
+            Task::Exchange => self.exchange(),
+            Task::CatchUp if self.participation.takes_part() => {
+                self.infos.catch_up(&self.detector, &self.config, effects);
+            }
+            Task::CatchUp => self.infos.stop_catching_up(),
+            Task::Search => self.search(),
+            Task::Rejoin => self.rejoin(),
+            Task::RepeatLeave(0) => self.participation.finish_leaving(),
+            Task::RepeatLeave(left) => {
+                self.detector.gossip(effects);
+                effects.plan(LEAVE_PAUSE, Task::RepeatLeave(left - 1));
+            }
+        }
     }
 
     fn exchange(&mut self) {
         self.effects.plan(self.config.exchange_period, Task::Exchange);
         self.forget_long_down();
-        self.note_members_at_seeds();
+        self.seeds.note_members(&self.detector);
         self.check_own_generation();
-        let members = self.swim.num_members();
-        let config = self.config.swim(members, SWIM_BYTES_MAX);
-        let _ = self.swim.set_config(config);
-        if let Some(with) = self.random_member(|state| state != State::Down) {
-            self.compare_infos(with);
-        }
-    }
-
-    /// Asks another node to compare node infos.
-    pub(super) fn compare_infos(&mut self, with: Identity) {
-        let from = *self.swim.identity();
-        let (infos, checksum) = self.ledger.lock().infos.summary();
-        let summary = GossipMessage::InfoSummary { from, to: with.into(), infos, checksum };
-        self.effects.send(with.address, &summary);
-    }
-
-    /// Looks for members at unanswered seeds and at the addresses of down members, so that both
-    /// sides of a network partition find each other. Also asks a random member for members that
-    /// this node does not know.
-    fn search(&mut self) {
-        let alone = self.swim.num_members() == 0;
-        let config = &self.config;
-        let period = if alone { config.search_alone_period } else { config.search_period };
-        self.effects.plan(period, Task::Search);
-        if matches!(self.state, AgentState::Leaving | AgentState::Left) {
-            return;
-        }
-        let seeds = self.unknown_seeds();
-        if alone {
-            for (seed, to) in seeds {
-                self.send_hello(seed, to);
-            }
-        } else if !seeds.is_empty() {
-            let (seed, to) = seeds[self.rng.random_range(0..seeds.len())];
-            self.send_hello(seed, to);
-        }
-        for _ in 0..2 {
-            if let Some(down) = self.random_member(|state| state == State::Down) {
-                self.greet_member(down);
-            }
-        }
-        if let Some(member) = self.random_member(|state| state != State::Down) {
-            let _ = self.swim.announce(member, &mut self.effects);
-        }
-    }
-
-    pub(super) fn greet_member(&mut self, member: Identity) {
-        let to = self.seeds.get(&member.address).copied().unwrap_or_else(|| member.into());
-        self.send_hello(member.address, to);
-    }
-
-    /// Ties the address of each seed to the member that has it, because it may be reused later.
-    fn note_members_at_seeds(&mut self) {
-        for member in self.swim.iter_members().map(foca::Member::id) {
-            if let Some(to) = self.seeds.get_mut(&member.address) {
-                *to = Recipient::any_process_of(member.node());
-            }
-        }
-    }
-
-    fn send_hello(&mut self, address: SocketAddr, to: Recipient) {
-        if self.is_backing_off() {
-            return;
-        }
-        let from = *self.swim.identity();
-        let founded = self.cluster().map(|cluster| (cluster.generation, cluster.founder.0));
-        // A later incarnation number is not needed here: the first packet of the failure detector
-        // carries it.
-        self.effects.send(address, &GossipMessage::Hello { from, to, founded, incarnation: 0 });
-    }
-
-    /// The cluster whose ring this node follows, if any.
-    pub(super) fn cluster(&self) -> Option<ClusterId> {
-        let cluster = self.partition_claim.cluster;
-        (cluster != PartitionClaim::NEWCOMER.cluster).then_some(cluster)
-    }
-
-    /// Seeds at whose address no member is known.
-    fn unknown_seeds(&self) -> Vec<(SocketAddr, Recipient)> {
-        let known = |seed| self.swim.iter_members().any(|member| member.id().address == seed);
-        self.seeds.iter().map(|(&seed, &to)| (seed, to)).filter(|&(seed, _)| !known(seed)).collect()
-    }
-
-    pub(super) fn random_member(&mut self, filter: impl Fn(State) -> bool) -> Option<Identity> {
-        let matching = || self.swim.iter_membership_state().filter(|member| filter(member.state()));
-        let count = matching().count();
-        (count > 0)
-            .then(|| self.rng.random_range(0..count))
-            .and_then(|nth| matching().nth(nth).map(|member| *member.id()))
-    }
-
-    /// Plans to rejoin if this node's id is known with a greater generation. That generation
-    /// belongs to another process with the same id, or to this node before its clock was set back.
-    /// The others would ignore this node for ever.
-    fn check_own_generation(&mut self) {
-        let me = *self.swim.identity();
-        let mut greatest = self.ledger.lock().infos.other_generation_with_my_id;
-        for member in self.swim.iter_membership_state() {
-            if member.id().node() == me.node() {
-                greatest = greatest.max(member.id().generation);
-            }
-        }
-        self.ledger.lock().infos.other_generation_with_my_id = greatest;
-        if greatest > me.generation {
-            self.plan_rejoin(Cause::DuplicateName);
-        }
-    }
-
-    /// Plans to rejoin with a new generation, after a delay. Two processes with one node id replace
-    /// each other in turns, which must not happen at the speed of the network.
-    pub(super) fn plan_rejoin(&mut self, cause: Cause) {
-        if self.state != AgentState::Running {
-            return;
-        }
-        self.state = AgentState::Rejoining;
-        self.rejoin_cause = cause;
-        let is_rare = self.effects.now.saturating_sub(self.rejoined_at) > 2 * REJOIN_DELAY_MAX;
-        self.rejoin_delay =
-            if is_rare { REJOIN_DELAY_MIN } else { (2 * self.rejoin_delay).min(REJOIN_DELAY_MAX) };
-        // A node that lost a dispute rejoins at once. It must not serve any longer, because the
-        // other side kept serving.
-        let is_due = is_rare || matches!(cause, Cause::ReportedBy(_));
-        let delay = if is_due { Duration::ZERO } else { self.rejoin_delay };
-        self.effects.plan(delay, Task::Rejoin);
-    }
-
-    fn rejoin(&mut self) {
-        if self.state != AgentState::Rejoining {
-            return;
-        }
-        self.state = AgentState::Running;
-        self.rejoined_at = self.effects.now;
-        let me = *self.swim.identity();
-        let generation = me
-            .generation
-            .max(self.ledger.lock().infos.other_generation_with_my_id)
-            .saturating_add(1);
-        let renewed = Identity::new(me.node(), generation, me.address);
-        let _ = self.swim.change_identity(renewed, &mut self.effects);
-        self.events.push_back(MemberEvent::Renewed { generation, cause: self.rejoin_cause });
-        self.retry_down_members(match self.rejoin_cause {
-            Cause::ReportedBy(by) => Some(by),
-            _ => None,
-        });
-    }
-
-    fn repeat_leave(&mut self, left: u8) {
-        if left == 0 {
-            self.state = AgentState::Left;
-            return;
-        }
-        let _ = self.swim.gossip(&mut self.effects);
-        self.effects.plan(LEAVE_PAUSE, Task::RepeatLeave(left - 1));
-    }
-
-    fn put_info(&mut self, mut info: NodeInfo) {
-        info.generation = self.generation();
-        {
-            let infos = &mut self.ledger.lock().infos;
-            let before = infos.own().filter(|own| own.generation == info.generation);
-            let sequence_min = before.map_or(0, |own| own.sequence + 1);
-            info.sequence = info.sequence.max(sequence_min);
-            infos.set_own(info.clone());
-        }
-        if let Some(bytes) = bytes_of(&info) {
-            let _ = self.swim.add_broadcast(&bytes);
-        }
-    }
-
-    /// Sends node infos to another node, as many as one answer may hold.
-    pub(super) fn send_infos(&mut self, to: Identity, infos: &[&NodeInfo]) {
-        let from = *self.swim.identity();
-        let start = self.rng.random_range(0..infos.len().max(1));
-        for group in packed(infos, start) {
-            let infos = group.iter().map(Vec::as_slice).collect();
-            self.effects
-                .send(to.address, &GossipMessage::InfoUpdate { from, to: to.into(), infos });
-        }
+        self.detector.scale(&self.config);
+        self.infos.start_comparison(&self.detector, &mut self.effects);
     }
 
     /// Forgets members that have been down for `down_kept`, with their node infos.
     fn forget_long_down(&mut self) {
         let now = self.effects.now;
         let kept = self.config.down_kept;
-        for (identity, down_for) in self.reported.down(now) {
+        for (identity, down_for) in self.detector.reported().down(now) {
             if down_for > kept {
-                let _ = self.swim.handle_timer(Timer::RemoveDown(identity), &mut self.effects);
-                self.ledger.lock().infos.forget(identity.node());
-                self.reported.forget(identity.node());
+                self.detector.forget(identity, &mut self.effects);
+                self.infos.forget(identity.node());
             }
         }
     }
 
-    /// Whether this node takes part in gossip. It stops when it leaves.
-    pub(super) fn takes_part(&self) -> bool {
-        !matches!(self.state, AgentState::Leaving | AgentState::Left)
+    /// Plans to rejoin if this node's id is known with a greater generation. That generation
+    /// belongs to another process with the same id, or to this node before its clock was set back.
+    /// The others would ignore this node for ever.
+    fn check_own_generation(&mut self) {
+        self.infos.note_generation_with_my_id(self.detector.other_generation_with_my_id());
+        if self.infos.other_generation_with_my_id() > self.generation() {
+            self.participation.plan_rejoin(Cause::DuplicateName, &mut self.effects);
+        }
+    }
+
+    /// Looks for members at unanswered seeds and at the addresses of down members, so that both
+    /// sides of a network partition find each other. Also asks a random member for members that
+    /// this node does not know.
+    fn search(&mut self) {
+        let alone = self.detector.live() == 0;
+        let config = &self.config;
+        let period = if alone { config.search_alone_period } else { config.search_period };
+        self.effects.plan(period, Task::Search);
+        if !self.participation.takes_part() {
+            return;
+        }
+        let seeds = self.seeds.unknown(&self.detector);
+        if alone {
+            for (seed, to) in seeds {
+                self.send_hello(seed, to);
+            }
+        } else if !seeds.is_empty() {
+            let (seed, to) = seeds[self.effects.random_below(seeds.len())];
+            self.send_hello(seed, to);
+        }
+        for _ in 0..2 {
+            if let Some(down) = self.detector.random_down(&mut self.effects) {
+                self.greet(down, self.effects.now);
+            }
+        }
+        if let Some(member) = self.detector.random_live(&mut self.effects) {
+            self.detector.announce(member, &mut self.effects);
+        }
+    }
+
+    fn send_hello(&mut self, address: SocketAddr, to: Recipient) {
+        if self.id_guard.is_backing_off(self.effects.now) {
+            return;
+        }
+        let from = self.detector.me();
+        let founded = self.claim.cluster().map(|cluster| (cluster.generation, cluster.founder.0));
+        // A later incarnation number is not needed here: the first packet of the failure detector
+        // carries it.
+        self.effects.send(address, &GossipMessage::Hello { from, to, founded, incarnation: 0 });
+    }
+
+    /// Continues with a new generation, and contacts the members that were declared down. They went
+    /// on serving on the other side of a partition, with the generation that they have.
+    fn rejoin(&mut self) {
+        let now = self.effects.now;
+        let Some(cause) = self.participation.rejoin(now) else { return };
+        let greatest = self.generation().max(self.infos.other_generation_with_my_id());
+        let generation = greatest.saturating_add(1);
+        self.detector.renew(generation, &mut self.effects);
+        self.events.push_back(MemberEvent::Renewed { generation, cause });
+        for (identity, _) in self.detector.reported().down(now) {
+            self.detector.forget(identity, &mut self.effects);
+            self.infos.unretire(identity.node());
+            if cause == Cause::ReportedBy(identity.node()) {
+                self.detector.add(identity, &mut self.effects);
+            }
+            self.greet(identity, now);
+        }
+    }
+
+    fn put_info(&mut self, info: NodeInfo) {
+        let info = self.infos.set_own(NodeInfo { generation: self.generation(), ..info });
+        self.detector.attach_info(&info);
+    }
+
+    /// Turns the failure detector's results into events, repeated until there are none.
+    fn settle(&mut self) {
+        loop {
+            let GossipNews { infos, nodes, sender } = self.detector.take_news(&mut self.effects);
+            if infos.is_empty() && nodes.is_empty() {
+                break;
+            }
+            for info in infos {
+                self.report_info(info);
+            }
+            for node in nodes {
+                self.report_state(node, sender);
+            }
+        }
+        if take(&mut self.effects.is_declared_down) && self.participation.takes_part() {
+            self.participation.plan_rejoin(Cause::Itself, &mut self.effects);
+        }
+    }
+
+    /// Reports a node info, and adds the node to the failure detector, which finds out whether it
+    /// answers. The failure detector need not spread the member, because node infos spread by
+    /// themselves.
+    fn report_info(&mut self, info: NodeInfo) {
+        let identity = Identity::new(info.node, info.generation, info.peer);
+        let withdrawal = withdrawal_in(&info);
+        self.events.push_back(MemberEvent::NodeInfo(info));
+        self.events.extend(withdrawal);
+        self.detector.add(identity, &mut self.effects);
+    }
+
+    /// Reports the state of a node, if it is new.
+    fn report_state(&mut self, node: NodeId, sender: Option<NodeId>) {
+        let change = self.detector.take_change(node, self.effects.now);
+        let Some(StateChange { member, is_new }) = change else { return };
+        let cause = match sender {
+            Some(sender) if sender == node => Cause::Itself,
+            Some(sender) => Cause::ReportedBy(sender),
+            None if member.state == SwimState::Alive => Cause::Itself,
+            None => Cause::NoAnswer,
+        };
+        let notice = LivenessNotice {
+            node,
+            generation: member.identity.generation,
+            incarnation: member.incarnation,
+            cause,
+        };
+        // A node that has withdrawn was reported as down, and may have been removed since.
+        if !self.infos.has_withdrawn(&member.identity) {
+            self.events.push_back(match member.state {
+                SwimState::Alive => MemberEvent::Alive(notice),
+                SwimState::Suspect => MemberEvent::Suspect(notice),
+                SwimState::Down => MemberEvent::Down(notice),
+            });
+        }
+        if member.state == SwimState::Down {
+            self.infos.retire(member.identity);
+            self.dispute(member.identity);
+            if self.participation.takes_part() {
+                self.detector.spread_now(&mut self.effects);
+            }
+        } else if is_new {
+            // A known node info is reported again, because the caller may have dropped it together
+            // with the member.
+            let info = self.infos.find_or_request(&member.identity, &mut self.effects);
+            self.events.extend(info.map(MemberEvent::NodeInfo));
+        }
     }
 
     /// The generation and sequence of the node info that is known of a node.
     #[cfg(test)]
     pub(super) fn info_of(&self, node: NodeId) -> Option<(u64, u64)> {
-        let ledger = self.ledger.lock();
-        ledger.infos.of(&[node.0]).first().map(|info| (info.generation, info.sequence))
+        self.infos.find(node).map(|info| (info.generation, info.sequence))
     }
 }
 
 impl std::fmt::Debug for Agent {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Agent")
-            .field("identity", self.swim.identity())
-            .field("state", &self.state)
+            .field("identity", &self.detector.me())
+            .field("participation", &self.participation)
             .field("live", &self.live())
             .finish_non_exhaustive()
+    }
+}
+
+/// The sender of a message. None if the message is itself part of a dispute, or names no sender.
+fn sender(message: &GossipMessage<'_>) -> Option<Identity> {
+    match message {
+        GossipMessage::Swim(data) => Some(swim_header(data).ok()?.0.from),
+        GossipMessage::Hello { from, .. }
+        | GossipMessage::SuspectNotice { from, .. }
+        | GossipMessage::InfoSummary { from, .. }
+        | GossipMessage::InfoVersions { from, .. }
+        | GossipMessage::InfoRequest { from, .. }
+        | GossipMessage::InfoUpdate { from, .. } => Some(*from),
+        GossipMessage::Dispute { .. } | GossipMessage::IdInUse { .. } | GossipMessage::Time => None,
+    }
+}
+
+/// The event that follows the node info of a node that has withdrawn.
+fn withdrawal_in(info: &NodeInfo) -> Option<MemberEvent> {
+    let Fitness::Withdrawn(why) = info.fitness else { return None };
+    let NodeInfo { node, generation, .. } = *info;
+    let cause = Cause::Withdrew(why);
+    Some(MemberEvent::Down(LivenessNotice { node, generation, incarnation: 0, cause }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::detector::deaths;
+    use super::super::effects::TRANSMITS_MAX;
+    use super::super::samples::{address, info};
+    use super::*;
+    use proptest::prelude::*;
+    use ringcached_wire::encode_info;
+    use ringcached_wire::gossip::encode_gossip;
+
+    fn agent(node: u64) -> Agent {
+        Agent::new(GossipConfig::lan(), info(node), node, Duration::ZERO)
+    }
+
+    fn identity(node: u64) -> Identity {
+        Identity::new(NodeId(node), 1, address(node))
+    }
+
+    /// The packets of two agents that find each other, with one of each other kind.
+    fn packets() -> Vec<Vec<u8>> {
+        let mut one = agent(1);
+        let mut other = agent(2);
+        let mut packets = Vec::new();
+        one.greet(identity(2), Duration::ZERO);
+        for _ in 0..10 {
+            while let Some((_, bytes)) = one.poll_transmit() {
+                other.handle_packet(address(1), &bytes, Duration::ZERO);
+                packets.push(bytes);
+            }
+            while let Some((_, bytes)) = other.poll_transmit() {
+                one.handle_packet(address(2), &bytes, Duration::ZERO);
+                packets.push(bytes);
+            }
+        }
+        assert_eq!((one.live(), other.live()), (1, 1));
+        let from = identity(2);
+        let notice = GossipMessage::SuspectNotice { from, of: identity(1), incarnation: 0 };
+        packets.push(encode_gossip(&notice));
+        let own = encode_info(&NodeInfo { generation: 99, ..info(1) }).unwrap();
+        packets.push(encode_gossip(&GossipMessage::InfoUpdate {
+            from,
+            to: Recipient::Anyone,
+            infos: vec![&own],
+        }));
+        packets
+    }
+
+    #[test]
+    fn a_suspect_answers_the_suspecting_node() {
+        let mut agent = agent(1);
+        let notice =
+            GossipMessage::SuspectNotice { from: identity(2), of: identity(1), incarnation: 0 };
+        agent.handle_packet(address(2), &encode_gossip(&notice), Duration::ZERO);
+        let (to, _) = agent.poll_transmit().unwrap();
+        assert_eq!((to, agent.poll_transmit()), (address(2), None));
+    }
+
+    /// The restarted node knows no other node and has no seeds.
+    #[test]
+    fn a_restarted_node_is_found_by_nodes_that_contact_its_earlier_generation() {
+        let mut before = agent(1);
+        let mut other = agent(2);
+        other.greet(identity(1), Duration::ZERO);
+        for _ in 0..10 {
+            while let Some((_, bytes)) = other.poll_transmit() {
+                before.handle_packet(address(2), &bytes, Duration::ZERO);
+            }
+            while let Some((_, bytes)) = before.poll_transmit() {
+                other.handle_packet(address(1), &bytes, Duration::ZERO);
+            }
+        }
+        let again = NodeInfo { generation: 2, ..info(1) };
+        let mut again = Agent::new(GossipConfig::lan(), again, 3, Duration::ZERO);
+        let mut now = Duration::ZERO;
+        while again.live() == 0 {
+            now = other.next_timeout().unwrap().max(now);
+            assert!(now <= 2 * GossipConfig::lan().probe_period, "the restarted node is not found");
+            other.handle_timeout(now);
+            for _ in 0..3 {
+                while let Some((_, bytes)) = other.poll_transmit() {
+                    again.handle_packet(address(2), &bytes, now);
+                }
+                while let Some((_, bytes)) = again.poll_transmit() {
+                    other.handle_packet(address(1), &bytes, now);
+                }
+            }
+        }
+        assert_eq!(other.live(), 1);
+    }
+
+    #[test]
+    fn a_missed_death_is_reported_when_infos_are_compared() {
+        let mut other = agent(2);
+        let mut agent = agent(1);
+        for known in [identity(2), identity(3)] {
+            let hello = GossipMessage::Hello {
+                from: known,
+                to: Recipient::Anyone,
+                founded: None,
+                incarnation: 0,
+            };
+            agent.handle_packet(known.address, &encode_gossip(&hello), Duration::ZERO);
+        }
+        let down = deaths(identity(2), identity(1), std::iter::once(identity(3)));
+        agent.handle_packet(
+            address(2),
+            &encode_gossip(&GossipMessage::Swim(&down)),
+            Duration::ZERO,
+        );
+        assert_eq!(agent.live(), 1);
+        while agent.poll_transmit().is_some() {}
+
+        let late = Duration::from_secs(30);
+        let sum = GossipMessage::InfoSummary {
+            from: identity(2),
+            to: Recipient::Anyone,
+            infos: 0,
+            checksum: 0,
+        };
+        agent.handle_packet(address(2), &encode_gossip(&sum), late);
+        while let Some((_, bytes)) = agent.poll_transmit() {
+            other.handle_packet(address(1), &bytes, late);
+        }
+        let events = std::iter::from_fn(|| other.poll_event());
+        let down: Vec<_> = events.filter(|event| matches!(event, MemberEvent::Down(_))).collect();
+        assert!(
+            matches!(down[..], [MemberEvent::Down(notice)] if notice.node == NodeId(3)),
+            "{down:?}"
+        );
+    }
+
+    #[test]
+    fn waiting_packets_are_bounded() {
+        let mut agent = agent(1);
+        for _ in 0..2 * TRANSMITS_MAX {
+            agent.greet(identity(2), Duration::ZERO);
+        }
+        assert_eq!(std::iter::from_fn(|| agent.poll_transmit()).count(), TRANSMITS_MAX);
+    }
+
+    proptest! {
+        #[test]
+        fn damaged_packets_are_survived(
+            (which, at, byte) in (any::<usize>(), any::<usize>(), any::<u8>()),
+            length in 0_usize..1400,
+        ) {
+            let mut packets = packets();
+            let which = which % packets.len();
+            let damaged = &mut packets[which];
+            let at = at % damaged.len();
+            damaged[at] = byte;
+            damaged.truncate(length);
+            let mut agent = agent(1);
+            for (step, packet) in packets.iter().enumerate() {
+                let now = Duration::from_millis(700) * step as u32;
+                agent.handle_packet(address(2), packet, now);
+                agent.handle_timeout(now);
+            }
+        }
     }
 }

@@ -8,122 +8,77 @@
 //! Usually it stalled, and then it rejoins. It disputes only if it did not stall, has a majority
 //! and has the greater claim. So a node that merely lost its own connections cannot remove others.
 
-use super::agent::{Agent, AgentState};
-use foca::{Member, State, Timer};
-use ringcached_cluster::{Cause, ClusterId, PartitionClaim};
-use ringcached_ring::NodeId;
-use ringcached_wire::gossip::{GossipMessage, Identity, swim_header};
+use super::reported::ReportedMembers;
+use ringcached_cluster::{ClusterId, PartitionClaim};
+use ringcached_wire::gossip::{GossipMessage, Identity};
 use std::cmp::Ordering;
 use std::time::Duration;
 
-impl Agent {
-    /// Sets this node's claim for disputes. Without a majority the node reports others as suspect
-    /// where it has declared them down. A live node can refute that.
-    pub fn set_claim(&mut self, claim: PartitionClaim, now: Duration) {
-        self.effects.now = now;
-        self.partition_claim = claim;
-        self.ledger.lock().spreads_deaths = claim.has_majority;
-    }
-
-    /// Answers a sender that the other nodes no longer count as a member: this node has declared it
-    /// down, or another process has taken its place. Returns whether it is one.
-    pub(super) fn answer_former_member(&mut self, message: &GossipMessage<'_>) -> bool {
-        let me = self.swim.identity().node();
-        // Another process with this node's id learns that from its introduction.
-        let Some(from) = sender(message).filter(|from| from.node() != me) else { return false };
-        if self.reported.is_down(&from) {
-            self.dispute(from);
-        } else if let Some(holder) = self.reported.replacement(&from) {
-            self.effects.send(from.address, &GossipMessage::IdInUse { by: holder, of: from });
-        } else {
-            return false;
-        }
-        true
-    }
-
-    /// Sends a node that this node has declared down a notice with this node's claim.
-    pub(super) fn dispute(&mut self, of: Identity) {
-        if self.takes_part() {
-            let PartitionClaim { cluster: ClusterId { generation, founder }, has_majority } =
-                self.partition_claim;
-            let from = *self.swim.identity();
-            let founded = (generation, founder.0);
-            self.effects
-                .send(of.address, &GossipMessage::Dispute { from, of, founded, has_majority });
-        }
-    }
-
-    /// Handles the message of a node that has declared this one down: the node with the lesser
-    /// claim rejoins.
-    pub(super) fn answer_dispute(&mut self, by: Identity, of: &Identity, theirs: PartitionClaim) {
-        let is_over = *of != *self.swim.identity() || self.reported.is_outdated(&by);
-        if is_over || self.state != AgentState::Running {
-            return;
-        }
-        let has_not_stalled = self.effects.now >= self.claim_uncertain_until;
-        let order = match self.partition_claim.cmp(&theirs) {
-            order if self.reported.is_down(&by) => order,
-            Ordering::Greater if has_not_stalled && self.partition_claim.has_majority => {
-                Ordering::Greater
-            }
-            _ => Ordering::Less,
-        };
-        if order != Ordering::Less {
-            self.dispute(by);
-        }
-        if order != Ordering::Greater {
-            self.plan_rejoin(Cause::ReportedBy(by.node()));
-        }
-    }
-
-    /// Declares a node down because its process has ended, without waiting for the failure
-    /// detector. If the node still runs, a dispute follows.
-    pub fn process_ended(&mut self, node: NodeId, generation: u64, now: Duration) {
-        self.effects.now = now;
-        let known = self.find_member(node).filter(|known| known.identity.generation == generation);
-        if let Some(known) = known {
-            let down = Member::new(known.identity, known.incarnation, State::Down);
-            let _ = self.swim.apply_many(std::iter::once(down), true, &mut self.effects);
-            self.settle();
-        }
-    }
-
-    /// Forgets which members were declared down and contacts them again. They went on serving on
-    /// the other side of a partition, with the generation that they have.
-    pub(super) fn retry_down_members(&mut self, reported_by: Option<NodeId>) {
-        for (identity, _) in self.reported.down(self.effects.now) {
-            let _ = self.swim.handle_timer(Timer::RemoveDown(identity), &mut self.effects);
-            self.reported.forget(identity.node());
-            self.ledger.lock().infos.unretire(identity.node());
-            if reported_by == Some(identity.node()) {
-                let alive = std::iter::once(Member::alive(identity));
-                let _ = self.swim.apply_many(alive, false, &mut self.effects);
-            }
-            self.greet_member(identity);
-        }
-    }
+/// This node's side in disputes.
+#[derive(Debug)]
+pub(super) struct OwnClaim {
+    claim: PartitionClaim,
+    /// Set after a stall of this node. Until this time its claim may be outdated, because others
+    /// may have taken over its slots.
+    uncertain_until: Duration,
 }
 
-/// The sender of a message. None if the message is itself part of a dispute, or names no sender.
-fn sender(message: &GossipMessage<'_>) -> Option<Identity> {
-    match message {
-        GossipMessage::Swim(data) => Some(swim_header(data).ok()?.0.from),
-        GossipMessage::Hello { from, .. }
-        | GossipMessage::SuspectNotice { from, .. }
-        | GossipMessage::InfoSummary { from, .. }
-        | GossipMessage::InfoVersions { from, .. }
-        | GossipMessage::InfoRequest { from, .. }
-        | GossipMessage::InfoUpdate { from, .. } => Some(*from),
-        GossipMessage::Dispute { .. } | GossipMessage::IdInUse { .. } | GossipMessage::Time => None,
+impl OwnClaim {
+    pub(super) fn new() -> Self {
+        Self { claim: PartitionClaim::NEWCOMER, uncertain_until: Duration::ZERO }
+    }
+
+    pub(super) fn set(&mut self, claim: PartitionClaim) {
+        self.claim = claim;
+    }
+
+    /// Distrusts the claim for a while, because this node has stalled.
+    pub(super) fn doubt_until(&mut self, until: Duration) {
+        self.uncertain_until = until;
+    }
+
+    pub(super) fn has_majority(&self) -> bool {
+        self.claim.has_majority
+    }
+
+    /// The cluster whose ring this node follows, if any.
+    pub(super) fn cluster(&self) -> Option<ClusterId> {
+        let cluster = self.claim.cluster;
+        (cluster != PartitionClaim::NEWCOMER.cluster).then_some(cluster)
+    }
+
+    /// The message that tells a node that this one has declared it down, and with which claim.
+    pub(super) fn notice(&self, from: Identity, of: Identity) -> GossipMessage<'static> {
+        let PartitionClaim { cluster: ClusterId { generation, founder }, has_majority } =
+            self.claim;
+        GossipMessage::Dispute { from, of, founded: (generation, founder.0), has_majority }
+    }
+
+    /// Compares this claim with that of a node that has declared this one down. The lesser side has
+    /// to rejoin, and both have to if they are equal.
+    pub(super) fn compare(
+        &self,
+        by: &Identity,
+        theirs: PartitionClaim,
+        reported: &ReportedMembers,
+        now: Duration,
+    ) -> Ordering {
+        let has_not_stalled = now >= self.uncertain_until;
+        match self.claim.cmp(&theirs) {
+            order if reported.is_down(by) => order,
+            Ordering::Greater if has_not_stalled && self.has_majority() => Ordering::Greater,
+            _ => Ordering::Less,
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::GossipConfig;
     use super::super::samples::{address, info};
+    use super::super::{Agent, GossipConfig};
     use super::*;
     use ringcached_cluster::MemberEvent;
+    use ringcached_ring::NodeId;
     use std::collections::BTreeMap;
 
     const FOUNDED: ClusterId = ClusterId { generation: 1, founder: NodeId(1) };

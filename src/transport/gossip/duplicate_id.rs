@@ -9,10 +9,15 @@
 //! A newcomer that was refused may wait for the other process to stop. It backs off until the members
 //! have forgotten its attempt, so that each new attempt is checked like the first.
 
-use super::agent::Agent;
+use super::config::GossipConfig;
+use super::detector::FailureDetector;
+use super::effects::Effects;
 use ringcached_cluster::NodeState;
+use ringcached_ring::NodeId;
 use ringcached_wire::gossip::{GossipMessage, Identity, SwimState};
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::time::Duration;
 
 /// Another process serves with this node's id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,106 +37,119 @@ const CLAIM_PERIODS: u32 = 4;
 const BACK_OFF_PERIODS: u32 = 6;
 const WAITING_PERIODS: u32 = 10;
 
-impl Agent {
-    /// Handles the introduction of another process with this node's id. Of the two, the one that is
-    /// still joining or that started later is told to stop.
-    pub(super) fn report_duplicate_id(&mut self, other: Identity) {
-        let me = *self.swim.identity();
-        if other.address == me.address || !self.takes_part() {
-            return;
-        }
-        let is_joining = self.is_joining();
-        if is_joining && (other.generation, other.address) < (me.generation, me.address) {
-            return;
-        }
-        self.effects.send(other.address, &GossipMessage::IdInUse { by: me, of: other });
+/// Both sides of the check: the newcomers that this node keeps waiting, and its own wait as one.
+#[derive(Debug)]
+pub(super) struct IdGuard {
+    /// The period in which a newcomer introduces itself.
+    search_period: Duration,
+    /// Newcomers that use the id of a live node, and since when.
+    claims: BTreeMap<NodeId, (Identity, Duration)>,
+    in_use: Option<IdInUse>,
+    /// When this node, as a newcomer, was last told that its id is in use.
+    refused_at: Option<Duration>,
+}
+
+impl IdGuard {
+    pub(super) fn new(config: &GossipConfig) -> Self {
+        let search_period = config.search_alone_period;
+        Self { search_period, claims: BTreeMap::new(), in_use: None, refused_at: None }
     }
 
-    /// Handles the message that another process uses this node's id. That process may say so
-    /// itself, but only another member can know that it has replaced this one.
-    pub(super) fn handle_duplicate_id(&mut self, by: Identity, of: &Identity, from: SocketAddr) {
-        let me = *self.swim.identity();
-        if *of == me && by.node() == me.node() && by.address != me.address && self.takes_part() {
-            let mut members = self.swim.iter_membership_state();
-            let is_from_member = members.any(|member| member.id().address == from);
-            let has_replaced_this = is_from_member && by.generation > me.generation;
-            self.id_in_use = Some(IdInUse { by: by.address, has_replaced_this });
-            if self.is_joining() && self.live() == 0 {
-                self.refused_at = Some(self.effects.now);
-            }
+    /// Handles the message from the address `from` that the process `by` uses this node's id. That
+    /// process may say so itself, but only another member can know that it has replaced this one.
+    pub(super) fn note_in_use(
+        &mut self,
+        by: Identity,
+        from: SocketAddr,
+        own_state: NodeState,
+        detector: &FailureDetector,
+        now: Duration,
+    ) {
+        let me = detector.me();
+        if by.node() != me.node() || by.address == me.address {
+            return;
         }
+        let has_replaced_this = detector.has_member_at(from) && by.generation > me.generation;
+        self.in_use = Some(IdInUse { by: by.address, has_replaced_this });
+        if own_state == NodeState::Joining && detector.live() == 0 {
+            self.refused_at = Some(now);
+        }
+    }
+
+    pub(super) fn take_in_use(&mut self) -> Option<IdInUse> {
+        self.in_use.take()
     }
 
     /// Whether this node must not introduce itself yet, because it has just been refused.
-    pub(super) fn is_backing_off(&self) -> bool {
-        self.was_refused_within(BACK_OFF_PERIODS)
+    pub(super) fn is_backing_off(&self, now: Duration) -> bool {
+        self.was_refused_within(BACK_OFF_PERIODS, now)
     }
 
     /// Whether this node must ignore nodes that introduce themselves. Answering would make it a
     /// member without any check, in place of the process that has its id.
-    pub(super) fn is_waiting_for_id(&self) -> bool {
-        self.was_refused_within(WAITING_PERIODS)
+    pub(super) fn is_waiting_for_id(&self, now: Duration) -> bool {
+        self.was_refused_within(WAITING_PERIODS, now)
     }
 
-    fn was_refused_within(&self, periods: u32) -> bool {
-        let time = periods * self.config.search_alone_period;
-        self.refused_at.is_some_and(|at| self.effects.now < at + time)
-    }
-
-    /// Another process with this node's id, after that process has reported itself.
-    pub fn poll_id_in_use(&mut self) -> Option<IdInUse> {
-        self.id_in_use.take()
+    fn was_refused_within(&self, periods: u32, now: Duration) -> bool {
+        let time = periods * self.search_period;
+        self.refused_at.is_some_and(|at| now < at + time)
     }
 
     /// Whether a newcomer has to wait, because a node with its id may be alive at another address.
     /// That node is told of the newcomer.
-    pub(super) fn must_wait_for_holder(&mut self, newcomer: Identity, incarnation: u16) -> bool {
-        let known = self.find_member(newcomer.node());
+    pub(super) fn must_wait_for_holder(
+        &mut self,
+        newcomer: Identity,
+        incarnation: u16,
+        detector: &FailureDetector,
+        effects: &mut Effects,
+    ) -> bool {
+        let known = detector.find_member(newcomer.node());
         let holder = known.filter(|known| {
             known.state != SwimState::Down && known.identity.address != newcomer.address
         });
         let Some(holder) = holder else {
-            self.id_claims.remove(&newcomer.node());
+            self.claims.remove(&newcomer.node());
             return false;
         };
-        let now = self.effects.now;
-        if self.id_claims.len() >= ID_CLAIMS_MAX {
-            self.id_claims.clear();
+        let now = effects.now;
+        if self.claims.len() >= ID_CLAIMS_MAX {
+            self.claims.clear();
             return false;
         }
-        let claim = self.id_claims.entry(newcomer.node()).or_insert((newcomer, now));
-        let has_lapsed =
-            now.saturating_sub(claim.1) > CLAIM_PERIODS * self.config.search_alone_period;
+        let claim = self.claims.entry(newcomer.node()).or_insert((newcomer, now));
+        let has_lapsed = now.saturating_sub(claim.1) > CLAIM_PERIODS * self.search_period;
         if claim.0 != newcomer || has_lapsed {
             *claim = (newcomer, now);
         }
         // The newcomer introduces itself in each of these periods, so the other process is told
         // twice.
-        let valid_for = self.config.search_alone_period * 3 / 2;
+        let valid_for = self.search_period * 3 / 2;
         if now.saturating_sub(claim.1) > valid_for {
-            self.id_claims.remove(&newcomer.node());
+            self.claims.remove(&newcomer.node());
             return false;
         }
         let to = holder.identity.into();
         let hello = GossipMessage::Hello { from: newcomer, to, founded: None, incarnation };
-        self.effects.send(holder.identity.address, &hello);
+        effects.send(holder.identity.address, &hello);
         true
     }
+}
 
-    /// Whether this node is still joining.
-    fn is_joining(&self) -> bool {
-        self.ledger.lock().infos.own().is_none_or(|own| own.state == NodeState::Joining)
-    }
+/// Whether to tell another process with this node's id to stop, after it has introduced itself. Of
+/// the two, the one that is still joining or that started later has to.
+pub(super) fn must_stop(other: Identity, me: Identity, own_state: NodeState) -> bool {
+    let is_earlier = (other.generation, other.address) < (me.generation, me.address);
+    other.address != me.address && (own_state != NodeState::Joining || !is_earlier)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::GossipConfig;
     use super::super::samples::{address, info};
+    use super::super::{Agent, GossipConfig};
     use super::*;
     use ringcached_cluster::NodeInfo;
-    use std::collections::BTreeMap;
-    use std::time::Duration;
 
     /// Agents by address. Their packets arrive at once.
     struct Net {

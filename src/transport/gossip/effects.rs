@@ -5,6 +5,8 @@ use super::config::GossipConfig;
 use super::health::LocalHealth;
 use super::timers::Timers;
 use foca::{Notification, Timer};
+use rand::RngExt;
+use rand::rngs::SmallRng;
 use ringcached_ring::NodeId;
 use ringcached_wire::gossip::{GossipMessage, Identity, encode_gossip};
 use std::collections::VecDeque;
@@ -36,7 +38,7 @@ pub(super) enum Task {
     RepeatLeave(u8),
 }
 
-/// The pending actions of an agent.
+/// The pending actions of an agent, and the time and the randomness that all its parts share.
 #[derive(Debug)]
 pub(super) struct Effects {
     pub(super) now: Duration,
@@ -47,10 +49,11 @@ pub(super) struct Effects {
     pub(super) changed: Vec<NodeId>,
     /// Whether this node learned that the others have declared it down.
     pub(super) is_declared_down: bool,
+    rng: SmallRng,
 }
 
 impl Effects {
-    pub(super) fn new(now: Duration) -> Self {
+    pub(super) fn new(now: Duration, rng: SmallRng) -> Self {
         Self {
             now,
             health: LocalHealth::default(),
@@ -58,6 +61,7 @@ impl Effects {
             transmits: VecDeque::new(),
             changed: Vec::new(),
             is_declared_down: false,
+            rng,
         }
     }
 
@@ -71,6 +75,11 @@ impl Effects {
 
     pub(super) fn plan(&mut self, after: Duration, task: Task) {
         self.timers.plan(self.now + after, task);
+    }
+
+    /// A random number below `end`, which must not be zero.
+    pub(super) fn random_below(&mut self, end: usize) -> usize {
+        self.rng.random_range(0..end)
     }
 
     /// Extends the time of a suspect if this node's own health is worse than when the suspicion

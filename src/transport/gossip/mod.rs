@@ -7,28 +7,28 @@
 mod admission;
 mod agent;
 mod config;
+mod detector;
 mod dispute;
 mod duplicate_id;
 mod effects;
+mod exchange;
 mod health;
 mod infos;
 mod join_listener;
 mod ledger;
-mod messages;
-mod missing_infos;
+mod participation;
 mod reported;
 #[cfg(test)]
 mod samples;
 mod seal;
+mod seed_addresses;
 mod seeds;
 mod service;
-mod settle;
 #[cfg(test)]
 mod simulation;
 mod socket;
 mod tcp_probe;
 mod timers;
-mod withdrawal;
 
 pub use agent::Agent;
 pub use config::GossipConfig;
