@@ -1,12 +1,11 @@
 //! Background work in short steps: removes expired items, evicts after the limit was lowered, and
 //! frees unused memory.
 
-use super::arena::{Place, QueueKind, Segment};
+use super::arena::{Place, Segment};
 use super::figures::Crawled;
+use super::log::RecordLog;
 use super::record::Record;
-use super::shared::StoreShared;
 use super::state::{CrawlPosition, Store, WalkPosition, lock};
-use super::stripe::Stripe;
 use ringcached_protocol::item::Timestamp;
 use ringcached_sync::Locked;
 use std::sync::atomic::Ordering;
@@ -60,7 +59,7 @@ impl Store {
     fn crawl_segment(&self, crawler: &mut CrawlPosition, now: Timestamp, records_max: u64) -> u64 {
         let flushed = crawler.flushes_done != self.shared.flushes();
         let number = crawler.from.segment;
-        let outcome = self.with_locked_segment(number, |stripe, segment| {
+        let outcome = self.with_locked_segment(number, |log, segment| {
             let from = crawler.from.within(segment);
             if from.word == 0 {
                 let expired = segment.expires_from_s.load(Ordering::Relaxed) <= now.unix_s();
@@ -70,8 +69,8 @@ impl Store {
                 // Each record that stays sets it again.
                 segment.expires_from_s.store(u32::MAX, Ordering::Relaxed);
             }
-            let (checked, word) =
-                stripe.crawl(&self.shared, number, segment, from.word, records_max, now);
+            let place = Place::new(number, from.word);
+            let (checked, word) = self.crawl_records(log, segment, place, records_max, now);
             (checked, word.map(|word| WalkPosition { word, ..from }))
         });
         let (checked, from) = outcome.unwrap_or_default();
@@ -83,24 +82,22 @@ impl Store {
     fn free_empty_segments(&self) {
         self.shared.weigh_index();
         for stripe in &self.stripes {
-            lock(stripe).drop_empty(&self.shared);
+            lock(stripe).log_mut().drop_empty(&self.shared);
         }
     }
-}
 
-impl Stripe {
     /// Removes expired and flushed items among at most `records_max` records of a segment, starting
-    /// at the word `from`. Returns the number of records it looked at, and the word to continue at.
-    pub(super) fn crawl(
-        &mut self,
-        shared: &StoreShared,
-        number: u32,
+    /// at `from`. Returns the number of records it looked at, and the word to continue at.
+    fn crawl_records(
+        &self,
+        log: &mut RecordLog,
         segment: &Segment,
-        from: u32,
+        from: Place,
         records_max: u64,
         now: Timestamp,
     ) -> (u64, Option<u32>) {
-        let mut word = from;
+        let shared = &self.shared;
+        let mut word = from.word;
         let mut checked = 0;
         while word < segment.filled() && checked < records_max {
             let record = Record::at(segment, word);
@@ -108,23 +105,13 @@ impl Stripe {
             if !record.is_dead() && !shared.is_removable(record, now) {
                 segment.note_expiry(record.expiry());
             } else if !record.is_dead() {
-                let place = Place::new(number, word);
-                self.counts.crawled += 1;
-                self.remove_expired(shared, shared.hash(record), place, record);
+                let place = Place::new(from.segment, word);
+                log.counts_mut().crawled += 1;
+                log.remove_expired(shared, shared.hash(record), place, record);
             }
             word += record.words() as u32;
         }
-        self.counts.checked += checked;
+        log.counts_mut().checked += checked;
         (checked, (word < segment.filled()).then_some(word))
-    }
-
-    /// Frees segments without live records.
-    pub(super) fn drop_empty(&mut self, shared: &StoreShared) {
-        for queue in QueueKind::ALL {
-            while let Some(segment) = self.queue(queue).take_emptiest(1) {
-                self.emptied(shared, segment);
-            }
-        }
-        self.trim(shared);
     }
 }

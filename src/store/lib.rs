@@ -11,7 +11,6 @@ mod config;
 mod crawl;
 mod digest;
 mod evictions;
-mod excess;
 mod figures;
 mod forgotten;
 mod found;
@@ -20,6 +19,7 @@ mod index;
 mod large_values;
 mod largest;
 mod list;
+mod log;
 mod memory;
 mod merge;
 mod misses;
@@ -59,7 +59,6 @@ use ringcached_protocol::item::{
 use ringcached_ring::KeyHash;
 use shared::StoreShared;
 use state::{StripeLock, lock};
-use std::mem;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use stripe::{StoreRequest, Stripe};
@@ -203,7 +202,7 @@ impl Store {
             segment.is_some_and(|segment| Record::at(&segment, place.word).version() == version)
         };
         let Some(place) = self.shared.index.place(hash).filter(has_version) else { return false };
-        stripe.remove(&self.shared, hash, place);
+        stripe.log_mut().remove(&self.shared, hash, place);
         true
     }
 
@@ -347,8 +346,8 @@ impl Store {
         self.shared.digests.prefetch(request.key.hash);
         let mut stripe = self.stripe(request.key.hash);
         let result = write(&mut stripe);
-        let number = stripe.number;
-        let over_limit_bytes = mem::take(&mut stripe.over_limit_bytes);
+        let number = stripe.number();
+        let over_limit_bytes = stripe.take_over_limit_bytes();
         drop(stripe);
         if over_limit_bytes > 0 {
             self.evict_from_others(number, over_limit_bytes, request.now);
@@ -429,7 +428,7 @@ impl Store {
     /// The greatest version that this node has assigned or seen.
     #[must_use]
     pub fn last_version(&self) -> Version {
-        let last = self.stripes.iter().map(|stripe| lock(stripe).clock.last()).max();
+        let last = self.stripes.iter().map(|stripe| lock(stripe).last_version()).max();
         last.unwrap_or(Version::ZERO)
     }
 
@@ -523,7 +522,7 @@ impl Store {
     /// Gives all later writes greater versions than this one.
     fn advance_clocks(&self, past: Version) {
         for stripe in &self.stripes {
-            lock(stripe).clock.observe(past);
+            lock(stripe).advance_clock(past);
         }
     }
 
@@ -547,21 +546,7 @@ impl Store {
         figures.index_bytes = self.shared.weigh_index() as u64;
         figures.memory = figures.index_bytes + (self.shared.pool.bytes() + misses.bytes()) as u64;
         for stripe in &self.stripes {
-            let stripe = lock(stripe);
-            let counts = &stripe.counts;
-            figures.items += stripe.items as u64;
-            figures.total_items += counts.total;
-            figures.bytes += stripe.item_memory() as u64;
-            figures.memory += stripe.memory() as u64;
-            figures.segments += stripe.owned() as u64;
-            figures.evicted += counts.evicted;
-            figures.evicted_unfetched += counts.evicted_unfetched;
-            figures.expired += counts.expired;
-            figures.expired_unfetched += counts.expired_unfetched;
-            figures.looked_at += counts.checked;
-            figures.crawled += counts.crawled;
-            figures.reads_expired += counts.reads_expired;
-            figures.reads_flushed += counts.reads_flushed;
+            lock(stripe).add_to(&mut figures);
         }
         figures
     }
@@ -594,7 +579,7 @@ impl Store {
     /// a few segments of each stripe. The number of stripes follows from the limit at the start.
     #[must_use]
     pub fn memory_min(&self) -> u64 {
-        (self.item_bytes_max + reclaim::SEGMENTS_BYTES_MIN * self.stripes.len()) as u64
+        (self.item_bytes_max + log::SEGMENTS_BYTES_MIN * self.stripes.len()) as u64
     }
 
     /// Changes the limit of the store's memory. Later writes and the crawler evict the excess step

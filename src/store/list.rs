@@ -2,10 +2,9 @@
 
 use super::arena::{Place, Segment};
 use super::found::StoredItem;
+use super::log::RecordLog;
 use super::record::{KeyRoom, Record};
-use super::shared::StoreShared;
 use super::state::{Store, WalkPosition};
-use super::stripe::Stripe;
 use super::walk::{FullWalk, WALK_ITEMS};
 use ringcached_protocol::item::{Key, Timestamp};
 use ringcached_ring::KeyHash;
@@ -27,28 +26,27 @@ impl Store {
         visit: impl FnMut(KeyHash, Key<'_>, &StoredItem<'_>),
     ) -> bool {
         self.advance_walk(walk, |from| {
-            let listed = self.with_locked_segment(from.segment, |stripe, segment| {
+            let listed = self.with_locked_segment(from.segment, |log, segment| {
                 let from = from.within(segment);
                 let place = Place::new(from.segment, from.word);
-                let word = stripe.list(&self.shared, segment, place, now, visit);
+                let word = self.list_records(log, segment, place, now, visit);
                 let reached = WalkPosition { word, ..from };
                 (reached, (word < segment.filled()).then_some(reached))
             });
             listed.unwrap_or((from, None))
         })
     }
-}
 
-impl Stripe {
     /// Shows some records of one segment, starting at `place`. Returns the word that it reached.
-    fn list(
-        &mut self,
-        shared: &StoreShared,
+    fn list_records(
+        &self,
+        log: &mut RecordLog,
         segment: &Segment,
         mut place: Place,
         now: Timestamp,
         mut visit: impl FnMut(KeyHash, Key<'_>, &StoredItem<'_>),
     ) -> u32 {
+        let shared = &self.shared;
         for _ in 0..WALK_ITEMS {
             if place.word >= segment.filled() {
                 break;
@@ -57,8 +55,8 @@ impl Stripe {
             if !record.is_dead() {
                 let hash = shared.hash(record);
                 if shared.is_removable(record, now) {
-                    self.counts.crawled += 1;
-                    self.remove_expired(shared, hash, place, record);
+                    log.counts_mut().crawled += 1;
+                    log.remove_expired(shared, hash, place, record);
                 } else {
                     visit(hash, record.key(&mut KeyRoom::new()), &shared.stored_item(record));
                 }

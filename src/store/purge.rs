@@ -5,10 +5,9 @@
 //! in no statistics.
 
 use super::arena::{Place, Segment};
+use super::log::RecordLog;
 use super::record::Record;
-use super::shared::StoreShared;
 use super::state::{Store, WalkPosition};
-use super::stripe::Stripe;
 use super::walk::{FullWalk, WALK_ITEMS};
 use ringcached_protocol::item::Version;
 
@@ -79,32 +78,31 @@ impl Store {
         from: WalkPosition,
         is_kept: impl Fn(u32, Version) -> bool,
     ) -> (WalkPosition, Option<WalkPosition>, usize) {
-        let purged = self.with_locked_segment(from.segment, |stripe, segment| {
+        let purged = self.with_locked_segment(from.segment, |log, segment| {
             let from = from.within(segment);
             let place = Place::new(from.segment, from.word);
-            let (word, removed) = stripe.purge(&self.shared, segment, place, is_kept);
+            let (word, removed) = self.purge_records(log, segment, place, is_kept);
             let reached = WalkPosition { word, ..from };
             (reached, (word < segment.filled()).then_some(reached), removed)
         });
         purged.unwrap_or((from, None, 0))
     }
-}
 
-impl Stripe {
     /// Removes the items that are not kept among some records of a segment, starting at `from`.
     /// Returns the word it reached, and how many items it removed.
-    fn purge(
-        &mut self,
-        shared: &StoreShared,
+    fn purge_records(
+        &self,
+        log: &mut RecordLog,
         segment: &Segment,
         from: Place,
         is_kept: impl Fn(u32, Version) -> bool,
     ) -> (u32, usize) {
+        let shared = &self.shared;
         let mut place = from;
         let mut removed = 0;
-        let large_bytes_min = self.large_bytes.saturating_sub(LARGE_BYTES_PER_STEP);
+        let large_bytes_min = log.large_bytes().saturating_sub(LARGE_BYTES_PER_STEP);
         for _ in 0..WALK_ITEMS {
-            if place.word >= segment.filled() || self.large_bytes < large_bytes_min {
+            if place.word >= segment.filled() || log.large_bytes() < large_bytes_min {
                 break;
             }
             let record = Record::at(segment, place.word);
@@ -113,7 +111,7 @@ impl Stripe {
                 let slot = shared.digests.slot(hash);
                 let version = record.version();
                 if !is_kept(slot as u32, version) || shared.retired.covers(slot, version) {
-                    self.remove(shared, hash, place);
+                    log.remove(shared, hash, place);
                     removed += 1;
                 }
             }

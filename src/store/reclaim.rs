@@ -11,19 +11,19 @@
 //! - Tombstones have a queue of their own. It makes room first, down to a twentieth of the memory.
 //!
 //! Each write pays for a part of this work, so no write waits for the scan of a whole segment.
+//!
+//! After the limit was lowered, writes and the crawler free the excess step by step, so no request
+//! waits for all of it. If another stripe has taken memory beyond the limit, the stripe frees
+//! exactly as much.
 
-use super::arena::{
-    Place, QueueKind, SEGMENT_BYTES, SEGMENT_WORDS, SMALL_SEGMENT_WORDS, Segment, segment_words,
-};
-use super::evictions::Evicted;
-use super::misses::MissReason;
-use super::queue::{Front, NumberedSegment, VICTIM_SEARCH_WORDS, Victim};
-use super::record::{KeyRoom, Record};
+use super::arena::{QueueKind, SEGMENT_BYTES, SEGMENT_WORDS, SMALL_SEGMENT_WORDS};
+use super::config::StoreConfig;
+use super::log::{LiveRecord, RecordLog, SEGMENTS_BYTES_MIN};
+use super::queue::{Front, NumberedSegment, Queue, VICTIM_SEARCH_WORDS, Victim};
+use super::record::Record;
 use super::shared::StoreShared;
-use super::stripe::Stripe;
 use ringcached_protocol::item::Timestamp;
-use ringcached_ring::KeyHash;
-use std::sync::atomic::Ordering;
+use std::mem;
 
 /// The small queue's part of all segments: 1 / 20. With 1 / 10 the hit ratio for zipf 0.99 is 0.2
 /// points lower, with a scan and without.
@@ -50,11 +50,6 @@ const WORTH_COPYING: u32 = SEGMENT_WORDS as u32 / 4 * 3;
 /// words if that is more, it takes new segments instead of compacting.
 const DEAD_WORDS_FREE: usize = 2 * SEGMENT_WORDS;
 
-/// A stripe with fewer live words than this (64 KiB) uses small segments, of which two may be dead.
-/// They take at most a fiftieth of the smallest share, because the allocator may keep their memory
-/// after they are freed.
-const SMALL_STRIPE_WORDS: usize = 1 << 14;
-
 /// Words scanned for each word written.
 const SCANNED_PER_WRITTEN_WORD: usize = 3;
 
@@ -63,139 +58,102 @@ const SCANNED_PER_WRITTEN_WORD: usize = 3;
 /// they are scanned.
 const KEPT_WORDS_MAX: usize = 4 * SEGMENT_WORDS;
 
-/// Bytes of the fewest segments that a stripe works with.
-pub(super) const SEGMENTS_BYTES_MIN: usize = 3 * SEGMENT_BYTES;
+/// Words scanned for each word written while the stripe exceeds its share.
+const SCANNED_PER_WORD_OVER_LIMIT: usize = 12;
 
-/// Empty segments kept for later writes; further ones are freed.
-const SPARE_KEPT: usize = 2;
+/// Words that one call of the crawler scans under the stripe's lock: a tenth of a millisecond for
+/// small items.
+const SHED_WORDS: usize = SEGMENT_WORDS / 4;
+
+/// Excess above which a stripe counts as far over its share. A search for room may itself take up
+/// to two segments more than the share, to copy the records that it keeps.
+const FAR_OVER_BYTES: usize = 2 * SEGMENT_BYTES;
+
+/// Decides when a stripe's log has to make room, and which records are evicted or copied for it.
+#[derive(Debug)]
+pub(super) struct Reclaimer {
+    /// Whether items may be evicted to make room.
+    evicts: bool,
+    victim: Option<Victim>,
+    /// Words scanned since the last search for a segment to compact.
+    scanned_words: usize,
+    /// Words of records that the current search for room has kept. While the stripe exceeds its
+    /// share, each search continues the last one, so the words count until a segment is freed.
+    /// Otherwise each search would keep all records.
+    kept_words: usize,
+    /// Bytes taken although memory was full; the largest other stripe has to evict as much.
+    over_limit_bytes: usize,
+}
 
 /// Why a stripe has to make room.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum ReclaimReason {
+enum ReclaimReason {
     /// Memory is full, so items may be evicted.
     Full,
     /// Memory is free, but too many of the stripe's records are dead.
     Fragmented,
 }
 
-/// A live record and its place.
-#[derive(Clone, Copy)]
-struct LiveRecord<'a> {
-    segment: &'a Segment,
-    place: Place,
-    record: Record<'a>,
-    hash: KeyHash,
-}
-
-impl<'a> LiveRecord<'a> {
-    /// The record at this word, unless it is dead.
-    fn at(shared: &StoreShared, number: u32, segment: &'a Segment, word: u32) -> Option<Self> {
-        let record = Record::at(segment, word);
-        let place = Place::new(number, word);
-        (!record.is_dead()).then(|| Self { segment, place, record, hash: shared.hash(record) })
-    }
-}
-
 /// The result of one step of eviction or compaction.
 #[derive(PartialEq, Eq)]
-pub(super) enum ReclaimStep {
+enum ReclaimStep {
     /// This many words were scanned.
     Scanned(usize),
     /// There is nothing to scan, or nothing may be evicted.
     Stuck,
 }
 
-impl Stripe {
-    /// Whether the stripe may not take another segment.
-    fn is_full(&self, shared: &StoreShared) -> bool {
-        // One more segment stays free for compaction.
-        shared.memory.is_over(2 * SEGMENT_BYTES)
-            && self.segment_bytes + SEGMENT_BYTES > SEGMENTS_BYTES_MIN
-            && !self.may_exceed_limit(shared, 2 * SEGMENT_BYTES)
-    }
-
-    /// Whether the stripe may take `bytes` although memory is full, because it is below its share.
-    /// Other stripes then evict as much.
-    fn may_exceed_limit(&self, shared: &StoreShared, bytes: usize) -> bool {
-        self.evicts && self.claimed_bytes() + bytes <= shared.memory.share()
-    }
-
-    /// Whether a tombstone may take a segment although memory is full. Otherwise a full stripe that
-    /// evicts nothing could not delete anything either.
-    fn may_add_tombstones(&mut self, queue: QueueKind) -> bool {
-        queue == QueueKind::Tombstones && self.queue(queue).len() < TOMBSTONE_SEGMENTS_MIN
-    }
-
-    /// Whether the stripe has so few items that it uses small segments.
-    fn is_small(&self) -> bool {
-        self.live_words < SMALL_STRIPE_WORDS
-    }
-
-    /// Whether the queue gets small segments. A few tombstones should not take a large one.
-    fn has_small_segments(&mut self, queue: QueueKind) -> bool {
-        self.is_small()
-            || queue == QueueKind::Tombstones && self.queue(queue).words() < SEGMENT_WORDS
-    }
-
-    /// Returns an empty segment with room for a record of this length.
-    fn take_segment(
-        &mut self,
-        shared: &StoreShared,
-        queue: QueueKind,
-        words: usize,
-    ) -> Option<NumberedSegment> {
-        while let Some((_, segment)) = self.spare.last() {
-            if segment.has_room(words) {
-                return self.spare.pop();
-            }
-            self.give_back_spare(shared);
+impl Reclaimer {
+    pub(super) fn new(config: &StoreConfig) -> Self {
+        Self {
+            evicts: config.evicts,
+            victim: None,
+            scanned_words: VICTIM_SEARCH_WORDS,
+            kept_words: 0,
+            over_limit_bytes: 0,
         }
-        // A segment has to hold several records.
-        let small = self.has_small_segments(queue) && words <= SMALL_SEGMENT_WORDS / 3;
-        let size = if small { SMALL_SEGMENT_WORDS } else { segment_words(words) };
-        let segment = shared.arena.take(self.number, size)?;
-        self.segment_bytes += segment.1.bytes();
-        shared.memory.set_claimed(self.number, self.claimed_bytes());
-        Some(segment)
     }
 
     /// Returns a segment of the queue with room for a record of this length. It evicts or compacts
     /// if necessary, and returns none if nothing may be evicted.
     pub(super) fn segment_with_room(
         &mut self,
+        log: &mut RecordLog,
         shared: &StoreShared,
         queue: QueueKind,
         words: usize,
         now: Timestamp,
     ) -> Option<NumberedSegment> {
-        self.begin_search(shared);
-        self.scan_ahead(shared, words, now);
+        if log.is_over(shared) {
+            self.scan_excess(log, shared, words, now);
+        } else {
+            self.kept_words = 0;
+            self.scan_ahead(log, shared, words, now);
+        }
         // Far above the limit, one write frees only one segment. Later writes and the crawler free
         // the rest.
         let mut freed_segment = false;
         loop {
-            if let Some(tail) = self.queue(queue).tail(words) {
+            if let Some(tail) = log.queue(queue).tail(words) {
                 return Some(tail.clone());
             }
-            if self.should_free_segment(shared, freed_segment) && self.give_back_spare(shared) {
+            if should_free_segment(log, shared, freed_segment) && log.give_back_spare(shared) {
                 freed_segment = true;
                 continue;
             }
-            if !self.spare.is_empty() {
-                let segment = self.take_segment(shared, queue, words)?;
-                self.queue_up(queue, segment);
-            } else if self.is_full(shared) && !self.may_add_tombstones(queue) {
-                if self.step(shared, ReclaimReason::Full, now) == ReclaimStep::Stuck {
+            if log.has_spare() {
+                log.extend_queue(shared, queue, words)?;
+            } else if self.is_full(log, shared) && !may_add_tombstones(log, queue) {
+                if self.step(log, shared, ReclaimReason::Full, now) == ReclaimStep::Stuck {
                     return None;
                 }
-            } else if !self.has_many_dead()
-                || self.step(shared, ReclaimReason::Fragmented, now) == ReclaimStep::Stuck
+            } else if !self.has_many_dead(log)
+                || self.step(log, shared, ReclaimReason::Fragmented, now) == ReclaimStep::Stuck
             {
-                let segment = self.take_segment(shared, queue, words)?;
+                let bytes = log.extend_queue(shared, queue, words)?;
                 if shared.memory.is_over(0) {
-                    self.over_limit_bytes += segment.1.bytes();
+                    self.over_limit_bytes += bytes;
                 }
-                self.queue_up(queue, segment);
             }
         }
     }
@@ -203,26 +161,26 @@ impl Stripe {
     /// Makes room for a large value outside the segments. Returns whether the value may be stored.
     pub(super) fn make_room_for_large(
         &mut self,
+        log: &mut RecordLog,
         shared: &StoreShared,
         bytes: usize,
         now: Timestamp,
     ) -> bool {
-        if bytes == 0 {
-            return true;
+        if !log.is_over(shared) {
+            self.kept_words = 0;
         }
-        self.begin_search(shared);
         if bytes + SEGMENTS_BYTES_MIN > shared.memory.limit() {
             return false;
         }
         // Freeing twice the new value's size is enough: after the limit was lowered, each such
         // write reduces the excess.
-        let enough = self.claimed_bytes().saturating_sub(2 * bytes);
-        while shared.memory.is_over(bytes) && self.claimed_bytes() > enough {
-            if self.give_back_spare(shared) {
+        let enough = log.claimed_bytes().saturating_sub(2 * bytes);
+        while shared.memory.is_over(bytes) && log.claimed_bytes() > enough {
+            if log.give_back_spare(shared) {
                 continue;
             }
-            if self.may_exceed_limit(shared, bytes)
-                || self.step(shared, ReclaimReason::Full, now) == ReclaimStep::Stuck
+            if self.may_exceed_limit(log, shared, bytes)
+                || self.step(log, shared, ReclaimReason::Full, now) == ReclaimStep::Stuck
             {
                 self.over_limit_bytes += bytes;
                 break;
@@ -231,24 +189,111 @@ impl Stripe {
         self.evicts || !shared.memory.is_over(bytes)
     }
 
-    /// Scans ahead of need, in proportion to the words written.
-    fn scan_ahead(&mut self, shared: &StoreShared, words: usize, now: Timestamp) {
-        if self.is_over(shared) {
-            return self.scan_excess(shared, words, now);
+    /// Evicts part of the excess, looking at no more than `records_max` records. Returns the number
+    /// of records it looked at.
+    pub(super) fn evict_excess(
+        &mut self,
+        log: &mut RecordLog,
+        shared: &StoreShared,
+        records_max: u64,
+        now: Timestamp,
+    ) -> u64 {
+        let mut checked = 0;
+        let mut words = 0;
+        while checked < records_max && words < SHED_WORDS && has_too_much(log, shared) {
+            if log.give_back_spare(shared) {
+                self.kept_words = 0;
+                continue;
+            }
+            match self.step(log, shared, ReclaimReason::Full, now) {
+                ReclaimStep::Scanned(scanned) => words += scanned,
+                ReclaimStep::Stuck => break,
+            }
+            checked += 1;
         }
-        if !self.spare.is_empty() {
+        checked
+    }
+
+    /// Evicts `bytes` that another stripe has taken beyond the limit. Returns the number of bytes
+    /// freed.
+    pub(super) fn evict_for_others(
+        &mut self,
+        log: &mut RecordLog,
+        shared: &StoreShared,
+        bytes: usize,
+        now: Timestamp,
+    ) -> usize {
+        let before = log.claimed_bytes();
+        self.kept_words = 0;
+        while shared.memory.is_over(0) && log.claimed_bytes() + bytes > before {
+            if !log.give_back_spare(shared)
+                && self.step(log, shared, ReclaimReason::Full, now) == ReclaimStep::Stuck
+            {
+                break;
+            }
+        }
+        before.saturating_sub(log.claimed_bytes())
+    }
+
+    /// Takes the bytes that the stripe has taken beyond the limit since the last call. Other
+    /// stripes have to evict as much.
+    #[inline]
+    pub(super) fn take_over_limit_bytes(&mut self) -> usize {
+        mem::take(&mut self.over_limit_bytes)
+    }
+
+    /// Whether a segment is being compacted, and so is in none of the log's queues.
+    pub(super) fn is_compacting(&self) -> bool {
+        self.victim.is_some()
+    }
+
+    /// Whether the stripe may not take another segment.
+    fn is_full(&self, log: &RecordLog, shared: &StoreShared) -> bool {
+        // One more segment stays free for compaction.
+        shared.memory.is_over(2 * SEGMENT_BYTES)
+            && log.segment_bytes() + SEGMENT_BYTES > SEGMENTS_BYTES_MIN
+            && !self.may_exceed_limit(log, shared, 2 * SEGMENT_BYTES)
+    }
+
+    /// Whether the stripe may take `bytes` although memory is full, because it is below its share.
+    /// Other stripes then evict as much.
+    fn may_exceed_limit(&self, log: &RecordLog, shared: &StoreShared, bytes: usize) -> bool {
+        self.evicts && log.claimed_bytes() + bytes <= shared.memory.share()
+    }
+
+    /// Whether the stripe has too many dead records to take more memory, even if some is free.
+    fn has_many_dead(&self, log: &RecordLog) -> bool {
+        let free = if log.is_small() { 2 * SMALL_SEGMENT_WORDS } else { DEAD_WORDS_FREE };
+        self.dead_words(log) > log.live_words().max(free)
+    }
+
+    /// Words of dead records.
+    fn dead_words(&self, log: &RecordLog) -> usize {
+        let filled = log.queued_words() + self.victim.as_ref().map_or(0, Victim::words_left);
+        filled.saturating_sub(log.live_words())
+    }
+
+    /// Scans ahead of need, in proportion to the words written.
+    fn scan_ahead(
+        &mut self,
+        log: &mut RecordLog,
+        shared: &StoreShared,
+        words: usize,
+        now: Timestamp,
+    ) {
+        if log.has_spare() {
             return;
         }
-        let reason = if self.is_full(shared) {
+        let reason = if self.is_full(log, shared) {
             ReclaimReason::Full
-        } else if self.has_many_dead() {
+        } else if self.has_many_dead(log) {
             ReclaimReason::Fragmented
         } else {
             return;
         };
         let mut words_due = words * SCANNED_PER_WRITTEN_WORD;
-        while words_due > 0 && self.spare.is_empty() {
-            match self.step(shared, reason, now) {
+        while words_due > 0 && !log.has_spare() {
+            match self.step(log, shared, reason, now) {
                 ReclaimStep::Scanned(words) => words_due = words_due.saturating_sub(words.max(1)),
                 ReclaimStep::Stuck => {
                     self.scanned_words += words;
@@ -258,97 +303,78 @@ impl Stripe {
         }
     }
 
-    /// Whether the stripe has too many dead records to take more memory, even if some is free.
-    fn has_many_dead(&self) -> bool {
-        let free = if self.is_small() { 2 * SMALL_SEGMENT_WORDS } else { DEAD_WORDS_FREE };
-        self.dead_words() > self.live_words.max(free)
-    }
-
-    fn queue_up(&mut self, queue: QueueKind, numbered: NumberedSegment) {
-        let (number, segment) = numbered;
-        segment.set_queue(queue);
-        self.queue(queue).extend((number, segment));
-    }
-
-    /// Frees one empty segment. Returns whether there was one.
-    pub(super) fn give_back_spare(&mut self, shared: &StoreShared) -> bool {
-        match self.spare.pop() {
-            Some((number, segment)) => {
-                self.segment_bytes -= segment.bytes();
-                shared.memory.set_claimed(self.number, self.claimed_bytes());
-                drop(segment);
-                shared.arena.give_back(number);
-                true
+    /// Scans in proportion to the words written, and frees the segments that become empty.
+    fn scan_excess(
+        &mut self,
+        log: &mut RecordLog,
+        shared: &StoreShared,
+        words: usize,
+        now: Timestamp,
+    ) {
+        let mut words_due = words * SCANNED_PER_WORD_OVER_LIMIT;
+        while words_due > 0 && log.is_over(shared) {
+            if log.give_back_spare(shared) {
+                self.kept_words = 0;
+                continue;
             }
-            None => false,
-        }
-    }
-
-    /// Frees the empty segments that will not be needed soon.
-    pub(super) fn trim(&mut self, shared: &StoreShared) {
-        while self.spare.len() > SPARE_KEPT || self.is_over(shared) {
-            if !self.give_back_spare(shared) {
-                return;
+            match self.step(log, shared, ReclaimReason::Full, now) {
+                ReclaimStep::Scanned(words) => words_due = words_due.saturating_sub(words.max(1)),
+                ReclaimStep::Stuck => return,
             }
-        }
-    }
-
-    /// Keeps an emptied segment for later writes, unless they need segments of the other size.
-    pub(super) fn emptied(&mut self, shared: &StoreShared, numbered: NumberedSegment) {
-        let (number, segment) = numbered;
-        segment.clear();
-        let small = segment.words.len() == SMALL_SEGMENT_WORDS;
-        self.spare.push((number, segment));
-        if small != self.is_small() {
-            self.give_back_spare(shared);
         }
     }
 
     /// Evicts, keeps or copies one record.
-    pub(super) fn step(
+    fn step(
         &mut self,
+        log: &mut RecordLog,
         shared: &StoreShared,
         reason: ReclaimReason,
         now: Timestamp,
     ) -> ReclaimStep {
         if self.victim.is_none() {
-            self.choose_victim();
+            self.choose_victim(log);
         }
         match self.victim.take() {
-            Some(victim) => self.compact(shared, victim),
-            None if reason == ReclaimReason::Full => self.scan_oldest(shared, now),
+            Some(victim) => self.compact(log, shared, victim),
+            None if reason == ReclaimReason::Full => self.scan_oldest(log, shared, now),
             None => ReclaimStep::Stuck,
         }
     }
 
     /// Searches for a segment to compact, at most once for every [`VICTIM_SEARCH_WORDS`] words
     /// scanned.
-    fn choose_victim(&mut self) {
-        if self.evicts && self.scanned_words < VICTIM_SEARCH_WORDS.min(self.live_words / 8) {
+    fn choose_victim(&mut self, log: &mut RecordLog) {
+        if self.evicts && self.scanned_words < VICTIM_SEARCH_WORDS.min(log.live_words() / 8) {
             return;
         }
         self.scanned_words = 0;
-        if self.dead_words() <= self.queued_words() / DEAD_PART {
+        if self.dead_words(log) <= log.queued_words() / DEAD_PART {
             return;
         }
-        let fewest = |queue| Some((self.queue(queue).fewest_live()?, queue));
+        let fewest = |queue| Some((log.queue(queue).fewest_live()?, queue));
         let emptiest = QueueKind::ALL.into_iter().filter_map(fewest).min_by_key(|&(live, _)| live);
         let Some((_, queue)) = emptiest else { return };
-        let segment = self.queue(queue).take_emptiest(WORTH_COPYING);
+        let segment = log.queue_mut(queue).take_emptiest(WORTH_COPYING);
         self.victim = segment.map(|segment| Victim { segment, cursor: 0 });
     }
 
-    fn compact(&mut self, shared: &StoreShared, mut victim: Victim) -> ReclaimStep {
+    fn compact(
+        &mut self,
+        log: &mut RecordLog,
+        shared: &StoreShared,
+        mut victim: Victim,
+    ) -> ReclaimStep {
         let (number, segment) = victim.segment.clone();
         if victim.cursor >= segment.filled() || segment.live() == 0 {
-            self.emptied(shared, (number, segment));
+            log.emptied(shared, (number, segment));
             // Search for the next one at once: others may be as empty.
             self.scanned_words = VICTIM_SEARCH_WORDS;
             return ReclaimStep::Scanned(0);
         }
         let words = Record::at(&segment, victim.cursor).words();
         if let Some(live) = LiveRecord::at(shared, number, &segment, victim.cursor) {
-            self.relocate(shared, live, segment.queue(), live.record.uses());
+            log.relocate(shared, live, segment.queue(), live.record.uses());
         }
         victim.cursor += words as u32;
         self.victim = Some(victim);
@@ -356,70 +382,67 @@ impl Stripe {
     }
 
     /// Considers the oldest record for eviction, in the queue that exceeds its part.
-    fn scan_oldest(&mut self, shared: &StoreShared, now: Timestamp) -> ReclaimStep {
-        let all = self.queued_words();
+    fn scan_oldest(
+        &mut self,
+        log: &mut RecordLog,
+        shared: &StoreShared,
+        now: Timestamp,
+    ) -> ReclaimStep {
+        let all = log.queued_words();
         if !self.evicts {
             // Only tombstones make room: losing one is better than refusing a write.
-            return if self.queue(QueueKind::Tombstones).len() >= TOMBSTONE_SEGMENTS_MIN {
-                self.scan_queue(QueueKind::Tombstones, shared, now)
+            return if log.queue(QueueKind::Tombstones).len() >= TOMBSTONE_SEGMENTS_MIN {
+                self.scan_queue(log, QueueKind::Tombstones, shared, now)
             } else {
                 ReclaimStep::Stuck
             };
         }
-        let memory = all + self.large_bytes / 4;
-        if self.queue(QueueKind::Tombstones).words() > memory / TOMBSTONES_PART {
-            match self.scan_queue(QueueKind::Tombstones, shared, now) {
+        let memory = all + log.large_bytes() / 4;
+        if log.queue(QueueKind::Tombstones).words() > memory / TOMBSTONES_PART {
+            match self.scan_queue(log, QueueKind::Tombstones, shared, now) {
                 ReclaimStep::Stuck => {}
                 scanned @ ReclaimStep::Scanned(_) => return scanned,
             }
         }
         // If the search has kept too many words already, the small queue has to give room.
-        let small_first = self.queue(QueueKind::Small).words() > all / SMALL_PART
+        let small_first = log.queue(QueueKind::Small).words() > all / SMALL_PART
             || self.kept_words >= KEPT_WORDS_MAX;
         let order = if small_first {
             [QueueKind::Small, QueueKind::Main, QueueKind::Tombstones]
         } else {
             [QueueKind::Main, QueueKind::Small, QueueKind::Tombstones]
         };
-        let steps = order.into_iter().map(|queue| self.scan_queue(queue, shared, now));
+        let steps = order.into_iter().map(|queue| self.scan_queue(log, queue, shared, now));
         steps.into_iter().find(|step| *step != ReclaimStep::Stuck).unwrap_or(ReclaimStep::Stuck)
     }
 
     fn scan_queue(
         &mut self,
+        log: &mut RecordLog,
         queue: QueueKind,
         shared: &StoreShared,
         now: Timestamp,
     ) -> ReclaimStep {
-        match self.queue(queue).step() {
+        match log.queue_mut(queue).step() {
             Front::Record((number, segment), word) => {
                 let words = Record::at(&segment, word).words();
                 self.scanned_words += words;
                 if let Some(live) = LiveRecord::at(shared, number, &segment, word) {
-                    self.evict_or_keep(shared, live, queue, now);
+                    self.evict_or_keep(log, shared, live, queue, now);
                 }
                 ReclaimStep::Scanned(words)
             }
             Front::Empty(segment) => {
-                self.emptied(shared, segment);
+                log.emptied(shared, segment);
                 ReclaimStep::Scanned(0)
             }
-            Front::Nothing => self.clear_scanned(queue),
+            Front::Nothing => clear_scanned(log.queue_mut(queue)),
         }
-    }
-
-    /// Clears the queue's only segment if all of it was scanned.
-    fn clear_scanned(&mut self, queue: QueueKind) -> ReclaimStep {
-        let queue = self.queue(queue);
-        if queue.words() == 0 && queue.front().is_some_and(|(_, segment)| segment.filled() > 0) {
-            queue.start_over();
-            return ReclaimStep::Scanned(0);
-        }
-        ReclaimStep::Stuck
     }
 
     fn evict_or_keep(
         &mut self,
+        log: &mut RecordLog,
         shared: &StoreShared,
         live: LiveRecord<'_>,
         queue: QueueKind,
@@ -427,11 +450,11 @@ impl Stripe {
     ) {
         let LiveRecord { place, record, hash, .. } = live;
         if shared.is_expired(record, now) {
-            return self.remove_expired(shared, hash, place, record);
+            return log.remove_expired(shared, hash, place, record);
         }
         if record.is_tombstone() {
             shared.forget(hash, record);
-            return self.remove(shared, hash, place);
+            return log.remove(shared, hash, place);
         }
         let main = queue == QueueKind::Main;
         let uses = record.uses();
@@ -439,64 +462,48 @@ impl Stripe {
         if wanted && self.kept_words < KEPT_WORDS_MAX {
             self.kept_words += record.words();
             let uses = if main { uses - 1 } else { 0 };
-            if self.relocate(shared, live, QueueKind::Main, uses) {
+            if log.relocate(shared, live, QueueKind::Main, uses) {
                 return;
             }
         }
-        if !main {
-            self.ghost.reach(self.items);
-            self.ghost.remember(hash);
-        }
-        if shared.evictions.is_recording() {
-            let item = shared.stored_item(record);
-            let key = record.key(&mut KeyRoom::new()).bytes().into();
-            let meta = item.meta();
-            let memory = item.memory();
-            shared.evictions.keep(Evicted { key, meta, memory });
-        }
-        shared.forget(hash, record);
-        shared.misses.note_removal(hash, MissReason::Evicted);
-        self.counts.evicted += 1;
-        self.counts.evicted_unfetched += u64::from(!record.is_fetched());
-        self.remove(shared, hash, place);
+        log.evict(shared, live, queue);
     }
+}
 
-    /// Copies a record to the end of a queue. The stripe may exceed its share by one segment for
-    /// this: the segment that the record comes from will soon be free.
-    fn relocate(
-        &mut self,
-        shared: &StoreShared,
-        live: LiveRecord<'_>,
-        queue: QueueKind,
-        uses: u32,
-    ) -> bool {
-        let LiveRecord { segment, place, record, hash } = live;
-        let words = record.words();
-        if self.queue(queue).tail(words).is_none() {
-            let Some(segment) = self.take_segment(shared, queue, words) else { return false };
-            self.queue_up(queue, segment);
-        }
-        let Some((to_number, to)) = self.queue(queue).tail(words).cloned() else { return false };
-        let to_word = to.filled();
-        record.copy_to(&to.words[to_word as usize..][..words], uses);
-        to.filled.store(to_word + words as u32, Ordering::Relaxed);
-        to.count_live(words as i64);
-        self.live_words += words;
-        to.note_expiry(record.expiry());
-        to.note_value_len(record.value_len());
-        shared.count_moved();
-        let old = shared.index.put(hash, Place::new(to_number, to_word));
-        debug_assert_eq!(old, Some(place), "a live record is in the index");
-        self.kill(segment, record);
-        true
+/// Whether a tombstone may take a segment although memory is full. Otherwise a full stripe that
+/// evicts nothing could not delete anything either.
+fn may_add_tombstones(log: &RecordLog, queue: QueueKind) -> bool {
+    queue == QueueKind::Tombstones && log.queue(queue).len() < TOMBSTONE_SEGMENTS_MIN
+}
+
+/// Whether a search for room should free an empty segment instead of using it. A search far
+/// over the share frees only one, so that a single write does not pay for all.
+fn should_free_segment(log: &RecordLog, shared: &StoreShared, freed_segment: bool) -> bool {
+    let is_far_over = log.has_more_than_share(shared, FAR_OVER_BYTES);
+    log.is_over(shared) && !(freed_segment && is_far_over)
+}
+
+/// Whether the stripe exceeds its share, by its segments or by large values.
+fn has_too_much(log: &RecordLog, shared: &StoreShared) -> bool {
+    log.is_over(shared) || log.large_bytes() > 0 && log.has_more_than_share(shared, 0)
+}
+
+/// Clears the queue's only segment if all of it was scanned.
+fn clear_scanned(queue: &mut Queue) -> ReclaimStep {
+    if queue.words() == 0 && queue.front().is_some_and(|(_, segment)| segment.filled() > 0) {
+        queue.start_over();
+        return ReclaimStep::Scanned(0);
     }
+    ReclaimStep::Stuck
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Store, StoreConfig};
+    use crate::Store;
+    use crate::arena::Place;
     use ringcached_protocol::item::{Expiry, HashedKey, Key, Op, StoreMode, StoreOp as Write};
+    use ringcached_ring::KeyHash;
 
     const NOW: Timestamp = Timestamp::from_unix_ms(1_800_000_000_000);
     const VALUE: [u8; 8000] = [7; 8000];

@@ -1,6 +1,7 @@
 //! The parts of a store, and their locks.
 
 use super::arena::Segment;
+use super::log::RecordLog;
 use super::shared::StoreShared;
 use super::stripe::Stripe;
 use ringcached_ring::KeyHash;
@@ -70,19 +71,19 @@ impl Store {
         lock(&self.stripes[number as usize])
     }
 
-    /// Calls `run` with a segment, under the lock of the stripe that owns it. Returns none if the
-    /// segment does not exist.
+    /// Calls `run` with a segment and the log that it belongs to, under the lock of their stripe.
+    /// Returns none if the segment does not exist.
     pub(super) fn with_locked_segment<R>(
         &self,
         number: u32,
-        run: impl FnOnce(&mut Stripe, &Segment) -> R,
+        run: impl FnOnce(&mut RecordLog, &Segment) -> R,
     ) -> Option<R> {
         let owner = self.shared.arena.segment(number)?.stripe;
         let mut stripe = lock(&self.stripes[owner as usize]);
         // Before the stripe was locked, the segment may have been freed and its number reused by
         // another stripe.
         let segment = self.shared.arena.segment(number)?;
-        (segment.stripe == owner).then(|| run(&mut stripe, &segment))
+        (segment.stripe == owner).then(|| run(stripe.log_mut(), &segment))
     }
 }
 

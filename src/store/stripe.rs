@@ -1,63 +1,37 @@
 //! A stripe: one part of the store, written by one thread at a time. A key always belongs to the
 //! same stripe, so the stripe's lock protects all changes to the key.
 //!
-//! Eviction and compaction are in [`super::reclaim`].
+//! The stripe executes operations and merges copies. Its records are in [`super::log`], and
+//! eviction and compaction are in [`super::reclaim`].
 
-use super::arena::{Place, QueueKind, Segment};
+use super::arena::{Place, QueueKind};
 use super::compose::{SCRATCH_BYTES_KEPT, compose, number_of};
 use super::config::StoreConfig;
 use super::digest::DigestEntry;
-use super::figures::StripeCounters;
+use super::figures::StoreStats;
 use super::found::StoredItem;
-use super::ghost::GhostKeys;
-use super::index::{BYTES_PER_ITEM, ENTRY_BYTES};
 use super::large_values::SharedValue;
+use super::log::{RecordLog, Written};
+use super::merge::{CopySource, MergeOutcome, TOMBSTONE_S};
 use super::misses::MissReason;
-use super::queue::{NumberedSegment, Queue, VICTIM_SEARCH_WORDS, Victim};
+use super::overwrite::overwrite;
+use super::reclaim::Reclaimer;
 use super::record::{INLINE_VALUE_BYTES_MAX, NewRecord, Payload, Record};
 use super::shared::StoreShared;
 use ringcached_protocol::item::{
     Effect, ExistingItem, Expiry, HashedKey, ItemDraft, NewValue, Op, Outcome, RecacheState,
-    Timestamp, Version, VersionClock, decide,
+    ReplicatedBody, ReplicatedItem, Timestamp, VERSION_UNIX_MS_MAX, Version, VersionClock, decide,
 };
-use ringcached_ring::KeyHash;
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
-
-/// Part of its segments' size that a stripe reserves in addition (1 / 64): from time to time it
-/// takes one more segment for compaction.
-const COPYING_PART: usize = 64;
+use std::cmp::Ordering;
 
 #[derive(Debug)]
 pub(super) struct Stripe {
-    pub(super) number: u32,
-    /// Whether items may be evicted to make room.
-    pub(super) evicts: bool,
-    pub(super) item_bytes_max: usize,
-    pub(super) clock: VersionClock,
-    /// One queue for each [`QueueKind`].
-    queues: [Queue; QueueKind::ALL.len()],
-    pub(super) victim: Option<Victim>,
-    /// Empty segments for later writes.
-    pub(super) spare: Vec<NumberedSegment>,
-    /// Bytes of all the stripe's segments.
-    pub(super) segment_bytes: usize,
-    pub(super) ghost: GhostKeys,
-    /// Bytes of its large values.
-    pub(super) large_bytes: usize,
-    pub(super) items: usize,
-    /// Index entries of this stripe: items and tombstones.
-    entries: usize,
-    /// Words of live records.
-    pub(super) live_words: usize,
-    /// Words scanned since the last search for a segment to compact.
-    pub(super) scanned_words: usize,
-    /// Words of records that the current search for room has kept.
-    pub(super) kept_words: usize,
-    /// Bytes taken although memory was full; the largest other stripe has to evict as much.
-    pub(super) over_limit_bytes: usize,
-    pub(super) counts: StripeCounters,
-    pub(super) scratch: Vec<u8>,
+    number: u32,
+    item_bytes_max: usize,
+    clock: VersionClock,
+    log: RecordLog,
+    reclaimer: Reclaimer,
+    scratch: Vec<u8>,
 }
 
 /// The existing item of an operation's key.
@@ -66,12 +40,6 @@ pub(super) struct ExistingRecord {
     pub(super) old: ExistingItem,
     uses: u32,
     queue: QueueKind,
-}
-
-/// The record that an operation has written.
-pub(super) struct Written {
-    pub(super) segment: Arc<Segment>,
-    pub(super) word: u32,
 }
 
 /// The key and time of an operation.
@@ -88,22 +56,10 @@ impl Stripe {
     pub(super) fn new(number: u32, config: &StoreConfig) -> Self {
         Self {
             number,
-            evicts: config.evicts,
             item_bytes_max: config.item_bytes_max,
             clock: VersionClock::new(config.node),
-            queues: Default::default(),
-            victim: None,
-            spare: Vec::new(),
-            segment_bytes: 0,
-            ghost: GhostKeys::default(),
-            large_bytes: 0,
-            items: 0,
-            entries: 0,
-            live_words: 0,
-            scanned_words: VICTIM_SEARCH_WORDS,
-            kept_words: 0,
-            over_limit_bytes: 0,
-            counts: StripeCounters::default(),
+            log: RecordLog::new(number),
+            reclaimer: Reclaimer::new(config),
             scratch: Vec::new(),
         }
     }
@@ -143,7 +99,7 @@ impl Stripe {
             Effect::Remove => {
                 if let Some(present) = present {
                     shared.misses.note_removal(request.key.hash, MissReason::Absent);
-                    self.remove(shared, request.key.hash, present.place);
+                    self.log.remove(shared, request.key.hash, present.place);
                 }
                 visit(ruling.outcome, None)
             }
@@ -167,7 +123,7 @@ impl Stripe {
     }
 
     /// The item of a key. An expired or flushed one is removed.
-    pub(super) fn find(
+    fn find(
         &mut self,
         shared: &StoreShared,
         StoreRequest { key: HashedKey { key, hash }, now, .. }: StoreRequest<'_>,
@@ -181,7 +137,7 @@ impl Stripe {
         }
         if shared.is_expired(record, now) {
             if shared.is_removable(record, now) {
-                self.remove_expired(shared, hash, place, record);
+                self.log.remove_expired(shared, hash, place, record);
             } else {
                 shared.misses.note_removal(hash, MissReason::Expired);
             }
@@ -201,7 +157,7 @@ impl Stripe {
 
     /// Changes expiry and lease state in place. A record without a word for the expiry is written
     /// again, with its old version.
-    pub(super) fn amend(
+    fn amend(
         &mut self,
         shared: &StoreShared,
         request: StoreRequest<'_>,
@@ -245,7 +201,14 @@ impl Stripe {
         };
         drop(segment);
         shared.count_moved();
-        let written = self.put(shared, request, present.queue, &new);
+        let room = self.reclaimer.segment_with_room(
+            &mut self.log,
+            shared,
+            present.queue,
+            new.words(),
+            request.now,
+        );
+        let written = room.and_then(|room| self.log.rewrite(shared, request.key.hash, room, &new));
         if written.is_some() {
             shared.digests.replace(request.key.hash, entries[0], entries[1]);
         }
@@ -283,7 +246,7 @@ impl Stripe {
         written
     }
 
-    pub(super) fn write_value(
+    fn write_value(
         &mut self,
         shared: &StoreShared,
         request: StoreRequest<'_>,
@@ -293,18 +256,12 @@ impl Stripe {
         version: Version,
     ) -> Result<Written, Outcome> {
         let StoreRequest { key: HashedKey { key, hash }, now, large_value: received } = request;
-        let large_value = (value.len() > INLINE_VALUE_BYTES_MAX)
-            .then(|| SharedValue::of(value, received, &shared.pool));
-        let value_memory = large_value.as_ref().map_or(0, SharedValue::memory);
-        if !self.make_room_for_large(shared, value_memory, now) {
-            return Err(Outcome::NoRoom);
-        }
-        let number = large_value.map(|value| shared.large_values.keep(value));
+        let number = if value.len() > INLINE_VALUE_BYTES_MAX {
+            Some(self.keep_large_value(shared, value, received, now).ok_or(Outcome::NoRoom)?)
+        } else {
+            None
+        };
         let len = value.len();
-        if value_memory > 0 {
-            self.large_bytes += value_memory;
-            shared.memory.set_claimed(self.number, self.claimed_bytes());
-        }
         let same = present.filter(|present| is_same_item(present, draft, value));
         let new = NewRecord {
             key,
@@ -321,195 +278,285 @@ impl Stripe {
         };
         let queue = match present {
             Some(present) => present.queue,
-            None if self.ghost.recall(hash) => QueueKind::Main,
-            None => QueueKind::Small,
+            None => self.log.queue_for_new(hash),
         };
-        if let Some(written) = Self::overwrite(shared, hash, present, &new) {
-            self.counts.total += u64::from(same.is_none());
+        if let Some(written) = overwrite(shared, hash, present, &new) {
+            self.log.counts_mut().total += u64::from(same.is_none());
             return Ok(written);
         }
-        let Some(segment) = self.segment_with_room(shared, queue, new.words(), now) else {
+        let Some(segment) =
+            self.reclaimer.segment_with_room(&mut self.log, shared, queue, new.words(), now)
+        else {
             if let Some(number) = number {
-                self.free_large_value(shared, number);
+                self.log.free_large_value(shared, number);
             }
             return Err(Outcome::NoRoom);
         };
-        // The index knows the present place of the old record: the search for room may have moved
-        // or evicted it. An entry of another key with the same index hash is replaced too.
-        let (written, old) = self.append(shared, hash, segment, &new);
-        self.counts.total += u64::from(same.is_none());
-        let entry = DigestEntry::of(version, draft.lease);
-        // The replaced entry may belong to another key, and so to another slot.
-        let other = old
-            .filter(|_| present.is_none())
-            .and_then(|place| shared.hash_of_replaced(place, hash));
-        match old.and_then(|place| self.retire(shared, place)) {
-            Some(old) => match other.filter(|&other| other != hash) {
-                None => shared.digests.replace(hash, old, entry),
-                Some(other) => {
-                    shared.digests.toggle(other, old);
-                    shared.digests.toggle(hash, entry);
-                }
-            },
-            None => {
-                shared.digests.toggle(hash, entry);
-                self.items += 1;
-            }
-        }
-        Ok(written)
+        self.log.counts_mut().total += u64::from(same.is_none());
+        let present = present.map(|present| present.place);
+        Ok(self.log.insert_item(shared, hash, present, segment, &new))
     }
 
-    /// Writes a copy of an item's record, and marks the old one as dead.
-    fn put(
+    /// Makes room for a large value and keeps it. Returns its number, or none if there is no room.
+    #[cold]
+    fn keep_large_value(
+        &mut self,
+        shared: &StoreShared,
+        value: &[u8],
+        received: Option<&SharedValue>,
+        now: Timestamp,
+    ) -> Option<u32> {
+        let value = SharedValue::of(value, received, &shared.pool);
+        let has_room =
+            self.reclaimer.make_room_for_large(&mut self.log, shared, value.memory(), now);
+        has_room.then(|| self.log.keep_large_value(shared, value))
+    }
+
+    /// Replaces the entry of a key, if there is one, by a tombstone.
+    fn write_tombstone(
         &mut self,
         shared: &StoreShared,
         request: StoreRequest<'_>,
-        queue: QueueKind,
-        new: &NewRecord<'_>,
-    ) -> Option<Place> {
-        let segment = self.segment_with_room(shared, queue, new.words(), request.now)?;
-        // The search for room may have evicted the item itself.
-        shared.index.place(request.key.hash)?;
-        let number = segment.0;
-        let (Written { word, .. }, old) = self.append(shared, request.key.hash, segment, new);
-        if let Some((old, segment)) =
-            old.and_then(|old| Some((old, shared.arena.segment(old.segment)?)))
-        {
-            self.kill(&segment, Record::at(&segment, old.word));
-        }
-        Some(Place::new(number, word))
+        version: Version,
+    ) -> Option<Written> {
+        let new = NewRecord {
+            key: request.key.key,
+            version,
+            expiry: Expiry::after(TOMBSTONE_S, request.now),
+            flags: 0,
+            cas: None,
+            recache: RecacheState::default(),
+            payload: Payload::Inline(b""),
+            tombstone: true,
+            second: shared.second(request.now),
+            uses: 0,
+            fetched: false,
+        };
+        let segment = self.reclaimer.segment_with_room(
+            &mut self.log,
+            shared,
+            QueueKind::Tombstones,
+            new.words(),
+            request.now,
+        )?;
+        shared.misses.note_removal(request.key.hash, MissReason::Absent);
+        Some(self.log.insert_tombstone(shared, request.key.hash, segment, &new))
     }
 
-    /// Appends a record to a segment that has room for it, and points the index to it. Returns the
-    /// new record, and the previous place of the hash.
-    pub(super) fn append(
+    /// Merges an item or a delete from another node, unless the local version is newer.
+    pub(super) fn merge(
         &mut self,
         shared: &StoreShared,
-        hash: KeyHash,
-        numbered: NumberedSegment,
-        new: &NewRecord<'_>,
-    ) -> (Written, Option<Place>) {
-        let (number, segment) = numbered;
-        let word = segment.filled();
-        let words = new.words();
-        new.write(&segment.words[word as usize..][..words]);
-        segment.filled.store(word + words as u32, Ordering::Relaxed);
-        segment.count_live(words as i64);
-        self.live_words += words;
-        segment.note_expiry(new.expiry);
-        segment.note_value_len(new.value_len());
-        let old = shared.index.put(hash, Place::new(number, word));
-        self.entries += usize::from(old.is_none());
-        (Written { segment, word }, old)
-    }
-
-    /// Removes an item or a tombstone.
-    pub(super) fn remove(&mut self, shared: &StoreShared, hash: KeyHash, place: Place) {
-        shared.index.remove(hash);
-        self.entries -= 1;
-        if let Some(entry) = self.retire(shared, place) {
-            shared.digests.toggle(hash, entry);
-            self.items -= 1;
+        request: StoreRequest<'_>,
+        copied: &ReplicatedItem<'_>,
+        source: CopySource,
+    ) -> MergeOutcome {
+        let version = copied.version;
+        let slot = shared.digests.slot(request.key.hash) as u32;
+        let is_retired =
+            shared.retired.may_cover(version) && shared.retired.covers(slot as usize, version);
+        if shared.is_flushed(version) || is_retired {
+            return MergeOutcome::Outdated;
         }
-    }
-
-    /// Marks a record as dead that is no longer in the index, and frees its large value. Returns
-    /// the digest state of the record, unless it was a tombstone.
-    pub(super) fn retire(&mut self, shared: &StoreShared, place: Place) -> Option<DigestEntry> {
-        let segment = shared.arena.segment(place.segment)?;
-        let record = Record::at(&segment, place.word);
-        self.kill(&segment, record);
-        if let Some(number) = record.large_value() {
-            self.free_large_value(shared, number);
+        // No clock produces such a version, and accepting it would leave no versions for later
+        // writes.
+        if version.unix_ms() > VERSION_UNIX_MS_MAX {
+            return MergeOutcome::InvalidVersion;
         }
-        (!record.is_tombstone()).then(|| DigestEntry::of(record.version(), record.lease()))
-    }
-
-    /// Marks a record as dead. Its large value stays, because a copy of the record may refer to it.
-    pub(super) fn kill(&mut self, segment: &Segment, record: Record<'_>) {
-        record.mark_dead();
-        segment.count_live(-(record.words() as i64));
-        self.live_words -= record.words();
-    }
-
-    fn free_large_value(&mut self, shared: &StoreShared, number: u32) {
-        if let Some(value) = shared.large_values.remove(number) {
-            self.large_bytes -= value.memory();
-            shared.memory.set_claimed(self.number, self.claimed_bytes());
+        shared.observe_version(version, request.now);
+        // Later writes on this node get greater versions.
+        self.clock.observe(version);
+        let (local, tombstone) = shared.version_of(request.key);
+        let may_be_replaced =
+            || shared.forgotten.highest(slot) >= version.max(source.current_until);
+        let outcome = match (version.cmp(&local), copied.body) {
+            (_, Some(_)) if local == Version::ZERO && may_be_replaced() => MergeOutcome::Outdated,
+            (Ordering::Equal, Some(body)) if !tombstone => {
+                // The local copy has expired, but a `touch` may have extended the other one.
+                let Some(present) = self.find(shared, request, false) else {
+                    return self.store_copied(shared, request, copied, &body);
+                };
+                match self.compare_value(shared, &present, body.value) {
+                    // During a network partition both sides may give one version to two writes.
+                    // Every node keeps the greater value, so all copies end up equal.
+                    Ordering::Less => self.store_copied(shared, request, copied, &body),
+                    Ordering::Greater => MergeOutcome::Outdated,
+                    Ordering::Equal if !source.has_current_expiry => MergeOutcome::Outdated,
+                    Ordering::Equal => {
+                        self.merge_metadata(shared, request, present, copied.expiry, body.lease)
+                    }
+                }
+            }
+            // Both sides of a partition may also give one version to a write and to a delete: the
+            // delete wins on every node.
+            (Ordering::Equal, None) if !tombstone => self.delete(shared, request, version),
+            (Ordering::Less | Ordering::Equal, _) => MergeOutcome::Outdated,
+            (Ordering::Greater, None) => self.delete(shared, request, version),
+            (Ordering::Greater, Some(body)) => self.store_copied(shared, request, copied, &body),
+        };
+        if outcome == MergeOutcome::NoRoom && version > local {
+            self.forget_refused(shared, request, version);
         }
+        outcome
     }
 
-    /// Removes an expired or flushed record, and counts it.
-    pub(super) fn remove_expired(
+    /// Merges expiry and recache state of two copies of one write: these change without a new
+    /// version.
+    fn merge_metadata(
         &mut self,
         shared: &StoreShared,
-        hash: KeyHash,
-        place: Place,
-        record: Record<'_>,
+        request: StoreRequest<'_>,
+        present: ExistingRecord,
+        expiry: Expiry,
+        lease: RecacheState,
+    ) -> MergeOutcome {
+        // The flag stays set until the next write, because an older copy may arrive after a newer
+        // one.
+        let won = present.old.meta.recache.won;
+        let lease = RecacheState { won: lease.won || won, ..lease };
+        match self.amend(shared, request, Some(present), expiry, lease) {
+            Some(_) => MergeOutcome::Stored,
+            None => MergeOutcome::NoRoom,
+        }
+    }
+
+    fn delete(
+        &mut self,
+        shared: &StoreShared,
+        request: StoreRequest<'_>,
+        version: Version,
+    ) -> MergeOutcome {
+        match self.write_tombstone(shared, request, version) {
+            Some(_) => MergeOutcome::Stored,
+            None => MergeOutcome::NoRoom,
+        }
+    }
+
+    /// Compares the local value with another one.
+    fn compare_value(
+        &mut self,
+        shared: &StoreShared,
+        present: &ExistingRecord,
+        value: &[u8],
+    ) -> Ordering {
+        let place = present.place;
+        let Some(segment) = shared.arena.segment(place.segment) else { return Ordering::Equal };
+        let mut local_value = std::mem::take(&mut self.scratch);
+        local_value.clear();
+        shared.stored_item(Record::at(&segment, place.word)).append_value(&mut local_value);
+        let order = local_value.as_slice().cmp(value);
+        self.scratch = local_value;
+        order
+    }
+
+    /// Stores the copied item in place of the local one.
+    fn store_copied(
+        &mut self,
+        shared: &StoreShared,
+        request: StoreRequest<'_>,
+        copied: &ReplicatedItem<'_>,
+        body: &ReplicatedBody<'_>,
+    ) -> MergeOutcome {
+        if item_bytes(request.key.bytes().len(), body.value.len()) > self.item_bytes_max {
+            return MergeOutcome::NoRoom;
+        }
+        let present = self.find(shared, request, false);
+        let draft = ItemDraft {
+            flags: body.flags,
+            expiry: copied.expiry,
+            cas: (body.cas != copied.version.0).then_some(body.cas),
+            lease: body.lease,
+            value: NewValue::Bytes(body.value),
+        };
+        let present = present.as_ref();
+        let version = copied.version;
+        match self.write_value(shared, request, present, &draft, body.value, version) {
+            Ok(_) => MergeOutcome::Stored,
+            Err(_) => MergeOutcome::NoRoom,
+        }
+    }
+
+    /// Removes what a write that found no room would have replaced.
+    #[cold]
+    fn forget_refused(
+        &mut self,
+        shared: &StoreShared,
+        request: StoreRequest<'_>,
+        version: Version,
     ) {
-        shared.forget(hash, record);
-        if record.is_tombstone() || shared.is_retired(record) {
-            return self.remove(shared, hash, place);
+        let hash = request.key.hash;
+        shared.forgotten.raise(shared.digests.slot(hash) as u32, version);
+        let (local, _) = shared.version_of(request.key);
+        if let Some(place) = shared.index.place(hash).filter(|_| local != Version::ZERO) {
+            self.log.remove(shared, hash, place);
         }
-        let is_flushed = shared.is_flushed(record.version());
-        let reason = if is_flushed { MissReason::Flushed } else { MissReason::Expired };
-        shared.misses.note_removal(hash, reason);
-        self.counts.expired += 1;
-        self.counts.flushed += u64::from(is_flushed);
-        self.counts.expired_unfetched += u64::from(!record.is_fetched());
-        self.remove(shared, hash, place);
     }
 
     /// Removes the item that a reader found expired or flushed, unless it has changed since.
     pub(super) fn clear_expired(&mut self, shared: &StoreShared, request: StoreRequest<'_>) {
-        let expired = self.counts.expired;
-        let flushed = self.counts.flushed;
+        let before = *self.log.counts_mut();
         if self.find(shared, request, false).is_none() {
             let (version, is_tombstone) = shared.version_of(request.key);
             // The item is too young to be removed.
-            self.counts.reads_expired += u64::from(version != Version::ZERO && !is_tombstone);
+            self.log.counts_mut().reads_expired +=
+                u64::from(version != Version::ZERO && !is_tombstone);
         }
-        self.counts.reads_flushed += self.counts.flushed - flushed;
-        self.counts.reads_expired +=
-            self.counts.expired - expired - (self.counts.flushed - flushed);
+        let counts = self.log.counts_mut();
+        let flushed = counts.flushed - before.flushed;
+        counts.reads_flushed += flushed;
+        counts.reads_expired += counts.expired - before.expired - flushed;
     }
 
-    /// Bytes of the stripe's segments, large values and remembered keys.
-    pub(super) fn memory(&self) -> usize {
-        self.segment_bytes + self.large_bytes + self.ghost.bytes()
+    /// Evicts part of what exceeds the stripe's share: see [`Reclaimer::evict_excess`].
+    pub(super) fn evict_excess(
+        &mut self,
+        shared: &StoreShared,
+        records_max: u64,
+        now: Timestamp,
+    ) -> u64 {
+        self.reclaimer.evict_excess(&mut self.log, shared, records_max, now)
     }
 
-    /// Bytes of the store's memory that count as this stripe's: its own, its entries in the index,
-    /// and a reserve for compaction.
-    pub(super) fn claimed_bytes(&self) -> usize {
-        self.memory() + self.segment_bytes / COPYING_PART + self.entries * ENTRY_BYTES
+    /// Evicts what another stripe has taken beyond the limit: see [`Reclaimer::evict_for_others`].
+    pub(super) fn evict_for_others(
+        &mut self,
+        shared: &StoreShared,
+        bytes: usize,
+        now: Timestamp,
+    ) -> usize {
+        self.reclaimer.evict_for_others(&mut self.log, shared, bytes, now)
     }
 
-    /// Bytes of the items, with their overhead.
-    pub(super) fn item_memory(&self) -> usize {
-        self.live_words * 4 + self.large_bytes + self.items * BYTES_PER_ITEM
+    /// Takes the bytes that other stripes have to evict for this one.
+    #[inline]
+    pub(super) fn take_over_limit_bytes(&mut self) -> usize {
+        self.reclaimer.take_over_limit_bytes()
     }
 
     #[inline]
-    pub(super) fn queue(&mut self, queue: QueueKind) -> &mut Queue {
-        &mut self.queues[queue as usize]
+    pub(super) fn number(&self) -> u32 {
+        self.number
     }
 
-    /// Words in all queues that the eviction scan has not reached.
-    pub(super) fn queued_words(&self) -> usize {
-        self.queues.iter().map(Queue::words).sum()
+    /// The greatest version that the stripe has assigned or seen.
+    pub(super) fn last_version(&self) -> Version {
+        self.clock.last()
     }
 
-    /// Number of the stripe's segments.
-    pub(super) fn owned(&self) -> usize {
-        let queued: usize = self.queues.iter().map(Queue::len).sum();
-        queued + self.spare.len() + self.victim.is_some() as usize
+    /// Gives all later writes greater versions than this one.
+    pub(super) fn advance_clock(&mut self, past: Version) {
+        self.clock.observe(past);
     }
 
-    /// Words of dead records.
-    pub(super) fn dead_words(&self) -> usize {
-        let filled = self.queued_words() + self.victim.as_ref().map_or(0, Victim::words_left);
-        filled.saturating_sub(self.live_words)
+    /// The stripe's records, for work that only removes some.
+    pub(super) fn log_mut(&mut self) -> &mut RecordLog {
+        &mut self.log
+    }
+
+    /// Adds the stripe's sizes and counters to the statistics of the store.
+    pub(super) fn add_to(&self, figures: &mut StoreStats) {
+        self.log.add_to(figures);
+        figures.segments += u64::from(self.reclaimer.is_compacting());
     }
 }
 

@@ -1,0 +1,483 @@
+//! The records of one stripe: the segments that they are appended to, and the memory that they
+//! take.
+//!
+//! The log does what it is told. What an operation means is up to [`super::stripe`], and which
+//! records have to make room is up to [`super::reclaim`].
+
+use super::arena::{
+    Place, QueueKind, SEGMENT_BYTES, SEGMENT_WORDS, SMALL_SEGMENT_WORDS, Segment, segment_words,
+};
+use super::digest::DigestEntry;
+use super::evictions::Evicted;
+use super::figures::{StoreStats, StripeCounters};
+use super::ghost::GhostKeys;
+use super::index::{BYTES_PER_ITEM, ENTRY_BYTES};
+use super::large_values::SharedValue;
+use super::misses::MissReason;
+use super::queue::{NumberedSegment, Queue};
+use super::record::{KeyRoom, NewRecord, Record};
+use super::shared::StoreShared;
+use ringcached_ring::KeyHash;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+/// Part of its segments' size that a stripe reserves in addition (1 / 64): from time to time it
+/// takes one more segment for compaction.
+const COPYING_PART: usize = 64;
+
+/// A stripe with fewer live words than this (64 KiB) uses small segments, of which two may be dead.
+/// They take at most a fiftieth of the smallest share, because the allocator may keep their memory
+/// after they are freed.
+const SMALL_STRIPE_WORDS: usize = 1 << 14;
+
+/// Bytes of the fewest segments that a stripe works with.
+pub(super) const SEGMENTS_BYTES_MIN: usize = 3 * SEGMENT_BYTES;
+
+/// Empty segments kept for later writes; further ones are freed.
+const SPARE_KEPT: usize = 2;
+
+/// The records of a stripe, in their queues of segments.
+///
+/// Every change to a record goes through the log, which keeps the index, the slot digests and the
+/// memory account in step with it.
+#[derive(Debug, Default)]
+pub(super) struct RecordLog {
+    /// The number of the stripe.
+    stripe: u32,
+    /// One queue for each [`QueueKind`].
+    queues: [Queue; QueueKind::ALL.len()],
+    /// Empty segments for later writes.
+    spare: Vec<NumberedSegment>,
+    /// Bytes of all the stripe's segments.
+    segment_bytes: usize,
+    ghost: GhostKeys,
+    /// Bytes of its large values.
+    large_bytes: usize,
+    items: usize,
+    /// Index entries of this stripe: items and tombstones.
+    entries: usize,
+    /// Words of live records.
+    live_words: usize,
+    counts: StripeCounters,
+}
+
+/// The record that an operation has written.
+pub(super) struct Written {
+    pub(super) segment: Arc<Segment>,
+    pub(super) word: u32,
+}
+
+/// A live record and its place.
+#[derive(Clone, Copy)]
+pub(super) struct LiveRecord<'a> {
+    segment: &'a Segment,
+    pub(super) place: Place,
+    pub(super) record: Record<'a>,
+    pub(super) hash: KeyHash,
+}
+
+impl<'a> LiveRecord<'a> {
+    /// The record at this word, unless it is dead.
+    pub(super) fn at(
+        shared: &StoreShared,
+        number: u32,
+        segment: &'a Segment,
+        word: u32,
+    ) -> Option<Self> {
+        let record = Record::at(segment, word);
+        let place = Place::new(number, word);
+        (!record.is_dead()).then(|| Self { segment, place, record, hash: shared.hash(record) })
+    }
+}
+
+impl RecordLog {
+    pub(super) fn new(stripe: u32) -> Self {
+        Self { stripe, ..Self::default() }
+    }
+
+    /// The queue for a key that has no item: the main one if the key was evicted recently.
+    #[inline]
+    pub(super) fn queue_for_new(&mut self, hash: KeyHash) -> QueueKind {
+        if self.ghost.recall(hash) { QueueKind::Main } else { QueueKind::Small }
+    }
+
+    /// Appends an item to a segment that has room for it, in place of whatever the index has for
+    /// its hash. `present` is where the caller found the key's item, if it has one.
+    #[inline]
+    pub(super) fn insert_item(
+        &mut self,
+        shared: &StoreShared,
+        hash: KeyHash,
+        present: Option<Place>,
+        segment: NumberedSegment,
+        new: &NewRecord<'_>,
+    ) -> Written {
+        // The index knows the present place of the old record: the search for room may have moved
+        // or evicted it. An entry of another key with the same index hash is replaced too.
+        let (written, old) = self.append(shared, hash, segment, new);
+        let entry = DigestEntry::of(new.version, new.recache);
+        // The replaced entry may belong to another key, and so to another slot.
+        let other = old
+            .filter(|_| present.is_none())
+            .and_then(|place| shared.hash_of_replaced(place, hash));
+        match old.and_then(|place| self.retire(shared, place)) {
+            Some(old) => match other.filter(|&other| other != hash) {
+                None => shared.digests.replace(hash, old, entry),
+                Some(other) => {
+                    shared.digests.toggle(other, old);
+                    shared.digests.toggle(hash, entry);
+                }
+            },
+            None => {
+                shared.digests.toggle(hash, entry);
+                self.items += 1;
+            }
+        }
+        written
+    }
+
+    /// Appends a tombstone to a segment that has room for it, in place of whatever the index has
+    /// for its hash.
+    pub(super) fn insert_tombstone(
+        &mut self,
+        shared: &StoreShared,
+        hash: KeyHash,
+        segment: NumberedSegment,
+        new: &NewRecord<'_>,
+    ) -> Written {
+        let (written, old) = self.append(shared, hash, segment, new);
+        // An entry of another key may have been replaced, if both share an index entry.
+        let replaced_hash = old.and_then(|place| shared.hash_of_replaced(place, hash));
+        if let Some(old) = old.and_then(|place| self.retire(shared, place)) {
+            shared.digests.toggle(replaced_hash.unwrap_or(hash), old);
+            self.items -= 1;
+        }
+        written
+    }
+
+    /// Appends a new record of an existing item to a segment that has room for it, and marks the
+    /// old one as dead. Returns none if the item is gone.
+    pub(super) fn rewrite(
+        &mut self,
+        shared: &StoreShared,
+        hash: KeyHash,
+        segment: NumberedSegment,
+        new: &NewRecord<'_>,
+    ) -> Option<Place> {
+        // The search for room may have evicted the item itself.
+        shared.index.place(hash)?;
+        let number = segment.0;
+        let (Written { word, .. }, old) = self.append(shared, hash, segment, new);
+        if let Some((old, segment)) =
+            old.and_then(|old| Some((old, shared.arena.segment(old.segment)?)))
+        {
+            self.kill(&segment, Record::at(&segment, old.word));
+        }
+        Some(Place::new(number, word))
+    }
+
+    /// Appends a record to a segment that has room for it, and points the index to it. Returns the
+    /// new record, and the previous place of the hash.
+    fn append(
+        &mut self,
+        shared: &StoreShared,
+        hash: KeyHash,
+        numbered: NumberedSegment,
+        new: &NewRecord<'_>,
+    ) -> (Written, Option<Place>) {
+        let (number, segment) = numbered;
+        let word = segment.filled();
+        let words = new.words();
+        new.write(&segment.words[word as usize..][..words]);
+        segment.filled.store(word + words as u32, Ordering::Relaxed);
+        segment.count_live(words as i64);
+        self.live_words += words;
+        segment.note_expiry(new.expiry);
+        segment.note_value_len(new.value_len());
+        let old = shared.index.put(hash, Place::new(number, word));
+        self.entries += usize::from(old.is_none());
+        (Written { segment, word }, old)
+    }
+
+    /// Copies a record to the end of a queue. The stripe may exceed its share by one segment for
+    /// this: the segment that the record comes from will soon be free.
+    pub(super) fn relocate(
+        &mut self,
+        shared: &StoreShared,
+        live: LiveRecord<'_>,
+        queue: QueueKind,
+        uses: u32,
+    ) -> bool {
+        let LiveRecord { segment, place, record, hash } = live;
+        let words = record.words();
+        if self.queue(queue).tail(words).is_none()
+            && self.extend_queue(shared, queue, words).is_none()
+        {
+            return false;
+        }
+        let Some((to_number, to)) = self.queue(queue).tail(words).cloned() else { return false };
+        let to_word = to.filled();
+        record.copy_to(&to.words[to_word as usize..][..words], uses);
+        to.filled.store(to_word + words as u32, Ordering::Relaxed);
+        to.count_live(words as i64);
+        self.live_words += words;
+        to.note_expiry(record.expiry());
+        to.note_value_len(record.value_len());
+        shared.count_moved();
+        let old = shared.index.put(hash, Place::new(to_number, to_word));
+        debug_assert_eq!(old, Some(place), "a live record is in the index");
+        self.kill(segment, record);
+        true
+    }
+
+    /// Removes an item or a tombstone.
+    pub(super) fn remove(&mut self, shared: &StoreShared, hash: KeyHash, place: Place) {
+        shared.index.remove(hash);
+        self.entries -= 1;
+        if let Some(entry) = self.retire(shared, place) {
+            shared.digests.toggle(hash, entry);
+            self.items -= 1;
+        }
+    }
+
+    /// Removes an expired or flushed record, and counts it.
+    pub(super) fn remove_expired(
+        &mut self,
+        shared: &StoreShared,
+        hash: KeyHash,
+        place: Place,
+        record: Record<'_>,
+    ) {
+        shared.forget(hash, record);
+        if record.is_tombstone() || shared.is_retired(record) {
+            return self.remove(shared, hash, place);
+        }
+        let is_flushed = shared.is_flushed(record.version());
+        let reason = if is_flushed { MissReason::Flushed } else { MissReason::Expired };
+        shared.misses.note_removal(hash, reason);
+        self.counts.expired += 1;
+        self.counts.flushed += u64::from(is_flushed);
+        self.counts.expired_unfetched += u64::from(!record.is_fetched());
+        self.remove(shared, hash, place);
+    }
+
+    /// Evicts an item from its queue, and counts it.
+    #[inline]
+    pub(super) fn evict(&mut self, shared: &StoreShared, live: LiveRecord<'_>, queue: QueueKind) {
+        let LiveRecord { place, record, hash, .. } = live;
+        if queue != QueueKind::Main {
+            self.ghost.reach(self.items);
+            self.ghost.remember(hash);
+        }
+        if shared.evictions.is_recording() {
+            let item = shared.stored_item(record);
+            let key = record.key(&mut KeyRoom::new()).bytes().into();
+            let meta = item.meta();
+            let memory = item.memory();
+            shared.evictions.keep(Evicted { key, meta, memory });
+        }
+        shared.forget(hash, record);
+        shared.misses.note_removal(hash, MissReason::Evicted);
+        self.counts.evicted += 1;
+        self.counts.evicted_unfetched += u64::from(!record.is_fetched());
+        self.remove(shared, hash, place);
+    }
+
+    /// Marks a record as dead that is no longer in the index, and frees its large value. Returns
+    /// the digest state of the record, unless it was a tombstone.
+    fn retire(&mut self, shared: &StoreShared, place: Place) -> Option<DigestEntry> {
+        let segment = shared.arena.segment(place.segment)?;
+        let record = Record::at(&segment, place.word);
+        self.kill(&segment, record);
+        if let Some(number) = record.large_value() {
+            self.free_large_value(shared, number);
+        }
+        (!record.is_tombstone()).then(|| DigestEntry::of(record.version(), record.lease()))
+    }
+
+    /// Marks a record as dead. Its large value stays, because a copy of the record may refer to it.
+    fn kill(&mut self, segment: &Segment, record: Record<'_>) {
+        record.mark_dead();
+        segment.count_live(-(record.words() as i64));
+        self.live_words -= record.words();
+    }
+
+    /// Keeps a large value outside the segments. Returns the number by which a record refers to it.
+    pub(super) fn keep_large_value(&mut self, shared: &StoreShared, value: SharedValue) -> u32 {
+        self.large_bytes += value.memory();
+        let number = shared.large_values.keep(value);
+        shared.memory.set_claimed(self.stripe, self.claimed_bytes());
+        number
+    }
+
+    pub(super) fn free_large_value(&mut self, shared: &StoreShared, number: u32) {
+        if let Some(value) = shared.large_values.remove(number) {
+            self.large_bytes -= value.memory();
+            shared.memory.set_claimed(self.stripe, self.claimed_bytes());
+        }
+    }
+
+    /// Adds an empty segment with room for a record of this length to a queue. Returns its bytes.
+    pub(super) fn extend_queue(
+        &mut self,
+        shared: &StoreShared,
+        queue: QueueKind,
+        words: usize,
+    ) -> Option<usize> {
+        let (number, segment) = self.take_segment(shared, queue, words)?;
+        let bytes = segment.bytes();
+        segment.set_queue(queue);
+        self.queue_mut(queue).extend((number, segment));
+        Some(bytes)
+    }
+
+    /// Returns an empty segment with room for a record of this length.
+    fn take_segment(
+        &mut self,
+        shared: &StoreShared,
+        queue: QueueKind,
+        words: usize,
+    ) -> Option<NumberedSegment> {
+        while let Some((_, segment)) = self.spare.last() {
+            if segment.has_room(words) {
+                return self.spare.pop();
+            }
+            self.give_back_spare(shared);
+        }
+        // A segment has to hold several records.
+        let small = self.has_small_segments(queue) && words <= SMALL_SEGMENT_WORDS / 3;
+        let size = if small { SMALL_SEGMENT_WORDS } else { segment_words(words) };
+        let segment = shared.arena.take(self.stripe, size)?;
+        self.segment_bytes += segment.1.bytes();
+        shared.memory.set_claimed(self.stripe, self.claimed_bytes());
+        Some(segment)
+    }
+
+    /// Whether the queue gets small segments. A few tombstones should not take a large one.
+    fn has_small_segments(&self, queue: QueueKind) -> bool {
+        self.is_small()
+            || queue == QueueKind::Tombstones && self.queue(queue).words() < SEGMENT_WORDS
+    }
+
+    /// Whether the stripe has so few items that it uses small segments.
+    pub(super) fn is_small(&self) -> bool {
+        self.live_words < SMALL_STRIPE_WORDS
+    }
+
+    /// Keeps an emptied segment for later writes, unless they need segments of the other size.
+    pub(super) fn emptied(&mut self, shared: &StoreShared, numbered: NumberedSegment) {
+        let (number, segment) = numbered;
+        segment.clear();
+        let small = segment.words.len() == SMALL_SEGMENT_WORDS;
+        self.spare.push((number, segment));
+        if small != self.is_small() {
+            self.give_back_spare(shared);
+        }
+    }
+
+    /// Frees one empty segment. Returns whether there was one.
+    pub(super) fn give_back_spare(&mut self, shared: &StoreShared) -> bool {
+        match self.spare.pop() {
+            Some((number, segment)) => {
+                self.segment_bytes -= segment.bytes();
+                shared.memory.set_claimed(self.stripe, self.claimed_bytes());
+                drop(segment);
+                shared.arena.give_back(number);
+                true
+            }
+            None => false,
+        }
+    }
+
+    /// Frees segments without live records, except for a few that will be needed soon.
+    pub(super) fn drop_empty(&mut self, shared: &StoreShared) {
+        for queue in QueueKind::ALL {
+            while let Some(segment) = self.queue_mut(queue).take_emptiest(1) {
+                self.emptied(shared, segment);
+            }
+        }
+        while self.spare.len() > SPARE_KEPT || self.is_over(shared) {
+            if !self.give_back_spare(shared) {
+                return;
+            }
+        }
+    }
+
+    /// Whether the stripe's segments exceed its share, as happens after the limit was lowered.
+    pub(super) fn is_over(&self, shared: &StoreShared) -> bool {
+        self.has_more_than_share(shared, 0) && self.segment_bytes > SEGMENTS_BYTES_MIN
+    }
+
+    /// Whether memory is over its limit, and this stripe more than `bytes` above its share.
+    pub(super) fn has_more_than_share(&self, shared: &StoreShared, bytes: usize) -> bool {
+        shared.memory.is_over(0) && self.claimed_bytes() > shared.memory.share() + bytes
+    }
+
+    /// Bytes of the stripe's segments, large values and remembered keys.
+    fn memory(&self) -> usize {
+        self.segment_bytes + self.large_bytes + self.ghost.bytes()
+    }
+
+    /// Bytes of the store's memory that count as this stripe's: its own, its entries in the index,
+    /// and a reserve for compaction.
+    pub(super) fn claimed_bytes(&self) -> usize {
+        self.memory() + self.segment_bytes / COPYING_PART + self.entries * ENTRY_BYTES
+    }
+
+    pub(super) fn segment_bytes(&self) -> usize {
+        self.segment_bytes
+    }
+
+    pub(super) fn large_bytes(&self) -> usize {
+        self.large_bytes
+    }
+
+    pub(super) fn live_words(&self) -> usize {
+        self.live_words
+    }
+
+    /// Words in all queues that the eviction scan has not reached.
+    pub(super) fn queued_words(&self) -> usize {
+        self.queues.iter().map(Queue::words).sum()
+    }
+
+    /// Whether an empty segment is ready for use.
+    pub(super) fn has_spare(&self) -> bool {
+        !self.spare.is_empty()
+    }
+
+    #[inline]
+    pub(super) fn queue(&self, queue: QueueKind) -> &Queue {
+        &self.queues[queue as usize]
+    }
+
+    #[inline]
+    pub(super) fn queue_mut(&mut self, queue: QueueKind) -> &mut Queue {
+        &mut self.queues[queue as usize]
+    }
+
+    #[inline]
+    pub(super) fn counts_mut(&mut self) -> &mut StripeCounters {
+        &mut self.counts
+    }
+
+    /// Adds the log's sizes and counters to the statistics of the store.
+    pub(super) fn add_to(&self, figures: &mut StoreStats) {
+        let counts = &self.counts;
+        let item_bytes = self.live_words * 4 + self.large_bytes + self.items * BYTES_PER_ITEM;
+        let queued: usize = self.queues.iter().map(Queue::len).sum();
+        figures.items += self.items as u64;
+        figures.total_items += counts.total;
+        figures.bytes += item_bytes as u64;
+        figures.memory += self.memory() as u64;
+        figures.segments += (queued + self.spare.len()) as u64;
+        figures.evicted += counts.evicted;
+        figures.evicted_unfetched += counts.evicted_unfetched;
+        figures.expired += counts.expired;
+        figures.expired_unfetched += counts.expired_unfetched;
+        figures.looked_at += counts.checked;
+        figures.crawled += counts.crawled;
+        figures.reads_expired += counts.reads_expired;
+        figures.reads_flushed += counts.reads_flushed;
+    }
+}
