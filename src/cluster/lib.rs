@@ -18,6 +18,7 @@ mod read_from;
 mod ring_build;
 mod ring_tables;
 mod rings;
+mod roster;
 mod stop_impact;
 #[cfg(test)]
 mod tests;
@@ -40,5 +41,6 @@ pub use ring_tables::RingTables;
 pub use rings::{
     ClusterId, CoordinatorInput, EpochOrder, Participant, RingPhase, RingState, RingVersion,
 };
+pub use roster::{Capability, Roster};
 pub use stop_impact::StopImpact;
-pub use view::{Capability, ClusterView};
+pub use view::ClusterView;

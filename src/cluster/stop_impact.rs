@@ -15,46 +15,35 @@ pub struct StopImpact {
 }
 
 impl StopImpact {
-    /// Whether each slot has another owner with complete data.
-    #[must_use]
-    pub fn is_covered(&self) -> bool {
-        self.alone == 0 && self.behind == 0
-    }
-}
-
-impl ClusterView {
     /// What happens to the slots of `me` if that node stops now. `has_all` tells whether another
     /// node has complete data for a slot, as far as is known.
     #[must_use]
-    pub fn stop_impact(&self, me: NodeId, has_all: impl Fn(NodeId, u32) -> bool) -> StopImpact {
-        let mut impact = StopImpact::default();
-        let Some(me) = self.index_of(me) else { return impact };
-        for (slot, owners) in (0..).zip(self.read_table().slots()) {
+    pub fn of(view: &ClusterView, me: NodeId, has_all: impl Fn(NodeId, u32) -> bool) -> Self {
+        let mut impact = Self::default();
+        let Some(me) = view.roster().index_of(me) else { return impact };
+        for (slot, owners) in (0..).zip(view.read_table().slots()) {
             if !owners.contains(me) {
                 continue;
             }
             impact.slots += 1;
             // A node that only keeps copies has not caught up.
-            let mut others =
-                owners.iter().filter(|&owner| owner != me && self.executes(owner)).peekable();
+            let mut others = owners
+                .iter()
+                .filter(|&owner| owner != me && view.roster().executes(owner))
+                .peekable();
             if others.peek().is_none() {
                 impact.alone += 1;
-            } else if !others.any(|owner| has_all(self.node(owner), slot)) {
+            } else if !others.any(|owner| has_all(view.node(owner), slot)) {
                 impact.behind += 1;
             }
         }
         impact
     }
 
-    /// Whether each slot of a node has another owner that fulfils a condition.
+    /// Whether each slot has another owner with complete data.
     #[must_use]
-    pub fn each_slot_has_another(&self, me: NodeId, matches: impl Fn(NodeId) -> bool) -> bool {
-        let Some(me) = self.index_of(me) else { return true };
-        let matching: Vec<bool> = self.nodes().iter().map(|&node| matches(node)).collect();
-        self.read_table()
-            .slots()
-            .filter(|owners| owners.contains(me))
-            .all(|owners| owners.iter().any(|owner| owner != me && matching[usize::from(owner)]))
+    pub fn is_covered(&self) -> bool {
+        self.alone == 0 && self.behind == 0
     }
 }
 
@@ -79,16 +68,16 @@ mod tests {
 
     #[test]
     fn the_only_node_has_all_slots_alone() {
-        let impact = view(1, all_execute).stop_impact(ME, |_, _| true);
+        let impact = StopImpact::of(&view(1, all_execute), ME, |_, _| true);
         assert_eq!(impact, StopImpact { slots: 1024, alone: 1024, behind: 0 });
         assert!(!impact.is_covered());
     }
 
     #[test]
     fn a_full_copy_covers_each_slot() {
-        let impact = view(3, all_execute).stop_impact(ME, |_, _| true);
+        let impact = StopImpact::of(&view(3, all_execute), ME, |_, _| true);
         assert!(impact.is_covered() && (600..760).contains(&impact.slots), "{impact:?}");
-        let impact = view(3, all_execute).stop_impact(NodeId(9), |_, _| true);
+        let impact = StopImpact::of(&view(3, all_execute), NodeId(9), |_, _| true);
         assert_eq!(impact, StopImpact::default(), "it owns nothing");
     }
 
@@ -96,7 +85,7 @@ mod tests {
     fn a_copy_that_catches_up_covers_nothing() {
         for capability in [Capability::ReplicaOnly, Capability::Unavailable] {
             let view = view(2, |node| if node == ME { Capability::Executes } else { capability });
-            let impact = view.stop_impact(ME, |_, _| true);
+            let impact = StopImpact::of(&view, ME, |_, _| true);
             assert_eq!(
                 impact,
                 StopImpact { slots: 1024, alone: 1024, behind: 0 },
@@ -115,7 +104,7 @@ mod tests {
 
     #[test]
     fn stale_slots_are_behind() {
-        let impact = view(2, all_execute).stop_impact(ME, |node, slot| {
+        let impact = StopImpact::of(&view(2, all_execute), ME, |node, slot| {
             assert_eq!(node, NodeId(2), "only other nodes are checked");
             slot % 4 != 0
         });

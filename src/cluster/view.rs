@@ -1,7 +1,7 @@
 //! How a node routes requests: the rings that it follows, and what each node can do.
 
 use super::fallback::FallbackOwners;
-use super::{AppliedRings, Member, Members, NodeInfo, NodeState, RingPhase, RingState, RingTables};
+use super::{AppliedRings, Capability, Members, NodeInfo, RingPhase, RingTables, Roster};
 use ringcached_ring::{KeyHash, NodeId, Owners, Ring, RingError, Table, ZoneId};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,71 +9,18 @@ use std::collections::{BTreeMap, BTreeSet};
 ///
 /// While nothing changes, one ring answers for reads and writes. During a ring change keys are read
 /// from their present owners, and written to the present and the future ones. Both rings index one
-/// list of nodes, so the owners that they name can be compared directly.
+/// list of nodes, the [`Roster`], so the owners that they name can be compared directly.
 #[derive(Clone, Debug)]
 pub struct ClusterView {
-    nodes: Box<[NodeId]>,
-    /// What each node can do, by index.
-    capabilities: Box<[Capability]>,
-    /// Whether each node is down or cannot be in this cluster, by index. A node without a link may
-    /// be [`Capability::Unavailable`] without being down.
-    pub(super) down: Box<[bool]>,
-    /// Whether each node is on the ring that is read, by index.
-    is_on_read_ring: Box<[bool]>,
-    /// The zone of each node, by index.
-    zones: Box<[ZoneId]>,
+    roster: Roster,
     fingerprint: u64,
-    pub(super) read: Table,
+    read: Table,
     /// The ring that only gets writes: the future owners, or the former ones in `commit`.
-    pub(super) write_only: Option<Table>,
+    write_only: Option<Table>,
     /// The phase of the ring change.
     phase: RingPhase,
-    /// The nodes whose writes are refused, if [`ClusterView::accept_unknown_nodes`] has set them.
-    refused: Option<Box<[NodeId]>>,
     /// The nodes that serve keys whose owners are all down: see [`ClusterView::with_fallback`].
-    pub(super) fallback: Option<FallbackOwners>,
-    /// Some node on the ring that is read is down, so there may be keys without a live owner.
-    pub(super) may_need_fallback: bool,
-    /// The fallback owners of keys without a live owner.
-    pub(super) fallback_owners: Owners,
-}
-
-/// What a node can do for its slots.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Capability {
-    /// The node does nothing for its slots: it is down, or it catches up without a link.
-    Unavailable,
-    /// The node keeps copies while it catches up.
-    ReplicaOnly,
-    /// The node executes requests for the slots of which it is the primary.
-    Executes,
-}
-
-impl Capability {
-    /// The capability of a live node in this state.
-    #[must_use]
-    pub fn of(state: NodeState) -> Self {
-        match state {
-            NodeState::Joining => Self::ReplicaOnly,
-            NodeState::Synced | NodeState::Serving | NodeState::Leaving | NodeState::Stopping => {
-                Self::Executes
-            }
-        }
-    }
-
-    /// The capability of a member. A node that has not announced its state yet only keeps copies.
-    ///
-    /// Copies need a link. A node that only keeps copies and has no link counts as unavailable, so
-    /// that no write waits for it.
-    fn of_member(member: &Member, is_linked: bool) -> Self {
-        let capability =
-            member.current_info().map_or(Self::ReplicaOnly, |info| Self::of(info.state));
-        match capability {
-            _ if !member.is_live() => Self::Unavailable,
-            Self::ReplicaOnly if !is_linked => Self::Unavailable,
-            capability => capability,
-        }
-    }
+    fallback: FallbackOwners,
 }
 
 impl ClusterView {
@@ -108,21 +55,13 @@ impl ClusterView {
         read: Table,
         write_only: Option<Table>,
     ) -> Self {
-        let (nodes, zones): (Vec<NodeId>, Vec<ZoneId>) = zones.into_iter().unzip();
         Self {
-            capabilities: vec![Capability::Executes; nodes.len()].into(),
-            down: vec![false; nodes.len()].into(),
-            is_on_read_ring: vec![true; nodes.len()].into(),
-            nodes: nodes.into(),
-            zones: zones.into(),
+            roster: Roster::all_executing(zones),
             fingerprint,
             read,
             phase: if write_only.is_some() { RingPhase::Write } else { RingPhase::Settled },
             write_only,
-            refused: None,
-            fallback: None,
-            may_need_fallback: false,
-            fallback_owners: Owners::NONE,
+            fallback: FallbackOwners::none(),
         }
     }
 
@@ -140,92 +79,63 @@ impl ClusterView {
         tables: &mut RingTables,
     ) -> Result<Self, RingError> {
         let rings = applied.rings();
-        let mut zones: BTreeMap<NodeId, ZoneId> =
-            rings.old.iter().chain(&rings.new).map(|node| (node.id, node.zone)).collect();
-        let infos = members.iter().filter_map(|(_, member)| member.info.as_ref());
-        let infos = infos.filter(|info| info.node != me.node).chain([me]);
-        zones.extend(infos.map(|info| (info.node, info.ring_node().zone)));
-        let nodes: Vec<NodeId> = zones.keys().copied().collect();
-        let state = |&node: &NodeId| Self::node_state(rings, node, me, members, &is_linked);
-        let (capabilities, down): (Vec<Capability>, Vec<bool>) = nodes.iter().map(state).unzip();
-        let (read, write) = tables.tables(applied, &nodes)?;
-        let mut view = Self {
-            capabilities: capabilities.into(),
-            down: down.into(),
-            is_on_read_ring: nodes.iter().map(|&node| rings.is_on_read_ring(node)).collect(),
-            nodes: nodes.into(),
-            zones: zones.into_values().collect(),
-            fingerprint: 0,
-            read,
-            write_only: write,
-            phase: rings.phase,
-            refused: None,
-            fallback: None,
-            may_need_fallback: false,
-            fallback_owners: Owners::NONE,
-        };
+        let roster = Roster::of_members(rings, me, members, is_linked);
+        let (read, write_only) = tables.tables(applied, roster.nodes())?;
         // A settled ring is the same for all nodes that build it, and they may know different nodes
         // beside it. So only nodes on the ring count.
         let read_ring = applied.read_fingerprint();
-        view.fingerprint = view.fingerprint_with(read_ring, |node| rings.is_on_read_ring(node));
+        let mut fingerprint =
+            roster.fingerprint_with(read_ring, |node| rings.is_on_read_ring(node));
         if rings.phase != RingPhase::Settled {
-            view.fingerprint ^= rings.ring_epoch.rotate_left(32);
+            fingerprint ^= rings.ring_epoch.rotate_left(32);
         }
-        Ok(view)
-    }
-
-    /// What a node can do, and whether it is down.
-    fn node_state(
-        rings: &RingState,
-        node: NodeId,
-        me: &NodeInfo,
-        members: &Members,
-        is_linked: impl Fn(NodeId) -> bool,
-    ) -> (Capability, bool) {
-        let on_ring = |capability| {
-            if rings.has(node) || capability == Capability::Unavailable {
-                capability
-            } else {
-                Capability::ReplicaOnly
-            }
-        };
-        if node == me.node {
-            return (on_ring(Capability::of(me.state)), false);
-        }
-        match members.find(node).filter(|member| member.is_live() && member.is_compatible()) {
-            Some(member) => (on_ring(Capability::of_member(member, is_linked(node))), false),
-            None => (Capability::Unavailable, true),
-        }
+        let fallback = FallbackOwners::none();
+        Ok(Self { roster, fingerprint, read, write_only, phase: rings.phase, fallback })
     }
 
     /// A view of the same rings in which each node has the capability that `capability` returns.
     #[must_use]
-    pub fn with_capabilities(self, capability: impl Fn(NodeId) -> Capability) -> Self {
-        let capabilities = self.nodes.iter().map(|&node| capability(node)).collect();
-        let view = Self { capabilities, ..self };
-        let fingerprint = view.fingerprint_with(view.fingerprint, |_| true);
-        Self { fingerprint, ..view }
+    pub fn with_capabilities(mut self, capability: impl Fn(NodeId) -> Capability) -> Self {
+        self.roster.set_capabilities(capability);
+        self.fingerprint = self.roster.fingerprint_with(self.fingerprint, |_| true);
+        self
     }
 
     /// Accepts writes from every node, except nodes that are down or have another ring layout.
     /// Nodes that are still unknown are accepted too.
     #[must_use]
-    pub fn accept_unknown_nodes(self, members: &Members) -> Self {
-        let is_refused = |member: &Member| !member.is_live() || !member.is_compatible();
-        let refused = members.iter().filter(|(_, member)| is_refused(member));
-        Self { refused: Some(refused.map(|(node, _)| node).collect()), ..self }
+    pub fn accept_unknown_nodes(mut self, members: &Members) -> Self {
+        self.roster.accept_unknown_nodes(members);
+        self
     }
 
-    /// A fingerprint of a ring and of the capabilities of the nodes that count.
-    fn fingerprint_with(&self, ring: u64, counts: impl Fn(NodeId) -> bool) -> u64 {
-        let nodes = self.nodes.iter().zip(&self.capabilities).filter(|&(&node, _)| counts(node));
-        nodes.fold(ring, |hash, (_, &capability)| hash.rotate_left(2) ^ capability as u64)
+    /// Lets live nodes serve the keys whose owners are all down: a sloppy quorum, where a strict
+    /// one would refuse requests.
+    ///
+    /// The fallback owners are the nodes that have served longest. So all nodes with the same
+    /// knowledge agree on them, and a node that joins or returns never replaces one that already
+    /// has data.
+    #[must_use]
+    pub fn with_fallback(mut self, me: &NodeInfo, members: &Members) -> Self {
+        let copies = self.read.owners(KeyHash(0)).len();
+        if let Some(fallback) = FallbackOwners::choose(&self.roster, copies, me, members) {
+            self.fallback = fallback;
+        }
+        self
+    }
+
+    /// What each node can do, where it runs and whether it is on the ring.
+    #[inline]
+    #[must_use]
+    pub fn roster(&self) -> &Roster {
+        &self.roster
     }
 
     /// All nodes that the view knows. An owner is an index into this list.
+    #[inline]
     #[must_use]
     pub fn nodes(&self) -> &[NodeId] {
-        &self.nodes
+        self.roster.nodes()
     }
 
     /// The table of the ring that is read, for callers that look up many keys.
@@ -238,69 +148,14 @@ impl ClusterView {
     #[inline]
     #[must_use]
     pub fn is_alone(&self) -> bool {
-        self.nodes.len() == 1 && self.executes(0)
+        self.nodes().len() == 1 && self.roster.executes(0)
     }
 
     /// The node at an index.
     #[inline]
     #[must_use]
     pub fn node(&self, index: u16) -> NodeId {
-        self.nodes[index as usize]
-    }
-
-    /// The zone of the node at an index.
-    #[inline]
-    #[must_use]
-    pub fn zone(&self, index: u16) -> ZoneId {
-        self.zones[index as usize]
-    }
-
-    /// The index of a node, if the view knows it.
-    #[must_use]
-    pub fn index_of(&self, node: NodeId) -> Option<u16> {
-        self.nodes.iter().position(|&other| other == node).map(|index| index as u16)
-    }
-
-    /// Whether the node at an index is on the ring that is read.
-    #[must_use]
-    pub fn is_on_read_ring(&self, index: u16) -> bool {
-        self.is_on_read_ring[index as usize]
-    }
-
-    /// Whether the node at an index keeps copies.
-    #[inline]
-    #[must_use]
-    pub fn keeps_copies(&self, index: u16) -> bool {
-        self.capabilities[index as usize] != Capability::Unavailable
-    }
-
-    /// Whether a known node is [`Capability::Unavailable`].
-    #[must_use]
-    pub fn is_unavailable(&self, node: NodeId) -> bool {
-        self.index_of(node).is_some_and(|index| !self.keeps_copies(index))
-    }
-
-    /// Whether writes from a node are accepted. A node that is down must not continue as a primary,
-    /// because other nodes have taken over its slots.
-    #[must_use]
-    pub fn accepts_writes_from(&self, node: NodeId) -> bool {
-        match &self.refused {
-            Some(refused) => refused.binary_search(&node).is_err(),
-            None => self.index_of(node).is_some_and(|index| self.keeps_copies(index)),
-        }
-    }
-
-    /// Whether the node at an index executes requests where it is the primary.
-    #[inline]
-    #[must_use]
-    pub fn executes(&self, index: u16) -> bool {
-        self.capabilities[index as usize] == Capability::Executes
-    }
-
-    /// Whether any node executes requests.
-    #[must_use]
-    pub fn has_executor(&self) -> bool {
-        self.capabilities.contains(&Capability::Executes)
+        self.nodes()[index as usize]
     }
 
     /// Whether writes go to the owners on two rings.
@@ -320,7 +175,7 @@ impl ClusterView {
         if self.phase == RingPhase::HandOver && self.changes_owners(hash, owners) {
             return None;
         }
-        owners.iter().find(|&owner| self.executes(owner)).map(|owner| self.node(owner))
+        owners.iter().find(|&owner| self.roster.executes(owner)).map(|owner| self.node(owner))
     }
 
     /// Whether some keys have a new primary that other nodes may not know yet.
@@ -370,7 +225,7 @@ impl ClusterView {
     /// or the slot has new owners.
     #[must_use]
     pub fn are_all_owners_down(&self, hash: KeyHash) -> bool {
-        self.read_owners(hash).iter().all(|owner| self.down[usize::from(owner)])
+        self.read_owners(hash).iter().all(|owner| self.roster.is_down(owner))
     }
 
     /// The hash of a key, equal for both rings.
@@ -395,7 +250,7 @@ impl ClusterView {
     }
 
     fn slots_in(&self, table: &Table, node: NodeId) -> Vec<u32> {
-        let Some(index) = self.index_of(node) else { return Vec::new() };
+        let Some(index) = self.roster.index_of(node) else { return Vec::new() };
         let slots = (0..).zip(table.slots());
         slots.filter(|(_, owners)| owners.contains(index)).map(|(slot, _)| slot).collect()
     }
@@ -404,7 +259,7 @@ impl ClusterView {
     #[must_use]
     pub fn slots_taken_over(&self, dead: &BTreeSet<NodeId>, me: NodeId) -> Vec<u32> {
         let is_taken_over = |owners: &Owners| {
-            let executing = owners.iter().filter(|&owner| self.executes(owner));
+            let executing = owners.iter().filter(|&owner| self.roster.executes(owner));
             let mut executing = executing.map(|owner| self.node(owner));
             executing.next().is_some_and(|primary| dead.contains(&primary))
                 && executing.find(|node| !dead.contains(node)) == Some(me)
@@ -426,15 +281,9 @@ impl ClusterView {
         self.fingerprint
     }
 
-    /// The owners that answer reads of a slot, or `None` if there is no such slot.
-    #[must_use]
-    pub fn readers_of_slot(&self, slot: u32) -> Option<Owners> {
-        self.read.slot_owners(slot)
-    }
-
     /// The slots whose owners are all down.
     pub fn slots_without_live_owner(&self) -> impl Iterator<Item = u32> {
-        let is_lost = |owners: &Owners| owners.iter().all(|owner| self.down[usize::from(owner)]);
+        let is_lost = |owners: &Owners| owners.iter().all(|owner| self.roster.is_down(owner));
         (0..)
             .zip(self.read.slots())
             .filter(move |(_, owners)| is_lost(owners))
@@ -445,7 +294,7 @@ impl ClusterView {
     #[inline]
     #[must_use]
     pub fn read_owners(&self, hash: KeyHash) -> Owners {
-        self.effective_owners(self.read.owners(hash))
+        self.fallback.effective_owners(self.read.owners(hash))
     }
 
     /// The nodes that a write of a key is sent to: the owners that serve the key, and the
@@ -456,7 +305,81 @@ impl ClusterView {
     pub fn owners_for_write(&self, hash: KeyHash) -> (Owners, Owners) {
         let owners = self.read.owners(hash);
         let write_only = self.write_only.as_ref().map_or(owners, |write| write.owners(hash));
-        (self.effective_owners(owners), write_only)
+        (self.fallback.effective_owners(owners), write_only)
+    }
+
+    /// The nodes that may become the primary of a key if `me` is down. A primary lease needs the
+    /// consent of all of them.
+    #[must_use]
+    pub fn successors(&self, hash: KeyHash, me: NodeId) -> Vec<NodeId> {
+        let executes = |&owner: &u16| self.roster.executes(owner) && self.node(owner) != me;
+        let (owners, write_only) = self.owners_for_write(hash);
+        // While some nodes follow the previous phase, the former owners may also take over.
+        let former = write_only.iter().filter(|_| self.needs_all(hash));
+        let executing = owners.iter().chain(former).filter(executes);
+        let mut successors: Vec<NodeId> = executing.map(|owner| self.node(owner)).collect();
+        let is_last = !self.read.owners(hash).iter().any(|owner| executes(&owner));
+        if is_last {
+            successors.extend(self.fallback.primary_without(me));
+        }
+        successors
+    }
+
+    /// Whether an owner of a slot is not down.
+    #[must_use]
+    pub fn has_live_owner(&self, slot: u32) -> bool {
+        let mut owners = self.read.slot_owners(slot).into_iter().flat_map(Owners::iter);
+        owners.any(|owner| !self.roster.is_down(owner))
+    }
+
+    /// Whether an owner of a slot executes for it.
+    #[must_use]
+    pub fn has_executing_owner(&self, slot: u32) -> bool {
+        let mut owners = self.read.slot_owners(slot).into_iter().flat_map(Owners::iter);
+        owners.any(|owner| self.roster.executes(owner))
+    }
+
+    /// The live nodes that own a slot after the ring change.
+    #[must_use]
+    pub fn live_future_owners(&self, slot: u32) -> Vec<NodeId> {
+        let owners = self.write_only.as_ref().and_then(|write| write.slot_owners(slot));
+        let live = owners
+            .into_iter()
+            .flat_map(Owners::iter)
+            .filter(|&owner| self.roster.keeps_copies(owner));
+        live.map(|owner| self.node(owner)).collect()
+    }
+
+    /// Whether each slot of a node has another owner that fulfils a condition.
+    #[must_use]
+    pub fn each_slot_has_another(&self, me: NodeId, matches: impl Fn(NodeId) -> bool) -> bool {
+        let Some(me) = self.roster.index_of(me) else { return true };
+        let matching: Vec<bool> = self.nodes().iter().map(|&node| matches(node)).collect();
+        self.read
+            .slots()
+            .filter(|owners| owners.contains(me))
+            .all(|owners| owners.iter().any(|owner| owner != me && matching[usize::from(owner)]))
+    }
+
+    /// The slots that fallback owners serve.
+    pub fn slots_with_fallback(&self) -> impl Iterator<Item = u32> {
+        self.fallback.slots(&self.read)
+    }
+
+    /// The slots that a node serves in place of owners that are down.
+    #[must_use]
+    pub fn fallback_slots(&self, node: NodeId) -> Vec<u32> {
+        if self.fallback.owners().iter().any(|owner| self.node(owner) == node) {
+            self.slots_with_fallback().collect()
+        } else {
+            Vec::new()
+        }
+    }
+
+    /// Whether a node is the primary of all slots that fallback owners serve.
+    #[must_use]
+    pub fn is_fallback_primary(&self, node: NodeId) -> bool {
+        self.fallback.primary() == Some(node)
     }
 }
 
@@ -536,7 +459,7 @@ mod tests {
             _ => Capability::Unavailable,
         });
         let accepts = |view: &ClusterView| {
-            [1, 2, 3, 7, 8, 9].map(|node| view.accepts_writes_from(NodeId(node)))
+            [1, 2, 3, 7, 8, 9].map(|node| view.roster().accepts_writes_from(NodeId(node)))
         };
         assert_eq!(accepts(&view), [true, false, false, false, false, false]);
         let view = view.accept_unknown_nodes(&members);

@@ -73,9 +73,9 @@ impl<'a> Authority<'a> {
         let view = self.view;
         match role {
             Role::Primary if self.cluster.leases.in_minority.load(Ordering::Relaxed) => {
-                view.index_of(from).is_some_and(|index| view.keeps_copies(index))
+                view.roster().is_available(from)
             }
-            Role::Primary => !view.is_unavailable(from),
+            Role::Primary => !view.roster().is_unavailable(from),
             Role::HedgedRead | Role::ReplicaRead => self.is_up_to_date(now),
         }
     }
@@ -91,7 +91,8 @@ impl<'a> Authority<'a> {
 
     /// Whether the view lets a node execute.
     pub(crate) fn executes(self, node: NodeId) -> bool {
-        self.view.index_of(node).is_some_and(|index| self.view.executes(index))
+        let roster = self.view.roster();
+        roster.index_of(node).is_some_and(|index| roster.executes(index))
     }
 
     /// Whether no other node can have become primary of a key in place of this one.

@@ -25,7 +25,11 @@ impl StopRisk {
         let view = reader.view();
         let items = shared.store.stats().items;
         let Some(cluster) = shared.joinable_cluster() else {
-            return Self { impact: view.stop_impact(id, |_, _| true), items, owners_change: false };
+            return Self {
+                impact: StopImpact::of(view, id, |_, _| true),
+                items,
+                owners_change: false,
+            };
         };
         let overview = cluster.overview();
         let stale: BTreeMap<NodeId, SlotSet> = cluster.stale.lacking();
@@ -45,7 +49,7 @@ impl StopRisk {
                 && !stale.get(&node).is_some_and(|slots| slots.contains(slot))
         };
         let owners_change = overview.phase.is_some_and(|phase| phase != RingPhase::Settled);
-        Self { impact: view.stop_impact(id, has_all), items, owners_change }
+        Self { impact: StopImpact::of(view, id, has_all), items, owners_change }
     }
 
     /// Whether no slot loses its last copy.

@@ -117,7 +117,8 @@ impl Dispatcher {
     /// The owners of a key that serve.
     pub(super) fn serving_owners(&self, hash: KeyHash) -> SmallVec<[NodeId; 4]> {
         self.router.view(|view| {
-            let serving = view.read_owners(hash).iter().filter(|&owner| view.executes(owner));
+            let serving =
+                view.read_owners(hash).iter().filter(|&owner| view.roster().executes(owner));
             serving.map(|owner| view.node(owner)).collect()
         })
     }

@@ -106,7 +106,7 @@ impl ClusterPeers {
             if node == self.me {
                 continue;
             }
-            if !view.keeps_copies(owner) {
+            if !view.roster().keeps_copies(owner) {
                 self.stale.mark_missed(node, [slot]);
             } else if is_required {
                 batch.add_required_copy(node, slot, key, item);

@@ -77,11 +77,10 @@ impl HeldLeases {
     /// Sets the nodes that execute beside this one, from which it needs leases. A new node counts
     /// as having granted none.
     pub(crate) fn set_required(&self, view: &ClusterView, me: NodeId, now: Timestamp) {
-        let executing = (0..).zip(view.nodes()).filter(|&(index, _)| view.executes(index));
+        let executing = (0..).zip(view.nodes()).filter(|&(index, _)| view.roster().executes(index));
         let executing = executing.map(|(_, &node)| node).filter(|&node| node != me);
         let mut leases = self.copy();
-        let live =
-            |node: &NodeId| view.index_of(*node).is_some_and(|index| view.keeps_copies(index));
+        let live = |node: &NodeId| view.roster().is_available(*node);
         leases.retain(|node, _| live(node));
         leases.values_mut().for_each(|lease| lease.is_required = false);
         for node in executing {

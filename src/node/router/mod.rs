@@ -190,14 +190,15 @@ impl Router {
     }
 
     fn nearest_owner(&self, view: &ClusterView, hash: KeyHash) -> Option<NodeId> {
-        let zone = view.index_of(self.me()).map(|me| view.zone(me));
-        let owners = view.read_owners(hash).into_iter().filter(|&owner| view.executes(owner));
+        let zone = view.roster().index_of(self.me()).map(|me| view.roster().zone(me));
+        let owners =
+            view.read_owners(hash).into_iter().filter(|&owner| view.roster().executes(owner));
         nearest(owners.filter_map(|owner| {
             let node = view.node(owner);
             let candidate = ReadCandidate {
                 node,
                 is_local: node == self.me(),
-                is_in_zone: zone == Some(view.zone(owner)),
+                is_in_zone: zone == Some(view.roster().zone(owner)),
                 is_unresponsive: false,
                 round_trip: Duration::ZERO,
             };
@@ -258,7 +259,7 @@ fn partition_local(view: &ClusterView, me: NodeId, hashes: &mut [KeyHash]) -> us
         return hashes.len();
     }
     let table = view.read_table();
-    let me = view.index_of(me);
+    let me = view.roster().index_of(me);
     let mut is_local = [false; PREFETCH_MAX];
     for (is_local, &hash) in is_local.iter_mut().zip(&*hashes) {
         *is_local = Some(table.owners(hash).primary()) == me;

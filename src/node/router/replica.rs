@@ -38,9 +38,10 @@ impl<'a> LocalReplica<'a> {
         let mut reader = self.router.view.borrow_mut();
         let view = reader.view();
         let mut shared: BTreeMap<NodeId, SlotSet> = BTreeMap::new();
-        let Some(me) = view.index_of(self.router.me()) else { return shared };
+        let Some(me) = view.roster().index_of(self.router.me()) else { return shared };
         for (slot, owners) in (0..).zip(view.read_table().slots()) {
-            let others = owners.iter().filter(|&owner| owner != me && view.executes(owner));
+            let others =
+                owners.iter().filter(|&owner| owner != me && view.roster().executes(owner));
             for owner in others.filter(|_| owners.contains(me)) {
                 shared.entry(view.node(owner)).or_default().insert(slot);
             }
@@ -57,12 +58,12 @@ impl<'a> LocalReplica<'a> {
 
     /// Whether `node` keeps copies.
     pub(crate) fn is_live(self, node: NodeId) -> bool {
-        self.router.view(|view| view.index_of(node).is_some_and(|index| view.keeps_copies(index)))
+        self.router.view(|view| view.roster().is_available(node))
     }
 
     /// Whether this node accepts copies from `node`.
     pub(crate) fn accepts_copies_from(self, node: NodeId) -> bool {
-        self.router.view(|view| view.accepts_writes_from(node))
+        self.router.view(|view| view.roster().accepts_writes_from(node))
     }
 
     /// The slots that `node` owns by the ring for reads.
@@ -113,7 +114,7 @@ impl<'a> LocalReplica<'a> {
 
     /// Whether the view lets any node execute.
     pub(crate) fn has_executor(self) -> bool {
-        self.router.view(ClusterView::has_executor)
+        self.router.view(|view| view.roster().has_executor())
     }
 
     /// The slots that this node becomes the primary of if these nodes fail.

@@ -87,7 +87,7 @@ impl NodeStatus {
         let mut transfers = Vec::new();
         let ring = ring_report(&overview, &slots);
         for (&node, member) in &mut members {
-            let owned = view.index_of(node).map(|index| slots.owned[usize::from(index)]);
+            let owned = view.roster().index_of(node).map(|index| slots.owned[usize::from(index)]);
             let (primary, all) = owned.unwrap_or_default();
             let share =
                 |owned: u32| ring.as_ref().map(|ring| f64::from(owned) / ring.slots.max(1) as f64);
@@ -170,9 +170,9 @@ impl NodeStatus {
         let slots = view.read_table().slots().len() as u64;
         let shown = slots.min(SLOTS_SHOWN.into());
         let owners = (0..shown).map(|number| {
-            let owners = view.readers_of_slot((number * slots / shown) as u32);
+            let owners = view.read_table().slot_owners((number * slots / shown) as u32);
             let live = owners.into_iter().flat_map(|owners| owners.iter().collect::<Vec<_>>());
-            live.filter(|&owner| view.keeps_copies(owner)).collect()
+            live.filter(|&owner| view.roster().keeps_copies(owner)).collect()
         });
         let owners = owners.collect();
         let nodes = view.nodes().iter().map(|&node| name(node)).collect();
@@ -188,7 +188,7 @@ fn known_members(
 ) -> BTreeMap<NodeId, MemberReport> {
     // Gossip still tells a new node of those that died before its start.
     let others = overview.members.iter().filter(|&(node, member)| {
-        node != cluster.me && (member.is_live() || view.index_of(node).is_some())
+        node != cluster.me && (member.is_live() || view.roster().index_of(node).is_some())
     });
     let others = others.map(|(node, member)| {
         let explain = |me| overview.members.explain_incompatibility(node, me);
@@ -214,7 +214,7 @@ fn add_departures(
             continue;
         }
         let Departure { fate, since_ms, .. } = departure;
-        let owns_keys = view.index_of(node).is_some_and(|index| view.is_on_read_ring(index));
+        let owns_keys = view.roster().index_on_read_ring(node).is_some();
         if fate == Fate::Died || owns_keys || fate == Fate::Stopped && known.is_some() {
             let member = members.remove(&node).filter(|member| member.name.is_some());
             let member = MemberReport {

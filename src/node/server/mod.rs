@@ -335,8 +335,8 @@ impl Running {
     pub fn members(&self) -> (usize, usize) {
         let mut reader = self.shared.view.reader();
         let view = reader.view();
-        let owning = (0..view.nodes().len() as u16).filter(|&node| view.is_on_read_ring(node));
-        (owning.clone().count(), owning.filter(|&node| view.executes(node)).count())
+        let owning = view.roster().on_read_ring();
+        (owning.clone().count(), owning.filter(|&node| view.roster().executes(node)).count())
     }
 
     /// Waits until the node serves or is stopped, but no longer than `timeout`.

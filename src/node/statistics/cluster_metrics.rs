@@ -39,7 +39,7 @@ fn slots(shared: &Shared, cluster: &ClusterPeers) {
         "Slots with no live copy, whose keys miss",
         summary.without_copy.into(),
     );
-    let me = view.index_of(cluster.me);
+    let me = view.roster().index_of(cluster.me);
     let (primary, all) = me.map_or((0, 0), |me| summary.owned[usize::from(me)]);
     let name = "ringcached_slots_owned";
     describe_gauge!(name, "Slots that this node owns, by role");

@@ -29,10 +29,10 @@ pub(super) fn report(shared: &Shared, report: &mut StatsWriter<'_>) {
         Bound::Unlimited => report.stat("bound_permille", "none"),
     }
     report.stat("copies", layout.copies);
-    let owning = (0..view.nodes().len() as u16).filter(|&node| view.is_on_read_ring(node));
+    let owning = view.roster().on_read_ring();
     report.stat("nodes", owning.count());
     for info in overview.infos() {
-        if let Some(index) = view.index_of(info.node).filter(|&index| view.is_on_read_ring(index)) {
+        if let Some(index) = view.roster().index_on_read_ring(info.node) {
             node_stats(info, capability(view, index), report);
         }
     }
@@ -50,7 +50,7 @@ fn node_stats(info: &NodeInfo, capability: &str, report: &mut StatsWriter<'_>) {
 
 /// Whether a node executes requests for its slots, only keeps copies, or does neither.
 fn capability(view: &ClusterView, index: u16) -> &'static str {
-    match (view.keeps_copies(index), view.executes(index)) {
+    match (view.roster().keeps_copies(index), view.roster().executes(index)) {
         (_, true) => "executes",
         (true, false) => "keeps",
         (false, _) => "nothing",

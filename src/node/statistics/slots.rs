@@ -21,7 +21,7 @@ pub(crate) struct SlotSummary {
 impl SlotSummary {
     pub(crate) fn of(view: &ClusterView, copies: u8) -> Self {
         let nodes = view.nodes();
-        let owning = (0..nodes.len() as u16).filter(|&node| view.is_on_read_ring(node)).count();
+        let owning = view.roster().on_read_ring().count();
         let copies = usize::from(copies).min(owning);
         let mut summary = Self { owned: vec![(0, 0); nodes.len()], ..Self::default() };
         for owners in view.read_table().slots() {
@@ -30,9 +30,9 @@ impl SlotSummary {
                 *first += u32::from(place == 0);
                 *all += 1;
             }
-            let live = owners.iter().filter(|&owner| view.keeps_copies(owner)).count();
+            let live = owners.iter().filter(|&owner| view.roster().keeps_copies(owner)).count();
             // An owner that is still catching up lacks part of the slot.
-            let complete = owners.iter().filter(|&owner| view.executes(owner)).count();
+            let complete = owners.iter().filter(|&owner| view.roster().executes(owner)).count();
             summary.slots += 1;
             summary.too_few_copies += u32::from(complete < copies);
             summary.without_copy += u32::from(live == 0);
@@ -48,8 +48,7 @@ pub(super) fn fair_share(
     overview: &ClusterOverview,
     copies: u8,
 ) -> FairShare {
-    let is_on_ring =
-        |node: &Node| view.index_of(node.id).is_some_and(|index| view.is_on_read_ring(index));
+    let is_on_ring = |node: &Node| view.roster().index_on_read_ring(node.id).is_some();
     let nodes: Vec<Node> = overview.infos().map(NodeInfo::ring_node).filter(is_on_ring).collect();
     let position = nodes.iter().position(|other| other.id == node);
     position.map_or_else(FairShare::default, |at| fair_shares(&nodes, copies)[at])

@@ -98,7 +98,7 @@ impl SlotViews {
         let of_each = |is_in: &dyn Fn(NodeId, KeyHash) -> bool| {
             std::array::from_fn(|node| slots(&|slot| is_in(id(node), slot)))
         };
-        let keeps = |node: NodeId| !view.is_unavailable(node) && view.index_of(node).is_some();
+        let keeps = |node: NodeId| view.roster().is_available(node);
         let reads = |node: NodeId, slot| {
             view.read_owners(slot).iter().any(|owner| view.node(owner) == node)
         };

@@ -169,8 +169,8 @@ fn reads_do_not_wait_for_a_replica_that_is_catching_up() {
     let phases = {
         let mut reader = sources[1].view.reader();
         let view = reader.view();
-        let index = view.index_of(id(2)).unwrap();
-        (view.keeps_copies(index), view.executes(index))
+        let index = view.roster().index_of(id(2)).unwrap();
+        (view.roster().keeps_copies(index), view.roster().executes(index))
     };
     assert_eq!(phases, (true, false), "it should accept writes while it catches up");
     world.stall(0, 900);

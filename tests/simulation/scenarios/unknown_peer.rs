@@ -10,7 +10,7 @@ use ringcached_cluster::MemberEvent;
 fn replicates_to(world: &World, node: usize, other: usize) -> bool {
     let mut reader = world.nodes[node].up.as_ref().unwrap().shared.view.reader();
     let view = reader.view();
-    view.index_of(id(other)).is_some_and(|index| view.keeps_copies(index))
+    view.roster().is_available(id(other))
 }
 
 #[test]

@@ -96,7 +96,7 @@ impl CatchUp {
         let in_sync_until_ms = cluster.in_sync_until_ms.load(Ordering::Relaxed);
         let in_sync_until = Version::start_of(Timestamp::from_unix_ms(in_sync_until_ms));
         for (index, &node) in (0..).zip(view.nodes()) {
-            if node != known.me() && !view.executes(index) {
+            if node != known.me() && !view.roster().executes(index) {
                 // A node that this one has not seen serving may have been away for any time.
                 let since = if self.router.replica().executes(node) {
                     in_sync_until
@@ -111,7 +111,7 @@ impl CatchUp {
             // In a minority, the nodes that seem down are those that have continued.
             let has_majority = known.has_majority(Member::is_live);
             let idle_peer = |(index, &node): (u16, &NodeId)| {
-                let peer = if has_majority || view.keeps_copies(index) {
+                let peer = if has_majority || view.roster().keeps_copies(index) {
                     let last = LastService::of(known.members(), node);
                     IdlePeer { last, is_out_of_sight: false }
                 } else {
@@ -119,7 +119,7 @@ impl CatchUp {
                 };
                 Some((node, peer))
             };
-            let idle = (0..).zip(view.nodes()).filter(|&(index, _)| !view.executes(index));
+            let idle = (0..).zip(view.nodes()).filter(|&(index, _)| !view.roster().executes(index));
             self.idle_peers = idle.filter_map(idle_peer).collect();
         }
     }

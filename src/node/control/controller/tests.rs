@@ -151,7 +151,7 @@ fn a_shutdown_is_acknowledged_once_all_calls_to_the_node_ended() {
     assert!(controller.handle_frame(&link, &announce, NOW).unwrap());
     controller.handle_tick(NOW).unwrap();
     assert!(!controller.reconciler.known().membership().can_execute(OTHER));
-    assert!(shared.view.reader().view().is_unavailable(OTHER), "it gets no more copies");
+    assert!(shared.view.reader().view().roster().is_unavailable(OTHER), "it gets no more copies");
     assert!(sent(&mut controller, &link).acknowledged.is_empty(), "a call is still open");
     let ack = message(&Message::Ack(Ack { call, accepted: true }));
     assert!(controller.handle_frame(&link, &ack, NOW).unwrap());
@@ -411,7 +411,7 @@ fn a_node_that_returns_gets_no_copies_on_the_links_of_its_last_generation() {
     controller.handle_event(&MemberEvent::Down(notice(1)), now).unwrap();
     controller.handle_linked(&link(1)).unwrap();
     controller.handle_event(&MemberEvent::Alive(notice(2)), now).unwrap();
-    assert!(shared.view.reader().view().is_unavailable(node));
+    assert!(shared.view.reader().view().roster().is_unavailable(node));
     controller.handle_linked(&link(2)).unwrap();
-    assert!(!shared.view.reader().view().is_unavailable(node));
+    assert!(!shared.view.reader().view().roster().is_unavailable(node));
 }

@@ -94,7 +94,7 @@ impl Witnesses {
         store: &Store,
         memory: impl Fn(NodeId) -> OwnerMemory,
     ) -> u32 {
-        let Some(me) = view.index_of(me).filter(|_| self.was_away) else { return 0 };
+        let Some(me) = view.roster().index_of(me).filter(|_| self.was_away) else { return 0 };
         let judge = |&node: &NodeId| {
             if self.synced_by.contains(&node) { OwnerMemory::Kept } else { memory(node) }
         };
