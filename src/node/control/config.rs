@@ -58,6 +58,11 @@ impl ClusterConfig {
         Layout { seed, copies: self.copies, ..Layout::default() }
     }
 
+    /// Whether round trips are expected to be longer than in a local network.
+    pub(crate) fn spans_regions(&self) -> bool {
+        self.gossip.probe_rtt > GossipConfig::lan().probe_rtt
+    }
+
     /// The gossip address that other nodes use.
     pub(crate) fn address(&self, socket: &UdpSocket) -> io::Result<SocketAddr> {
         Ok(SocketAddr::new(self.host, socket.local_addr()?.port()))

@@ -31,7 +31,7 @@ pub use liveness::{LIVENESS_UNPROVEN_MAX, ProcessWatch};
 pub use refusal::LinkRefusal;
 pub use renewal::PeerCertificates;
 pub use run::LINK_PIECE_BYTES;
-pub use transport::PEER_IDLE_MS;
+pub use transport::{PEER_IDLE_MS, WIDE_WINDOW_BYTES};
 
 use certificate::Proof;
 use purpose::LinkPurpose;
@@ -160,13 +160,18 @@ pub struct LaneConfig {
     pub segmentation_offload: bool,
     /// Bytes of the socket's receive buffer and of its send buffer.
     pub socket_buffer_bytes: usize,
+    /// Bytes that a peer may have in flight on one stream.
+    pub window_bytes: u32,
 }
 
 impl LaneConfig {
     /// Defaults for machines in one local network.
     #[must_use]
     pub fn new(certificate: NodeCertificate, hello: Hello, listen: SocketAddr) -> Self {
-        let (idle_timeout, keep_alive) = if LinkPurpose::of(hello.lane) == LinkPurpose::Lane {
+        let is_for_worker = LinkPurpose::of(hello.lane) == LinkPurpose::Lane;
+        let window_bytes =
+            if is_for_worker { transport::WORKER_WINDOW_BYTES } else { WIDE_WINDOW_BYTES };
+        let (idle_timeout, keep_alive) = if is_for_worker {
             (transport::WORKER_IDLE, transport::WORKER_KEEP_ALIVE)
         } else {
             (Duration::from_millis(PEER_IDLE_MS), transport::KEEP_ALIVE)
@@ -181,6 +186,7 @@ impl LaneConfig {
             keep_alive,
             segmentation_offload: true,
             socket_buffer_bytes: 4 << 20,
+            window_bytes,
         }
     }
 }

@@ -47,7 +47,12 @@ const INITIAL_WINDOW_BYTES: u64 = 256 << 10;
 
 /// Bytes in flight on one stream: enough for 10 Gbit/s with a round trip of 3 ms. More would
 /// only use memory for a slow peer.
-const WINDOW_BYTES: u32 = 4 << 20;
+pub const WIDE_WINDOW_BYTES: u32 = 4 << 20;
+
+/// Bytes in flight on a stream between workers in one region. Priorities are of no help once packets
+/// have left, so a small request may wait behind this much of a large value. With a round trip of 1 ms
+/// it still allows as much as one thread can encrypt and send.
+pub(super) const WORKER_WINDOW_BYTES: u32 = 512 << 10;
 
 /// Bytes of a packet with items, at most, where the network allows it. A packet costs both ends more
 /// time than a kilobyte of its content. This fills a jumbo frame of 9,000 bytes over IPv6.
@@ -121,10 +126,10 @@ fn transport(config: &LaneConfig) -> TransportConfig {
         .max_concurrent_bidi_streams(VarInt::from_u32(STREAMS))
         .max_concurrent_uni_streams(VarInt::from_u32(if is_for_worker { STREAMS } else { 0 }))
         .datagram_receive_buffer_size(None)
-        .stream_receive_window(VarInt::from_u32(WINDOW_BYTES))
+        .stream_receive_window(VarInt::from_u32(config.window_bytes))
         // Large values must not use up the window for small frames.
-        .receive_window(VarInt::from_u32(2 * WINDOW_BYTES))
-        .send_window(u64::from(2 * WINDOW_BYTES))
+        .receive_window(VarInt::from_u32(2 * WIDE_WINDOW_BYTES))
+        .send_window(u64::from(2 * WIDE_WINDOW_BYTES))
         .initial_rtt(INITIAL_RTT)
         .mtu_discovery_config(Some(MtuDiscoveryConfig::default()))
         .enable_segmentation_offload(config.segmentation_offload)
@@ -251,6 +256,15 @@ mod tests {
         }
         // The link for cluster messages keeps quinn's default.
         assert_eq!(runtime.block_on(packet_bytes(0, 1452)), 1452);
+    }
+
+    #[tokio::test]
+    async fn workers_keep_less_in_flight_than_slot_transfers() {
+        for (lane, window) in [(1, WORKER_WINDOW_BYTES), (BULK_LANE, WIDE_WINDOW_BYTES)] {
+            let (dialled, _accepted) = connected(lane).await;
+            let (mut send, _) = dialled.open_bi().await.unwrap();
+            assert_eq!(send.write(&vec![0; 5 << 20]).await, Ok(window as usize));
+        }
     }
 
     #[tokio::test]

@@ -3,7 +3,9 @@
 use crate::control::config::ClusterConfig;
 use crate::settings::Settings;
 use ringcached_transport::TlsError;
-use ringcached_transport::peers::{Lane, LaneConfig, LaneLinks, NodeCertificate};
+use ringcached_transport::peers::{
+    Lane, LaneConfig, LaneLinks, NodeCertificate, WIDE_WINDOW_BYTES,
+};
 use ringcached_wire::{BULK_LANE, FRAME_HEADROOM_BYTES, Hello, LANES_MAX};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -45,6 +47,9 @@ pub(super) fn bind_lanes(
             let mut peers = LaneConfig::new(identity.clone(), hello.clone(), address);
             peers.frame_bytes_max = peers.frame_bytes_max.max(frame_bytes);
             peers.outbox_bytes_max = peers.outbox_bytes_max.max(2 * peers.frame_bytes_max);
+            if config.spans_regions() {
+                peers.window_bytes = WIDE_WINDOW_BYTES;
+            }
             LaneLinks::bind(peers)
         };
         wanted.map(listen).and_then(Result::ok).map_or_else(|| listen(0), Ok)
