@@ -253,11 +253,16 @@ impl Dispatcher {
             self.note_waiting(call, numbers[0]);
             return false;
         };
+        let memory = self.router.rpc().reply_memory();
         for (position, &number) in positions.clone().zip(numbers) {
             let state = match outcome.replies().and_then(|replies| replies.get(position)) {
                 _ if !self.requests.is_open(number) => continue,
                 Some(Reply::Done(..)) => State::Answered(Rc::clone(call), position),
                 Some(Reply::Failed(failure)) => State::Failed(failure),
+                // Waiting for it would hold up all of this worker's other large values.
+                Some(Reply::Postponed { value_len }) if !memory.could_hold(value_len) => {
+                    State::Failed(Failure::NoMemory)
+                }
                 Some(Reply::Postponed { value_len }) => State::Postponed { value_len },
                 Some(Reply::Refused) | None => continue,
             };

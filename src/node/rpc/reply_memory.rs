@@ -41,6 +41,16 @@ impl ReplyMemory {
         self.budget.reserve_unchecked((spare / SPARE_PARTS).min(bytes_max))
     }
 
+    /// Whether a value of this length would fit, if nothing else took memory.
+    pub(crate) fn could_hold(&self, bytes: usize) -> bool {
+        bytes <= self.budget.bytes() - self.bytes_for_requests()
+    }
+
+    /// The part of the budget that replies leave to the requests of clients.
+    fn bytes_for_requests(&self) -> usize {
+        self.budget.bytes() / 8
+    }
+
     /// Waits for this many bytes, in turn with the worker's other batches. `pause` gives other
     /// workers time to release memory.
     pub(crate) async fn reserve(&self, bytes: usize, pause: impl AsyncFn()) -> Reserved {
@@ -49,8 +59,7 @@ impl ReplyMemory {
         }
         let _turn = self.queue.lock().await;
         loop {
-            // The rest is for the requests of clients.
-            if let Some(reserved) = self.budget.reserve(bytes, self.budget.bytes() / 8) {
+            if let Some(reserved) = self.budget.reserve(bytes, self.bytes_for_requests()) {
                 return reserved;
             }
             pause().await;

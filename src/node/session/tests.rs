@@ -3,9 +3,12 @@
 use super::*;
 use crate::authority::Primary;
 use crate::observe::counters::Sums;
+use crate::peer_server::executor::PeerExecutor;
 use crate::test_nodes::{START_MS, node_of};
-use ringcached_protocol::item::Key;
+use ringcached_protocol::item::{Expiry, Key, Op, StoreMode, StoreOp};
 use ringcached_ring::NodeId;
+use ringcached_transport::peers::Link;
+use ringcached_wire::{Executed, FRAME_PREFIX_BYTES, Frames, Message, Reply};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -57,6 +60,13 @@ impl Scene {
         self.send("").1
     }
 
+    /// Links this node's worker to the other node.
+    fn link(&self) -> Arc<Link> {
+        let link = Arc::new(Link::detached(OTHER, 1, 1 << 20, || {}).on_lane(1));
+        self.shared.cluster.linked(&link);
+        link
+    }
+
     /// Has this node wait for the lease of a previous primary.
     fn hold_back(&self, key: &str) {
         let slot = self.session.router.view(|view| view.slot(view.hash(key.as_bytes())));
@@ -104,6 +114,60 @@ fn a_read_that_nobody_answers_is_a_miss_at_the_deadline() {
     assert_eq!(waited_ms, scene.shared.settings.deadline_ms);
     let sums = scene.shared.sums();
     assert_eq!((sums.get_misses, sums.failures_as_misses, sums.errors()), (4, 4, 0));
+}
+
+#[test]
+fn a_worker_that_was_paused_over_the_deadline_gets_a_moment_to_read_its_answers() {
+    let mut scene = Scene::new(&[ME, OTHER]);
+    let key = scene.key_of(Primary::Other(OTHER));
+    scene.send(&format!("delete {key}\r\n"));
+    let resumed_ms = START_MS + scene.shared.settings.deadline_ms + 20;
+    while scene.clock_ms.fetch_add(5, Ordering::Relaxed) + 5 < resumed_ms {
+        scene.shared.cluster.tick(scene.shared.now());
+    }
+    assert_eq!(scene.finish(), TIMED_OUT);
+    assert_eq!(scene.shared.now().unix_ms(), resumed_ms + 10);
+}
+
+#[test]
+fn a_value_that_could_never_fit_fails_at_once() {
+    let mut scene = Scene::new(&[ME, OTHER]);
+    let link = scene.link();
+    let key = scene.key_of(Primary::Other(OTHER));
+    scene.send(&format!("mg {key} v T9\r\n"));
+    let request = link.take_outgoing();
+    let Ok(Message::Execute(execute)) = Message::decode(&request[FRAME_PREFIX_BYTES..]) else {
+        panic!("the request is not forwarded");
+    };
+    let replies = vec![Reply::Postponed { value_len: u32::MAX as usize }];
+    let mut answer = Vec::new();
+    Message::Executed(Executed { call: execute.call, replies }).encode(&mut answer);
+    let mut executor = PeerExecutor::new(Rc::clone(&scene.session.router), || {});
+    executor.frame(&link, &answer[FRAME_PREFIX_BYTES..]).unwrap();
+    let reply = scene.finish();
+    assert!(reply.starts_with("SERVER_ERROR out of memory"), "{reply}");
+    assert_eq!(scene.shared.now().unix_ms(), START_MS);
+}
+
+#[test]
+fn a_large_write_does_not_overtake_the_copy_that_is_offered_for_its_key() {
+    let mut scene = Scene::new(&[ME, OTHER]);
+    let link = scene.link();
+    let key = scene.key_of(Primary::Other(OTHER));
+    let hashed = scene.session.router.hashed(Key::new(key.as_bytes()).unwrap());
+    let set = Op::Store(StoreOp::new(StoreMode::Set, b"newer here", Expiry::Never));
+    let Shared { store, cluster, .. } = &*scene.shared;
+    store.apply(hashed, scene.shared.now(), &set, |_, _| ());
+    cluster.stale.mark_missed(OTHER, [store.slot(hashed.hash)]);
+    assert_eq!(scene.send(&format!("append {key} 0 0 100000\r\n")).0, Next::Body(100_002));
+    scene.session.body([&vec![7; 100_000][..], b"\r\n"].concat(), &mut Output::default());
+    // These are the frames of the stream that keeps their order.
+    let mut frames = Frames::new(1 << 20);
+    frames.push(&link.take_outgoing());
+    let offer = frames.next_frame().unwrap().map(Message::decode);
+    assert!(matches!(offer, Some(Ok(Message::Replicate(_)))));
+    let write = frames.next_frame().unwrap().map(Message::decode);
+    assert!(matches!(write, Some(Ok(Message::Execute(_)))));
 }
 
 #[test]

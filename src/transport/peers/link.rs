@@ -135,6 +135,12 @@ impl Link {
         })
     }
 
+    /// Makes a [detached](Self::detached) link one of this lane.
+    #[must_use]
+    pub fn on_lane(self, lane: u16) -> Self {
+        Self { lane, ..self }
+    }
+
     /// The id of the peer.
     #[must_use]
     pub fn node(&self) -> NodeId {
