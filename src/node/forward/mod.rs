@@ -72,7 +72,7 @@ impl Forwarding {
         let round = retry::begin_round(&dispatcher);
         let calls = dispatcher.send();
         let is_stranded = |(key, attempts): &(_, call::Attempts)| {
-            attempts.is_empty() && dispatcher.requests().has_open(*key)
+            attempts.is_empty() && dispatcher.requests().group_leaves_work(*key)
         };
         let path = if round.iter().any(is_stranded) {
             slow_path(&dispatcher, round)
@@ -142,7 +142,7 @@ impl Forwarding {
             let whole = Attempt { call: Rc::clone(call), positions: 0..call.requests().len() };
             let has_ended = dispatcher.has_ended(&whole, waker);
             is_stuck |= if has_ended {
-                call.requests().iter().any(|&number| requests.is_open(number))
+                call.requests().iter().any(|&number| requests.leaves_work(number))
             } else {
                 hedge::is_late(dispatcher, call)
             };

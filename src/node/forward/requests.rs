@@ -1,7 +1,10 @@
 //! The requests of a batch that could not be executed at once, and the order among them.
 //!
-//! Requests for one key are kept in order by one rule: those that are still open always travel
-//! together, in one call, and the receiver executes none of them after one that it has skipped.
+//! Requests for one key travel in groups: any writes, and the reads after them. The open requests of
+//! a group are always in one call, and the receiver executes none of them after one that it has
+//! skipped. The next group goes when this one is done. So a read can be asked again, or of another
+//! owner, without ever seeing a write that follows it.
+//!
 //! Requests for different keys have no order, because different nodes execute them.
 
 use super::call::ExecuteCall;
@@ -47,6 +50,8 @@ struct DeferredRequest {
     reads: bool,
     /// Whether an earlier request of the batch writes the same key.
     follows_write: bool,
+    /// Whether it writes, and the previous request for its key reads.
+    begins_group: bool,
     /// The neighbours among the requests for the same key.
     previous: Option<usize>,
     next: Option<usize>,
@@ -73,7 +78,7 @@ pub(super) enum State {
     Delivered,
 }
 
-/// The open requests for one key.
+/// The open requests of one group.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct KeyRequests {
     first: usize,
@@ -110,10 +115,12 @@ impl DeferredRequests {
         let number = self.entries.len();
         let previous = self.last_of_key.insert(request.key.hash, number);
         let mut follows_write = false;
+        let mut begins_group = false;
         if let Some(previous) = previous {
             let previous = &mut self.entries[previous];
             previous.next = Some(number);
             follows_write = previous.follows_write || !previous.reads;
+            begins_group = previous.reads && !request.reads();
         }
         let key = request.key.bytes();
         let small_value = if large_value.is_some() { b"" } else { request.op.value() };
@@ -131,6 +138,7 @@ impl DeferredRequests {
             wanted: request.wanted,
             reads: request.reads(),
             follows_write,
+            begins_group,
             previous,
             next: None,
             state: RefCell::new(State::Open { room_bytes: 0 }),
@@ -190,7 +198,7 @@ impl DeferredRequests {
         self.entries[number].reads
     }
 
-    /// The keys that have open requests.
+    /// The first group with open requests of each key.
     pub(super) fn open_keys(&self) -> impl Iterator<Item = KeyRequests> {
         let is_first = |(number, entry): &(usize, &DeferredRequest)| {
             let mut earlier = iter::successors(entry.previous, |&it| self.entries[it].previous);
@@ -200,18 +208,48 @@ impl DeferredRequests {
         firsts.map(|(first, entry)| KeyRequests { first, hash: entry.hash })
     }
 
-    /// The open requests for a key, in order.
+    /// The open requests of a group, in order.
     pub(super) fn open_of(&self, key: KeyRequests) -> impl Iterator<Item = usize> {
-        let all = iter::successors(Some(key.first), |&number| self.entries[number].next);
-        all.filter(|&number| self.is_open(number))
+        self.group(key).filter(|&number| self.is_open(number))
     }
 
-    /// Whether any request for a key is open.
+    fn group(&self, key: KeyRequests) -> impl Iterator<Item = usize> {
+        let next = |&number: &usize| {
+            self.entries[number].next.filter(|&it| !self.entries[it].begins_group)
+        };
+        iter::successors(Some(key.first), next)
+    }
+
+    /// The next group with open requests, once this one has none. If a request of this group is
+    /// postponed, so are all later ones.
+    pub(super) fn next_group(&self, key: KeyRequests) -> Option<KeyRequests> {
+        let is_postponed = |number| matches!(*self.state(number), State::Postponed { .. });
+        let all = iter::successors(Some(key.first), |&number| self.entries[number].next);
+        let mut open = all.filter(|&number| self.is_open(number));
+        if self.group(key).any(is_postponed) {
+            open.for_each(|number| _ = self.set_state(number, State::Postponed { value_len: 0 }));
+            return None;
+        }
+        open.next().map(|first| KeyRequests { first, ..key })
+    }
+
+    /// Whether a request is open, or another group waits for it.
+    pub(super) fn leaves_work(&self, number: usize) -> bool {
+        self.is_open(number)
+            || self.entries[number].next.is_some_and(|next| self.entries[next].begins_group)
+    }
+
+    /// Whether a group has open requests, or another group waits for it.
+    pub(super) fn group_leaves_work(&self, key: KeyRequests) -> bool {
+        self.group(key).any(|number| self.leaves_work(number))
+    }
+
+    /// Whether any request of a group is open.
     pub(super) fn has_open(&self, key: KeyRequests) -> bool {
         self.open_of(key).next().is_some()
     }
 
-    /// Whether all open requests for a key are reads, so that any owner may answer them.
+    /// Whether all open requests of a group are reads, so that any owner may answer them.
     pub(super) fn only_reads(&self, key: KeyRequests) -> bool {
         self.open_of(key).all(|number| self.reads(number))
     }
@@ -292,26 +330,26 @@ mod tests {
     }
 
     #[test]
-    fn the_open_requests_for_a_key_stay_together_and_in_order() {
+    fn a_write_waits_for_the_reads_before_it_and_takes_those_after_it_along() {
         let delete = Op::Delete(Delete::default());
-        let deferred = deferred(&[("a", READ), ("b", READ), ("a", delete), ("a", READ)]);
-        assert_eq!(open_by_key(&deferred), [(vec![0, 2, 3], false), (vec![1], true)]);
-        for number in [0, 2] {
+        let deferred =
+            deferred(&[("a", READ), ("b", READ), ("a", delete), ("a", delete), ("a", READ)]);
+        assert_eq!(open_by_key(&deferred), [(vec![0], true), (vec![1], true)]);
+        let first = deferred.open_keys().next().unwrap();
+        for number in [0, 1] {
             deferred.set_state(number, State::Delivered);
         }
-        assert_eq!(open_by_key(&deferred), [(vec![1], true), (vec![3], true)]);
-        for number in [1, 3] {
-            assert!(deferred.is_any_open());
-            deferred.set_state(number, State::Postponed { value_len: 1 });
-        }
-        assert!(!deferred.is_any_open());
+        assert_eq!([0, 1].map(|number| deferred.leaves_work(number)), [true, false]);
+        let second = deferred.next_group(first).unwrap();
+        assert_eq!(deferred.open_of(second).collect::<Vec<_>>(), [2, 3, 4]);
     }
 
     #[test]
-    fn a_failed_write_does_not_split_its_key() {
+    fn a_write_is_postponed_with_the_read_before_it() {
         let deferred = deferred(&[("a", READ), ("a", Op::Delete(Delete::default())), ("a", READ)]);
-        deferred.set_state(1, State::Failed(Failure::TooFewNodes));
-        assert_eq!(open_by_key(&deferred), [(vec![0, 2], true)]);
+        let first = deferred.open_keys().next().unwrap();
+        deferred.set_state(0, State::Postponed { value_len: 1 });
+        assert!(deferred.next_group(first).is_none() && !deferred.is_any_open());
     }
 
     #[test]

@@ -18,20 +18,24 @@ pub(super) fn begin_round(dispatcher: &Dispatcher) -> Round {
     let keys = dispatcher.requests().open_keys();
     let mut round = Round::with_capacity(dispatcher.requests().len());
     round.extend(keys.map(|key| (key, Attempts::new())));
-    for &mut (key, ref mut attempts) in &mut round {
-        let primary = dispatcher.router().primary(key.hash());
-        if dispatcher.requests().only_reads(key) {
-            *attempts = HedgedRead::new(dispatcher, key, Attempts::new()).begin(primary);
-        } else {
-            attempts.extend(dispatcher.ask_primary(key, primary));
-        }
+    for (key, attempts) in &mut round {
+        *attempts = first_attempts(dispatcher, *key);
     }
     round
 }
 
+fn first_attempts(dispatcher: &Dispatcher, key: KeyRequests) -> Attempts {
+    let primary = dispatcher.router().primary(key.hash());
+    if dispatcher.requests().only_reads(key) {
+        HedgedRead::new(dispatcher, key, Attempts::new()).begin(primary)
+    } else {
+        dispatcher.ask_primary(key, primary).into_iter().collect()
+    }
+}
+
 /// Finishes all keys of a round, side by side.
 pub(super) async fn finish_round(dispatcher: &Dispatcher, round: Round) {
-    let open = round.into_iter().filter(|&(key, _)| dispatcher.requests().has_open(key));
+    let open = round.into_iter().filter(|&(key, _)| dispatcher.requests().group_leaves_work(key));
     let mut keys: Vec<_> =
         open.map(|(key, attempts)| Box::pin(finish_key(dispatcher, key, attempts))).collect();
     // Each poll has to reach every key, because the batch has only one timer.
@@ -42,8 +46,20 @@ pub(super) async fn finish_round(dispatcher: &Dispatcher, round: Round) {
     .await;
 }
 
-/// Finishes the requests for one key. As long as one of them writes, they all go to the primary.
-async fn finish_key(dispatcher: &Dispatcher, key: KeyRequests, mut attempts: Attempts) {
+/// Finishes the requests for one key, one group after the other.
+async fn finish_key(dispatcher: &Dispatcher, mut key: KeyRequests, mut attempts: Attempts) {
+    loop {
+        if dispatcher.requests().has_open(key) {
+            finish_group(dispatcher, key, attempts).await;
+        }
+        let Some(next) = dispatcher.requests().next_group(key) else { return };
+        key = next;
+        attempts = first_attempts(dispatcher, key);
+    }
+}
+
+/// Finishes one group. As long as one of its requests writes, they all go to the primary.
+async fn finish_group(dispatcher: &Dispatcher, key: KeyRequests, mut attempts: Attempts) {
     let requests = dispatcher.requests();
     // The batch may have written this key here before the lease ran out. A replica may only be
     // asked once it has that write.
@@ -64,14 +80,11 @@ async fn finish_key(dispatcher: &Dispatcher, key: KeyRequests, mut attempts: Att
     HedgedRead::new(dispatcher, key, attempts).finish().await;
 }
 
-/// A write that may have been executed must not be sent again. Nor may the reads before it, which
-/// could then see it.
+/// A write that may have been executed must not be sent again.
 fn give_up_if_lost(dispatcher: &Dispatcher, key: KeyRequests, attempt: &Attempt) {
     let requests = dispatcher.requests();
-    if Dispatcher::is_lost(attempt)
-        && let Some(last_write) = requests.open_of(key).filter(|&it| !requests.reads(it)).last()
-    {
-        for number in requests.open_of(key).take_while(|&number| number <= last_write) {
+    if Dispatcher::is_lost(attempt) {
+        for number in requests.open_of(key).filter(|&it| !requests.reads(it)) {
             requests.set_state(number, State::Failed(Failure::TimedOut));
         }
     }
