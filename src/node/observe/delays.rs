@@ -24,13 +24,19 @@ const PERIODS_KEPT: usize = (WINDOW_MS / STALL_MIN.as_millis() as u64) as usize;
 const PERIODS_REPORTED: usize = 32;
 
 /// The latest delays of a node.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Delays {
     stalls: Mutex<DelayPeriods>,
-    replica_waits: Mutex<DelayPeriods>,
+    /// Each worker has its own, because all of them wait when a replica is slow.
+    replica_waits: Box<[Mutex<DelayPeriods>]>,
 }
 
 impl Delays {
+    pub(crate) fn new(workers: usize) -> Self {
+        let replica_waits = (0..workers).map(|_| Mutex::default()).collect();
+        Self { stalls: Mutex::default(), replica_waits }
+    }
+
     /// Notes that a timer has just fired this late. Several threads may report the same stall.
     pub(crate) fn note_timer(&self, late: Duration, now: Timestamp) {
         if late >= STALL_MIN {
@@ -39,8 +45,14 @@ impl Delays {
     }
 
     /// Notes that the reply to another node's request had to wait for a replica until now.
-    pub(crate) fn note_replica_wait(&self, replica: NodeId, waited: Duration, now: Timestamp) {
-        self.replica_waits.locked().add(DelayPeriod::ending(now, waited, Some(replica)));
+    pub(crate) fn note_replica_wait(
+        &self,
+        worker: usize,
+        replica: NodeId,
+        waited: Duration,
+        now: Timestamp,
+    ) {
+        self.replica_waits[worker].locked().add(DelayPeriod::ending(now, waited, Some(replica)));
     }
 
     /// The share of the last ten seconds in which the process did not run.
@@ -60,7 +72,12 @@ impl Delays {
     ) -> Vec<Delay> {
         let by_wall_clock = |ms: u64| (ms + wall_ms).saturating_sub(now.unix_ms());
         let mut periods = self.stalls.locked().latest();
-        periods.extend(self.replica_waits.locked().latest());
+        let mut waits: Vec<_> =
+            self.replica_waits.iter().flat_map(|it| it.locked().latest()).collect();
+        waits.sort_by_key(|wait| wait.to_ms);
+        let mut joined = DelayPeriods::default();
+        waits.into_iter().for_each(|wait| joined.add(wait));
+        periods.extend(joined.latest());
         let delay = |period: DelayPeriod| Delay {
             during_ms: by_wall_clock(period.from_ms)..by_wall_clock(period.to_ms),
             replica: period.replica.map(&name),
@@ -121,7 +138,7 @@ mod tests {
 
     #[test]
     fn a_stall_counts_once_and_for_ten_seconds() {
-        let delays = Delays::default();
+        let delays = Delays::new(2);
         let percent = |now_ms| (100.0 * delays.stalled_share(at(now_ms))).round() as u64;
         delays.note_timer(ms(39), at(0));
         assert_eq!(percent(0), 0);
@@ -134,10 +151,10 @@ mod tests {
 
     #[test]
     fn waits_for_the_same_replica_are_joined() {
-        let delays = Delays::default();
-        delays.note_replica_wait(NodeId(1), ms(300), at(500));
-        delays.note_replica_wait(NodeId(2), ms(20), at(500));
-        delays.note_replica_wait(NodeId(1), ms(500), at(501));
+        let delays = Delays::new(2);
+        delays.note_replica_wait(0, NodeId(1), ms(300), at(500));
+        delays.note_replica_wait(0, NodeId(2), ms(20), at(500));
+        delays.note_replica_wait(1, NodeId(1), ms(500), at(501));
         let wait = |during_ms, name: &str| Delay { during_ms, replica: Some(name.to_owned()) };
         let latest = delays.latest(at(1000), 7000, |node| node.0.to_string());
         assert_eq!(latest, [wait(6001..6501, "1"), wait(6480..6500, "2")]);
@@ -145,7 +162,7 @@ mod tests {
 
     #[test]
     fn only_the_latest_periods_are_kept() {
-        let delays = Delays::default();
+        let delays = Delays::new(2);
         (1..1000).for_each(|second| delays.note_timer(ms(100), at(second * 1000)));
         assert_eq!(delays.stalls.locked().0.len(), PERIODS_KEPT);
         assert_eq!(delays.latest(at(0), 0, |_| String::new()).len(), PERIODS_REPORTED);

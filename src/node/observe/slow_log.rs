@@ -23,14 +23,19 @@ const SLOWER_BY: f64 = 1.5;
 #[derive(Debug)]
 pub(crate) struct SlowLog {
     threshold_ns: AtomicU64,
-    /// The requests, latest last.
-    requests: Mutex<VecDeque<SlowRequest>>,
+    /// Each worker has its own, because all of them have slow requests when another node is slow.
+    by_worker: Box<[Mutex<SlowRequests>]>,
 }
+
+/// Slow requests, latest last.
+#[derive(Debug, Default)]
+struct SlowRequests(VecDeque<SlowRequest>);
 
 impl SlowLog {
     /// Creates an empty log of requests that take at least `threshold_ms`.
-    pub(crate) fn new(threshold_ms: u64) -> Self {
-        let log = Self { threshold_ns: AtomicU64::new(0), requests: Mutex::default() };
+    pub(crate) fn new(threshold_ms: u64, workers: usize) -> Self {
+        let by_worker = (0..workers).map(|_| Mutex::default()).collect();
+        let log = Self { threshold_ns: AtomicU64::new(0), by_worker };
         log.set_threshold(threshold_ms);
         log
     }
@@ -48,31 +53,47 @@ impl SlowLog {
 
     /// Whether a request that ends now belongs in the log. During an overload this is false for most
     /// requests, so it is asked before they are described.
-    pub(crate) fn has_room(&self, time_ms: u64, took: Duration) -> bool {
-        let requests = self.requests.locked();
-        let (count, fastest) = of_last_second(&requests, time_ms);
-        count < SLOW_REQUESTS_PER_S
-            || fastest.is_some_and(|at| took.as_secs_f64() >= requests[at].total_s * SLOWER_BY)
+    pub(crate) fn has_room(&self, worker: usize, time_ms: u64, took: Duration) -> bool {
+        self.by_worker[worker].locked().has_room(time_ms, took.as_secs_f64())
     }
 
     /// Adds a request. It replaces the oldest one, or the fastest one of the last second.
-    pub(crate) fn add(&self, request: SlowRequest) {
-        let mut requests = self.requests.locked();
-        let (count, fastest) = of_last_second(&requests, request.time_ms);
-        if count >= SLOW_REQUESTS_PER_S
-            && let Some(at) = fastest
-        {
-            requests.remove(at);
-        }
-        if requests.len() >= SLOW_REQUESTS_KEPT {
-            requests.pop_front();
-        }
-        requests.push_back(request);
+    pub(crate) fn add(&self, worker: usize, request: SlowRequest) {
+        self.by_worker[worker].locked().add(request);
     }
 
     /// At most `count` slow requests, latest first.
     pub(crate) fn latest(&self, count: usize) -> Vec<SlowRequest> {
-        self.requests.locked().iter().rev().take(count).cloned().collect()
+        let mut all: Vec<_> = self.by_worker.iter().flat_map(|it| it.locked().0.clone()).collect();
+        all.sort_by_key(|request| request.time_ms);
+        let mut kept = SlowRequests::default();
+        for request in all {
+            if kept.has_room(request.time_ms, request.total_s) {
+                kept.add(request);
+            }
+        }
+        kept.0.into_iter().rev().take(count).collect()
+    }
+}
+
+impl SlowRequests {
+    fn has_room(&self, time_ms: u64, total_s: f64) -> bool {
+        let (count, fastest) = of_last_second(&self.0, time_ms);
+        count < SLOW_REQUESTS_PER_S
+            || fastest.is_some_and(|at| total_s >= self.0[at].total_s * SLOWER_BY)
+    }
+
+    fn add(&mut self, request: SlowRequest) {
+        let (count, fastest) = of_last_second(&self.0, request.time_ms);
+        if count >= SLOW_REQUESTS_PER_S
+            && let Some(at) = fastest
+        {
+            self.0.remove(at);
+        }
+        if self.0.len() >= SLOW_REQUESTS_KEPT {
+            self.0.pop_front();
+        }
+        self.0.push_back(request);
     }
 }
 
@@ -96,11 +117,11 @@ mod tests {
 
     #[test]
     fn the_latest_requests_are_kept() {
-        let log = SlowLog::new(10);
+        let log = SlowLog::new(10, 2);
         let took = [9, 10].map(Duration::from_millis);
         assert_eq!(took.map(|took| log.is_slow(took)), [false, true]);
         let all = SLOW_REQUESTS_KEPT as u64 + 3;
-        (1..=all).for_each(|second| log.add(request(second * 1000, 20)));
+        (1..=all).for_each(|second| log.add(second as usize % 2, request(second * 1000, 20)));
         let times: Vec<u64> = log.latest(usize::MAX).iter().map(|one| one.time_ms / 1000).collect();
         assert_eq!(times, (4..=all).rev().collect::<Vec<_>>());
         assert_eq!(log.latest(1), [request(all * 1000, 20)]);
@@ -108,16 +129,16 @@ mod tests {
 
     #[test]
     fn the_slowest_requests_of_a_second_are_kept() {
-        let log = SlowLog::new(10);
-        log.add(request(1000, 11));
+        let log = SlowLog::new(10, 2);
+        log.add(0, request(1000, 11));
         let many = SLOW_REQUESTS_PER_S as u64;
-        (0..many).for_each(|at| log.add(request(5000 + at, 100 + at)));
-        let has_room = |time_ms, ms| log.has_room(time_ms, Duration::from_millis(ms));
+        (0..many).for_each(|at| log.add(0, request(5000 + at, 100 + at)));
+        let has_room = |time_ms, ms| log.has_room(0, time_ms, Duration::from_millis(ms));
         assert_eq!(
             [has_room(5500, 149), has_room(5500, 151), has_room(6500, 10)],
             [false, true, true]
         );
-        log.add(request(5500, 500));
+        log.add(1, request(5500, 500));
         let kept = log.latest(usize::MAX);
         assert_eq!(kept.len(), SLOW_REQUESTS_PER_S + 1);
         assert_eq!(

@@ -257,7 +257,7 @@ impl PeerExecutor {
         if shared.slow_log.is_slow(waited)
             && let Some(replica) = sent.slowest_receiver()
         {
-            shared.delays.note_replica_wait(replica, waited, now);
+            shared.delays.note_replica_wait(self.router.worker(), replica, waited, now);
         }
     }
 

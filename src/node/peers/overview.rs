@@ -2,8 +2,8 @@
 
 use ringcached_cluster::{Member, Members, NodeInfo, NodeState, RingPhase};
 use ringcached_ring::NodeId;
-use ringcached_sync::Locked;
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use ringcached_sync::{Locked, Published};
+use std::sync::{Arc, Condvar, Mutex};
 use std::time::Duration;
 
 /// The cluster as this node knows it.
@@ -31,7 +31,9 @@ pub(crate) struct ClusterOverview {
 /// Holds the latest overview.
 #[derive(Debug, Default)]
 pub(crate) struct OverviewCell {
-    last: Mutex<Arc<ClusterOverview>>,
+    last: Published<ClusterOverview>,
+    /// Only for waiting. Workers read the overview when they name a node that is slow.
+    waiting: Mutex<()>,
     changed: Condvar,
 }
 
@@ -74,21 +76,24 @@ impl ClusterOverview {
 
 impl OverviewCell {
     pub(crate) fn set(&self, overview: ClusterOverview) {
-        *self.last.locked() = Arc::new(overview);
+        let _waiting = self.waiting.locked();
+        self.last.publish(overview);
         self.changed.notify_all();
     }
 
     pub(crate) fn last(&self) -> Arc<ClusterOverview> {
-        Arc::clone(&self.last.locked())
+        Arc::clone(&self.last.load())
     }
 
     /// Waits until this node serves or cannot serve, at most for `timeout`. Returns the latest
     /// overview.
     pub(crate) fn wait_until_serving(&self, timeout: Duration) -> Arc<ClusterOverview> {
-        let joins =
-            |last: &mut Arc<ClusterOverview>| !last.is_serving() && last.end_reason.is_none();
-        let waited = self.changed.wait_timeout_while(self.last.locked(), timeout, joins);
-        Arc::clone(&waited.unwrap_or_else(PoisonError::into_inner).0)
+        let joins = |(): &mut ()| {
+            let last = self.last();
+            !last.is_serving() && last.end_reason.is_none()
+        };
+        drop(self.changed.wait_timeout_while(self.waiting.locked(), timeout, joins));
+        self.last()
     }
 }
 

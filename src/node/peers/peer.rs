@@ -10,7 +10,7 @@ use ringcached_transport::peers::{CALL_MS, Link, SendRefused};
 use ringcached_wire::BULK_LANE;
 use std::net::SocketAddr;
 use std::ops::{Deref, DerefMut};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -30,18 +30,19 @@ pub(crate) struct Peer {
 /// The interval between two measurements of the round trip.
 const MEASURE_MS: u64 = 200;
 
-/// A link with its calls, and a copy of the waiting time that can be read without the lock.
+/// A link with its calls, and copies of what can be read without the lock.
 #[derive(Debug)]
 struct PeerLink {
     state: Mutex<LinkCalls>,
     /// See [`LinkCalls::waiting_since_ms`].
     waiting_since_ms: AtomicU64,
+    has_link: AtomicBool,
 }
 
-/// A locked link. Dropping it updates the waiting time that other threads read.
+/// A locked link. Dropping it updates the copies that other threads read.
 struct LockedCalls<'a> {
     state: MutexGuard<'a, LinkCalls>,
-    waiting_since_ms: &'a AtomicU64,
+    copies: &'a PeerLink,
 }
 
 /// The calls in flight on one link.
@@ -74,7 +75,7 @@ impl Default for PeerLink {
     fn default() -> Self {
         let state = LinkCalls::default();
         let waiting_since_ms = AtomicU64::new(state.waiting_since_ms());
-        Self { state: Mutex::new(state), waiting_since_ms }
+        Self { state: Mutex::new(state), waiting_since_ms, has_link: AtomicBool::new(false) }
     }
 }
 
@@ -94,7 +95,8 @@ impl DerefMut for LockedCalls<'_> {
 
 impl Drop for LockedCalls<'_> {
     fn drop(&mut self) {
-        self.waiting_since_ms.store(self.state.waiting_since_ms(), Ordering::Relaxed);
+        self.copies.waiting_since_ms.store(self.state.waiting_since_ms(), Ordering::Relaxed);
+        self.copies.has_link.store(self.state.link.is_some(), Ordering::Relaxed);
     }
 }
 
@@ -367,8 +369,10 @@ impl Peer {
         self.links.last().is_some_and(|link| lock(link).link.is_some())
     }
 
+    /// The calls of a lane. Workers share the first link only if it works while their own does not.
     fn lock_lane(&self, lane: usize) -> LockedCalls<'_> {
-        let state = self.links.get(lane).map(lock).filter(|state| state.link.is_some());
+        let has_first = || self.links[0].has_link.load(Ordering::Relaxed);
+        let state = self.links.get(lane).map(lock).filter(|it| it.link.is_some() || !has_first());
         state.unwrap_or_else(|| self.lock_first())
     }
 
@@ -389,7 +393,7 @@ impl Peer {
 
 fn lock(link: &PeerLink) -> LockedCalls<'_> {
     let state = link.state.locked();
-    LockedCalls { state, waiting_since_ms: &link.waiting_since_ms }
+    LockedCalls { state, copies: link }
 }
 
 /// The start of a call in Unix milliseconds.

@@ -2,8 +2,7 @@
 //! these times grow.
 
 use crate::observe::histogram::{BucketCounts, Histogram};
-use ringcached_sync::Locked;
-use std::sync::Mutex;
+use ringcached_sync::Published;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -12,7 +11,7 @@ use std::time::Duration;
 pub(crate) struct WaitTimes {
     histogram: Histogram<CLASSES>,
     /// The counts at the start of the previous period and of the current one.
-    snapshots: Mutex<[WaitHistogram; 2]>,
+    snapshots: Published<[WaitHistogram; 2]>,
     period: AtomicU64,
 }
 
@@ -64,9 +63,9 @@ impl WaitTimes {
         let period = at.as_secs() / PERIOD_S;
         let before = self.period.load(Ordering::Relaxed);
         if period > before && self.period.swap(period, Ordering::Relaxed) != period {
-            let mut snapshots = self.snapshots.locked();
             let counts = self.counts();
-            *snapshots = if period == before + 1 { [snapshots[1], counts] } else { [counts; 2] };
+            let previous = if period == before + 1 { self.snapshots.load()[1] } else { counts };
+            self.snapshots.publish([previous, counts]);
         }
         self.histogram.bucket(class_of(took.as_micros() as u64)).add_from_any_thread(1);
     }
@@ -77,7 +76,7 @@ impl WaitTimes {
 
     /// The batches of the last active seconds: at least one period, and at most two.
     pub(crate) fn lately(&self) -> WaitHistogram {
-        let snapshots = self.snapshots.locked();
+        let snapshots = self.snapshots.load();
         self.counts().since(&snapshots[0])
     }
 }

@@ -63,7 +63,7 @@ impl<'a> BatchTimer<'a> {
         {
             let (command, key) = describe(protocol, input);
             let entry = SlowRequest { batch: requests.total(), command, key, ..entry };
-            self.client.shared().slow_log.add(entry);
+            self.client.shared().slow_log.add(self.client.router().worker(), entry);
         }
     }
 
@@ -104,7 +104,7 @@ impl LocalPart {
             return None;
         }
         let time_ms = (shared.wall_ms)();
-        shared.slow_log.has_room(time_ms, total).then(|| SlowRequest {
+        shared.slow_log.has_room(client.router().worker(), time_ms, total).then(|| SlowRequest {
             time_ms,
             client: client.address().map_or_else(|| "unix".to_owned(), |it| it.to_string()),
             total_s: total.as_secs_f64(),
@@ -194,7 +194,7 @@ impl EndedWait {
         latencies.record(RequestPath::Remote, requests, self.waited);
         if let Some(slow) = self.slow {
             let batch = requests.total().max(slow.batch);
-            client.shared().slow_log.add(SlowRequest { batch, ..slow });
+            client.shared().slow_log.add(client.router().worker(), SlowRequest { batch, ..slow });
         }
     }
 }
