@@ -46,7 +46,10 @@ enum Flight {
 /// How much longer the reads in a call wait before other owners are asked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Patience {
+    /// This node executes the call itself, or it has not been sent yet.
     Unlimited,
+    /// The call was sent at this time.
+    Since(Timestamp),
     Until(Timestamp),
     Over,
 }
@@ -80,7 +83,8 @@ impl ExecuteCall {
     }
 
     /// Notes that another node has been called. `room` is the memory for its reply.
-    pub(super) fn sent(&self, completion: Arc<Completion>, room: Option<Reserved>) {
+    pub(super) fn sent(&self, completion: Arc<Completion>, room: Option<Reserved>, at: Timestamp) {
+        self.patience.set(Patience::Since(at));
         self.flight.replace(Flight::Remote(completion));
         self.room.replace(room);
     }

@@ -1,7 +1,7 @@
 //! Sends the requests of a batch to the nodes that are to execute them, and takes their replies.
 //! Whom to ask next is for the callers to decide.
 
-use super::call::{Attempt, CallTarget, ExecuteCall, Patience};
+use super::call::{Attempt, CallTarget, ExecuteCall};
 use super::clock::BatchClock;
 use super::requests::{DeferredRequests, KeyRequests, State};
 use crate::authority::Primary;
@@ -9,9 +9,8 @@ use crate::command::execution::CallExecutor;
 use crate::peers::completion::CallOutcome;
 use crate::peers::copies::{CopyBatch, SentCopies};
 use crate::router::Router;
-use crate::rpc::reply_memory::{FREE_ROOM_BYTES, REPLY_BYTES_HIGH};
 use ringcached_net::Reserved;
-use ringcached_protocol::item::{Failure, Request, WantedValue};
+use ringcached_protocol::item::{Failure, Request};
 use ringcached_ring::{KeyHash, NodeId};
 use ringcached_transport::peers::CALL_MS;
 use ringcached_wire::{Execute, ForwardedRequest, Reply, Role};
@@ -187,7 +186,7 @@ impl Dispatcher {
     }
 
     fn send_call(&self, call: &ExecuteCall) {
-        let CallTarget { node, role, only_reads } = call.target();
+        let CallTarget { node, role, .. } = call.target();
         let rpc = self.router.rpc();
         let now = self.router.now();
         let numbers = call.requests();
@@ -209,10 +208,7 @@ impl Dispatcher {
         // A message that shares its large values could overtake the offers.
         let may_share = !self.has_sent_offers.get();
         let shared = if may_share { self.requests.large_values(&numbers) } else { Vec::new() };
-        call.sent(rpc.execute(node, now, execute, &shared), room);
-        if only_reads {
-            call.set_patience(Patience::Until(now.after_ms(rpc.hedge_after_ms(node))));
-        }
+        call.sent(rpc.execute(node, now, execute, &shared), room, now);
     }
 
     fn execute_here(&self, call: &ExecuteCall) {
@@ -227,21 +223,9 @@ impl Dispatcher {
         call.executed(executor.finish(), room);
     }
 
-    /// The bytes of values that a call may bring back, and any memory that was reserved for them
-    /// just now.
     fn reserve_room(&self, numbers: &[usize]) -> (usize, Option<Reserved>) {
-        let mut known_bytes = FREE_ROOM_BYTES;
-        let mut is_any_unknown = false;
-        for &number in numbers {
-            if let State::Open { room_bytes } = *self.requests.state(number) {
-                known_bytes += room_bytes;
-                is_any_unknown |=
-                    room_bytes == 0 && self.requests.wanted(number).value != WantedValue::No;
-            }
-        }
-        let memory = self.router.rpc().reply_memory();
-        let share = is_any_unknown.then(|| memory.reserve_share(REPLY_BYTES_HIGH));
-        (known_bytes + share.as_ref().map_or(0, Reserved::bytes), share)
+        let values = numbers.iter().filter_map(|&number| self.requests.room_for_value(number));
+        self.router.rpc().reply_memory().room_for_call(values)
     }
 
     /// Whether an attempt has ended. If so, this takes the replies to those of its requests that are

@@ -1,7 +1,7 @@
 //! Hedged reads. Every owner that serves has each acknowledged write of a key, or nothing for it.
 //! So when the primary is late or refuses, the other owners are asked, and the first answer counts.
 
-use super::call::{Attempt, Attempts, ExecuteCall, Patience};
+use super::call::{Attempt, Attempts, CallTarget, ExecuteCall, Patience};
 use super::clock::LATE_CHECK_MS;
 use super::dispatcher::Dispatcher;
 use super::requests::KeyRequests;
@@ -122,12 +122,17 @@ impl<'a> HedgedRead<'a> {
 /// nodes would just add load.
 pub(super) fn is_late(dispatcher: &Dispatcher, call: &ExecuteCall) -> bool {
     let clock = dispatcher.clock();
+    let router = dispatcher.router();
+    let CallTarget { node, only_reads, .. } = call.target();
     let due = match call.patience() {
-        Patience::Until(due) if clock.has_reached(due) => due,
+        Patience::Since(sent) if only_reads => sent.after_ms(router.rpc().hedge_after_ms(node)),
+        Patience::Until(due) => due,
         patience => return patience == Patience::Over,
     };
-    let router = dispatcher.router();
-    let node = call.target().node;
+    call.set_patience(Patience::Until(due));
+    if !clock.has_reached(due) {
+        return false;
+    }
     let now = clock.now();
     let hedge_ms = router.rpc().hedge_after_ms(node);
     let allowance_ms = if now > due.after_ms(LATE_CHECK_MS) { 3 * HEDGE_MS.start() } else { 0 };

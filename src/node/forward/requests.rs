@@ -9,7 +9,9 @@
 
 use super::call::ExecuteCall;
 use bytes::Bytes;
-use ringcached_protocol::item::{Failure, HashedKey, Key, Op, Request, Timestamp, Wanted};
+use ringcached_protocol::item::{
+    Failure, HashedKey, Key, Op, Request, Timestamp, Wanted, WantedValue,
+};
 use ringcached_ring::KeyHash;
 use ringcached_store::SharedValue;
 use std::cell::{Cell, Ref, RefCell};
@@ -185,8 +187,10 @@ impl DeferredRequests {
         values.cloned().map(Bytes::from_owner).collect()
     }
 
-    pub(super) fn wanted(&self, number: usize) -> Wanted {
-        self.entries[number].wanted
+    /// The memory that is reserved for the value of a request, if it is open and wants one.
+    pub(super) fn room_for_value(&self, number: usize) -> Option<usize> {
+        let State::Open { room_bytes } = *self.state(number) else { return None };
+        (self.entries[number].wanted.value != WantedValue::No).then_some(room_bytes)
     }
 
     pub(super) fn parsed_at(&self) -> Timestamp {

@@ -9,7 +9,7 @@ use crate::peers::replies::Replies;
 use crate::replication::verdict::{judge_list, note_forgotten};
 use crate::router::Router;
 use crate::rpc;
-use crate::rpc::reply_memory::{FREE_ROOM_BYTES, REPLY_BYTES_HIGH};
+use crate::rpc::reply_memory::room_on_link;
 use crate::rpc::timers::Timer;
 use crate::statistics::node_report;
 use bytes::Bytes;
@@ -34,10 +34,6 @@ use std::rc::Rc;
 use std::sync::{Arc, Mutex};
 use std::task::{Wake, Waker};
 use std::time::Duration;
-
-/// A link is congested once this part of what it can hold waits to be sent. Only small values are
-/// added then, so that there is always room for replies to writes.
-const CONGESTED_PART: usize = 4;
 
 /// Executes the requests of other nodes. Belongs to the thread that receives the frames of the
 /// links.
@@ -300,10 +296,8 @@ impl PeerExecutor {
     /// Executes and counts the requests of a call.
     fn run(&self, link: &Link, message: &Execute<'_>, now: Timestamp) -> Execution {
         let router = &*self.router;
-        let is_congested =
-            link.bytes_waiting() + self.jobs_bytes >= link.bytes_waiting_max() / CONGESTED_PART;
-        let one_window = 2 * REPLY_BYTES_HIGH + router.shared().store.item_bytes_max();
-        let room_bytes_max = FREE_ROOM_BYTES + if is_congested { 0 } else { one_window };
+        let room_bytes_max =
+            room_on_link(link, self.jobs_bytes, router.shared().store.item_bytes_max());
         let room_bytes = room_bytes_max.min(message.room_bytes as usize);
         let mut executor = CallExecutor::new(router, message.role, room_bytes);
         let accounting = Accounting::of_peers(router);

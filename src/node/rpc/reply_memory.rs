@@ -6,6 +6,7 @@
 //! postponed reply says how much it needs, and the caller queues for exactly that.
 
 use ringcached_net::{BUDGET_STEP_BYTES, Budget, Reserved};
+use ringcached_transport::peers::Link;
 use std::sync::Arc;
 use tokio::sync::Mutex;
 
@@ -14,11 +15,23 @@ use tokio::sync::Mutex;
 pub const REPLY_BYTES_HIGH: usize = 1 << 20;
 
 /// Bytes of values that a call may bring without a reservation. The connection limit bounds them.
-pub(crate) const FREE_ROOM_BYTES: usize = BUDGET_STEP_BYTES;
+const FREE_ROOM_BYTES: usize = BUDGET_STEP_BYTES;
 
 /// A call gets one part in this many of the spare memory. With `n` calls in flight, that settles at
 /// one part in `n` plus this many, so calls share the memory evenly without knowing of each other.
 const SPARE_PARTS: usize = 32;
+
+/// A link is congested once this part of what it can hold waits to be sent. Only small values are
+/// added then, so that there is always room for replies to writes.
+const CONGESTED_PART: usize = 4;
+
+/// The most bytes of values that this node puts into one reply on a link, whatever room the caller
+/// has. `held_bytes` are those of the replies that wait for replicas.
+pub(crate) fn room_on_link(link: &Link, held_bytes: usize, item_bytes_max: usize) -> usize {
+    let is_congested =
+        link.bytes_waiting() + held_bytes >= link.bytes_waiting_max() / CONGESTED_PART;
+    FREE_ROOM_BYTES + if is_congested { 0 } else { 2 * REPLY_BYTES_HIGH + item_bytes_max }
+}
 
 /// One worker's access to the memory budget of all connections.
 #[derive(Debug)]
@@ -34,9 +47,25 @@ impl ReplyMemory {
         Self { budget: Arc::clone(budget), queue: Mutex::default() }
     }
 
+    /// The bytes of values that a call may bring back, and any memory that was reserved for them just
+    /// now. `values` has the room that each wanted value has already, or zero if its size is unknown.
+    pub(crate) fn room_for_call(
+        &self,
+        values: impl Iterator<Item = usize>,
+    ) -> (usize, Option<Reserved>) {
+        let mut known_bytes = FREE_ROOM_BYTES;
+        let mut is_any_unknown = false;
+        for bytes in values {
+            known_bytes += bytes;
+            is_any_unknown |= bytes == 0;
+        }
+        let share = is_any_unknown.then(|| self.reserve_share(REPLY_BYTES_HIGH));
+        (known_bytes + share.as_ref().map_or(0, Reserved::bytes), share)
+    }
+
     /// Reserves a share of the spare memory for values of unknown size. That is at most
     /// `bytes_max`, and may be nothing. Half of the budget is never spare.
-    pub(crate) fn reserve_share(&self, bytes_max: usize) -> Reserved {
+    fn reserve_share(&self, bytes_max: usize) -> Reserved {
         let spare = self.budget.free().saturating_sub(self.budget.bytes() / 2);
         self.budget.reserve_unchecked((spare / SPARE_PARTS).min(bytes_max))
     }
