@@ -75,6 +75,11 @@ impl BatchClock {
         self.extended_to.get().map_or(deadline, |later| later.max(deadline))
     }
 
+    /// The middle of the batch's time. A node that has been silent since then is not just busy.
+    pub(super) fn halfway(&self) -> Timestamp {
+        self.since.get().after_ms(self.router.shared().settings.deadline_ms / 2)
+    }
+
     pub(super) fn is_past_deadline(&self) -> bool {
         self.now() >= self.deadline()
     }

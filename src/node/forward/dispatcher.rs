@@ -124,16 +124,20 @@ impl Dispatcher {
 
     /// Why it would be pointless to wait for a request, if it would.
     fn hopeless(&self, hash: KeyHash, reads: bool, primary: Primary) -> Option<Failure> {
-        let is_unreachable = |node| self.router.cluster().unreachable_nodes.has(node);
+        let silence = |node| {
+            if self.router.cluster().unreachable_nodes.has(node) {
+                return Some(Failure::Unreachable);
+            }
+            // Otherwise each batch of a long pipeline would wait for the whole deadline.
+            self.router.rpc().is_timing_out(node).then_some(Failure::TimedOut)
+        };
         let refusal = if reads { None } else { self.router.write_refusal() };
         refusal.or_else(|| match primary {
             Primary::OwnersDown => Some(Failure::OwnersDown),
-            Primary::Other(node) if is_unreachable(node) => {
-                let is_cut_off =
-                    !reads || self.serving_owners(hash).into_iter().all(is_unreachable);
-                is_cut_off.then_some(Failure::Unreachable)
-            }
-            _ => None,
+            Primary::Other(node) => silence(node).filter(|_| {
+                !reads || self.serving_owners(hash).into_iter().all(|it| silence(it).is_some())
+            }),
+            Primary::Me | Primary::NoneYet => None,
         })
     }
 

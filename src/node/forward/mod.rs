@@ -177,6 +177,9 @@ impl Forwarding {
         self.has_timed_out = true;
         self.path = Path::Done;
         self.dispatcher.discard_unsent();
+        if let Some(Holdup::Executor { node, .. }) = self.holdup() {
+            self.dispatcher.router().rpc().note_timeout(node, self.dispatcher.clock().halfway());
+        }
         let requests = self.dispatcher.requests();
         let is_starved = self.last_fetched_from == Some(self.next) && self.is_next_postponed();
         for number in self.next..requests.len() {

@@ -164,6 +164,11 @@ impl Peer {
         self.lock_lane(lane).is_slow(now, ms)
     }
 
+    /// Whether calls on this lane have waited without any reply since this time.
+    pub(crate) fn has_waited_since(&self, lane: usize, since: Timestamp) -> bool {
+        self.lock_lane(lane).waiting_since_ms() <= since.unix_ms()
+    }
+
     /// Whether calls have waited without any reply for longer than a read waits. A node without
     /// calls is never silent.
     pub(crate) fn is_silent(&self, now: Timestamp) -> bool {

@@ -25,6 +25,7 @@ use ringcached_sync::Subscriber;
 use ringcached_transport::peers::{CALL_MS, Link, SendRefused};
 use ringcached_wire::{Execute, Message, Replicate};
 use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 use timers::WorkerTimers;
@@ -39,6 +40,8 @@ pub(crate) struct Rpc {
     peers: RefCell<Subscriber<PeerMap>>,
     timers: Rc<WorkerTimers>,
     reply_memory: ReplyMemory,
+    /// Nodes that have let a deadline pass, each with a time since which it has been silent.
+    timed_out: RefCell<BTreeMap<NodeId, Timestamp>>,
 }
 
 impl Rpc {
@@ -49,6 +52,7 @@ impl Rpc {
             peers: RefCell::new(shared.cluster.peers.subscribe()),
             timers: Rc::default(),
             reply_memory: ReplyMemory::new(&shared.buffers),
+            timed_out: RefCell::default(),
         }
     }
 
@@ -143,6 +147,25 @@ impl Rpc {
     /// Whether a node has sent this thread nothing for this long.
     pub(crate) fn is_silent_for(&self, node: NodeId, ms: u64, now: Timestamp) -> bool {
         self.with_peer(node, |peer| peer.is_slow(self.lane, now, ms)).unwrap_or(true)
+    }
+
+    /// Notes that a wait for a node has ended at its deadline. That counts as long as the node has
+    /// sent nothing since this time.
+    pub(crate) fn note_timeout(&self, node: NodeId, since: Timestamp) {
+        let mut timed_out = self.timed_out.borrow_mut();
+        timed_out.retain(|&node, &mut since| self.has_waited_since(node, since));
+        timed_out.entry(node).or_insert(since);
+    }
+
+    /// Whether a node has let a deadline pass, and has still not answered anything. The calls in
+    /// flight show when it does.
+    pub(crate) fn is_timing_out(&self, node: NodeId) -> bool {
+        let since = self.timed_out.borrow().get(&node).copied();
+        since.is_some_and(|since| self.has_waited_since(node, since))
+    }
+
+    fn has_waited_since(&self, node: NodeId, since: Timestamp) -> bool {
+        self.with_peer(node, |peer| peer.has_waited_since(self.lane, since)).unwrap_or(false)
     }
 
     /// Looks at a peer, if this thread has a link to it.

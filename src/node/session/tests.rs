@@ -220,6 +220,8 @@ fn slow_batches_are_logged_with_their_first_request() {
 fn requests_without_an_answer_are_logged_and_counted_once() {
     let mut scene = Scene::new(&[ME, OTHER]);
     let key = scene.key_of(Primary::Other(OTHER));
+    // So this node cannot answer from its own copy.
+    scene.shared.cluster.step_down();
     let input = format!("get {key}\r\nset {key} 0 0 1\r\n1\r\n");
     assert_eq!(scene.send_after(Duration::from_secs(1), input.as_bytes()).0, Next::Wait);
     assert_eq!(scene.finish(), format!("END\r\n{TIMED_OUT}"));

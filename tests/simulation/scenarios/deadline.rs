@@ -86,3 +86,19 @@ fn a_write_that_has_timed_out_is_not_executed_when_its_primary_resumes() {
     advance(&mut world, 1000);
     assert_eq!(ask_in_time(&mut world, 2, &format!("mg {key} v\r\n")), "VA 1\r\nx\r\n");
 }
+
+#[test]
+fn a_pipeline_of_several_batches_waits_for_a_stalled_node_only_once() {
+    let mut world = world(&THREE_IMPATIENT);
+    let its_own = key_owned_by(&world, STALLED, 2);
+    let unrelated = key_owned_by(&world, 2, 0);
+    let mut client = Client::new(0);
+    let began = world.now_ms();
+    world.stall(STALLED, 500);
+    let pipeline = format!("delete {its_own}\r\n").repeat(3000) + &set(&unrelated, 'y');
+    let timed_out = "SERVER_ERROR node does not answer\r\n";
+    assert!(ask(&mut world, &mut client, &pipeline) == timed_out.repeat(3000) + "STORED\r\n");
+    assert!(world.now_ms() - began < DEADLINE_MS + 30, "{} ms", world.now_ms() - began);
+    advance(&mut world, 500);
+    assert_eq!(ask(&mut world, &mut client, &set(&its_own, 'y')), "STORED\r\n");
+}
