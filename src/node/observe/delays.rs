@@ -76,7 +76,9 @@ impl Delays {
             self.replica_waits.iter().flat_map(|it| it.locked().latest()).collect();
         waits.sort_by_key(|wait| wait.to_ms);
         let mut joined = DelayPeriods::default();
-        waits.into_iter().for_each(|wait| joined.add(wait));
+        for wait in waits {
+            joined.add(wait);
+        }
         periods.extend(joined.latest());
         let delay = |period: DelayPeriod| Delay {
             during_ms: by_wall_clock(period.from_ms)..by_wall_clock(period.to_ms),

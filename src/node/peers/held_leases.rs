@@ -82,7 +82,9 @@ impl HeldLeases {
         let mut leases = self.copy();
         let live = |node: &NodeId| view.roster().is_available(*node);
         leases.retain(|node, _| live(node));
-        leases.values_mut().for_each(|lease| lease.is_required = false);
+        for lease in leases.values_mut() {
+            lease.is_required = false;
+        }
         for node in executing {
             let none = PrimaryLease { until: now, is_required: true };
             leases.entry(node).or_insert(none).is_required = true;

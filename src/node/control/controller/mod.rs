@@ -383,7 +383,7 @@ impl Controller {
             }
             ControlMessage::PhaseApplied(version) => self.coordinator.note_applied(node, version),
             ControlMessage::LeaseRequest(term) => {
-                self.reconciler.leases().grant(node, term, now, &mut self.out)
+                self.reconciler.leases().grant(node, term, now, &mut self.out);
             }
             ControlMessage::NeverServed(message) => {
                 if message.receiver_generation == self.info().generation {

@@ -103,7 +103,9 @@ impl Transmit {
                 cluster.send_calls(&answers.0, &to, at, |number| call.message(number));
             }
             Outgoing::Notice(to, notice) => {
-                to.into_iter().for_each(|node| notice.send(cluster, node));
+                for node in to {
+                    notice.send(cluster, node);
+                }
             }
         }
     }
