@@ -28,8 +28,18 @@ struct TransferState {
     requested: BTreeMap<NodeId, SyncScope>,
     /// The periodic check, until the transfer thread takes it.
     check: BTreeMap<NodeId, SyncScope>,
-    is_checking: bool,
+    check_state: CheckState,
     running: BTreeMap<NodeId, TransferProgress>,
+}
+
+/// What has become of the last periodic check.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum CheckState {
+    Running,
+    #[default]
+    Done,
+    /// It gave way to a more urgent transfer.
+    Interrupted,
 }
 
 /// The progress of a slot transfer to one node.
@@ -91,7 +101,7 @@ impl Transfers {
     /// Requests the periodic check of these slots.
     pub(crate) fn request_check(&self, scopes: BTreeMap<NodeId, SyncScope>) {
         let mut state = self.state.locked();
-        state.is_checking = !scopes.is_empty();
+        state.check_state = if scopes.is_empty() { CheckState::Done } else { CheckState::Running };
         state.check = scopes;
         self.wakeup.notify_one();
     }
@@ -100,12 +110,12 @@ impl Transfers {
         std::mem::take(&mut self.state.locked().check)
     }
 
-    pub(crate) fn end_check(&self) {
-        self.state.locked().is_checking = false;
+    pub(crate) fn end_check(&self, state: CheckState) {
+        self.state.locked().check_state = state;
     }
 
-    pub(crate) fn is_checking(&self) -> bool {
-        self.state.locked().is_checking
+    pub(crate) fn check_state(&self) -> CheckState {
+        self.state.locked().check_state
     }
 
     pub(crate) fn end(&self, to: NodeId) {

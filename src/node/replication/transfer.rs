@@ -13,7 +13,7 @@ use super::pass::{Part, Pass, PassTask};
 use super::transfer_rate::TransferRate;
 use crate::peers::purge::PurgeWalk;
 use crate::peers::stale_slots::SYNC_PAUSE_MS;
-use crate::peers::transfers::{SyncScope, TransferOutcome, TransferProgress};
+use crate::peers::transfers::{CheckState, SyncScope, TransferOutcome, TransferProgress};
 use crate::router::Router;
 use crate::shared::Shared;
 use ringcached_protocol::item::Timestamp;
@@ -143,7 +143,7 @@ impl SlotTransfer {
         }
         // What the check has compared may be out of date when the other passes are over.
         if self.check.take_if(|_| !self.passes.is_empty()).is_some() {
-            self.router.cluster().transfers.end_check();
+            self.router.cluster().transfers.end_check(CheckState::Interrupted);
         }
     }
 
@@ -215,7 +215,7 @@ impl SlotTransfer {
         }
         let transfers = &self.router.cluster().transfers;
         if check.take_if(|check| check.is_over()).is_some() {
-            transfers.end_check();
+            transfers.end_check(CheckState::Done);
         }
         transfers.set_bytes_per_s(self.rate.bytes_per_s().filter(|_| !passes.is_empty()));
         self.passes = passes;

@@ -468,7 +468,7 @@ impl Controller {
             self.reconciler.check_begun_work(&mut self.out)?;
             return self.check_links();
         }
-        self.reconciler.advance_failover(now);
+        self.reconciler.advance_failover();
         self.keep_peers_up_to_date(now);
         self.reconciler.check_begun_work(&mut self.out)?;
         self.check_links()?;

@@ -139,8 +139,8 @@ impl PeerSyncs {
     }
 
     /// Brings the next periodic check forward.
-    pub(super) fn check_soon(&mut self, now: Timestamp) {
-        self.sync.check_soon(now);
+    pub(super) fn check_soon(&mut self) {
+        self.sync.check_soon();
     }
 
     pub(super) fn advance(

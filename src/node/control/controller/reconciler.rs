@@ -471,9 +471,9 @@ impl Reconciler {
         !self.catch_up.has_unconfirmed_items()
     }
 
-    pub(super) fn advance_failover(&mut self, now: Timestamp) {
+    pub(super) fn advance_failover(&mut self) {
         if self.takeover.advance(self.known.rings()) {
-            self.syncs.check_soon(now);
+            self.syncs.check_soon();
         }
     }
 

@@ -8,7 +8,7 @@ use super::effects::EffectQueue;
 use super::transmit::ControlNotice;
 use crate::peers::overview::InfoVersion;
 use crate::peers::stale_slots::Marks;
-use crate::peers::transfers::{SyncReason, SyncScope, TransferOutcome};
+use crate::peers::transfers::{CheckState, SyncReason, SyncScope, TransferOutcome};
 use crate::router::Router;
 use ringcached_cluster::Members;
 use ringcached_protocol::item::Timestamp;
@@ -25,6 +25,9 @@ const CHECK_PAUSE: Duration = Duration::from_secs(240);
 /// items, so nearly all their slots differ, and a check lists everything.
 const CHECK_PAUSE_FACTOR: u32 = 50;
 
+/// The pause after a check that had to give way to a more urgent transfer.
+const INTERRUPTED_PAUSE: Duration = Duration::from_secs(5);
+
 /// Starts the slot syncs of this node. Belongs to the control thread.
 pub(super) struct SlotSync {
     router: Rc<Router>,
@@ -34,6 +37,8 @@ pub(super) struct SlotSync {
     /// info and the ring by which they own their slots.
     to_notify: BTreeMap<NodeId, (InfoVersion, u64)>,
     check: PeriodicCheck,
+    /// Whether a primary has failed since the last check began.
+    is_check_wanted: bool,
 }
 
 /// The progress of the periodic check (anti-entropy).
@@ -58,7 +63,13 @@ impl fmt::Debug for SlotSync {
 impl SlotSync {
     pub(super) fn new(router: Rc<Router>, now: Timestamp) -> Self {
         let check = PeriodicCheck::DueAt(now + CHECK_PAUSE);
-        Self { router, comparisons: BTreeMap::new(), to_notify: BTreeMap::new(), check }
+        Self {
+            router,
+            comparisons: BTreeMap::new(),
+            to_notify: BTreeMap::new(),
+            check,
+            is_check_wanted: false,
+        }
     }
 
     /// Syncs a node that has joined or returned: it may lack anything that it owns by `ring`.
@@ -85,10 +96,8 @@ impl SlotSync {
 
     /// Brings the next periodic check forward, because a primary has failed. Its last writes may have
     /// reached only some of the other owners.
-    pub(super) fn check_soon(&mut self, now: Timestamp) {
-        if let PeriodicCheck::DueAt(at) = &mut self.check {
-            *at = now;
-        }
+    pub(super) fn check_soon(&mut self) {
+        self.is_check_wanted = true;
     }
 
     /// Handles a repeated join of a node. If a sync for this generation is already in progress,
@@ -147,7 +156,8 @@ impl SlotSync {
     pub(super) fn step_check(&mut self, is_settled: bool, now: Timestamp, out: &mut EffectQueue) {
         let transfers = &self.router.cluster().transfers;
         match &mut self.check {
-            PeriodicCheck::DueAt(at) if now >= *at && is_settled => {
+            PeriodicCheck::DueAt(at) if (now >= *at || self.is_check_wanted) && is_settled => {
+                self.is_check_wanted = false;
                 let marks = |(node, slots)| (node, Marks { slots, ..Marks::default() });
                 let remaining =
                     self.router.replica().shared_slots().into_iter().map(marks).collect();
@@ -178,11 +188,15 @@ impl SlotSync {
                     self.check = PeriodicCheck::Listing { since: now };
                 }
             }
-            PeriodicCheck::Listing { since } if !transfers.is_checking() => {
-                let pause = CHECK_PAUSE.max(now.since(*since) * CHECK_PAUSE_FACTOR);
+            PeriodicCheck::Listing { since } => {
+                let pause = match transfers.check_state() {
+                    CheckState::Running => return,
+                    CheckState::Done => CHECK_PAUSE.max(now.since(*since) * CHECK_PAUSE_FACTOR),
+                    CheckState::Interrupted => INTERRUPTED_PAUSE,
+                };
                 self.check = PeriodicCheck::DueAt(now + pause);
             }
-            PeriodicCheck::DueAt(_) | PeriodicCheck::Listing { .. } => {}
+            PeriodicCheck::DueAt(_) => {}
         }
     }
 
