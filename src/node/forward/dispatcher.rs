@@ -129,7 +129,8 @@ impl Dispatcher {
                 return Some(Failure::Unreachable);
             }
             // Otherwise each batch of a long pipeline would wait for the whole deadline.
-            self.router.rpc().is_timing_out(node).then_some(Failure::TimedOut)
+            (self.requests.are_overdue() && self.router.rpc().is_timing_out(node))
+                .then_some(Failure::TimedOut)
         };
         let refusal = if reads { None } else { self.router.write_refusal() };
         refusal.or_else(|| match primary {

@@ -38,6 +38,8 @@ pub(crate) struct DeferredRequests {
     /// The time from which the expiries in the requests count.
     parsed_at: Timestamp,
     open: Cell<usize>,
+    /// They arrived together with an earlier batch, which has run into its deadline.
+    are_overdue: bool,
 }
 
 #[derive(Debug)]
@@ -102,7 +104,17 @@ impl DeferredRequests {
             last_of_key: HashMap::default(),
             parsed_at,
             open: Cell::new(0),
+            are_overdue: false,
         }
+    }
+
+    /// Notes that these requests have waited behind a batch that ran into its deadline.
+    pub(crate) fn mark_overdue(&mut self) {
+        self.are_overdue = true;
+    }
+
+    pub(super) fn are_overdue(&self) -> bool {
+        self.are_overdue
     }
 
     /// Makes room for this many more reads with keys of this length.

@@ -196,6 +196,13 @@ impl<'a> RequestBatch<'a> {
         unfinished.gaps.push(reply, format, Awaited::Flush);
     }
 
+    /// Notes that the batch has waited behind one that ran into its deadline.
+    pub(super) fn mark_overdue(&mut self) {
+        if let Some(unfinished) = &mut self.unfinished {
+            unfinished.requests.mark_overdue();
+        }
+    }
+
     /// Whether the batch has requests or copies to send.
     pub(super) fn has_work_for_others(&self) -> bool {
         self.unfinished.is_some() || !self.router.copies().is_empty()

@@ -71,6 +71,8 @@ struct InputState {
     skip_bytes: usize,
     /// The version of the rate limits that the gate knows.
     limits_version: u16,
+    /// The input that is left arrived with a batch that has run into its deadline.
+    is_overdue: bool,
     gate: Option<Box<Gate>>,
     unfinished: Option<Box<Unfinished>>,
     waiting: Option<Box<WaitingBatch>>,
@@ -142,6 +144,10 @@ impl ConnectionHandler for Session {
             // The input may begin with the rest of a refused value, which is no request.
             let requests = &input[state.skip_bytes.min(input.len())..];
             let Progress { used, next } = state.run(&mut batch, input, out);
+            if state.is_overdue {
+                batch.mark_overdue();
+                state.is_overdue = next == Next::Write && used < input.len();
+            }
             Progress { used, next: state.end_batch(batch, timer, requests, next, out) }
         } else {
             return Progress { used: input.len(), next: Next::Close };
@@ -295,6 +301,7 @@ impl InputState {
             ControlFlow::Continue(next) => return next,
             ControlFlow::Break(next) => next,
         };
+        self.is_overdue |= waiting.has_timed_out() && !rest.is_empty();
         self.waiting = None;
         // Requests that have already arrived are handled once these replies are out.
         if next == Next::Read && !rest.is_empty() { Next::Write } else { next }

@@ -78,6 +78,10 @@ impl WaitingBatch {
         }
     }
 
+    pub(super) fn has_timed_out(&self) -> bool {
+        self.forwarding.has_timed_out()
+    }
+
     /// Bytes of memory that the batch takes. Large values of this node count only when they are
     /// sent, because the store shares their memory.
     pub(super) fn held(&self) -> usize {

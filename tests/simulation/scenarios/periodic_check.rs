@@ -122,3 +122,27 @@ fn evicted_items_are_not_sent_again() {
     assert_eq!(sum(&mut world, "items_repaired"), 0);
     assert_eq!(sum(&mut world, "moved_items"), moved);
 }
+
+/// The sync of the returning node interrupts the check that its failure has started.
+#[test]
+fn replicas_converge_soon_after_a_quick_restart() {
+    let mut world = world(1, &FIVE);
+    let keys = keys(&world, 600);
+    for (key, owners) in keys.iter().filter(|(_, owners)| owners[0] == 0) {
+        put(&world, owners[1], key, 30_000, Some(b"old"));
+        put(&world, owners[2], key, 20_000, Some(b"its last write"));
+    }
+    let pause = |world: &World, is_paused| {
+        for up in world.nodes.iter().flat_map(|node| &node.up) {
+            let transfers = up.shared.transfers().unwrap();
+            if is_paused { transfers.pause() } else { transfers.resume() }
+        }
+    };
+    world.kill(0);
+    world.start(0, true);
+    pause(&world, true);
+    advance(&mut world, 500);
+    pause(&world, false);
+    advance(&mut world, 15_000);
+    assert_eq!(world.replica_differences(), Vec::<String>::new());
+}
