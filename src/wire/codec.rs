@@ -11,6 +11,7 @@ use bincode::error::{DecodeError as BincodeError, EncodeError};
 use bincode::{BorrowDecode, Encode};
 use bytes::Bytes;
 use ringcached_protocol::item::KEY_BYTES_MAX;
+use ringcached_ring::NODES_MAX;
 use std::{fmt, mem, ptr};
 
 /// Maximum requests in one message between nodes. The longest multiget line has about as many keys
@@ -174,7 +175,11 @@ impl<'de, C> BorrowDecode<'de, C> for Execute<'de> {
 
 impl<'de, C> BorrowDecode<'de, C> for Executed<'de> {
     fn borrow_decode<D: BorrowDecoder<'de, Context = C>>(d: &mut D) -> Result<Self, BincodeError> {
-        Ok(Self { call: BorrowDecode::borrow_decode(d)?, replies: list(d, EXECUTE_REQUESTS_MAX)? })
+        Ok(Self {
+            call: BorrowDecode::borrow_decode(d)?,
+            replies: list(d, EXECUTE_REQUESTS_MAX)?,
+            left_out: list(d, NODES_MAX)?,
+        })
     }
 }
 

@@ -88,6 +88,9 @@ pub struct Executed<'a> {
     pub call: u32,
     /// One reply for each request.
     pub replies: Vec<Reply<&'a [u8]>>,
+    /// The owners that lack these writes, because the sender considers them down. The writes are not
+    /// acknowledged as long as the caller lets one of them serve.
+    pub left_out: Vec<u64>,
 }
 
 /// Items that the receiver keeps a copy of.

@@ -173,6 +173,9 @@ impl Execution {
                 self.replies.replace(position, Reply::Failed(Failure::Unacknowledged));
             }
         }
+        if let Some(copies) = &self.copies {
+            self.replies.set_left_out(copies.left_out());
+        }
         self.replies
     }
 }

@@ -93,6 +93,11 @@ impl BatchClock {
         has_reached
     }
 
+    /// Has the batch polled again in a moment, because it waits for something that wakes nobody.
+    pub(super) fn poll_again_soon(&self) {
+        self.has_reached(self.now().after_ms(RETRY_PAUSE_MS));
+    }
+
     pub(super) async fn sleep_ms(&self, ms: u64) {
         let end = self.now().after_ms(ms);
         poll_fn(|_| if self.has_reached(end) { Poll::Ready(()) } else { Poll::Pending }).await;

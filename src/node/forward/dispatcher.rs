@@ -8,6 +8,7 @@ use crate::authority::Primary;
 use crate::command::execution::CallExecutor;
 use crate::peers::completion::CallOutcome;
 use crate::peers::copies::{CopyBatch, SentCopies};
+use crate::peers::replies::Replies;
 use crate::router::Router;
 use ringcached_net::Reserved;
 use ringcached_protocol::item::{Failure, Request};
@@ -238,7 +239,7 @@ impl Dispatcher {
     pub(super) fn has_ended(&self, attempt: &Attempt, waker: &Waker) -> bool {
         let Attempt { call, positions } = attempt;
         let numbers = &call.requests()[positions.clone()];
-        let Some(outcome) = call.poll(waker) else {
+        let Some(outcome) = call.poll(waker).filter(|it| !self.is_disputed(it)) else {
             self.note_waiting(call, numbers[0]);
             return false;
         };
@@ -258,6 +259,20 @@ impl Dispatcher {
             self.requests.set_state(number, state);
         }
         true
+    }
+
+    /// Whether a primary has left an owner out of these writes that this node still lets serve. If
+    /// so, the batch is polled again soon.
+    ///
+    /// Usually the news that the owner is down is only moments away. But a primary that was cut off
+    /// has declared healthy owners down, and one of them may take over without the writes.
+    fn is_disputed(&self, outcome: &CallOutcome) -> bool {
+        let left_out = outcome.replies().map_or(&[][..], Replies::left_out);
+        let is_disputed = left_out.iter().any(|&owner| self.router.replica().executes(owner));
+        if is_disputed {
+            self.clock.poll_again_soon();
+        }
+        is_disputed
     }
 
     /// Whether the requests of an attempt that has ended may have been executed without a reply.

@@ -108,6 +108,9 @@ impl ClusterPeers {
             }
             if !view.roster().keeps_copies(owner) {
                 self.stale.mark_missed(node, [slot]);
+                if is_required {
+                    batch.leave_out(node);
+                }
             } else if is_required {
                 batch.add_required_copy(node, slot, key, item);
             } else {

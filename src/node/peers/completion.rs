@@ -175,6 +175,12 @@ impl Completion {
         matches!(call_state, CallState::Answered(CallOutcome::Accepted))
     }
 
+    /// Whether this call has ended because its node is down.
+    pub(crate) fn found_peer_down(&self, call: u16) -> bool {
+        let call_state = &self.state.locked().call_states[usize::from(call)];
+        matches!(call_state, CallState::Answered(CallOutcome::PeerDown))
+    }
+
     /// Whether all live nodes have accepted their calls.
     pub(crate) fn all_met(&self) -> bool {
         self.state.locked().call_states.iter().all(CallState::is_met)

@@ -73,6 +73,16 @@ impl CopyBatch {
         item: &StoredItem<'_>,
     ) {
         let call = self.add_item(to, Some(slot), key, item);
+        self.require(call);
+    }
+
+    /// Notes that an owner gets no copy of what the current request has written, because it is down.
+    pub(crate) fn leave_out(&mut self, owner: NodeId) {
+        let call = self.call_to(owner, Cargo::Nothing);
+        self.require(call);
+    }
+
+    fn require(&mut self, call: usize) {
         self.calls[call].is_awaited = true;
         self.required.push(call as u16);
     }
@@ -109,23 +119,38 @@ impl CopyBatch {
         key: &[u8],
         item: &StoredItem<'_>,
     ) -> usize {
-        let number = self.calls.iter().position(|call| call.to == to).unwrap_or_else(|| {
-            // A transfer message is nearly always filled, so its buffer is allocated at full size.
-            let capacity = if self.transfer_as_of.is_some() { BULK_TURN_ROOM_BYTES } else { 0 };
-            self.calls.push(CopyCall::new(to, capacity));
-            self.calls.len() - 1
-        });
+        let number = self.call_to(to, Cargo::Items);
         self.calls[number].add(slot, key, item);
         self.items += 1;
         self.bytes += key.len() + item.value_len();
         number
     }
+
+    /// The number of the call that takes this cargo to a node.
+    fn call_to(&mut self, to: NodeId, cargo: Cargo) -> usize {
+        let known = self.calls.iter().position(|call| call.to == to && call.cargo == cargo);
+        known.unwrap_or_else(|| {
+            // A transfer message is nearly always filled, so its buffer is allocated at full size.
+            let capacity = if self.transfer_as_of.is_some() { BULK_TURN_ROOM_BYTES } else { 0 };
+            self.calls.push(CopyCall::new(to, cargo, capacity));
+            self.calls.len() - 1
+        })
+    }
+}
+
+/// What a call takes to its node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Cargo {
+    Items,
+    /// The node is down, so the call is never sent.
+    Nothing,
 }
 
 /// The copies for one node.
 #[derive(Debug)]
 pub(crate) struct CopyCall {
     to: NodeId,
+    cargo: Cargo,
     items: Vec<CopiedItem>,
     /// The keys and the small values, one after the other.
     bytes: Vec<u8>,
@@ -147,9 +172,9 @@ struct CopiedItem {
 }
 
 impl CopyCall {
-    fn new(to: NodeId, capacity: usize) -> Self {
+    fn new(to: NodeId, cargo: Cargo, capacity: usize) -> Self {
         let bytes = Vec::with_capacity(capacity);
-        Self { to, items: Vec::new(), bytes, is_awaited: false, has_unconfirmed: false }
+        Self { to, cargo, items: Vec::new(), bytes, is_awaited: false, has_unconfirmed: false }
     }
 
     fn add(&mut self, slot: Option<u32>, key: &[u8], item: &StoredItem<'_>) {
@@ -171,6 +196,10 @@ impl CopyCall {
 
     pub(crate) fn receiver(&self) -> NodeId {
         self.to
+    }
+
+    pub(crate) fn cargo(&self) -> Cargo {
+        self.cargo
     }
 
     pub(crate) fn has_unconfirmed(&self) -> bool {
@@ -235,6 +264,12 @@ impl SentCopies {
     /// The number and the receiver of each call.
     pub(crate) fn receivers(&self) -> impl Iterator<Item = (u16, NodeId)> {
         (0..).zip(self.receivers.iter().copied())
+    }
+
+    /// The owners that lack these copies, because they are down.
+    pub(crate) fn left_out(&self) -> Vec<NodeId> {
+        let down = self.receivers().filter(|&(call, _)| self.completion.found_peer_down(call));
+        down.map(|(_, node)| node).collect()
     }
 
     /// A node that has not answered yet, or else the one that answered last.

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use ringcached_protocol::item::Response;
+use ringcached_ring::NodeId;
 use ringcached_store::{INLINE_VALUE_BYTES_MAX, StoredItem};
 use ringcached_wire::{Executed, Reply};
 use smallvec::SmallVec;
@@ -14,6 +15,8 @@ pub(crate) struct Replies {
     list: SmallVec<[Reply<KeptValue>; 1]>,
     small_values: Vec<u8>,
     value_bytes: usize,
+    /// The owners that lack the writes, because the node that executed them considers them down.
+    left_out: Vec<NodeId>,
 }
 
 #[derive(Clone, Debug)]
@@ -46,7 +49,8 @@ impl Replies {
             KeptValue::Small(small_values.len() - value.len()..small_values.len())
         };
         let list = executed.replies.iter().map(|reply| reply.map_value(&mut keep)).collect();
-        Self { list, small_values, value_bytes }
+        let left_out = executed.left_out.iter().copied().map(NodeId).collect();
+        Self { list, small_values, value_bytes, left_out }
     }
 
     /// Makes room for this many more replies, with values as long as those so far. The guess stays
@@ -81,6 +85,14 @@ impl Replies {
         self.list[position] = reply.map_value(|()| KeptValue::Small(0..0));
     }
 
+    pub(crate) fn set_left_out(&mut self, owners: Vec<NodeId>) {
+        self.left_out = owners;
+    }
+
+    pub(crate) fn left_out(&self) -> &[NodeId] {
+        &self.left_out
+    }
+
     pub(crate) fn len(&self) -> usize {
         self.list.len()
     }
@@ -110,6 +122,7 @@ impl Replies {
                 }
             })
         });
-        (Executed { call, replies: replies.collect() }, large_values)
+        let left_out = self.left_out.iter().map(|node| node.0).collect();
+        (Executed { call, replies: replies.collect(), left_out }, large_values)
     }
 }

@@ -11,7 +11,7 @@ pub(crate) mod timers;
 use crate::peers::ClusterPeers;
 use crate::peers::calls::Call;
 use crate::peers::completion::{CallOutcome, Completion};
-use crate::peers::copies::{CopyBatch, SentCopies};
+use crate::peers::copies::{Cargo, CopyBatch, SentCopies};
 use crate::peers::directory::PeerMap;
 use crate::peers::latency::HEDGE_MS;
 use crate::peers::peer::{Peer, failed};
@@ -104,6 +104,10 @@ impl Rpc {
         let is_awaited = !sent.completion.is_complete();
         for (number, copies) in (0..).zip(batch.calls()) {
             let call = Call::awaited_by(&sent.completion, number, now);
+            if copies.cargo() == Cargo::Nothing {
+                call.end(CallOutcome::PeerDown);
+                continue;
+            }
             let call = Call { slots: copies.slots(), ..call };
             let current_until =
                 if copies.has_unconfirmed() { Version::ZERO } else { Version::start_of(settled) };

@@ -141,7 +141,8 @@ fn a_value_that_could_never_fit_fails_at_once() {
     };
     let replies = vec![Reply::Postponed { value_len: u32::MAX as usize }];
     let mut answer = Vec::new();
-    Message::Executed(Executed { call: execute.call, replies }).encode(&mut answer);
+    let left_out = Vec::new();
+    Message::Executed(Executed { call: execute.call, replies, left_out }).encode(&mut answer);
     let mut executor = PeerExecutor::new(Rc::clone(&scene.session.router), || {});
     executor.frame(&link, &answer[FRAME_PREFIX_BYTES..]).unwrap();
     let reply = scene.finish();

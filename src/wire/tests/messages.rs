@@ -46,6 +46,10 @@ fn execute(role: Role, requests: Vec<ForwardedRequest<'_>>) -> Message<'_> {
     })
 }
 
+fn executed(replies: Vec<Reply<&[u8]>>) -> Message<'_> {
+    Message::Executed(Executed { call: 7, replies, left_out: Vec::new() })
+}
+
 fn request(op: Op<'_>, wanted: Wanted) -> ForwardedRequest<'_> {
     ForwardedRequest { key: Key::new(b"k").unwrap(), op, wanted }
 }
@@ -109,8 +113,8 @@ fn golden() -> Vec<(Message<'static>, &'static str)> {
         (execute(Role::HedgedRead, vec![]), r"\t\x00\x00\x00\x00\x07\t\x01\x08\xfb,\x01\x00"),
         (execute(Role::ReplicaRead, vec![]), r"\t\x00\x00\x00\x00\x07\t\x02\x08\xfb,\x01\x00"),
         (
-            Message::Executed(Executed { call: 7, replies: replies() }),
-            r"(\x00\x00\x00\x01\x07\x05\x00\x00\x01\x00\x01\x02\x03\x01\x04\x06\x01\x00\x05\x07\x01\x00\x01\x05value\x00\x06\t\x01\x00\x00\x00\x01\x07\x02\x03\xfb,\x01",
+            Message::Executed(Executed { call: 7, replies: replies(), left_out: vec![5] }),
+            r"*\x00\x00\x00\x01\x07\x05\x00\x00\x01\x00\x01\x02\x03\x01\x04\x06\x01\x00\x05\x07\x01\x00\x01\x05value\x00\x06\t\x01\x00\x00\x00\x01\x07\x02\x03\xfb,\x01\x01\x05",
         ),
         (
             Message::Replicate(Replicate {
@@ -216,7 +220,7 @@ fn message_encoding_never_changes() {
 fn a_frame_in_pieces_has_the_same_bytes_and_shares_its_large_values() {
     let large = [Bytes::from(vec![1; 70_000]), Bytes::from(vec![2; 70_000])];
     let replies = vec![hit(&large[0]), hit(b"small"), hit(&large[1])];
-    let message = Message::Executed(Executed { call: 7, replies });
+    let message = executed(replies);
     let pieces = message.encode_sharing(&large);
     assert_eq!(pieces.concat(), encoded(&message));
     assert_eq!([pieces[1].as_ptr(), pieces[3].as_ptr()], large.each_ref().map(|it| it.as_ptr()));
@@ -226,7 +230,7 @@ fn a_frame_in_pieces_has_the_same_bytes_and_shares_its_large_values() {
 fn a_value_must_have_the_length_of_its_item() {
     let Reply::Done(response, _) = hit(b"value") else { unreachable!() };
     let replies = vec![Reply::Done(response, Some(&b"longer"[..]))];
-    let message = body(&Message::Executed(Executed { call: 7, replies }));
+    let message = body(&executed(replies));
     assert_eq!(Message::decode(&message), Err(DecodeError::Malformed));
 }
 
@@ -253,9 +257,7 @@ fn truncated_messages_are_rejected() {
 fn list_and_key_lengths_are_limited() {
     let touch = request(Op::Touch(Expiry::Never), Wanted::NOTHING);
     let execute = |count| body(&execute(Role::HedgedRead, vec![touch; count]));
-    let executed = |count| {
-        body(&Message::Executed(Executed { call: 0, replies: vec![Reply::Refused; count] }))
-    };
+    let executed = |count| body(&executed(vec![Reply::Refused; count]));
     let replicate = |count| {
         body(&Message::Replicate(Replicate {
             call: 0,
@@ -464,7 +466,7 @@ impl Parts {
                 let role = roles[self.term_ms as usize % roles.len()];
                 execute(role, texts.map(Self::request).collect())
             }
-            1 => Message::Executed(Executed { call, replies: texts.map(Self::reply).collect() }),
+            1 => executed(texts.map(Self::reply).collect()),
             2 => Message::Replicate(Replicate {
                 call,
                 floor: 300,
