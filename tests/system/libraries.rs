@@ -1,9 +1,13 @@
 //! The crates that other projects depend on: they stay small, can be packaged, and their examples
 //! work.
 
-use crate::cargo::cargo;
+use crate::cargo::{cargo, cargo_in, target_folder};
 use crate::support::node::Node;
 use std::collections::BTreeSet;
+use std::fmt::Write;
+use std::fs;
+use std::path::Path;
+use std::process::Command;
 
 /// The packages that a user of this crate has to build, the crate included.
 fn packages(selection: &str) -> BTreeSet<String> {
@@ -35,17 +39,32 @@ fn each_part_builds_only_what_it_needs() {
     }
 }
 
-/// Cargo builds each package from its archive, so a file that was left out is noticed.
+/// The libraries are built from their archives, so a file that was left out is noticed.
+///
+/// Cargo can do that too, but it treats the other libraries as published. It then keeps their sources
+/// until the version changes, and builds today's client against yesterday's ring.
 #[test]
 #[ignore = "runs cargo"]
 fn the_libraries_can_be_packaged() {
-    let crates = ["ring", "protocol", "cluster", "sync", "client"];
-    let crates = crates.map(|name| format!("-p ringcached-{name}")).join(" ");
-    cargo(&format!("package --locked --allow-dirty {crates}"));
-    // The root crate needs nearly all others. Building them all again would take minutes.
     cargo(
         "package --locked --allow-dirty --no-verify --workspace --exclude ringcached-benches --exclude ringcached-simulation",
     );
+    let workspace = Path::new(env!("CARGO_TARGET_TMPDIR")).join("packaged");
+    let _ = fs::remove_dir_all(&workspace);
+    fs::create_dir_all(&workspace).unwrap();
+    let mut manifest = "[workspace]\nresolver = \"3\"\nmembers = [\"ringcached-*\"]\n".to_owned();
+    for library in ["ring", "protocol", "cluster", "sync", "client"] {
+        let folder = format!("ringcached-{library}-{}", env!("CARGO_PKG_VERSION"));
+        let archive = target_folder().join(format!("package/{folder}.crate"));
+        // Without `-m`, the files would have the archive's fixed date, and never be built again.
+        let tar = Command::new("tar").arg("-xmf").arg(archive).arg("-C").arg(&workspace).status();
+        assert!(tar.unwrap().success());
+        writeln!(manifest, "[patch.crates-io.ringcached-{library}]\npath = \"{folder}\"").unwrap();
+    }
+    fs::write(workspace.join("Cargo.toml"), manifest).unwrap();
+    let lock = Path::new(env!("CARGO_MANIFEST_DIR")).join("Cargo.lock");
+    fs::copy(lock, workspace.join("Cargo.lock")).unwrap();
+    cargo_in(&workspace, "check --offline --workspace");
 }
 
 #[test]
