@@ -64,6 +64,8 @@ pub struct SlotTransfer {
     purge: PurgeWalk,
     /// Nodes with an open link, and the time of its last use.
     open_links: BTreeMap<NodeId, Timestamp>,
+    /// How often this node had been away at the last step.
+    absences: u64,
 }
 
 impl SlotTransfer {
@@ -81,11 +83,20 @@ impl SlotTransfer {
             confirmations: Vec::new(),
             purge: PurgeWalk::default(),
             open_links: BTreeMap::new(),
+            absences: 0,
         }
     }
 
     /// Continues all syncs, and the purge. Returns when to call it again.
     pub fn step(&mut self, now: Timestamp, waker: &Waker) -> NextStep {
+        // After a stall, the control thread first has to find out whether this node was away.
+        if !self.router.cluster().stalls.has_ticked_lately(now) {
+            return NextStep::After(LINK_CHECK);
+        }
+        let absences = self.router.cluster().transfers.absences();
+        if mem::replace(&mut self.absences, absences) != absences {
+            self.abandon_sending(now);
+        }
         self.begin_passes(now);
         self.close_idle_links(now);
         let mut next_step = self.step_passes(now, waker);
@@ -105,6 +116,21 @@ impl SlotTransfer {
             next_step = next_step.min(NextStep::After(LINK_CHECK));
         }
         next_step
+    }
+
+    /// Fails the syncs that were decided on before this node was away. They would send items that may
+    /// have been overwritten since. Each is begun again when it is known which ones.
+    fn abandon_sending(&mut self, now: Timestamp) {
+        let transfers = &self.router.cluster().transfers;
+        let sending: Vec<Pass> = self.passes.extract_if(.., |pass| !pass.confirms()).collect();
+        let receivers = sending.iter().flat_map(Pass::parts).map(|part| part.node);
+        let waiting = mem::take(&mut self.waiting).into_keys();
+        for node in receivers.chain(waiting).chain(transfers.take_requested().into_keys()) {
+            end_sync(&self.router, node, TransferOutcome::Lost, now);
+        }
+        if self.check.take().is_some() {
+            transfers.end_check(CheckState::Interrupted);
+        }
     }
 
     fn begin_passes(&mut self, now: Timestamp) {

@@ -64,6 +64,7 @@ impl CatchUp {
     /// Notes that other nodes may have continued without this one.
     pub(super) fn note_own_absence(&mut self, known: &Knowledge) {
         self.begin(known);
+        self.shared.cluster.transfers.note_absence();
         if let Some(witnesses) = &mut self.witnesses {
             witnesses.note_absence(self.shared.now());
         }
