@@ -5,8 +5,8 @@ use bytes::Bytes;
 use quick_cache::Weighter;
 use quick_cache::sync::Cache;
 use ringcached_protocol::memcache::{ChangeNotice, KeyBucket};
+use ringcached_sync::{ChangeCounts, ChangeStamp};
 use std::fmt;
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 use tokio::time::timeout_at;
@@ -24,10 +24,7 @@ const TYPICAL_BYTES: u64 = 1024;
 /// Items that were read lately.
 pub(super) struct NearCache {
     items: Cache<Box<[u8]>, NearItem, ItemWeight>,
-    /// How often each bucket of keys has changed.
-    changes: Box<[AtomicU32]>,
-    /// How often everything may have changed.
-    resets: AtomicU32,
+    changes: ChangeCounts,
     /// Wakes tasks that wait for a change.
     noted: Notify,
 }
@@ -35,17 +32,10 @@ pub(super) struct NearCache {
 #[derive(Clone, Debug)]
 struct NearItem {
     value: Bytes,
-    read_at: ChangeCount,
+    read_at: ChangeStamp,
     until: Instant,
     /// When the item itself expires.
     expiry: Option<Instant>,
-}
-
-/// The changes that the client knew of at some moment. An item is valid as long as there are no others.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct ChangeCount {
-    of_bucket: u32,
-    resets: u32,
 }
 
 /// A read whose result may be kept.
@@ -53,7 +43,7 @@ struct ChangeCount {
 pub(super) struct KeptRead<'a> {
     near: &'a NearCache,
     key: &'a [u8],
-    read_at: ChangeCount,
+    read_at: ChangeStamp,
 }
 
 #[derive(Clone, Debug)]
@@ -70,8 +60,7 @@ impl NearCache {
     pub(super) fn new(bytes: u64) -> Self {
         Self {
             items: Cache::with_weighter((bytes / TYPICAL_BYTES) as usize, bytes, ItemWeight),
-            changes: (0..KeyBucket::COUNT).map(|_| AtomicU32::new(0)).collect(),
-            resets: AtomicU32::new(0),
+            changes: ChangeCounts::new(KeyBucket::COUNT),
             noted: Notify::new(),
         }
     }
@@ -116,11 +105,8 @@ impl NearCache {
         KeptRead { near: self, key, read_at: self.changes_of(key) }
     }
 
-    fn changes_of(&self, key: &[u8]) -> ChangeCount {
-        ChangeCount {
-            of_bucket: self.changes[KeyBucket::of(key).index()].load(Ordering::Acquire),
-            resets: self.resets.load(Ordering::Acquire),
-        }
+    fn changes_of(&self, key: &[u8]) -> ChangeStamp {
+        self.changes.stamp(KeyBucket::of(key).index())
     }
 
     /// Drops an item that this client has changed.
@@ -130,12 +116,11 @@ impl NearCache {
 
     /// Drops what a node has announced as changed.
     pub(super) fn note(&self, notice: ChangeNotice) {
-        let changed = match notice {
-            ChangeNotice::Bucket(bucket) => &self.changes[bucket.index()],
-            ChangeNotice::All => &self.resets,
+        match notice {
+            ChangeNotice::Bucket(bucket) => self.changes.invalidate(bucket.index()),
+            ChangeNotice::All => self.changes.invalidate_all(),
             ChangeNotice::None => return,
-        };
-        changed.fetch_add(1, Ordering::AcqRel);
+        }
         self.noted.notify_waiters();
     }
 }

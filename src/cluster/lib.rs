@@ -35,7 +35,7 @@ pub use follower::{FollowerInput, PendingStep, PhaseCondition, RingAnswer};
 pub use info::{ADDRESS_BYTES_MAX, NODE_NAME_BYTES_MAX, NodeInfo, NodeState, ZONE_NAME_BYTES_MAX};
 pub use members::{Incompatibility, Liveness, Member, MemberChange, MemberChangeKind, Members};
 pub use plan::{SlotSource, TransferPlan};
-pub use read_from::{ReadCandidate, ReadFrom, nearest};
+pub use read_from::ReadFrom;
 pub use ring_build::{BuiltRings, RingBuild};
 pub use ring_tables::RingTables;
 pub use rings::{

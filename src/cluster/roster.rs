@@ -19,6 +19,7 @@ pub struct Roster {
     is_on_read_ring: Box<[bool]>,
     /// The zone of each node, by index.
     zones: Box<[ZoneId]>,
+    has_several_zones: bool,
     /// The nodes whose writes are refused. If this is set, unknown nodes are accepted.
     refused: Option<Box<[NodeId]>>,
 }
@@ -32,6 +33,7 @@ impl Roster {
             down: vec![false; nodes.len()].into(),
             is_on_read_ring: vec![true; nodes.len()].into(),
             nodes: nodes.into(),
+            has_several_zones: are_several(&zones),
             zones: zones.into(),
             refused: None,
         }
@@ -52,12 +54,14 @@ impl Roster {
         let nodes: Vec<NodeId> = zones.keys().copied().collect();
         let state = |&node: &NodeId| node_state(rings, node, me, members, &is_linked);
         let (capabilities, down): (Vec<Capability>, Vec<bool>) = nodes.iter().map(state).unzip();
+        let zones: Box<[ZoneId]> = zones.into_values().collect();
         Self {
             capabilities: capabilities.into(),
             down: down.into(),
             is_on_read_ring: nodes.iter().map(|&node| rings.is_on_read_ring(node)).collect(),
             nodes: nodes.into(),
-            zones: zones.into_values().collect(),
+            has_several_zones: are_several(&zones),
+            zones,
             refused: None,
         }
     }
@@ -89,6 +93,13 @@ impl Roster {
     #[must_use]
     pub fn zone(&self, index: u16) -> ZoneId {
         self.zones[index as usize]
+    }
+
+    /// Whether some nodes are in different zones.
+    #[inline]
+    #[must_use]
+    pub fn has_several_zones(&self) -> bool {
+        self.has_several_zones
     }
 
     /// The index of a node, if it is known.
@@ -161,6 +172,10 @@ impl Roster {
     pub(super) fn has_dead(&self) -> bool {
         self.on_read_ring().any(|node| self.is_down(node))
     }
+}
+
+fn are_several(zones: &[ZoneId]) -> bool {
+    zones.windows(2).any(|pair| pair[0] != pair[1])
 }
 
 /// What a node can do for its slots.

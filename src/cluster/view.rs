@@ -221,6 +221,26 @@ impl ClusterView {
         has_node(owners) || self.phase == RingPhase::Commit && has_node(write_only)
     }
 
+    /// The owners of a key, unless other nodes may execute for it: because it is being handed over,
+    /// or because none of its owners does.
+    #[inline]
+    #[must_use]
+    pub fn steady_owners(&self, hash: KeyHash) -> Option<Owners> {
+        let owners = self.read.owners(hash);
+        let is_moving = self.phase.moves_primaries() && self.changes_owners(hash, owners);
+        (!is_moving && owners.iter().any(|owner| self.roster.executes(owner))).then_some(owners)
+    }
+
+    /// The executing owners of a key that are in the zone of `me`, unless its primary is there too.
+    pub fn replicas_in_zone(&self, hash: KeyHash, me: NodeId) -> impl Iterator<Item = NodeId> {
+        let zone = self.roster.index_of(me).map(|me| self.roster.zone(me));
+        let is_in_zone = move |&owner: &u16| Some(self.roster.zone(owner)) == zone;
+        let mut owners = self.read_owners(hash).iter().filter(|&it| self.roster.executes(it));
+        let is_primary_far = owners.next().is_some_and(|primary| !is_in_zone(&primary));
+        let near = owners.filter(move |owner| is_primary_far && is_in_zone(owner));
+        near.map(|owner| self.node(owner)).filter(move |&node| node != me)
+    }
+
     /// Whether all owners of a key are down. No node may answer for the key until an owner is back
     /// or the slot has new owners.
     #[must_use]

@@ -54,7 +54,25 @@ impl<'a> Authority<'a> {
         }
     }
 
-    /// Whether this node may answer a read from its copy, although it is not the primary.
+    /// Whether the owners of a key acknowledge no write of it without telling this node. If so, an
+    /// item that this node has as a replica, or mirrors, is as good as the primary's.
+    #[inline]
+    pub(crate) fn has_read_lease(self, hash: KeyHash, now: Timestamp) -> bool {
+        let Self { cluster, view } = self;
+        let Some(owners) = view.steady_owners(hash) else { return false };
+        // Any of them may become the primary before this node hears of it.
+        let executing = owners.iter().filter(|&owner| view.roster().executes(owner));
+        let others = executing.map(|owner| view.node(owner)).filter(|&node| node != cluster.me);
+        cluster.may_execute(now) && cluster.leases.covers_reads(others, now)
+    }
+
+    /// Whether this node is one of the owners of a key.
+    #[inline]
+    pub(crate) fn owns(self, hash: KeyHash) -> bool {
+        self.view.read_owners(hash).iter().any(|owner| self.view.node(owner) == self.cluster.me)
+    }
+
+    /// Whether this node may answer a read in place of a primary that does not.
     pub(crate) fn may_read_copy(self, hash: KeyHash) -> bool {
         self.view.may_answer_reads(hash, self.cluster.me)
     }

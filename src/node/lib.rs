@@ -10,6 +10,7 @@ mod control;
 mod forward;
 mod heartbeats;
 mod local_reads;
+mod mirrors;
 mod observe;
 mod peer_server;
 mod peers;
@@ -45,6 +46,7 @@ pub use crate::server::{
     GRACE, ListenAt, ListenerTls, Running, ServerConfig, Serving, StartError, TakenPort,
 };
 pub use crate::session::CREDENTIALS_BYTES_MAX;
+pub use crate::settings::discovery::DiscoveryScope;
 pub use crate::settings::transfer_limit::TransferLimit;
 pub use crate::settings::write_ack::WriteAck;
 pub use crate::settings::{Binding, MEMORY_BYTES_MAX, Settings, VERSION, random_id};

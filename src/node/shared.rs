@@ -2,6 +2,7 @@
 
 use super::clock;
 use crate::heartbeats::{HEARTBEAT_PERIOD, Heartbeats};
+use crate::mirrors::{HOLDERS_PART, Mirrors};
 use crate::observe::connections::{ConnectionCount, ConnectionLines};
 use crate::observe::counters::{Counters, Sums};
 use crate::observe::delays::Delays;
@@ -19,7 +20,7 @@ use crate::rate_limit::RateLimits;
 use crate::settings::Settings;
 use crate::settings::write_ack::WriteAck;
 use crate::shared_view::SharedView;
-use ringcached_cluster::{Member, NodeState};
+use ringcached_cluster::{Member, NodeState, ReadFrom};
 use ringcached_net::Budget;
 use ringcached_protocol::item::{Timestamp, VERSION_UNIX_MS_MAX, Version};
 use ringcached_report::LargeKey;
@@ -79,6 +80,8 @@ impl Drop for StopOnPanic {
 pub struct Shared {
     /// The items of this node.
     pub store: Store,
+    /// Copies of other nodes' hot items.
+    pub(crate) mirrors: Mirrors,
     /// The current owners of every key.
     pub view: SharedView,
     /// The other nodes.
@@ -166,6 +169,7 @@ impl Shared {
         let cluster = Arc::new(ClusterPeers::new(me, WriteAck::default(), threads, store.slots()));
         Self {
             store,
+            mirrors: Mirrors::default(),
             view,
             cluster,
             is_joinable: false,
@@ -243,7 +247,9 @@ impl Shared {
     #[must_use]
     pub fn joinable(self, me: NodeId, write_ack: WriteAck) -> Self {
         let cluster = ClusterPeers::new(me, write_ack, self.workers.len(), self.store.slots());
-        Self { cluster: Arc::new(cluster), is_joinable: true, ..self }
+        let shared = Self { cluster: Arc::new(cluster), is_joinable: true, ..self };
+        shared.fit_mirrors();
+        shared
     }
 
     /// The slot transfers to other nodes; `None` for a node that cannot be part of a cluster.
@@ -381,6 +387,24 @@ impl Shared {
     pub fn limit_memory(&self, bytes: u64) {
         self.memory_bytes.store(bytes, Ordering::Relaxed);
         self.store.limit_memory(bytes);
+        self.fit_mirrors();
+    }
+
+    /// Whether this node mirrors items. One that must not evict needs all memory for its own.
+    #[inline]
+    pub(crate) fn keeps_mirrors(&self) -> bool {
+        self.settings.read_from == ReadFrom::Nearest && self.settings.evict
+    }
+
+    fn fit_mirrors(&self) {
+        self.mirrors.fit_to(&self.store);
+        let bytes = if self.settings.evict { self.store.memory_limit() / HOLDERS_PART } else { 0 };
+        self.cluster.mirror_holders.limit_memory(bytes);
+    }
+
+    /// The memory of this node's mirrors, and of its list of those on other nodes.
+    pub(crate) fn mirror_bytes(&self) -> u64 {
+        self.mirrors.bytes() + self.cluster.mirror_holders.bytes()
     }
 }
 

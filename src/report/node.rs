@@ -137,6 +137,14 @@ pub struct Traffic {
     pub reads_per_s: f64,
     /// Reads per second that found an item.
     pub hits_per_s: f64,
+    /// Reads per second that the node answered as a replica.
+    pub replica_reads_per_s: f64,
+    /// Reads per second that the node answered from a mirror.
+    pub mirror_reads_per_s: f64,
+    /// Reads per second that needed another node.
+    pub forwarded_reads_per_s: f64,
+    /// Forwarded reads per second whose value was not sent, because a mirror had it.
+    pub revalidated_reads_per_s: f64,
     /// Items per second that the node evicted to make room.
     pub evictions_per_s: f64,
     /// Bytes per second from and to clients.
@@ -221,6 +229,8 @@ pub struct HotKey {
     pub requests_per_s: f64,
     /// Bytes per second of the values requested.
     pub bytes_per_s: f64,
+    /// The requests per second that mirrors of the key answered.
+    pub mirror_reads_per_s: f64,
 }
 
 /// A key with a large value.

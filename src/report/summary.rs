@@ -46,6 +46,10 @@ fn traffic<'a>(nodes: impl Iterator<Item = &'a Traffic>, latencies: &[Latency]) 
         errors_per_s: sum.errors_per_s + node.errors_per_s,
         reads_per_s: sum.reads_per_s + node.reads_per_s,
         hits_per_s: sum.hits_per_s + node.hits_per_s,
+        replica_reads_per_s: sum.replica_reads_per_s + node.replica_reads_per_s,
+        mirror_reads_per_s: sum.mirror_reads_per_s + node.mirror_reads_per_s,
+        forwarded_reads_per_s: sum.forwarded_reads_per_s + node.forwarded_reads_per_s,
+        revalidated_reads_per_s: sum.revalidated_reads_per_s + node.revalidated_reads_per_s,
         evictions_per_s: sum.evictions_per_s + node.evictions_per_s,
         bytes_per_s: sum.bytes_per_s + node.bytes_per_s,
         ..sum
@@ -126,8 +130,12 @@ fn hottest(keys: Vec<HotKey>) -> Vec<HotKey> {
     let mut sums: BTreeMap<String, HotKey> = BTreeMap::new();
     for key in keys {
         let sum = sums.entry(key.key.clone()).or_default();
-        let requests_per_s = sum.requests_per_s + key.requests_per_s;
-        *sum = HotKey { requests_per_s, bytes_per_s: sum.bytes_per_s + key.bytes_per_s, ..key };
+        *sum = HotKey {
+            requests_per_s: sum.requests_per_s + key.requests_per_s,
+            bytes_per_s: sum.bytes_per_s + key.bytes_per_s,
+            mirror_reads_per_s: sum.mirror_reads_per_s + key.mirror_reads_per_s,
+            key: key.key,
+        };
     }
     let mut keys: Vec<HotKey> = sums.into_values().collect();
     keys.sort_by(|one, other| other.requests_per_s.total_cmp(&one.requests_per_s));
@@ -158,7 +166,7 @@ mod tests {
     use super::*;
 
     fn hot(key: &str, requests_per_s: f64, bytes_per_s: f64) -> HotKey {
-        HotKey { key: key.to_owned(), requests_per_s, bytes_per_s }
+        HotKey { key: key.to_owned(), requests_per_s, bytes_per_s, mirror_reads_per_s: 0.0 }
     }
 
     /// A node with ten requests per second, most of them reads that miss.

@@ -9,8 +9,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// The state of an item that enters the digest, beside its hash: its version, and in the top bit
 /// whether a client has won the right to recompute the value.
 ///
-/// Winning changes no version, hence the extra bit. A `touch` changes no version either, but the
-/// expiry is left out: two copies may have different expiries for ever.
+/// Winning changes no version, hence the extra bit. Neither does a `touch` that extends an item's
+/// life, but the expiry is left out: two copies may have different expiries for ever.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct DigestEntry(u64);
 

@@ -79,6 +79,8 @@ const STRIPES_MAX: u32 = 64;
 pub enum ReadMode {
     /// A client's read.
     Counted,
+    /// A client's read that goes on to another node if it finds nothing, so a miss does not count.
+    CountedIfFound,
     /// A look at an item that leaves no trace.
     Uncounted,
 }
@@ -149,7 +151,7 @@ impl Store {
         self.flush_if_due(now);
         let visit = |found: &StoredItem<'_>| {
             let result = visit(found);
-            if mode == ReadMode::Counted {
+            if mode != ReadMode::Uncounted {
                 self.shared.note_read(found.record, key.hash, now);
             }
             result
@@ -399,6 +401,11 @@ impl Store {
         self.shared.recent_reads.take(memory.taken() >= memory.limit() / 2)
     }
 
+    /// Adds a read of an item that is not in this store to those that its owners are told of.
+    pub fn report_read(&self, hash: KeyHash) {
+        self.shared.recent_reads.add(hash);
+    }
+
     /// Counts reads that another owner has served. Without them this node would evict its copies of
     /// items that are read there.
     pub fn mark_recently_read(&self, hashes: &[KeyHash], now: Timestamp) {
@@ -545,6 +552,7 @@ impl Store {
         };
         figures.index_bytes = self.shared.weigh_index() as u64;
         figures.memory = figures.index_bytes + (self.shared.pool.bytes() + misses.bytes()) as u64;
+        figures.memory += memory.lent() as u64;
         for stripe in &self.stripes {
             lock(stripe).add_to(&mut figures);
         }
@@ -580,6 +588,18 @@ impl Store {
     #[must_use]
     pub fn memory_min(&self) -> u64 {
         (self.item_bytes_max + log::SEGMENTS_BYTES_MIN * self.stripes.len()) as u64
+    }
+
+    /// The bytes that the store may use, including those that it lends.
+    #[must_use]
+    pub fn memory_limit(&self) -> u64 {
+        self.shared.memory.limit() as u64
+    }
+
+    /// Sets how much of the store's memory is used for something else. Items make room for it as
+    /// they do for a lower limit.
+    pub fn lend_memory(&self, bytes: u64) {
+        self.shared.memory.set_lent(bytes as usize);
     }
 
     /// Changes the limit of the store's memory. Later writes and the crawler evict the excess step

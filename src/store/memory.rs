@@ -22,6 +22,8 @@ pub(super) struct Memory {
     taken: AtomicUsize,
     /// Bytes of the index beyond what the stripes claim for their entries.
     index_surplus: AtomicUsize,
+    /// Bytes that are used outside the store.
+    lent: AtomicUsize,
     /// Bytes of tables whose size never changes.
     fixed: usize,
     pool: Arc<Pool>,
@@ -36,6 +38,7 @@ impl Memory {
             limit: AtomicUsize::new(0),
             taken: AtomicUsize::new(0),
             index_surplus: AtomicUsize::new(0),
+            lent: AtomicUsize::new(0),
             fixed,
             pool,
             stripes: (0..stripes).map(|_| AtomicUsize::new(0)).collect(),
@@ -50,6 +53,18 @@ impl Memory {
         self.limit.load(Ordering::Relaxed)
     }
 
+    pub(super) fn set_lent(&self, bytes: usize) {
+        // Every write reads this cache line.
+        if self.lent() != bytes {
+            self.lent.store(bytes, Ordering::Relaxed);
+        }
+    }
+
+    #[inline]
+    pub(super) fn lent(&self) -> usize {
+        self.lent.load(Ordering::Relaxed)
+    }
+
     /// Bytes in use, with all overhead.
     #[inline]
     pub(super) fn taken(&self) -> usize {
@@ -59,7 +74,7 @@ impl Memory {
     /// Bytes in use that belong to no stripe.
     #[inline]
     fn outside_stripes(&self) -> usize {
-        self.index_surplus.load(Ordering::Relaxed) + self.fixed + self.pool.bytes()
+        self.index_surplus.load(Ordering::Relaxed) + self.lent() + self.fixed + self.pool.bytes()
     }
 
     /// Bytes that may be used, including the margin.

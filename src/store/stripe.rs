@@ -19,7 +19,7 @@ use super::reclaim::Reclaimer;
 use super::record::{INLINE_VALUE_BYTES_MAX, NewRecord, Payload, Record};
 use super::shared::StoreShared;
 use ringcached_protocol::item::{
-    Effect, ExistingItem, Expiry, HashedKey, ItemDraft, NewValue, Op, Outcome, RecacheState,
+    Effect, ExistingItem, Expiry, HashedKey, ItemDraft, Meta, NewValue, Op, Outcome, RecacheState,
     ReplicatedBody, ReplicatedItem, Timestamp, VERSION_UNIX_MS_MAX, Version, VersionClock, decide,
 };
 use std::cmp::Ordering;
@@ -104,7 +104,13 @@ impl Stripe {
                 visit(ruling.outcome, None)
             }
             Effect::Amend { expiry, recache: lease } => {
-                let present = self.amend(shared, request, present, expiry, lease);
+                let ends_sooner = |it: &ExistingRecord| expiry.is_before(it.old.meta.expiry);
+                let present = match present {
+                    Some(present) if shared.keeps_tombstones() && ends_sooner(&present) => {
+                        self.shorten_life(shared, request, &present, expiry, lease)
+                    }
+                    present => self.amend(shared, request, present, expiry, lease),
+                };
                 show(shared, present.as_ref(), request, op, ruling.outcome, visit)
             }
             Effect::Write(draft) => match self.write(shared, request, present.as_ref(), &draft) {
@@ -153,6 +159,34 @@ impl Stripe {
             number: number.flatten(),
         };
         Some(ExistingRecord { place, old, uses: record.uses(), queue: segment.queue() })
+    }
+
+    /// Writes an item again with an earlier expiry, under the next version and with its old CAS token.
+    ///
+    /// So the expiry of one version only ever moves later, and a copy that has missed a `touch`, or has
+    /// received two in the wrong order, does not outlive the original. The version is not that of a
+    /// write that happens now, because the old value must still lose to every later one, and to a flush.
+    #[cold]
+    fn shorten_life(
+        &mut self,
+        shared: &StoreShared,
+        request: StoreRequest<'_>,
+        present: &ExistingRecord,
+        expiry: Expiry,
+        lease: RecacheState,
+    ) -> Option<ExistingRecord> {
+        let Meta { flags, cas, version, .. } = present.old.meta;
+        let version = version.successor();
+        self.clock.observe(version);
+        let draft = ItemDraft { flags, expiry, cas: Some(cas), lease, value: NewValue::Kept };
+        let mut buffer = Vec::new();
+        let value = compose(shared, Some(present.place), draft.value, &mut buffer);
+        if self.write_value(shared, request, Some(present), &draft, value, version).is_err() {
+            // There is no room for the longer record, and the search for it may have moved the old one.
+            let present = self.find(shared, request, false);
+            return self.amend(shared, request, present, expiry, lease);
+        }
+        Some(ExistingRecord { place: shared.index.place(request.key.hash)?, ..*present })
     }
 
     /// Changes expiry and lease state in place. A record without a word for the expiry is written
@@ -374,6 +408,9 @@ impl Stripe {
             (Ordering::Equal, Some(body)) if !tombstone => {
                 // The local copy has expired, but a `touch` may have extended the other one.
                 let Some(present) = self.find(shared, request, false) else {
+                    if !source.has_current_expiry {
+                        return MergeOutcome::Outdated;
+                    }
                     return self.store_copied(shared, request, copied, &body);
                 };
                 match self.compare_value(shared, &present, body.value) {

@@ -28,10 +28,11 @@ pub use hello::{
 pub use info::{NODE_INFO_BYTES_MAX, NodeInfoError, decode_info, encode_info};
 pub use message::{
     Ack, Announce, ApplyPhase, Clocks, CompareDigests, CompareItems, Confirm, Execute, Executed,
-    Flush, Inspect, Inspected, LeaseRequest, Message, NeverServed, PathProbe, PhaseApplied,
-    RecentReads, ReplicaBody, ReplicaItem, Replicate, Role, SyncAnswer, SyncDone,
+    Flush, Inspect, Inspected, Invalidate, LeaseRequest, Message, NeverServed, PathProbe,
+    PhaseApplied, ReadLease, RecentReads, ReplicaBody, ReplicaItem, Replicate, Role, SyncAnswer,
+    SyncDone,
 };
-pub use request::{ForwardedRequest, Reply};
+pub use request::{ForwardedRequest, MirrorRequest, MirrorTerms, Reply};
 pub use rings::{RingDecodeError, decode_rings, encode_rings};
 pub use sync::{ForgottenSlot, ListedItem, SYNC_ENTRIES_MAX, Verdict};
 pub use version::{MESSAGES, PROTOCOL_VERSION, Versions, knows_message};

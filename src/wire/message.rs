@@ -14,7 +14,7 @@ pub enum Message<'a> {
     Replicate(Replicate<'a>),
     /// Accepts or refuses a call.
     Ack(Ack),
-    /// Asks for a primary lease.
+    /// Asks for a lease.
     LeaseRequest(LeaseRequest),
     /// The sender's new node info.
     Announce(Announce<'a>),
@@ -47,6 +47,12 @@ pub enum Message<'a> {
     PathProbe(PathProbe<'a>),
     /// The sender has not served since its process started.
     NeverServed(NeverServed),
+    /// Grants a lease that covers reads too.
+    ReadLease(ReadLease),
+    /// Asks for a read lease back.
+    RevokeReadLease(ReadLease),
+    /// These items have changed.
+    Invalidate(Invalidate<'a>),
 }
 
 /// Client requests to be executed in order.
@@ -75,9 +81,8 @@ pub enum Role {
     Primary,
     /// As an owner of the key, for a read whose primary does not answer.
     HedgedRead,
-    /// As an owner of the key, for a read that any owner may answer. A node that does not own the
-    /// key refuses it. So does an owner where the read would win a recache lease, because only the
-    /// primary may grant that.
+    /// As a replica with a read lease. It refuses the read unless it has the item and would leave it
+    /// as it is, because only the primary knows that there is no item, or grants a recache.
     ReplicaRead,
 }
 
@@ -133,6 +138,9 @@ pub struct ReplicaBody<'a> {
     pub stale: bool,
     /// A client has won the right to recache the value.
     pub won: bool,
+    /// The copy was made by the write of this version. If the receiver has the version already, a
+    /// later `touch` has overtaken it.
+    pub is_first: bool,
     /// The value.
     pub value: &'a [u8],
 }
@@ -147,14 +155,35 @@ pub struct Ack {
     pub accepted: bool,
 }
 
-/// Asks for a primary lease on slots that the receiver owns too. The answer is an [`Ack`], which
-/// refuses a sender that is down in the receiver's view.
+/// Asks for a lease. The answer is a [`ReadLease`] or an [`Ack`], which refuses a sender that is down
+/// in the receiver's view.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
 pub struct LeaseRequest {
     /// The call number.
     pub call: u32,
     /// The term in milliseconds. Until it ends, the receiver does not take over the sender's slots.
     pub term_ms: u32,
+    /// Whether the sender wants to answer reads from its copies of the receiver's items.
+    pub wants_reads: bool,
+}
+
+/// Grants or revokes a read lease. While it lasts, its granter acknowledges no write that is unknown
+/// to a holder with a copy of the item. The answer to a revocation is an [`Ack`], once the holder has
+/// stopped relying on the lease.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
+pub struct ReadLease {
+    /// The call number.
+    pub call: u32,
+}
+
+/// Items that the receiver mirrors have changed. The answer is an [`Ack`], once the mirrors answer
+/// no more reads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
+pub struct Invalidate<'a> {
+    /// The call number.
+    pub call: u32,
+    /// The hashes of the keys, eight bytes each in little endian.
+    pub hashes: &'a [u8],
 }
 
 /// The sender's node info. The answer is an [`Ack`], once the receiver uses the info.
@@ -263,7 +292,7 @@ pub struct Clocks {
     pub version_ms: u64,
 }
 
-/// Items that clients have read at the sender. The receiver owns them too, and should not evict
+/// Items that clients have read at the sender. The receiver owns them, and should not evict
 /// them as unused. There is no answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
 pub struct RecentReads<'a> {
@@ -308,7 +337,7 @@ pub struct NeverServed {
 }
 
 /// Removes all items up to a version. The answer is an [`Ack`], once the receiver has applied the
-/// flush.
+/// flush. It refuses as long as a node that it considers down has a read lease from it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
 pub struct Flush {
     /// The call number.

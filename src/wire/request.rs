@@ -19,6 +19,27 @@ pub struct ForwardedRequest<'a> {
     pub op: Op<'a>,
     /// What the response has to include.
     pub wanted: Wanted,
+    /// Set for a read whose item the sender is going to mirror.
+    pub mirror: Option<MirrorRequest>,
+}
+
+/// What the sender of a read needs to mirror the item.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
+pub struct MirrorRequest {
+    /// The version whose value the sender has already, or zero.
+    pub version: u64,
+    /// Whether the sender wants to be told of changes.
+    pub wants_term: bool,
+}
+
+/// The terms on which an item may be mirrored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
+pub struct MirrorTerms {
+    /// The item's version.
+    pub version: u64,
+    /// For how long the sender [invalidates](super::Invalidate) the mirror before it acknowledges a
+    /// change. Only the primary gives a term, and only a holder of its read lease may rely on it.
+    pub term_ms: u32,
 }
 
 /// The reply to a forwarded request. `V` is a value, or the place where one is kept.
@@ -38,6 +59,9 @@ pub enum Reply<V> {
         /// The length of the value that the reply would have had.
         value_len: usize,
     },
+    /// A read with a [`MirrorRequest`] has found an item. The value is there unless the caller has
+    /// it already.
+    ForMirror(Response, Option<V>, MirrorTerms),
 }
 
 impl<V> Reply<V> {
@@ -45,6 +69,9 @@ impl<V> Reply<V> {
     pub fn map_value<'a, W>(&'a self, convert: impl FnOnce(&'a V) -> W) -> Reply<W> {
         match *self {
             Self::Done(response, ref value) => Reply::Done(response, value.as_ref().map(convert)),
+            Self::ForMirror(response, ref value, terms) => {
+                Reply::ForMirror(response, value.as_ref().map(convert), terms)
+            }
             Self::Failed(failure) => Reply::Failed(failure),
             Self::Refused => Reply::Refused,
             Self::Postponed { value_len } => Reply::Postponed { value_len },
@@ -87,6 +114,7 @@ struct WireRequest<'a> {
     value: WireWantedValue,
     old_ttl: bool,
     footprint: bool,
+    mirror: Option<MirrorRequest>,
 }
 
 #[derive(Encode, BorrowDecode)]
@@ -212,6 +240,7 @@ impl Encode for ForwardedRequest<'_> {
             value,
             old_ttl,
             footprint,
+            mirror: self.mirror,
         }
         .encode(encoder)
     }
@@ -219,7 +248,7 @@ impl Encode for ForwardedRequest<'_> {
 
 impl<'de, C> BorrowDecode<'de, C> for ForwardedRequest<'de> {
     fn borrow_decode<D: BorrowDecoder<'de, Context = C>>(d: &mut D) -> Result<Self, DecodeError> {
-        let WireRequest { key, op, metadata, value, old_ttl, footprint } =
+        let WireRequest { key, op, metadata, value, old_ttl, footprint, mirror } =
             BorrowDecode::borrow_decode(d)?;
         let value = match value {
             WireWantedValue::No => WantedValue::No,
@@ -230,21 +259,49 @@ impl<'de, C> BorrowDecode<'de, C> for ForwardedRequest<'de> {
             key: Key::new(key).map_err(|_| DecodeError::LimitExceeded)?,
             op: op.into_op()?,
             wanted: Wanted { metadata, value, old_ttl, footprint },
+            mirror,
         })
     }
 }
 
 #[derive(Encode, BorrowDecode)]
 enum WireReply<'a> {
-    Done {
-        outcome: WireOutcome,
-        item: Option<WireItem>,
-        old_ttl: Option<WireTtl>,
-        value: Option<&'a [u8]>,
-    },
+    Done(WireResponse<'a>),
     Failed(u8),
     Refused,
     Postponed(u32),
+    ForMirror(WireResponse<'a>, MirrorTerms),
+}
+
+#[derive(Encode, BorrowDecode)]
+struct WireResponse<'a> {
+    outcome: WireOutcome,
+    item: Option<WireItem>,
+    old_ttl: Option<WireTtl>,
+    value: Option<&'a [u8]>,
+}
+
+impl<'a> WireResponse<'a> {
+    #[inline]
+    fn new(Response { outcome, item, old_ttl }: Response, value: Option<&'a [u8]>) -> Self {
+        Self {
+            outcome: WireOutcome::new(outcome),
+            item: item.map(WireItem::new),
+            old_ttl: old_ttl.map(WireTtl::new),
+            value,
+        }
+    }
+
+    #[inline]
+    fn into_response(self) -> Result<(Response, Option<&'a [u8]>), DecodeError> {
+        let item = self.item.map(WireItem::into_facts);
+        // The client is told this length, and would lose its place in the replies.
+        if self.value.is_some_and(|value| item.is_none_or(|it| it.value_len != value.len())) {
+            return Err(DecodeError::Other("the value does not match the item"));
+        }
+        let old_ttl = self.old_ttl.map(WireTtl::into_ttl);
+        Ok((Response { outcome: self.outcome.into_outcome(), item, old_ttl }, self.value))
+    }
 }
 
 #[derive(Encode, BorrowDecode)]
@@ -348,12 +405,10 @@ impl WireTtl {
 impl Encode for Reply<&[u8]> {
     fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
         let reply = match *self {
-            Self::Done(Response { outcome, item, old_ttl }, value) => WireReply::Done {
-                outcome: WireOutcome::new(outcome),
-                item: item.map(WireItem::new),
-                old_ttl: old_ttl.map(WireTtl::new),
-                value,
-            },
+            Self::Done(response, value) => WireReply::Done(WireResponse::new(response, value)),
+            Self::ForMirror(response, value, terms) => {
+                WireReply::ForMirror(WireResponse::new(response, value), terms)
+            }
             Self::Failed(failure) => WireReply::Failed(position(&FAILURES, failure)),
             Self::Refused => WireReply::Refused,
             Self::Postponed { value_len } => WireReply::Postponed(value_len as u32),
@@ -365,14 +420,13 @@ impl Encode for Reply<&[u8]> {
 impl<'de, C> BorrowDecode<'de, C> for Reply<&'de [u8]> {
     fn borrow_decode<D: BorrowDecoder<'de, Context = C>>(d: &mut D) -> Result<Self, DecodeError> {
         Ok(match BorrowDecode::borrow_decode(d)? {
-            WireReply::Done { outcome, item, old_ttl, value } => {
-                let item = item.map(WireItem::into_facts);
-                // The client is told this length, and would lose its place in the replies.
-                if value.is_some_and(|value| item.is_none_or(|it| it.value_len != value.len())) {
-                    return Err(DecodeError::Other("the value does not match the item"));
-                }
-                let old_ttl = old_ttl.map(WireTtl::into_ttl);
-                Self::Done(Response { outcome: outcome.into_outcome(), item, old_ttl }, value)
+            WireReply::Done(response) => {
+                let (response, value) = response.into_response()?;
+                Self::Done(response, value)
+            }
+            WireReply::ForMirror(response, terms) => {
+                let (response, value) = response.into_response()?;
+                Self::ForMirror(response, value, terms)
             }
             WireReply::Failed(failure) => Self::Failed(variant(&FAILURES, failure)?),
             WireReply::Refused => Self::Refused,

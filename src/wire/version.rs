@@ -28,7 +28,7 @@ pub const PROTOCOL_VERSION: u16 = 8;
 const PROTOCOL_VERSION_MIN: u16 = 8;
 
 /// Versions that added messages, each with the number of all its messages.
-pub const MESSAGES: [(u16, u8); 1] = [(8, 20)];
+pub const MESSAGES: [(u16, u8); 1] = [(8, 23)];
 
 /// A range of protocol versions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

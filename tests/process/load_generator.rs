@@ -161,7 +161,7 @@ fn stats_ring_needs_a_login_and_a_cluster() {
 
 #[test]
 fn the_ring_mode_decides_which_node_gets_a_key() {
-    let nodes = cluster("primary", 3, "--copies 2");
+    let nodes = cluster("primary", 3, "--copies 2 --read-from primary");
     let counts = || [0, 1, 2].map(|number| executed(&nodes[number]));
     for protocol in ["text", "meta"] {
         let line = format!("--protocol {protocol} --keys 3000 --reads 100% --verify");

@@ -15,6 +15,7 @@ use checkers::history::History;
 use harness::conditions::Conditions;
 use harness::faults::{Faults, Kind};
 use harness::run::{Plan, run};
+use harness::workload::Mix;
 use ringcached_cluster::ReadFrom;
 use scenarios::minority_partition::Cut;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -26,7 +27,7 @@ fn for_each_seed(test: &str, plan: &Plan, check: impl Fn(History)) {
     let seeds = from.parse::<u64>().unwrap()..to.parse().unwrap();
     let conditions = |seed| conditions_of(test, plan.faults.kind, seed);
     let fails = |&seed: &u64| {
-        let plan = Plan { conditions: conditions(seed), ..*plan };
+        let plan = Plan { conditions: conditions(seed), mix: mix_of(plan), ..*plan };
         catch_unwind(AssertUnwindSafe(|| check(run(seed, &plan)))).is_err()
     };
     let failed: Vec<u64> = seeds.filter(fails).collect();
@@ -37,6 +38,15 @@ fn for_each_seed(test: &str, plan: &Plan, check: impl Fn(History)) {
         first + 1,
         conditions(first).name()
     );
+}
+
+fn mix_of(plan: &Plan) -> Mix {
+    match std::env::var("SIMULATION_MIX").as_deref() {
+        Ok("reads") => Mix::MostlyReads,
+        Ok("even") => Mix::Even,
+        Ok(_) => panic!("SIMULATION_MIX is even or reads"),
+        Err(_) => plan.mix,
+    }
 }
 
 /// The conditions of one run. Seeds 0 to 2 cover all of them, and so does each further three.
@@ -58,8 +68,9 @@ const FIVE: Plan = Plan { nodes: 5, copies: 3, ..Plan::DEFAULT };
 /// Only the majority side of a network partition takes writes.
 const THREE_MAJORITY_WRITES: Plan = Plan { min_nodes_for_writes: 2, ..THREE };
 const FIVE_MAJORITY_WRITES: Plan = Plan { min_nodes_for_writes: 3, ..FIVE };
-/// All live owners have every acknowledged write, so each of them may answer.
-const FIVE_NEAREST_READS: Plan = Plan { read_from: ReadFrom::Nearest, ..FIVE };
+const FIVE_PRIMARY_READS: Plan = Plan { read_from: ReadFrom::Primary, ..FIVE };
+/// Replicas and mirrors answer most reads, and the zones differ in the owners that they have.
+const FIVE_HOT_KEYS: Plan = Plan { mix: Mix::MostlyReads, copies: 2, zones: 3, ..FIVE };
 /// Many writes fail while a node stalls, and none of them may come back later.
 const THREE_IMPATIENT: Plan = Plan { deadline_ms: 100, ..THREE };
 
@@ -88,7 +99,7 @@ simulations! {
     a_graceful_restart_is_harmless_with_five_nodes: FIVE, Faults::of(Kind::Stop), check_exactly_once;
     a_warm_restart_resurrects_nothing: THREE, Faults::of(Kind::WarmRestart), check_nothing_lost;
     a_warm_restart_resurrects_nothing_with_five_nodes: FIVE, Faults::of(Kind::WarmRestart), check_nothing_lost;
-    nearest_reads_see_acknowledged_writes_after_a_warm_restart: FIVE_NEAREST_READS, Faults::of(Kind::WarmRestart), check_nothing_lost;
+    local_reads_see_acknowledged_writes_after_a_warm_restart: FIVE_HOT_KEYS, Faults::of(Kind::WarmRestart), check_nothing_lost;
     a_quick_restart_loses_nothing: THREE, Faults::of(Kind::QuickRestart), check_nothing_lost;
     a_restart_without_seeds_loses_nothing: THREE, Faults::of(Kind::SeedlessRestart), check_nothing_lost;
     a_restart_without_seeds_loses_nothing_with_five_nodes: FIVE, Faults::of(Kind::SeedlessRestart), check_nothing_lost;
@@ -115,7 +126,7 @@ simulations! {
     a_restart_during_a_join_loses_nothing: THREE, Faults::of(Kind::JoinAndRestart), check_nothing_lost;
     a_restart_during_a_join_loses_nothing_with_five_nodes: FIVE, Faults::of(Kind::JoinAndRestart), check_nothing_lost;
     restarting_a_joining_node_loses_nothing: THREE, Faults::of(Kind::JoinerRestarts), check_nothing_lost;
-    restarting_a_joining_node_loses_nothing_with_five_nodes: FIVE_NEAREST_READS, Faults::of(Kind::JoinerRestarts), check_nothing_lost;
+    restarting_a_joining_node_loses_nothing_with_five_nodes: FIVE, Faults::of(Kind::JoinerRestarts), check_nothing_lost;
     a_stall_during_a_join_loses_nothing: THREE, Faults::of(Kind::JoinAndStall), check_nothing_lost;
     a_stall_during_a_join_loses_nothing_with_five_nodes: FIVE, Faults::of(Kind::JoinAndStall), check_nothing_lost;
     a_drain_loses_nothing: THREE, Faults::of(Kind::Leave), check_nothing_lost;
@@ -150,14 +161,18 @@ simulations! {
     majority_writes_converge_after_a_partition_with_five_nodes: FIVE_MAJORITY_WRITES, Faults::of(Kind::Partition), check_converged;
     majority_writes_survive_a_crash: THREE_MAJORITY_WRITES, Faults::of(Kind::Kill), check_nothing_lost;
     majority_writes_survive_a_restart: FIVE_MAJORITY_WRITES, Faults::of(Kind::Restart), check_nothing_lost;
-    nearest_reads_are_not_stale_after_a_restart: FIVE_NEAREST_READS, Faults::of(Kind::Restart), check_nothing_lost;
-    nearest_reads_are_not_stale_after_a_stall: FIVE_NEAREST_READS, Faults::of(Kind::Stall), check_nothing_lost;
-    nearest_reads_are_not_stale_during_a_partition: FIVE_NEAREST_READS, Faults::of(Kind::Cut), check_nothing_lost;
-    nearest_reads_are_not_stale_during_a_one_way_partition: FIVE_NEAREST_READS, Faults::of(Kind::CutOneWay), check_nothing_lost;
-    nearest_reads_see_writes_that_all_replicas_acknowledged: FIVE_NEAREST_READS, Faults::LOSS, check_exactly_once;
-    nearest_reads_resurrect_nothing_after_a_crash: FIVE_NEAREST_READS, Faults::of(Kind::Kill), check_nothing_lost;
-    nearest_reads_resurrect_nothing_after_repeated_restarts: FIVE_NEAREST_READS, Faults::of(Kind::Flap), check_nothing_lost;
-    nearest_reads_converge_after_a_partition: FIVE_NEAREST_READS, Faults::of(Kind::Partition), check_converged;
+    local_reads_are_not_stale_after_a_restart: FIVE_HOT_KEYS, Faults::of(Kind::Restart), check_nothing_lost;
+    local_reads_are_not_stale_after_a_stall: FIVE_HOT_KEYS, Faults::of(Kind::Stall), check_nothing_lost;
+    local_reads_are_not_stale_during_a_partition: FIVE_HOT_KEYS, Faults::of(Kind::Cut), check_nothing_lost;
+    local_reads_are_not_stale_during_a_one_way_partition: FIVE_HOT_KEYS, Faults::of(Kind::CutOneWay), check_nothing_lost;
+    local_reads_see_every_acknowledged_write: FIVE_HOT_KEYS, Faults::LOSS, check_exactly_once;
+    local_reads_resurrect_nothing_after_a_crash: FIVE_HOT_KEYS, Faults::of(Kind::Kill), check_nothing_lost;
+    local_reads_resurrect_nothing_after_repeated_restarts: FIVE_HOT_KEYS, Faults::of(Kind::Flap), check_nothing_lost;
+    local_reads_converge_after_a_partition: FIVE_HOT_KEYS, Faults::of(Kind::Partition), check_converged;
+    local_reads_are_not_stale_during_a_join: FIVE_HOT_KEYS, Faults::of(Kind::Join), check_nothing_lost;
+    local_reads_are_not_stale_during_a_drain: FIVE_HOT_KEYS, Faults::of(Kind::Leave), check_nothing_lost;
+    local_reads_are_not_stale_after_a_graceful_restart: FIVE_HOT_KEYS, Faults::of(Kind::Stop), check_exactly_once;
+    primary_reads_are_not_stale_after_a_stall: FIVE_PRIMARY_READS, Faults::of(Kind::Stall), check_nothing_lost;
     a_stall_with_a_short_deadline_loses_nothing: THREE_IMPATIENT, Faults::of(Kind::Stall), check_nothing_lost;
     a_partition_with_a_short_deadline_loses_nothing: THREE_IMPATIENT, Faults::of(Kind::Cut), check_nothing_lost;
 }

@@ -110,6 +110,9 @@ const HOT_KEYS = [
     keyColumn(),
     valueColumn("Requests/s", ({ requests_per_s }) => rate(requests_per_s)),
     valueColumn("Traffic", ({ bytes_per_s }) => `${bytes(bytes_per_s)}/s`),
+    valueColumn("Mirrored", ({ mirror_reads_per_s, requests_per_s }) =>
+        mirror_reads_per_s > 0 ? percent(mirror_reads_per_s / requests_per_s) : "no",
+    ),
 ];
 
 const LARGE_KEYS = [keyColumn(), valueColumn("Size", ({ bytes: size }) => bytes(size))];

@@ -39,7 +39,19 @@ const TOTALS = {
         note: `${percent(used_bytes / limit_bytes) ?? "0%"} of ${bytes(limit_bytes)}`,
     }),
     Items: ({ items }) => ({ value: count(items), note: "including replicas" }),
+    "Local reads": localReads,
 };
+
+/** The share of reads that needed no other node, and the copies that answered them. */
+function localReads(totals) {
+    const { reads_per_s, forwarded_reads_per_s, replica_reads_per_s, mirror_reads_per_s } = totals;
+    if (!(reads_per_s > 0)) return { value: null, note: "no reads" };
+    const share = (per_s) => percent(Math.max(per_s, 0) / reads_per_s);
+    return {
+        value: share(reads_per_s - forwarded_reads_per_s),
+        note: `${share(replica_reads_per_s)} by replicas, ${share(mirror_reads_per_s)} by mirrors`,
+    };
+}
 
 /** `1 down, 2 joining` */
 function unusualStates(members) {

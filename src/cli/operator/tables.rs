@@ -75,6 +75,10 @@ pub(crate) fn hot_keys(keys: &[HotKey]) -> TextTable {
     table.numbers("requests_per_s", |it| it.requests_per_s, rounded).headed("REQUESTS/S");
     let bytes_per_s = |it: &HotKey| it.bytes_per_s.round() as u64;
     table.numbers("bytes_per_s", bytes_per_s, binary_bytes).headed("BYTES/S");
+    let mirrored = |it: &HotKey| {
+        (it.mirror_reads_per_s > 0.0).then(|| it.mirror_reads_per_s / it.requests_per_s)
+    };
+    table.numbers("mirrored", mirrored, percent);
     table.cells("key", |it| Cell::key(&it.key));
     table.finish()
 }

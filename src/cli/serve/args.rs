@@ -1,7 +1,9 @@
 //! The command line options of a node: memcached's flags, each with a long name too.
 
 use clap::{ArgAction, Args, ValueEnum};
-use ringcached_node::{Binding, HandOverScope, LogFormat, RequestsPerS, TransferLimit, WriteAck};
+use ringcached_node::{
+    Binding, DiscoveryScope, HandOverScope, LogFormat, RequestsPerS, TransferLimit, WriteAck,
+};
 use ringcached_terminal::units;
 use ringcached_transport::gossip::Seed;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
@@ -281,9 +283,13 @@ pub(crate) struct ClusterArgs {
     #[arg(long, value_name = "TIME", default_value = "5s", value_parser = deadline)]
     pub(super) deadline: Duration,
 
-    /// Which copy answers reads; with `nearest`, a node that is cut off may return stale values
-    #[arg(long, value_name = "OWNER", default_value = "primary")]
+    /// Which copy of an item answers reads; both return the last acknowledged write or a newer one
+    #[arg(long, value_name = "COPY", default_value = "nearest")]
     pub(super) read_from: ReadFromName,
+
+    /// Which nodes are listed for clients that discover them with `config get cluster`
+    #[arg(long, value_name = "SCOPE", default_value = "cluster")]
+    pub(super) discovery: DiscoveryScope,
 
     /// How long a node may be down before its keys get new owners, such as 30s or 5m; a plain
     /// number means seconds. Should be the same on all nodes
@@ -311,10 +317,10 @@ pub(crate) struct ClusterArgs {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum ReadFromName {
-    /// The primary, or another owner if it does not answer
-    Primary,
-    /// This node, an owner in its zone, or the owner that answers first
+    /// A replica or a mirror on this node, a replica in its zone, or else the primary
     Nearest,
+    /// The primary, or another owner if it does not answer. The node keeps no mirrors
+    Primary,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

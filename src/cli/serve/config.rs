@@ -182,6 +182,7 @@ fn settings(args: &ServeArgs, extended: &Extended, users: Option<Users>) -> Sett
         shutdown_enabled: args.enable_shutdown,
         strict_quorum: args.cluster.strict_quorum,
         deadline_ms: args.cluster.deadline.as_millis() as u64,
+        discovery: args.cluster.discovery,
         read_from: match args.cluster.read_from {
             ReadFromName::Primary => ReadFrom::Primary,
             ReadFromName::Nearest => ReadFrom::Nearest,

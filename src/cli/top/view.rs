@@ -33,10 +33,10 @@ pub(super) fn draw(frame: &mut Frame<'_>, state: &TopState) {
     let wrapped = problems.iter().map(|line| line.width().div_ceil(width * 9 / 10));
     let problems_height = wrapped.sum::<usize>().min(usize::from(area.height / 4)) as u16;
     let members = members(state, width);
-    let rest = area.height.saturating_sub(problems_height + 6);
+    let rest = area.height.saturating_sub(problems_height + 7);
     let members_max = if state.shows_help { 0 } else { rest.div_ceil(2) };
     let members_height = (members.len() as u16).min(members_max);
-    let lengths = [1, problems_height, 4, members_height].map(Constraint::Length);
+    let lengths = [1, problems_height, 5, members_height].map(Constraint::Length);
     let lengths = lengths.into_iter().chain([Constraint::Fill(1), Constraint::Length(1)]);
     let [head, problems_area, totals, members_area, panel, keys] =
         Layout::vertical(lengths).areas(area);
@@ -90,7 +90,7 @@ type ChartedFigure = fn(&Traffic) -> Option<f64>;
 /// The traffic of all clients with small charts, and the sums of all nodes.
 fn draw_totals(frame: &mut Frame<'_>, state: &TopState, area: Rect) {
     let ClusterReport { traffic, .. } = &state.report;
-    let [_, labels, charts, sums] = Layout::vertical([Constraint::Length(1); 4]).areas(area);
+    let [_, labels, charts, sums, reads] = Layout::vertical([Constraint::Length(1); 5]).areas(area);
     let percent = |share: Option<f64>| share.map_or("-".to_owned(), numbers::percent);
     let requests = numbers::thousands(traffic.requests_per_s.round() as u64);
     let p99 = traffic.p99_s.map_or("-".to_owned(), numbers::latency);
@@ -115,6 +115,24 @@ fn draw_totals(frame: &mut Frame<'_>, state: &TopState, area: Rect) {
         frame.render_widget(chart_line.style(tint(state, Color::Cyan)), chart);
     }
     frame.render_widget(Line::from(sums_of(&state.report)), sums);
+    frame.render_widget(Line::from(read_sources(traffic)), reads);
+}
+
+/// How many reads were answered by the node that they arrived at, and from which copy.
+fn read_sources(traffic: &Traffic) -> String {
+    if traffic.reads_per_s <= 0.0 {
+        return "local reads -".to_owned();
+    }
+    let share = |per_s: f64| numbers::percent((per_s / traffic.reads_per_s).clamp(0.0, 1.0));
+    let local_per_s = traffic.reads_per_s - traffic.forwarded_reads_per_s;
+    format!(
+        "local reads {} (primary {}, replica {}, mirror {})  revalidated {}",
+        share(local_per_s),
+        share(local_per_s - traffic.replica_reads_per_s - traffic.mirror_reads_per_s),
+        share(traffic.replica_reads_per_s),
+        share(traffic.mirror_reads_per_s),
+        share(traffic.revalidated_reads_per_s)
+    )
 }
 
 fn sums_of(report: &ClusterReport) -> String {

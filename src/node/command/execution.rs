@@ -7,10 +7,10 @@ use crate::peers::completion::CallSet;
 use crate::peers::copies::SentCopies;
 use crate::peers::replies::Replies;
 use crate::router::Router;
-use ringcached_protocol::item::{Failure, Request, WantedValue};
-use ringcached_ring::KeyHash;
-use ringcached_store::{INLINE_VALUE_BYTES_MAX, SharedValue, Store};
-use ringcached_wire::{Reply, Role};
+use ringcached_protocol::item::{Failure, Request, Response, Version, WantedValue};
+use ringcached_ring::{KeyHash, NodeId};
+use ringcached_store::{INLINE_VALUE_BYTES_MAX, SharedValue, Store, StoredItem};
+use ringcached_wire::{MirrorRequest, MirrorTerms, Reply, Role};
 use smallvec::SmallVec;
 use std::task::Waker;
 
@@ -41,8 +41,29 @@ impl<'a> CallExecutor<'a> {
         request: &Request<'_>,
         shared: Option<&SharedValue>,
     ) -> Reply<()> {
-        let reply = self.obstacle(request).unwrap_or_else(|| self.run(request, shared));
-        if !matches!(reply, Reply::Done(_, Some(()))) {
+        let obstacle = self.obstacle(request, Version::ZERO);
+        let reply = obstacle.unwrap_or_else(|| self.run(request, shared));
+        self.record(request, reply)
+    }
+
+    /// Executes the next request, whose item the caller is going to mirror.
+    pub(crate) fn execute_for_mirror(
+        &mut self,
+        request: &Request<'_>,
+        caller: NodeId,
+        mirror: MirrorRequest,
+    ) -> Reply<()> {
+        if !request.reads() {
+            return self.execute(request, None);
+        }
+        let obstacle = self.obstacle(request, Version(mirror.version));
+        let reply = obstacle.unwrap_or_else(|| self.read_for_mirror(request, caller, mirror));
+        self.record(request, reply)
+    }
+
+    /// Adds a reply, unless that was done along with its value.
+    fn record(&mut self, request: &Request<'_>, reply: Reply<()>) -> Reply<()> {
+        if !matches!(reply, Reply::Done(_, Some(())) | Reply::ForMirror(_, Some(()), _)) {
             self.replies.push(reply);
         }
         let is_skipped = matches!(reply, Reply::Refused | Reply::Postponed { .. });
@@ -68,8 +89,8 @@ impl<'a> CallExecutor<'a> {
         }
     }
 
-    /// The reply to a request that cannot be executed now.
-    fn obstacle(&self, request: &Request<'_>) -> Option<Reply<()>> {
+    /// The reply to a request that cannot be executed now. The caller has the value of version `held`.
+    fn obstacle(&self, request: &Request<'_>, held: Version) -> Option<Reply<()>> {
         let router = self.router;
         // A request must not overtake an earlier one for its key.
         let earlier = self.last_skipped.filter(|&(hash, _)| hash == request.key.hash);
@@ -84,7 +105,7 @@ impl<'a> CallExecutor<'a> {
                 return Some(Reply::Refused);
             }
         }
-        let value_len = self.value_len(request);
+        let value_len = self.value_len(request, held);
         let has_room = self.replies.value_bytes() + value_len <= self.room_bytes || value_len == 0;
         let may_copy = request.never_writes() || !router.copies().is_full();
         (earlier.is_some() || !has_room || !may_copy).then_some(Reply::Postponed { value_len })
@@ -97,20 +118,26 @@ impl<'a> CallExecutor<'a> {
                 self.router.primary_for_read(hash) == Primary::Me
             }
             Role::Primary => self.router.primary(hash) == Primary::Me,
-            Role::HedgedRead | Role::ReplicaRead => {
+            Role::ReplicaRead => {
+                request.reads()
+                    && self.router.authority(|it| it.owns(hash))
+                    && self.router.has_read_lease(hash)
+            }
+            Role::HedgedRead => {
                 request.reads() && self.router.authority(|it| it.may_read_copy(hash))
             }
         }
     }
 
     /// The length of the value that the reply would have at the moment.
-    fn value_len(&self, request: &Request<'_>) -> usize {
+    fn value_len(&self, request: &Request<'_>, held: Version) -> usize {
         let wanted = request.wanted.value;
         if wanted == WantedValue::No {
             return 0;
         }
         let item = self.executor().peek(request.key);
-        item.filter(|(meta, _)| wanted.of(meta.cas)).map_or(0, |(_, len)| len)
+        item.filter(|(meta, _)| wanted.of(meta.cas) && meta.version != held)
+            .map_or(0, |(_, len)| len)
     }
 
     fn run(&mut self, request: &Request<'_>, shared: Option<&SharedValue>) -> Reply<()> {
@@ -131,10 +158,39 @@ impl<'a> CallExecutor<'a> {
             return self.run(&Request { op, ..*request }, Some(&shared));
         }
         let replies = &mut self.replies;
-        match executor.execute(request, shared, |&it, item| replies.push_with_value(it, item)) {
+        let take_value = |&response: &Response, item: &StoredItem<'_>| {
+            replies.push_with_value(Reply::Done(response, Some(())), item);
+        };
+        match executor.execute(request, shared, take_value) {
             Ok(response) => Reply::Done(response, response.has_value(request.wanted).then_some(())),
             Err(NotPrimary) => Reply::Refused,
         }
+    }
+
+    fn read_for_mirror(
+        &mut self,
+        request: &Request<'_>,
+        caller: NodeId,
+        mirror: MirrorRequest,
+    ) -> Reply<()> {
+        let holders = &self.router.cluster().mirror_holders;
+        // The caller has to be listed before the item is read.
+        let term_ms = if mirror.wants_term && self.role == Role::Primary {
+            holders.add(request.key.hash, caller, self.router.now())
+        } else {
+            0
+        };
+        let mut hit = None;
+        let executed = self.executor().execute(request, None, |&response, item| {
+            let terms = MirrorTerms { version: item.meta().version.0, term_ms };
+            let has_changed = terms.version != mirror.version;
+            let reply = Reply::ForMirror(response, has_changed.then_some(()), terms);
+            if has_changed {
+                self.replies.push_with_value(reply, item);
+            }
+            hit = Some(reply);
+        });
+        hit.unwrap_or(executed.map_or(Reply::Refused, |response| Reply::Done(response, None)))
     }
 
     fn executor(&self) -> Executor<'a> {

@@ -6,9 +6,12 @@ pub(crate) mod execution;
 
 use crate::observe::hot_keys::SampledOp;
 use crate::observe::watch::Topic;
+use crate::replication::verdict::EXPIRY_SLACK_S;
 use crate::router::Router;
+use ringcached_cluster::ClusterView;
 use ringcached_protocol::item::{
-    Delete, Get, HashedKey, ItemFacts, Meta, Op, Outcome, Request, Response, Timestamp, reads_only,
+    Delete, Get, HashedKey, ItemFacts, Meta, Op, Outcome, RecacheState, Request, Response,
+    Timestamp, reads_only,
 };
 use ringcached_store::{ReadMode, SharedValue, Store, StoredItem};
 use ringcached_wire::Role;
@@ -53,6 +56,9 @@ impl<'a> Executor<'a> {
         shared: Option<&SharedValue>,
         mut take_value: impl FnMut(&Response, &StoredItem<'_>),
     ) -> Result<Response, NotPrimary> {
+        if self.role == Role::ReplicaRead {
+            return self.read_replica(request, &mut take_value);
+        }
         let mut response = Response::NOT_FOUND;
         let mut before = None;
         match &request.op {
@@ -101,6 +107,38 @@ impl<'a> Executor<'a> {
         Ok(response)
     }
 
+    /// Answers a read from a replica's item. Owners evict independently, so the lack of one is no
+    /// answer.
+    #[inline(never)]
+    fn read_replica(
+        self,
+        request: &Request<'_>,
+        take_value: &mut impl FnMut(&Response, &StoredItem<'_>),
+    ) -> Result<Response, NotPrimary> {
+        let Op::Get(get) = &request.op else { return Err(NotPrimary) };
+        let now = self.now();
+        // A copy that was slow to arrive expires that much later than the original.
+        let soon = now.after_ms(1000 * u64::from(EXPIRY_SLACK_S));
+        let answer = |item: &StoredItem<'_>| {
+            let meta = item.meta();
+            let is_plain =
+                meta.recache == RecacheState::default() && reads_only(get, Some(&meta), now);
+            (is_plain && meta.expiry.is_unexpired_on_all_nodes(soon)).then(|| {
+                let response = self.found(request, item, &meta);
+                if response.has_value(request.wanted) {
+                    take_value(&response, item);
+                }
+                response
+            })
+        };
+        let mode = if get.unseen { ReadMode::Uncounted } else { ReadMode::CountedIfFound };
+        let response = self.store().read(request.key, now, mode, answer).flatten();
+        if response.is_some() && !get.unseen {
+            self.router.sample(request.key, || SampledOp::Read);
+        }
+        response.ok_or(NotPrimary)
+    }
+
     /// The response to a read that leaves an item as it is.
     #[inline]
     fn found(self, request: &Request<'_>, item: &StoredItem<'_>, meta: &Meta) -> Response {
@@ -130,7 +168,8 @@ impl<'a> Executor<'a> {
         }
     }
 
-    /// Applies an operation, copies a change to the other owners, and announces it to clients.
+    /// Applies an operation, copies a change to the other owners, and announces it to mirrors and
+    /// clients.
     #[inline]
     fn apply<R>(
         self,
@@ -142,14 +181,20 @@ impl<'a> Executor<'a> {
         let now = self.now();
         self.router.sample(key, || SampledOp::of(op));
         let mut has_changed = false;
+        let mut is_missing = false;
         let result = self.store().apply_with_large_value(key, now, op, shared, |outcome, item| {
             has_changed = op.has_changed(outcome);
             if let Some(item) = item.filter(|item| has_changed || item.is_tombstone()) {
-                self.replicate(key, item);
+                self.replicate(key, op, item);
             }
             // A tombstone is for the other owners. The client sees that there is no item.
-            visit(outcome, item.filter(|item| !item.is_tombstone()))
+            let item = item.filter(|item| !item.is_tombstone());
+            is_missing = item.is_none();
+            visit(outcome, item)
         });
+        if has_changed || is_missing {
+            self.invalidate_mirrors(key);
+        }
         let watchers = &self.router.shared().watch;
         if has_changed && watchers.wants(Topic::Changes) {
             watchers.announce_change(key.bytes(), now);
@@ -158,13 +203,21 @@ impl<'a> Executor<'a> {
     }
 
     #[inline]
-    fn replicate(self, key: HashedKey<'_>, item: &StoredItem<'_>) {
+    fn replicate(self, key: HashedKey<'_>, op: &Op<'_>, item: &StoredItem<'_>) {
         let router = self.router;
         router.view(|view| {
             if !view.is_alone() {
-                router.cluster().replicate(&mut router.copies(), view, key, item);
+                router.cluster().replicate(&mut router.copies(), view, key, op, item);
             }
         });
+    }
+
+    #[inline]
+    fn invalidate_mirrors(self, key: HashedKey<'_>) {
+        let router = self.router;
+        if !router.view(ClusterView::is_alone) {
+            router.invalidate_mirrors(key.hash);
+        }
     }
 
     /// An item's metadata and the length of its value. This does not count as a read.

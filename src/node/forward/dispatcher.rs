@@ -6,6 +6,7 @@ use super::clock::BatchClock;
 use super::requests::{DeferredRequests, KeyRequests, State};
 use crate::authority::Primary;
 use crate::command::execution::CallExecutor;
+use crate::mirrors::MirrorFetch;
 use crate::peers::completion::CallOutcome;
 use crate::peers::copies::{CopyBatch, SentCopies};
 use crate::peers::replies::Replies;
@@ -200,7 +201,8 @@ impl Dispatcher {
         let requests = numbers.iter().map(|&number| {
             self.requests.note_forwarded(number);
             let Request { key, op, wanted } = self.requests.get(number);
-            ForwardedRequest { key: key.key, op, wanted }
+            let mirror = self.requests.mirror_fetch(number).map(MirrorFetch::request);
+            ForwardedRequest { key: key.key, op, wanted, mirror }
         });
         let time_left_ms = (self.clock.deadline().since(now).as_millis() as u64).min(CALL_MS);
         let execute = Execute {
@@ -245,9 +247,19 @@ impl Dispatcher {
         };
         let memory = self.router.rpc().reply_memory();
         for (position, &number) in positions.clone().zip(numbers) {
+            let fetch = self.requests.mirror_fetch(number);
             let state = match outcome.replies().and_then(|replies| replies.get(position)) {
                 _ if !self.requests.is_open(number) => continue,
-                Some(Reply::Done(..)) => State::Answered(Rc::clone(call), position),
+                // The mirror has another value under that version, so it is of no use.
+                Some(Reply::ForMirror(response, None, terms))
+                    if fetch.and_then(|it| it.confirmed(&response, terms)).is_none() =>
+                {
+                    self.router.shared().mirrors.remove(self.requests.hash(number));
+                    continue;
+                }
+                Some(Reply::Done(..) | Reply::ForMirror(..)) => {
+                    State::Answered(Rc::clone(call), position)
+                }
                 Some(Reply::Failed(failure)) => State::Failed(failure),
                 // Waiting for it would hold up all of this worker's other large values.
                 Some(Reply::Postponed { value_len }) if !memory.could_hold(value_len) => {

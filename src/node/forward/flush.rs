@@ -5,7 +5,8 @@ use super::retry::wait_until;
 use ringcached_protocol::item::Version;
 use ringcached_ring::NodeId;
 
-/// Returns once all live nodes have flushed their items up to `floor`.
+/// Returns once all live nodes have flushed their items up to `floor`, and no other node has a read
+/// lease.
 pub(super) async fn flush_others(dispatcher: &Dispatcher, floor: Version) {
     let router = dispatcher.router();
     let mut nodes: Vec<NodeId> = router.view(|view| view.nodes().to_vec());
@@ -18,8 +19,11 @@ pub(super) async fn flush_others(dispatcher: &Dispatcher, floor: Version) {
         nodes =
             missed.map(|(_, node)| node).filter(|&node| router.replica().is_live(node)).collect();
         if nodes.is_empty() {
-            return;
+            break;
         }
+        dispatcher.clock().pause().await;
+    }
+    while router.has_absent_reader() {
         dispatcher.clock().pause().await;
     }
 }

@@ -29,10 +29,8 @@ impl<'a> HedgedRead<'a> {
         let Self { dispatcher, key, .. } = self;
         let router = dispatcher.router();
         let breakers = &router.cluster().breakers;
-        let replica = router.preferred_replica(key.hash(), primary);
-        let replica = replica.filter(|_| !dispatcher.requests().needs_primary(key));
-        // If this node's own copy were good enough, the request would not have been deferred.
-        if let Some(replica) = replica.filter(|&node| node != dispatcher.me()) {
+        let replica = router.replica_in_zone(key.hash());
+        if let Some(replica) = replica.filter(|_| !dispatcher.requests().needs_primary(key)) {
             self.attempts.push(dispatcher.ask(key, replica, Role::ReplicaRead));
         } else if let Primary::Other(node) = primary
             && !breakers.may_ask(node, router.now())

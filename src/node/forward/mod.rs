@@ -12,7 +12,9 @@
 //! | retries | `retry` |
 //! | hedged reads | `hedge` |
 //! | values that there was no room for | `postponed` |
+//! | results, and the mirrors that they fill | `answer` |
 
+mod answer;
 mod call;
 mod clock;
 mod dispatcher;
@@ -22,20 +24,19 @@ mod postponed;
 mod requests;
 mod retry;
 
+pub(crate) use answer::Answer;
 pub(crate) use dispatcher::Holdup;
 pub(crate) use requests::DeferredRequests;
 
 use crate::peers::completion::CallSet;
 use crate::peers::copies::SentCopies;
-use crate::peers::replies::Value;
 use crate::router::Router;
-use call::{Attempt, ExecuteCall};
+use call::Attempt;
 use dispatcher::{Calls, Dispatcher};
 use requests::State;
 use retry::Round;
 use ringcached_net::Reserved;
-use ringcached_protocol::item::{Failure, Response, Version};
-use ringcached_wire::{Reply, Role};
+use ringcached_protocol::item::{Failure, Version};
 use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
@@ -219,7 +220,12 @@ impl Forwarding {
             State::Failed(failure) => Err(failure),
             _ => Err(Failure::TimedOut),
         };
-        Some((number, Answer { result, was_forwarded: requests.was_forwarded(number) }))
+        let answer = Answer::new(requests, number, result);
+        let shared = self.dispatcher.router().shared();
+        if shared.keeps_mirrors() {
+            answer.update_mirror(requests, number, shared);
+        }
+        Some((number, answer))
     }
 
     fn is_next_postponed(&self) -> bool {
@@ -275,34 +281,5 @@ fn slow_path(dispatcher: &Rc<Dispatcher>, round: Round) -> Path {
 impl fmt::Debug for Forwarding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Forwarding").field("next", &self.next).finish_non_exhaustive()
-    }
-}
-
-/// The end of a deferred request.
-#[derive(Debug)]
-pub(crate) struct Answer {
-    /// The call that has the reply, and its position there.
-    result: Result<(Rc<ExecuteCall>, usize), Failure>,
-    was_forwarded: bool,
-}
-
-impl Answer {
-    /// The response, with its value if one was wanted and found.
-    pub(crate) fn result(&self) -> Result<(Response, Option<Value<'_>>), Failure> {
-        let (call, position) = self.result.as_ref().map_err(|&failure| failure)?;
-        match call.outcome().and_then(|outcome| outcome.replies()?.get(*position)) {
-            Some(Reply::Done(response, value)) => Ok((response, value)),
-            _ => unreachable!("only a response counts as an answer"),
-        }
-    }
-
-    /// Whether another node was asked.
-    pub(crate) fn was_forwarded(&self) -> bool {
-        self.was_forwarded
-    }
-
-    /// Whether an owner has answered from its copy, without being asked as the primary.
-    pub(crate) fn is_from_copy(&self) -> bool {
-        self.result.as_ref().is_ok_and(|(call, _)| call.target().role != Role::Primary)
     }
 }

@@ -8,6 +8,8 @@
 //! Requests for different keys have no order, because different nodes execute them.
 
 use super::call::ExecuteCall;
+use crate::mirrors::MirrorFetch;
+use crate::peers::hashed::HashMapByKey;
 use bytes::Bytes;
 use ringcached_protocol::item::{
     Failure, HashedKey, Key, Op, Request, Timestamp, Wanted, WantedValue,
@@ -15,8 +17,6 @@ use ringcached_protocol::item::{
 use ringcached_ring::KeyHash;
 use ringcached_store::SharedValue;
 use std::cell::{Cell, Ref, RefCell};
-use std::collections::HashMap;
-use std::hash::{BuildHasherDefault, Hasher};
 use std::iter;
 use std::ops::Range;
 use std::rc::Rc;
@@ -34,7 +34,7 @@ pub(crate) struct DeferredRequests {
     /// The keys and the small values.
     bytes: Vec<u8>,
     large_bytes: usize,
-    last_of_key: HashMap<KeyHash, usize, BuildHasherDefault<AlreadyHashed>>,
+    last_of_key: HashMapByKey<usize>,
     /// The time from which the expiries in the requests count.
     parsed_at: Timestamp,
     open: Cell<usize>,
@@ -49,6 +49,7 @@ struct DeferredRequest {
     key: Range<usize>,
     value_end: usize,
     large_value: Option<SharedValue>,
+    mirror_fetch: Option<Box<MirrorFetch>>,
     op: Op<'static>,
     wanted: Wanted,
     reads: bool,
@@ -101,7 +102,7 @@ impl DeferredRequests {
             entries: Vec::new(),
             bytes: Vec::new(),
             large_bytes: 0,
-            last_of_key: HashMap::default(),
+            last_of_key: HashMapByKey::default(),
             parsed_at,
             open: Cell::new(0),
             are_overdue: false,
@@ -148,6 +149,7 @@ impl DeferredRequests {
             key: key_start..key_start + key.len(),
             value_end: self.bytes.len(),
             large_value: large_value.cloned(),
+            mirror_fetch: None,
             op: request.op.with_value(b""),
             wanted: request.wanted,
             reads: request.reads(),
@@ -159,6 +161,21 @@ impl DeferredRequests {
             was_forwarded: Cell::new(false),
         });
         self.open.set(self.open.get() + 1);
+    }
+
+    /// Has the result of the last request mirrored.
+    pub(crate) fn mirror_last(&mut self, fetch: MirrorFetch) {
+        if let Some(entry) = self.entries.last_mut() {
+            entry.mirror_fetch = Some(Box::new(fetch));
+        }
+    }
+
+    pub(super) fn mirror_fetch(&self, number: usize) -> Option<&MirrorFetch> {
+        self.entries[number].mirror_fetch.as_deref()
+    }
+
+    pub(super) fn hash(&self, number: usize) -> KeyHash {
+        self.entries[number].hash
     }
 
     /// Whether a request for this key has been deferred, so that later ones have to follow it.
@@ -271,10 +288,14 @@ impl DeferredRequests {
     }
 
     /// Whether the open reads for a key should go to its primary even if another owner is nearer.
-    /// The copy of an earlier write may still be on its way, and `me` describes the primary's item.
+    /// The copy of an earlier write may still be on its way, `me` describes the primary's item, and
+    /// only the primary invalidates mirrors.
     pub(super) fn needs_primary(&self, key: KeyRequests) -> bool {
         let mut open = self.open_of(key).map(|number| &self.entries[number]);
-        open.any(|entry| entry.follows_write || entry.wanted.footprint)
+        open.any(|entry| {
+            let wants_term = entry.mirror_fetch.as_ref().is_some_and(|it| it.request().wants_term);
+            entry.follows_write || entry.wanted.footprint || wants_term
+        })
     }
 
     pub(super) fn is_open(&self, number: usize) -> bool {
@@ -303,24 +324,6 @@ impl DeferredRequests {
     /// Whether another node has been asked to execute a request.
     pub(super) fn was_forwarded(&self, number: usize) -> bool {
         self.entries[number].was_forwarded.get()
-    }
-}
-
-/// Uses the hash of a key as it is.
-#[derive(Default)]
-struct AlreadyHashed(u64);
-
-impl Hasher for AlreadyHashed {
-    fn write(&mut self, _: &[u8]) {
-        unreachable!("a key's hash is one word");
-    }
-
-    fn write_u64(&mut self, hash: u64) {
-        self.0 = hash;
-    }
-
-    fn finish(&self) -> u64 {
-        self.0
     }
 }
 

@@ -129,14 +129,24 @@ counters! {
     bytes_read,
     /// Bytes sent to clients.
     bytes_written,
-    /// Reads answered by an owner other than the primary.
-    reads_from_copies,
+    /// Reads that this node answered as a replica.
+    reads_from_replica,
+    /// Reads that this node answered from a mirror.
+    reads_from_mirror,
+    /// Forwarded reads whose value was not sent, because a mirror had it.
+    reads_revalidated,
+    /// Deferred reads that a replica answered: one in this zone, or one in place of a late primary.
+    reads_past_primary,
+    /// Invalidations sent to the mirrors on other nodes.
+    mirror_invalidations,
     /// Reads sent to other owners because the primary did not answer in time.
     reads_hedged,
     /// Client requests forwarded to other nodes.
     requests_forwarded,
-    /// Reads and touches among them that were answered.
+    /// Reads among them that were answered.
     reads_forwarded,
+    /// Touches among them that were answered.
+    touches_forwarded,
     /// Reads and touches among them that found an item.
     hits_forwarded,
     /// Requests for keys whose owners were all down.

@@ -40,15 +40,17 @@ pub(crate) struct RequestSample<'a> {
     pub(crate) key: &'a [u8],
     /// The length of the value; none if there is no item.
     pub(crate) value_len: Option<u64>,
-    pub(crate) reads: bool,
+    pub(crate) op: SampledOp,
     /// The requests that this one stands for: itself, and those since the last sample.
     pub(crate) requests: u64,
 }
 
 /// The kind of a sampled request.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Debug)]
 pub(crate) enum SampledOp {
     Read,
+    /// A read that a mirror answers with a value of this length.
+    MirrorRead(usize),
     /// Writes a value of this length.
     Store(usize),
     Other,
@@ -85,6 +87,7 @@ struct KeyLoad {
     samples: u64,
     requests: u64,
     hits: u64,
+    mirror_reads: u64,
     bytes: u64,
 }
 
@@ -94,6 +97,7 @@ impl KeyLoad {
             samples: self.samples + other.samples,
             requests: self.requests + other.requests,
             hits: self.hits + other.hits,
+            mirror_reads: self.mirror_reads + other.mirror_reads,
             bytes: self.bytes + other.bytes,
         }
     }
@@ -168,10 +172,12 @@ impl HotKeySketches {
     }
 
     fn add(&mut self, sample: RequestSample<'_>, delimiter: u8) {
-        let RequestSample { hash, key, value_len, reads, requests } = sample;
+        let RequestSample { hash, key, value_len, op, requests } = sample;
+        let reads = matches!(op, SampledOp::Read | SampledOp::MirrorRead(_));
+        let mirror_reads = if matches!(op, SampledOp::MirrorRead(_)) { requests } else { 0 };
         let bytes = requests * value_len.unwrap_or(0);
         let hits = if reads && value_len.is_some() { requests } else { 0 };
-        let load = KeyLoad { samples: 1, requests, hits, bytes };
+        let load = KeyLoad { samples: 1, requests, hits, mirror_reads, bytes };
         self.samples += 1;
         self.by_requests.add(KEYS_KEPT, hash, key, requests, load);
         if bytes > 0 {
@@ -214,6 +220,7 @@ pub(crate) fn heaviest(workers: &[HotKeys], count: usize, now: Timestamp) -> Hea
         key: UriEncoded(key).to_string(),
         requests_per_s: rate(load.requests),
         bytes_per_s: rate(load.bytes),
+        mirror_reads_per_s: rate(load.mirror_reads),
     });
     let prefixes = total_loads(seconds.iter().map(|second| &second.by_prefix));
     let prefixes = heaviest_by(&prefixes, |load| load.requests, count);
@@ -259,7 +266,8 @@ mod tests {
     fn add(worker: &HotKeys, key: &str, value_len: Option<u64>, now: Timestamp) -> u32 {
         let key = key.as_bytes();
         let hash = KeyHash(xxh3_64(key));
-        worker.add(RequestSample { hash, key, value_len, reads: true, requests: 100 }, b':', now)
+        let op = SampledOp::Read;
+        worker.add(RequestSample { hash, key, value_len, op, requests: 100 }, b':', now)
     }
 
     /// Key `n` gets a share of the requests in proportion to `1 / n`.

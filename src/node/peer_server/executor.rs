@@ -25,15 +25,14 @@ use ringcached_transport::gossip::ClusterTime;
 use ringcached_transport::peers::{CALL_MS, Link, PEER_IDLE_MS};
 use ringcached_wire::{
     Ack, Announce, ApplyPhase, CompareDigests, CompareItems, Confirm, Execute, Inspect, Inspected,
-    LeaseRequest, Message, NeverServed, PhaseApplied, RecentReads, Replicate, Reply,
-    SYNC_ENTRIES_MAX, SyncAnswer, SyncDone,
+    Invalidate, LeaseRequest, Message, NeverServed, PhaseApplied, REPLICATE_ITEMS_MAX, ReadLease,
+    RecentReads, Replicate, Reply, SYNC_ENTRIES_MAX, SyncAnswer, SyncDone,
 };
 use smallvec::SmallVec;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::{Arc, Mutex};
 use std::task::{Wake, Waker};
-use std::time::Duration;
 
 /// Executes the requests of other nodes. Belongs to the thread that receives the frames of the
 /// links.
@@ -57,8 +56,10 @@ pub(crate) enum ControlMessage {
     PhaseApplied(RingVersion),
     /// A ring change to apply. With a call number, the coordinator waits for it.
     ApplyPhase(Option<u32>, RingState),
-    /// The sender was granted a primary lease of this length.
-    LeaseRequest(Duration),
+    /// The sender is live, and asks for a lease.
+    LeaseRequest(LeaseRequest),
+    /// The sender wants its read lease back, with this call.
+    RevokeReadLease(u32),
     /// The sender has not served since its process started.
     NeverServed(NeverServed),
 }
@@ -159,9 +160,18 @@ impl PeerExecutor {
             }
             Message::Execute(message) => self.execute(link, &message, now),
             Message::Replicate(message) => self.store_copies(link, &message, now),
+            Message::Invalidate(Invalidate { call, hashes }) => {
+                for hash in words(hashes, REPLICATE_ITEMS_MAX)? {
+                    self.router.shared().mirrors.invalidate(KeyHash(hash));
+                }
+                acknowledge(link, call, true);
+            }
+            Message::ReadLease(ReadLease { call }) => {
+                self.router.rpc().answered(link, call, CallOutcome::ReadLeaseGranted, now);
+            }
             Message::Flush(flush) => {
                 let is_valid = self.router.shared().apply_flush(Version(flush.floor));
-                acknowledge(link, flush.call, is_valid);
+                acknowledge(link, flush.call, is_valid && !self.router.has_absent_reader());
             }
             Message::Clocks(clocks) => {
                 let wall_clocks = &self.router.cluster().wall_clocks;
@@ -210,11 +220,15 @@ impl PeerExecutor {
                 let version = RingVersion { coordinator_epoch, coordinator, ring_epoch };
                 Some(ControlMessage::PhaseApplied(version))
             }
-            Message::LeaseRequest(LeaseRequest { call, term_ms }) => {
-                let accepted = self.router.replica().is_live(link.node());
-                acknowledge(link, call, accepted);
-                let term = Duration::from_millis(term_ms.into());
-                accepted.then_some(ControlMessage::LeaseRequest(term))
+            Message::LeaseRequest(request) => {
+                let is_live = self.router.replica().is_live(link.node());
+                if !is_live {
+                    acknowledge(link, request.call, false);
+                }
+                is_live.then_some(ControlMessage::LeaseRequest(request))
+            }
+            Message::RevokeReadLease(ReadLease { call }) => {
+                Some(ControlMessage::RevokeReadLease(call))
             }
             Message::NeverServed(message) => Some(ControlMessage::NeverServed(message)),
             _ => None,
@@ -312,8 +326,12 @@ impl PeerExecutor {
             for (forwarded, &key) in chunk.iter().zip(&keys) {
                 let op = forwarded.op.by_other_clock(their_now, now);
                 let request = Request { key, op, wanted: forwarded.wanted };
-                match executor.execute(&request, None) {
-                    Reply::Done(response, _) => {
+                let reply = match forwarded.mirror {
+                    Some(mirror) => executor.execute_for_mirror(&request, link.node(), mirror),
+                    None => executor.execute(&request, None),
+                };
+                match reply {
+                    Reply::Done(response, _) | Reply::ForMirror(response, ..) => {
                         accounting.record(&request, Dialect::Classic, &response);
                     }
                     Reply::Failed(failure) => {
@@ -350,6 +368,8 @@ impl PeerExecutor {
                 }
             }
         }
+        // No client waits for the invalidations that the copies may have caused.
+        self.router.send_copies();
         acknowledge(link, message.call, accepted);
     }
 
@@ -422,6 +442,9 @@ impl PeerExecutor {
     ) -> bool {
         let Ok(key) = Key::new(item.key) else { return false };
         let key = HashedKey { key, hash };
+        let is_first = item.body.is_some_and(|body| body.is_first);
+        let source =
+            CopySource { has_current_expiry: source.has_current_expiry && !is_first, ..source };
         match self.router.replica().merge(key, &to_replicated_item(item, now), source, now) {
             Some(outcome) => matches!(outcome, MergeOutcome::Stored | MergeOutcome::Outdated),
             // An owner sends needless copies at the end of a ring change. Any other sender stands in
@@ -518,7 +541,7 @@ mod tests {
         let requests = commands.iter().map(|command| {
             let value = command.value_in(command.body().unwrap()).unwrap();
             let (Request { key, op, wanted }, _) = command.translate(value, shared.now());
-            ForwardedRequest { key: key.key, op, wanted }
+            ForwardedRequest { key: key.key, op, wanted, mirror: None }
         });
         let call = Execute {
             call: 1,
@@ -541,6 +564,7 @@ mod tests {
             Reply::Failed(failure) => Failed(failure),
             Reply::Postponed { value_len } => Postponed(value_len),
             Reply::Refused => panic!("the only node is the primary"),
+            Reply::ForMirror(..) => panic!("no mirror was asked for"),
         };
         executed.replies.iter().map(summarise).collect()
     }

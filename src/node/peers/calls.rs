@@ -1,6 +1,7 @@
 //! The calls to one peer that are in flight, each with a deadline.
 
 use super::completion::{CallOutcome, Completion};
+use super::mirror_holders::Holding;
 use ringcached_protocol::item::Timestamp;
 use ringcached_transport::peers::CALL_MS;
 use std::sync::Arc;
@@ -16,6 +17,8 @@ pub(crate) struct Call {
     pub(crate) waiter: (Arc<Completion>, u16),
     /// The slots to mark as stale if the call fails.
     pub(crate) slots: Vec<u32>,
+    /// The mirrors that the call invalidates.
+    pub(crate) holdings: Vec<Holding>,
     /// Whether the call forwards requests.
     pub(crate) has_requests: bool,
     /// The call ends at this time, answered or not.
@@ -28,6 +31,7 @@ impl Call {
         Self {
             waiter: (Arc::clone(completion), number),
             slots: Vec::new(),
+            holdings: Vec::new(),
             has_requests: false,
             deadline: now.after_ms(CALL_MS),
         }

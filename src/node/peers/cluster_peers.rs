@@ -4,17 +4,20 @@ use super::active_batches::ActiveBatches;
 use super::breaker::Breakers;
 use super::calls::Call;
 use super::completion::{CallOutcome, Completion};
-use super::copies::CopyBatch;
+use super::copies::{CopiedWrite, CopyBatch};
 use super::counters::{FailoverCounters, SyncCounters};
 use super::departures::Departures;
 use super::directory::PeerDirectory;
 use super::draining::DrainHandle;
 use super::held_leases::HeldLeases;
+use super::link_traffic::{LinkTraffic, SentBytes};
+use super::mirror_holders::MirrorHolders;
 use super::outdated::OutdatedSlots;
 use super::overview::{ClientRoster, ClusterOverview, OverviewCell};
 use super::peer::{FailedCall, Peer};
 use super::purge::Purges;
 use super::reach::UnreachableNodes;
+use super::readers::Readers;
 use super::slots::SharedSlotSet;
 use super::stale_slots::StaleSlots;
 use super::stall::StallWatch;
@@ -25,8 +28,8 @@ use super::wall_clocks::WallClocks;
 use crate::peers::breaker::BREAKER_FAILURES;
 use crate::settings::write_ack::WriteAck;
 use ringcached_cluster::{ClusterView, NodeInfo};
-use ringcached_protocol::item::{HashedKey, Timestamp, Version};
-use ringcached_ring::NodeId;
+use ringcached_protocol::item::{HashedKey, Op, Timestamp, Version};
+use ringcached_ring::{KeyHash, NodeId};
 use ringcached_store::StoredItem;
 use ringcached_sync::Locked;
 use ringcached_transport::peers::Link;
@@ -50,6 +53,8 @@ pub(crate) struct ClusterPeers {
     pub(crate) held_back: SharedSlotSet,
     pub(crate) failovers: FailoverCounters,
     pub(crate) leases: HeldLeases,
+    pub(crate) readers: Readers,
+    pub(crate) mirror_holders: MirrorHolders,
     pub(crate) active_batches: ActiveBatches,
     /// This node leaves or has stepped down, and executes nothing any more.
     stepped_down: AtomicBool,
@@ -66,6 +71,7 @@ pub(crate) struct ClusterPeers {
     /// The nodes that have gone, for operators.
     pub(crate) departures: Mutex<Departures>,
     pub(crate) peers: PeerDirectory,
+    traffic: LinkTraffic,
     pub(crate) stalls: StallWatch,
     /// The addresses that clients get.
     roster: Mutex<ClientRoster>,
@@ -92,10 +98,12 @@ impl ClusterPeers {
         batch: &mut CopyBatch,
         view: &ClusterView,
         HashedKey { key, hash }: HashedKey<'_>,
+        op: &Op<'_>,
         item: &StoredItem<'_>,
     ) {
         let key = key.bytes();
         let slot = view.slot(hash);
+        let write = CopiedWrite { slot, makes_version: !matches!(op, Op::Get(_) | Op::Touch(_)) };
         let needs_all = view.needs_all(hash);
         let needs_owners = needs_all || self.write_ack == WriteAck::All;
         let (owners, write_only) = view.owners_for_write(hash);
@@ -112,26 +120,52 @@ impl ClusterPeers {
                     batch.leave_out(node);
                 }
             } else if is_required {
-                batch.add_required_copy(node, slot, key, item);
+                batch.add_required_copy(node, write, key, item);
             } else {
-                batch.add_copy(node, slot, key, item);
+                batch.add_copy(node, write, key, item);
             }
         }
+    }
+
+    /// Adds invalidations for the mirrors of a key that has just changed. Returns their number.
+    #[inline]
+    pub(crate) fn invalidate_mirrors(
+        &self,
+        batch: &mut CopyBatch,
+        hash: KeyHash,
+        now: Timestamp,
+    ) -> u64 {
+        let mut count = 0;
+        self.mirror_holders.of(hash, now, |node, holding| {
+            if self.readers.contains(node) {
+                batch.add_invalidation(node, holding);
+                count += 1;
+            }
+        });
+        count
     }
 
     pub(crate) fn linked(&self, link: &Arc<Link>) {
         let node = link.node();
         let peer = self.peers.get_or_add(node);
+        self.traffic.add(link);
         self.close_breaker(node);
-        self.mark_all_stale(node, peer.linked(link));
+        self.settle_all(node, peer.linked(link));
         if link.lane() == BULK_LANE {
             self.transfers.wake();
         }
     }
 
+    /// What this node has sent on its links since it started.
+    pub(crate) fn sent_bytes(&self) -> SentBytes {
+        let overview = self.overview();
+        self.traffic.sums(|node| overview.is_in_other_zone(node))
+    }
+
     pub(crate) fn unlinked(&self, link: &Arc<Link>) {
+        self.traffic.remove(link, self.overview().is_in_other_zone(link.node()));
         if let Some(peer) = self.peers.get(link.node()) {
-            self.mark_all_stale(peer.node, peer.unlinked(link));
+            self.settle_all(peer.node, peer.unlinked(link));
         }
     }
 
@@ -149,7 +183,7 @@ impl ClusterPeers {
         self.breakers.clear(node);
         self.wall_clocks.forget(node);
         if let Some(peer) = self.peers.get(node) {
-            self.mark_all_stale(node, peer.give_up());
+            self.settle_all(node, peer.give_up());
         }
     }
 
@@ -303,18 +337,22 @@ impl ClusterPeers {
             if !overdue.is_empty() {
                 self.count_timeout(peer.node, now);
             }
-            self.mark_all_stale(peer.node, overdue);
+            self.settle_all(peer.node, overdue);
         }
     }
 
-    fn mark_all_stale(&self, node: NodeId, failed: Vec<FailedCall>) {
+    fn settle_all(&self, node: NodeId, failed: Vec<FailedCall>) {
         for failed in failed {
-            self.mark_stale(node, failed);
+            self.settle(node, failed);
         }
     }
 
-    /// Marks the slots of copies that did not reach a node as stale.
-    pub(crate) fn mark_stale(&self, node: NodeId, failed: FailedCall) {
+    /// Marks the slots of copies that did not reach a node as stale, and has their writes wait until
+    /// the node answers no reads.
+    pub(crate) fn settle(&self, node: NodeId, failed: FailedCall) {
         self.stale.mark_missed(node, failed.slots);
+        if let Some(call) = failed.held {
+            self.readers.end_with_lease(node, call);
+        }
     }
 }

@@ -17,6 +17,8 @@ pub(crate) enum CallOutcome {
     Inspected(Arc<[u8]>),
     /// The other node accepted the message.
     Accepted,
+    /// The other node granted a lease that covers reads.
+    ReadLeaseGranted,
     /// The other node refused the message, for example because it considers this node down.
     Refused,
     /// The call was never sent, so it had no effect.
@@ -25,6 +27,8 @@ pub(crate) enum CallOutcome {
     Lost,
     /// The other node is down.
     PeerDown,
+    /// An invalidation did not arrive, and is no longer needed: the node's read lease is over.
+    ReadLeaseOver,
 }
 
 impl CallOutcome {
@@ -37,21 +41,27 @@ impl CallOutcome {
     }
 }
 
-/// A few calls of one batch. The capacity fits all owners of a key, both before and after a ring
-/// change.
+/// Some calls of one batch. The capacity fits all owners of a key, both before and after a ring
+/// change. A set that outgrows it, for a key with many mirrors, stands for all awaited calls.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct CallSet {
     numbers: [u16; Self::MOST],
     len: u8,
+    has_overflowed: bool,
 }
 
 impl CallSet {
     const MOST: usize = 2 * ringcached_ring::COPIES_MAX as usize;
 
     pub(crate) fn push(&mut self, call: u16) {
-        if !self.iter().any(|other| other == call) && (self.len as usize) < Self::MOST {
-            self.numbers[self.len as usize] = call;
+        if self.iter().any(|other| other == call) {
+            return;
+        }
+        if let Some(place) = self.numbers.get_mut(usize::from(self.len)) {
+            *place = call;
             self.len += 1;
+        } else {
+            self.has_overflowed = true;
         }
     }
 
@@ -90,7 +100,8 @@ enum CallState {
 impl CallState {
     /// Whether the call has done what is needed. Nothing is needed of a node that is down.
     fn is_met(&self) -> bool {
-        matches!(self, Self::Answered(CallOutcome::Accepted | CallOutcome::PeerDown))
+        use CallOutcome::{Accepted, PeerDown, ReadLeaseOver};
+        matches!(self, Self::Answered(Accepted | PeerDown | ReadLeaseOver))
     }
 }
 
@@ -149,6 +160,11 @@ impl Completion {
     /// Whether all live nodes have accepted these calls; `None` while any of them is open.
     pub(crate) fn is_met(&self, calls: CallSet) -> Option<bool> {
         let state = self.state.locked();
+        if calls.has_overflowed {
+            let mut awaited =
+                state.call_states.iter().filter(|it| !matches!(it, CallState::Ignored));
+            return state.is_complete().then(|| awaited.all(CallState::is_met));
+        }
         let calls = || calls.iter().map(|call| &state.call_states[usize::from(call)]);
         let is_open = calls().any(|call| matches!(call, CallState::Open));
         (!is_open).then(|| calls().all(CallState::is_met))

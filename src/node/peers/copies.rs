@@ -1,6 +1,8 @@
-//! Copies of items on their way to other owners, gathered into one message for each node.
+//! Copies of items on their way to other owners, and invalidations on their way to mirrors. Each node
+//! gets one message of either kind.
 
 use super::completion::{CallSet, Completion};
+use super::mirror_holders::Holding;
 use bytes::Bytes;
 use ringcached_protocol::item::{Meta, Timestamp};
 use ringcached_ring::NodeId;
@@ -68,17 +70,26 @@ impl CopyBatch {
     pub(crate) fn add_required_copy(
         &mut self,
         to: NodeId,
-        slot: u32,
+        write: CopiedWrite,
         key: &[u8],
         item: &StoredItem<'_>,
     ) {
-        let call = self.add_item(to, Some(slot), key, item);
+        let call = self.add_item(to, Some(write), key, item);
         self.require(call);
     }
 
     /// Notes that an owner gets no copy of what the current request has written, because it is down.
+    /// The reply waits until its read lease is over.
     pub(crate) fn leave_out(&mut self, owner: NodeId) {
         let call = self.call_to(owner, Cargo::Nothing);
+        self.require(call);
+    }
+
+    /// Invalidates a mirror of what the current request has written. The reply waits for that.
+    pub(crate) fn add_invalidation(&mut self, to: NodeId, holding: Holding) {
+        let call = self.call_to(to, Cargo::Invalidations);
+        self.calls[call].holdings.push(holding);
+        self.items += 1;
         self.require(call);
     }
 
@@ -88,8 +99,14 @@ impl CopyBatch {
     }
 
     /// Adds a copy that needs no acknowledgement.
-    pub(crate) fn add_copy(&mut self, to: NodeId, slot: u32, key: &[u8], item: &StoredItem<'_>) {
-        self.add_item(to, Some(slot), key, item);
+    pub(crate) fn add_copy(
+        &mut self,
+        to: NodeId,
+        write: CopiedWrite,
+        key: &[u8],
+        item: &StoredItem<'_>,
+    ) {
+        self.add_item(to, Some(write), key, item);
     }
 
     /// Adds an item of a slot sync, which is repeated as a whole if a message fails.
@@ -115,12 +132,12 @@ impl CopyBatch {
     fn add_item(
         &mut self,
         to: NodeId,
-        slot: Option<u32>,
+        write: Option<CopiedWrite>,
         key: &[u8],
         item: &StoredItem<'_>,
     ) -> usize {
         let number = self.call_to(to, Cargo::Items);
-        self.calls[number].add(slot, key, item);
+        self.calls[number].add(write, key, item);
         self.items += 1;
         self.bytes += key.len() + item.value_len();
         number
@@ -138,10 +155,20 @@ impl CopyBatch {
     }
 }
 
+/// The write that a copy is made for.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct CopiedWrite {
+    /// The slot to mark as stale if the copy fails.
+    pub(crate) slot: u32,
+    /// False if the write has only changed the item's expiry, or who may recache it.
+    pub(crate) makes_version: bool,
+}
+
 /// What a call takes to its node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Cargo {
     Items,
+    Invalidations,
     /// The node is down, so the call is never sent.
     Nothing,
 }
@@ -154,6 +181,7 @@ pub(crate) struct CopyCall {
     items: Vec<CopiedItem>,
     /// The keys and the small values, one after the other.
     bytes: Vec<u8>,
+    holdings: Vec<Holding>,
     is_awaited: bool,
     /// Whether one of the copies may have been replaced without this node's knowledge.
     has_unconfirmed: bool,
@@ -162,8 +190,8 @@ pub(crate) struct CopyCall {
 /// A copied item. Its key ends at `key_end`, and its value at `value_end` unless it is large.
 #[derive(Debug)]
 struct CopiedItem {
-    /// The slot to mark as stale if the copy fails.
-    slot: Option<u32>,
+    /// None for a copy that is not made by a write.
+    write: Option<CopiedWrite>,
     key_end: usize,
     value_end: usize,
     large_value: Option<Bytes>,
@@ -174,10 +202,18 @@ struct CopiedItem {
 impl CopyCall {
     fn new(to: NodeId, cargo: Cargo, capacity: usize) -> Self {
         let bytes = Vec::with_capacity(capacity);
-        Self { to, cargo, items: Vec::new(), bytes, is_awaited: false, has_unconfirmed: false }
+        Self {
+            to,
+            cargo,
+            items: Vec::new(),
+            bytes,
+            holdings: Vec::new(),
+            is_awaited: false,
+            has_unconfirmed: false,
+        }
     }
 
-    fn add(&mut self, slot: Option<u32>, key: &[u8], item: &StoredItem<'_>) {
+    fn add(&mut self, write: Option<CopiedWrite>, key: &[u8], item: &StoredItem<'_>) {
         let is_tombstone = item.is_tombstone();
         let large_value = item.large_value().map(Bytes::from_owner);
         let is_copied = !is_tombstone && large_value.is_none();
@@ -191,7 +227,7 @@ impl CopyCall {
         }
         let value_end = self.bytes.len();
         let meta = item.meta();
-        self.items.push(CopiedItem { slot, key_end, value_end, large_value, meta, is_tombstone });
+        self.items.push(CopiedItem { write, key_end, value_end, large_value, meta, is_tombstone });
     }
 
     pub(crate) fn receiver(&self) -> NodeId {
@@ -200,6 +236,11 @@ impl CopyCall {
 
     pub(crate) fn cargo(&self) -> Cargo {
         self.cargo
+    }
+
+    /// The mirrors to invalidate.
+    pub(crate) fn holdings(&self) -> &[Holding] {
+        &self.holdings
     }
 
     pub(crate) fn has_unconfirmed(&self) -> bool {
@@ -216,7 +257,8 @@ impl CopyCall {
             let Meta { flags, expiry, version, cas, recache, .. } = item.meta;
             let body = (!item.is_tombstone).then(|| {
                 let value = item.large_value.as_deref().unwrap_or(small_value);
-                ReplicaBody { cas, flags, stale: recache.stale, won: recache.won, value }
+                let is_first = item.write.is_some_and(|write| write.makes_version);
+                ReplicaBody { cas, flags, stale: recache.stale, won: recache.won, is_first, value }
             });
             ReplicaItem { key, version: version.0, left_s: expiry.to_left(now), body }
         });
@@ -232,7 +274,7 @@ impl CopyCall {
 
     /// The slots to mark as stale if the call fails.
     pub(crate) fn slots(&self) -> Vec<u32> {
-        self.items.iter().filter_map(|item| item.slot).collect()
+        self.items.iter().filter_map(|item| Some(item.write?.slot)).collect()
     }
 }
 

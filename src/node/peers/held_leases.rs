@@ -1,4 +1,4 @@
-//! The leases that this node holds as a primary.
+//! The leases that this node holds: to execute as a primary, and to answer reads from its copies.
 
 use ringcached_cluster::ClusterView;
 use ringcached_protocol::item::Timestamp;
@@ -19,16 +19,19 @@ pub(crate) struct HeldLeases {
     term_ms: AtomicU64,
     /// The time at which the first of the leases ends, in Unix milliseconds.
     all_until: AtomicU64,
+    /// The time at which the first of them no longer covers reads.
+    all_reads_until: AtomicU64,
     /// The last lease from each node.
-    leases: Published<BTreeMap<NodeId, PrimaryLease>>,
+    leases: Published<BTreeMap<NodeId, HeldLease>>,
     /// This node sees less than a majority of the nodes on the ring.
     pub(crate) in_minority: AtomicBool,
 }
 
 /// The last lease that one node has granted.
-#[derive(Clone, Copy, Debug)]
-struct PrimaryLease {
+#[derive(Clone, Copy, Debug, Default)]
+struct HeldLease {
     until: Timestamp,
+    reads_until: Timestamp,
     /// Whether the node executes. A joining node may have granted a lease before.
     is_required: bool,
 }
@@ -55,11 +58,25 @@ impl HeldLeases {
             // The node granted nothing for over a term after its last lease. If it had taken over,
             // this node would know by now, as it sees the majority. So only the link between the
             // two is broken.
-            Some(&PrimaryLease { until, .. }) => {
+            Some(&HeldLease { until, .. }) => {
                 now < until || now >= until.after_ms(pause_ms) && !in_minority
             }
             None => false,
         })
+    }
+
+    /// Whether this node holds read leases from all these nodes, which execute.
+    #[inline]
+    pub(crate) fn covers_reads(
+        &self,
+        nodes: impl IntoIterator<Item = NodeId>,
+        now: Timestamp,
+    ) -> bool {
+        if now.unix_ms() < self.all_reads_until.load(Ordering::Acquire) {
+            return true;
+        }
+        let leases = self.leases.load();
+        nodes.into_iter().all(|node| leases.get(&node).is_some_and(|lease| now < lease.reads_until))
     }
 
     /// Whether this node holds leases from all nodes that execute.
@@ -79,17 +96,16 @@ impl HeldLeases {
     pub(crate) fn set_required(&self, view: &ClusterView, me: NodeId, now: Timestamp) {
         let executing = (0..).zip(view.nodes()).filter(|&(index, _)| view.roster().executes(index));
         let executing = executing.map(|(_, &node)| node).filter(|&node| node != me);
-        let mut leases = self.copy();
-        let live = |node: &NodeId| view.roster().is_available(*node);
-        leases.retain(|node, _| live(node));
-        for lease in leases.values_mut() {
-            lease.is_required = false;
-        }
-        for node in executing {
-            let none = PrimaryLease { until: now, is_required: true };
-            leases.entry(node).or_insert(none).is_required = true;
-        }
-        self.publish(leases);
+        self.update(|leases| {
+            leases.retain(|&node, _| view.roster().is_available(node));
+            for lease in leases.values_mut() {
+                lease.is_required = false;
+            }
+            for node in executing {
+                let none = HeldLease { until: now, ..HeldLease::default() };
+                leases.entry(node).or_insert(none).is_required = true;
+            }
+        });
     }
 
     /// Sets how long a lease lasts.
@@ -99,25 +115,35 @@ impl HeldLeases {
 
     /// Notes until when `node` has granted a lease.
     pub(crate) fn set(&self, node: NodeId, until: Timestamp) {
-        let mut leases = self.copy();
-        let first = PrimaryLease { until, is_required: false };
-        leases.entry(node).or_insert(first).until = until;
-        self.publish(leases);
+        self.update(|leases| leases.entry(node).or_default().until = until);
+    }
+
+    /// Notes until when the lease from `node` covers reads.
+    pub(crate) fn set_reads(&self, node: NodeId, until: Timestamp) {
+        self.update(|leases| _ = leases.entry(node).and_modify(|it| it.reads_until = until));
+    }
+
+    /// Whether the lease from `node` covers reads.
+    pub(crate) fn covers_reads_from(&self, node: NodeId, now: Timestamp) -> bool {
+        self.leases.load().get(&node).is_some_and(|lease| now < lease.reads_until)
     }
 
     /// Forgets the lease of a node that has restarted.
     pub(crate) fn forget(&self, node: NodeId) {
         self.leases.update(|leases| leases.remove(&node));
+        self.all_reads_until.store(0, Ordering::Release);
     }
 
-    fn publish(&self, leases: BTreeMap<NodeId, PrimaryLease>) {
-        let required = leases.values().filter(|lease| lease.is_required);
-        let first = required.map(|lease| lease.until.unix_ms()).min().unwrap_or(u64::MAX);
-        self.all_until.store(first, Ordering::Release);
+    /// Only the control thread calls this, so no other change can come in between.
+    fn update(&self, change: impl FnOnce(&mut BTreeMap<NodeId, HeldLease>)) {
+        let mut leases = BTreeMap::clone(&self.leases.load());
+        change(&mut leases);
+        let first = |end: fn(&HeldLease) -> Timestamp| {
+            let required = leases.values().filter(|lease| lease.is_required);
+            required.map(|lease| end(lease).unix_ms()).min()
+        };
+        self.all_until.store(first(|it| it.until).unwrap_or(u64::MAX), Ordering::Release);
+        self.all_reads_until.store(first(|it| it.reads_until).unwrap_or(0), Ordering::Release);
         self.leases.publish(leases);
-    }
-
-    fn copy(&self) -> BTreeMap<NodeId, PrimaryLease> {
-        BTreeMap::clone(&self.leases.load())
     }
 }

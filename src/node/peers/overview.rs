@@ -38,6 +38,12 @@ pub(crate) struct OverviewCell {
 }
 
 impl ClusterOverview {
+    /// Whether a node is known to be in another zone than this one.
+    pub(crate) fn is_in_other_zone(&self, node: NodeId) -> bool {
+        let other = self.members.find(node).and_then(|member| member.info.as_ref());
+        other.zip(self.info.as_ref()).is_some_and(|(other, me)| other.zone != me.zone)
+    }
+
     /// The name of a node, this one included. Its ID if the name is unknown.
     pub(crate) fn name(&self, node: NodeId) -> String {
         let me = self.info.as_ref().filter(|me| me.node == node);

@@ -3,6 +3,8 @@
 use super::calls::{Call, CallTable};
 use super::completion::CallOutcome;
 use super::latency::PeerLatency;
+use super::mirror_holders::Holding;
+use super::readers::HeldCall;
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::NodeId;
 use ringcached_sync::Locked;
@@ -100,10 +102,12 @@ impl Drop for LockedCalls<'_> {
     }
 }
 
-/// A call that has failed. The caller has to mark the slots of its copies.
+/// A call that has failed. Its caller has to [settle](super::ClusterPeers::settle) it.
 #[derive(Debug)]
 pub(crate) struct FailedCall {
     pub(crate) slots: Vec<u32>,
+    /// Set if the call has not ended yet, because its writes may be acknowledged without the node.
+    pub(crate) held: Option<HeldCall>,
 }
 
 impl Peer {
@@ -200,26 +204,26 @@ impl Peer {
         }
     }
 
-    /// Ends a call with the outcome that its reply gives.
+    /// Ends a call with the outcome that its reply gives. Returns the mirrors that it has invalidated.
     pub(crate) fn answered(
         &self,
         link: &Link,
         number: u32,
         outcome: CallOutcome,
         now: Timestamp,
-    ) -> Result<(), FailedCall> {
+    ) -> Result<Vec<Holding>, FailedCall> {
         let call = self.lock_link(link).and_then(|mut state| {
             state.last_reply_ms = now.unix_ms();
             state.calls.end(number)
         });
         // The call has already ended, for example at its deadline.
-        let Some(call) = call else { return Ok(()) };
+        let Some(call) = call else { return Ok(Vec::new()) };
         self.latency.note(now.unix_ms().saturating_sub(started_ms(&call)), now);
         match outcome {
             CallOutcome::Refused => Err(self.fail(call, outcome)),
             outcome => {
                 call.end(outcome);
-                Ok(())
+                Ok(call.holdings)
             }
         }
     }
@@ -411,8 +415,16 @@ fn unsent(call: Call) -> FailedCall {
 }
 
 pub(crate) fn failed(call: Call, outcome: CallOutcome) -> FailedCall {
-    call.end(outcome);
-    FailedCall { slots: call.slots }
+    let later = match outcome {
+        _ if !call.holdings.is_empty() => CallOutcome::ReadLeaseOver,
+        CallOutcome::PeerDown if !call.slots.is_empty() => CallOutcome::PeerDown,
+        outcome => {
+            call.end(outcome);
+            return FailedCall { slots: call.slots, held: None };
+        }
+    };
+    let (completion, number) = call.waiter;
+    FailedCall { slots: call.slots, held: Some(HeldCall::new(completion, number, later)) }
 }
 
 #[cfg(test)]

@@ -1,7 +1,6 @@
 //! The replies to one call, with their values.
 
 use bytes::Bytes;
-use ringcached_protocol::item::Response;
 use ringcached_ring::NodeId;
 use ringcached_store::{INLINE_VALUE_BYTES_MAX, StoredItem};
 use ringcached_wire::{Executed, Reply};
@@ -32,11 +31,20 @@ pub(crate) enum Value<'a> {
     Large(&'a Bytes),
 }
 
+impl Value<'_> {
+    pub(crate) fn len(self) -> usize {
+        match self {
+            Self::Small(bytes) => bytes.len(),
+            Self::Large(bytes) => bytes.len(),
+        }
+    }
+}
+
 impl Replies {
     /// Takes the replies out of a message. If its `frame` can be shared, large values stay there.
     pub(crate) fn received(executed: &Executed<'_>, frame: Option<&Bytes>) -> Self {
         let lengths = executed.replies.iter().map(|reply| match reply {
-            Reply::Done(_, Some(value)) => value.len(),
+            Reply::Done(_, Some(value)) | Reply::ForMirror(_, Some(value), _) => value.len(),
             _ => 0,
         });
         let value_bytes = lengths.sum();
@@ -67,8 +75,8 @@ impl Replies {
         self.list.push(reply.map_value(|()| KeptValue::Small(0..0)));
     }
 
-    /// Adds a response with the value of this item.
-    pub(crate) fn push_with_value(&mut self, response: Response, item: &StoredItem<'_>) {
+    /// Adds a reply with the value of this item.
+    pub(crate) fn push_with_value(&mut self, reply: Reply<()>, item: &StoredItem<'_>) {
         let from = self.small_values.len();
         let value = if let Some(large) = item.large_value() {
             KeptValue::Large(Bytes::from_owner(large))
@@ -77,7 +85,7 @@ impl Replies {
             KeptValue::Small(from..self.small_values.len())
         };
         self.value_bytes += item.value_len();
-        self.list.push(Reply::Done(response, Some(value)));
+        self.list.push(reply.map_value(|()| value));
     }
 
     /// Replaces a reply by one without a value.

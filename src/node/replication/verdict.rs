@@ -10,7 +10,7 @@ use ringcached_wire::{CompareItems, Confirm, DecodeError, ForgottenSlot, ListedI
 
 /// Seconds by which the expiries of two copies may differ although no `touch` was missed. Each node
 /// rounds the remaining time to its own seconds, and a message takes time.
-const EXPIRY_SLACK_S: u32 = 2;
+pub(crate) const EXPIRY_SLACK_S: u32 = 2;
 
 /// The entry for an item or a tombstone of this node.
 pub(super) fn listed(hash: KeyHash, item: &StoredItem<'_>, now: Timestamp) -> ListedItem {

@@ -14,7 +14,7 @@ use crate::rpc::Rpc;
 use crate::shared::Shared;
 use crate::shared_view::ViewReader;
 use replica::LocalReplica;
-use ringcached_cluster::{ClusterView, ReadCandidate, ReadFrom, nearest};
+use ringcached_cluster::ClusterView;
 use ringcached_protocol::item::{Failure, HashedKey, Timestamp};
 use ringcached_ring::{KeyHash, NodeId};
 use ringcached_store::PREFETCH_MAX;
@@ -23,7 +23,6 @@ use std::cell::{Cell, RefCell, RefMut};
 use std::ops::Deref;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
 use std::{fmt, thread};
 
 /// Routes requests by key, for all sessions of one worker.
@@ -171,50 +170,56 @@ impl Router {
     /// as correct as one with it, however long the batch takes.
     #[inline]
     pub(crate) fn primary_for_read(&self, hash: KeyHash) -> Primary {
-        let first_read_at = || {
-            let at = self.first_read_at.get().unwrap_or_else(|| self.shared.now());
-            self.first_read_at.set(Some(at));
-            at
-        };
-        self.authority(|it| it.primary(hash, first_read_at))
+        self.authority(|it| it.primary(hash, || self.first_read_at()))
     }
 
-    /// The owner to read a key from, if `--read-from` prefers one to the primary.
     #[inline]
-    pub(crate) fn preferred_replica(&self, hash: KeyHash, primary: Primary) -> Option<NodeId> {
-        // No copy is newer than the primary's.
-        if self.shared.settings.read_from == ReadFrom::Primary || primary == Primary::Me {
+    fn first_read_at(&self) -> Timestamp {
+        let at = self.first_read_at.get().unwrap_or_else(|| self.shared.now());
+        self.first_read_at.set(Some(at));
+        at
+    }
+
+    /// Whether a read of the current batch may be answered from a copy on this node.
+    #[inline]
+    pub(crate) fn has_read_lease(&self, hash: KeyHash) -> bool {
+        self.authority(|it| it.has_read_lease(hash, self.first_read_at()))
+    }
+
+    /// Whether a node that is down may still answer reads, by a lease from this one. Nobody tells it of
+    /// a flush.
+    pub(crate) fn has_absent_reader(&self) -> bool {
+        self.cluster().readers.any(|node| !self.replica().is_live(node))
+    }
+
+    /// The replica to ask for a key before its primary, because only the replica is in this zone.
+    /// Without a read lease of its own, this node expects that the replica has none either.
+    #[inline]
+    pub(crate) fn replica_in_zone(&self, hash: KeyHash) -> Option<NodeId> {
+        if !self.view(|view| view.roster().has_several_zones()) {
             return None;
         }
-        self.view(|view| self.nearest_owner(view, hash)).filter(|&it| primary != Primary::Other(it))
-    }
-
-    fn nearest_owner(&self, view: &ClusterView, hash: KeyHash) -> Option<NodeId> {
-        let zone = view.roster().index_of(self.me()).map(|me| view.roster().zone(me));
-        let owners =
-            view.read_owners(hash).into_iter().filter(|&owner| view.roster().executes(owner));
-        nearest(owners.filter_map(|owner| {
-            let node = view.node(owner);
-            let candidate = ReadCandidate {
-                node,
-                is_local: node == self.me(),
-                is_in_zone: zone == Some(view.roster().zone(owner)),
-                is_unresponsive: false,
-                round_trip: Duration::ZERO,
-            };
-            if candidate.is_local {
-                return self.cluster().may_execute(self.now()).then_some(candidate);
-            }
-            self.rpc.with_linked_peer(node, |peer| {
-                let is_unresponsive = peer.is_silent(self.now());
-                ReadCandidate { is_unresponsive, round_trip: peer.round_trip(), ..candidate }
-            })
-        }))
+        let is_responsive = |&node: &NodeId| {
+            self.rpc.with_linked_peer(node, |peer| !peer.is_silent(self.now())) == Some(true)
+        };
+        let replica = self.view(|view| view.replicas_in_zone(hash, self.me()).find(is_responsive));
+        // This node may have a write that it has yet to pass on, and offers that to the primary.
+        let is_primary_stale = |view: &ClusterView| {
+            view.primary(hash).is_some_and(|it| self.cluster().stale.has(it, view.slot(hash)))
+        };
+        replica.filter(|_| !self.view(is_primary_stale) && self.has_read_lease(hash))
     }
 
     /// The copies of what the current batch has written.
     pub(crate) fn copies(&self) -> RefMut<'_, CopyBatch> {
         self.copies.borrow_mut()
+    }
+
+    /// Adds invalidations to the current batch, for the mirrors of a key that has just changed.
+    #[inline]
+    pub(crate) fn invalidate_mirrors(&self, hash: KeyHash) {
+        let count = self.cluster().invalidate_mirrors(&mut self.copies(), hash, self.now());
+        self.counters().mirror_invalidations.add(count);
     }
 
     /// Sends the copies of the current batch, if it has any.
@@ -231,7 +236,7 @@ impl Router {
         }
     }
 
-    /// Prefetches the items of the keys whose first owner is this node, up to `PREFETCH_MAX`. A
+    /// Prefetches the items of the keys that this node owns, up to `PREFETCH_MAX`. A
     /// single key is not looked up in the ring for that.
     pub(crate) fn prefetch(&self, keys: impl Iterator<Item = KeyHash>) {
         let mut hashes = [KeyHash(0); PREFETCH_MAX];
@@ -251,7 +256,7 @@ impl Router {
     }
 }
 
-/// Moves the hashes whose first owner is `me` to the front, and returns their number. The loop is
+/// Moves the hashes of the keys that `me` owns to the front, and returns their number. The loop is
 /// short, so that its waits for memory overlap. The next lookup finds these entries of the ring in
 /// the processor's cache.
 fn partition_local(view: &ClusterView, me: NodeId, hashes: &mut [KeyHash]) -> usize {
@@ -262,7 +267,7 @@ fn partition_local(view: &ClusterView, me: NodeId, hashes: &mut [KeyHash]) -> us
     let me = view.roster().index_of(me);
     let mut is_local = [false; PREFETCH_MAX];
     for (is_local, &hash) in is_local.iter_mut().zip(&*hashes) {
-        *is_local = Some(table.owners(hash).primary()) == me;
+        *is_local = me.is_some_and(|me| table.owners(hash).contains(me));
     }
     let mut local = 0;
     for at in 0..hashes.len() {

@@ -141,6 +141,10 @@ impl<'a> LocalReplica<'a> {
         let accepts = self.receives_writes(key.hash, self.router.me()) || !self.is_up_to_date(now);
         let outcome =
             accepts.then(|| self.router.shared.store.merge_from(key, now, copied, source));
+        // A primary gets newer copies from the other side of a partition, or from a failed primary.
+        if accepts && self.router.view(|view| view.primary(key.hash)) == Some(self.router.me()) {
+            self.router.invalidate_mirrors(key.hash);
+        }
         if accepts && self.router.shared.watch.wants(Topic::Changes) {
             self.router.shared.watch.announce_change(key.bytes(), now);
         }

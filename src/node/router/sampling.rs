@@ -33,13 +33,12 @@ impl Sampler {
     #[cold]
     pub(super) fn take(&self, shared: &Shared, key: HashedKey<'_>, op: SampledOp, now: Timestamp) {
         let value_len = match op {
-            SampledOp::Store(len) => Some(len as u64),
+            SampledOp::Store(len) | SampledOp::MirrorRead(len) => Some(len as u64),
             _ => shared.store.peek(key, now, |found| found.value_len() as u64),
         };
         let HashedKey { key, hash } = key;
-        let reads = matches!(op, SampledOp::Read);
         let requests = u64::from(self.gap.get()) + 1;
-        let sample = RequestSample { hash, key: key.bytes(), value_len, reads, requests };
+        let sample = RequestSample { hash, key: key.bytes(), value_len, op, requests };
         let distance =
             shared.hot_keys[self.worker].add(sample, shared.settings.prefix_delimiter, now);
         // Requests may come in a rhythm, so the distances are random (xorshift).

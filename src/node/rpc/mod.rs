@@ -11,10 +11,12 @@ pub(crate) mod timers;
 use crate::peers::ClusterPeers;
 use crate::peers::calls::Call;
 use crate::peers::completion::{CallOutcome, Completion};
-use crate::peers::copies::{Cargo, CopyBatch, SentCopies};
+use crate::peers::copies::{Cargo, CopyBatch, CopyCall, SentCopies};
 use crate::peers::directory::PeerMap;
 use crate::peers::latency::HEDGE_MS;
+use crate::peers::mirror_holders::Holding;
 use crate::peers::peer::{Peer, failed};
+use crate::peers::readers::HeldCall;
 use crate::shared::Shared;
 use bytes::Bytes;
 use reply_memory::ReplyMemory;
@@ -23,7 +25,7 @@ use ringcached_ring::NodeId;
 use ringcached_store::IN_FLIGHT_MS;
 use ringcached_sync::Subscriber;
 use ringcached_transport::peers::{CALL_MS, Link, SendRefused};
-use ringcached_wire::{Execute, Message, Replicate};
+use ringcached_wire::{Execute, Invalidate, Message, Replicate};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -94,47 +96,70 @@ impl Rpc {
         completion
     }
 
-    /// Sends copies of items to their other owners.
+    /// Sends copies of items to their other owners, and invalidates their mirrors.
     pub(crate) fn replicate(&self, batch: &CopyBatch, now: Timestamp) -> SentCopies {
-        let store = &self.shared.store;
-        let floor = store.flush_floor(now).0;
-        let as_of = batch.transfer_as_of().unwrap_or_else(|| store.version_time(now));
-        let settled = Timestamp::from_unix_ms(as_of.unix_ms().saturating_sub(IN_FLIGHT_MS));
         let sent = SentCopies::new(batch, now);
         let is_awaited = !sent.completion.is_complete();
         for (number, copies) in (0..).zip(batch.calls()) {
+            let to = copies.receiver();
             let call = Call::awaited_by(&sent.completion, number, now);
-            if copies.cargo() == Cargo::Nothing {
-                call.end(CallOutcome::PeerDown);
-                continue;
-            }
-            let call = Call { slots: copies.slots(), ..call };
-            let current_until =
-                if copies.has_unconfirmed() { Version::ZERO } else { Version::start_of(settled) };
-            self.send(copies.receiver(), call, |call, link| {
-                let (items, large_values) = copies.items(now);
-                let current_until = current_until.0;
-                let message = Message::Replicate(Replicate { call, floor, current_until, items });
-                if copies.has_unconfirmed() {
-                    // The requests that follow an offer must not overtake it.
-                    send(link, &message, &[])
-                } else if is_awaited || !large_values.is_empty() {
-                    send(link, &message, &large_values)
-                } else {
-                    // Copies that no client waits for can share a packet with later messages.
-                    link.send_deferred(|frame| message.encode(frame))
+            match copies.cargo() {
+                Cargo::Items => {
+                    self.send(to, Call { slots: copies.slots(), ..call }, |call, link| {
+                        let (items, large_values) = copies.items(now);
+                        let floor = self.shared.store.flush_floor(now).0;
+                        let current_until = self.current_until(batch, copies, now).0;
+                        let message =
+                            Message::Replicate(Replicate { call, floor, current_until, items });
+                        if copies.has_unconfirmed() {
+                            // The requests that follow an offer must not overtake it.
+                            send(link, &message, &[])
+                        } else if is_awaited || !large_values.is_empty() {
+                            send(link, &message, &large_values)
+                        } else {
+                            // Copies that no client waits for can share a packet with later messages.
+                            link.send_deferred(|frame| message.encode(frame))
+                        }
+                    });
                 }
-            });
+                Cargo::Invalidations => self.invalidate(to, copies.holdings(), call),
+                Cargo::Nothing => {
+                    let (completion, number) = call.waiter;
+                    let call = HeldCall::new(completion, number, CallOutcome::PeerDown);
+                    self.cluster().readers.end_with_lease(to, call);
+                }
+            }
         }
         sent
+    }
+
+    /// The version below which no acknowledged write has replaced these copies.
+    fn current_until(&self, batch: &CopyBatch, copies: &CopyCall, now: Timestamp) -> Version {
+        if copies.has_unconfirmed() {
+            return Version::ZERO;
+        }
+        let as_of = batch.transfer_as_of().unwrap_or_else(|| self.shared.store.version_time(now));
+        Version::start_of(Timestamp::from_unix_ms(as_of.unix_ms().saturating_sub(IN_FLIGHT_MS)))
+    }
+
+    fn invalidate(&self, to: NodeId, holdings: &[Holding], call: Call) {
+        let hashes: Vec<u8> = holdings.iter().flat_map(|it| it.hash().0.to_le_bytes()).collect();
+        self.send(to, Call { holdings: holdings.to_vec(), ..call }, |call, link| {
+            send(link, &Message::Invalidate(Invalidate { call, hashes: &hashes }), &[])
+        });
     }
 
     /// Handles the reply to a call.
     pub(crate) fn answered(&self, link: &Link, call: u32, outcome: CallOutcome, now: Timestamp) {
         let answered = self.with_peer(link.node(), |peer| peer.answered(link, call, outcome, now));
         self.cluster().close_breaker(link.node());
-        if let Some(Err(failed)) = answered {
-            self.cluster().mark_stale(link.node(), failed);
+        match answered.unwrap_or(Ok(Vec::new())) {
+            Ok(invalidated) => {
+                for holding in invalidated {
+                    self.cluster().mirror_holders.remove(holding);
+                }
+            }
+            Err(failed) => self.cluster().settle(link.node(), failed),
         }
     }
 
@@ -196,7 +221,7 @@ impl Rpc {
             None => Err(failed(call, CallOutcome::Unsent)),
         };
         if let Err(failed) = result {
-            self.cluster().mark_stale(to, failed);
+            self.cluster().settle(to, failed);
         }
     }
 

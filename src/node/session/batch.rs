@@ -2,17 +2,20 @@
 //! that, and is otherwise deferred to the end of the batch, leaving a gap for its reply.
 
 use super::client::ClientContext;
-use super::gaps::{Awaited, Gaps};
+use super::gaps::{Awaited, Gaps, render};
 use crate::authority::Primary;
 use crate::command::accounting::{Accounting, Dialect};
 use crate::command::{Executor, NotPrimary};
 use crate::forward::{DeferredRequests, Forwarding};
+use crate::mirrors::{CopyAccess, MirrorLookup};
+use crate::observe::hot_keys::SampledOp;
 use crate::peers::copies::BATCH_BYTES_HIGH;
 use crate::router::Router;
+use crate::shared::Shared;
 use ringcached_net::Output;
-use ringcached_protocol::item::{Get, HashedKey, Meta, Op, Request, Version, Wanted};
+use ringcached_protocol::item::{Get, HashedKey, Meta, Op, Request, Version, Wanted, WantedValue};
 use ringcached_protocol::memcache::{ReplyFormat, ValueFormat};
-use ringcached_ring::KeyHash;
+use ringcached_ring::{KeyHash, NodeId};
 use ringcached_store::{PREFETCH_MAX, SharedValue};
 use ringcached_wire::Role;
 use std::ops::Range;
@@ -98,49 +101,90 @@ impl<'a> RequestBatch<'a> {
         shared: Option<&SharedValue>,
         out: &mut Output,
     ) {
-        let from = out.bytes().len();
-        let role = self.role_for(request);
-        if role.is_none_or(|role| self.execute(role, request, format, shared, out).is_err()) {
-            let unfinished = self.unfinished();
-            // A batch has either a single request, or many. Growing step by step would be slow.
-            if unfinished.requests.len() == 2 {
-                unfinished.requests.reserve(PREFETCH_MAX, request.key.bytes().len());
-                unfinished.gaps.reserve(PREFETCH_MAX);
-            }
-            unfinished.requests.push(request, shared);
-            return unfinished.gaps.push(from..from, format, Awaited::Response);
-        }
-        if role == Some(Role::ReplicaRead) {
-            self.router.counters().reads_from_copies.add(1);
-        }
-        let copies = self.router.copies().end_request();
-        if !copies.is_empty() {
-            self.unfinished().gaps.push(from..out.bytes().len(), format, Awaited::Copies(copies));
-        }
-    }
-
-    /// The role in which this node may execute a request right now, if any.
-    fn role_for(&self, request: &Request<'_>) -> Option<Role> {
         let router = self.router;
         let hash = request.key.hash;
         if self.has_deferred(hash) {
-            return None;
+            return self.defer(request, format, shared, out);
         }
         let primary = if request.never_writes() {
             router.primary_for_read(hash)
         } else {
             router.primary(hash)
         };
-        if !request.reads() {
-            return (primary == Primary::Me && router.write_refusal().is_none())
-                .then_some(Role::Primary);
+        match primary {
+            Primary::Me if request.reads() || router.write_refusal().is_none() => {
+                let from = out.bytes().len();
+                let executed = self.execute(Role::Primary, request, format, shared, out);
+                debug_assert!(executed.is_ok(), "the primary executes every request");
+                let copies = router.copies().end_request();
+                if !copies.is_empty() {
+                    let reply = from..out.bytes().len();
+                    self.unfinished().gaps.push(reply, format, Awaited::Copies(copies));
+                }
+            }
+            // `me` shows what the primary knows of an item.
+            Primary::Other(primary) if request.reads() && !request.wanted.footprint => {
+                self.read_from_copy(request, format, primary, out);
+            }
+            _ => self.defer(request, format, shared, out),
         }
-        if primary == Primary::Me {
-            return Some(Role::Primary);
+    }
+
+    /// Answers a read from this node's replica or mirror, if that is known to be current.
+    fn read_from_copy(
+        &mut self,
+        request: &Request<'_>,
+        format: &ReplyFormat<'_>,
+        primary: NodeId,
+        out: &mut Output,
+    ) {
+        let router = self.router;
+        let key = request.key;
+        let has_read_lease = router.has_read_lease(key.hash);
+        if has_read_lease
+            && router.authority(|it| it.owns(key.hash))
+            && self.execute(Role::ReplicaRead, request, format, None, out).is_ok()
+        {
+            return router.counters().reads_from_replica.add(1);
         }
-        // `me` shows what the primary knows of an item.
-        let replica = router.preferred_replica(hash, primary).filter(|_| !request.wanted.footprint);
-        (replica == Some(router.cluster().me)).then_some(Role::ReplicaRead)
+        let Shared { mirrors, store, .. } = router.shared();
+        let now = router.now();
+        match mirrors.look_up(key, CopyAccess { primary, has_read_lease, now }, store) {
+            MirrorLookup::Current(mirror) => {
+                let response = mirror.response(now);
+                let value = response.has_value(request.wanted).then(|| mirror.value());
+                render(request, format, &response, value, out);
+                self.accounting.record(request, Dialect::of(format), &response);
+                router.sample(key, || SampledOp::MirrorRead(mirror.value().len()));
+                router.counters().reads_from_mirror.add(1);
+            }
+            MirrorLookup::Fetch(fetch) if request.wanted.value == WantedValue::Yes => {
+                self.defer(request, format, None, out);
+                self.unfinished().requests.mirror_last(fetch);
+            }
+            MirrorLookup::Fetch(_) | MirrorLookup::NotMirrored => {
+                self.defer(request, format, None, out);
+            }
+        }
+    }
+
+    /// Leaves a request to the end of the batch, and a gap for its reply.
+    fn defer(
+        &mut self,
+        request: &Request<'_>,
+        format: &ReplyFormat<'_>,
+        shared: Option<&SharedValue>,
+        out: &mut Output,
+    ) {
+        let at = out.bytes().len();
+        let unfinished = self.unfinished();
+        // A batch has either a single request, or many. Growing step by step would be slow.
+        if unfinished.requests.len() == 2 {
+            unfinished.requests.reserve(PREFETCH_MAX, request.key.bytes().len());
+            unfinished.gaps.reserve(PREFETCH_MAX);
+        }
+        unfinished.requests.push(request, shared);
+        unfinished.gaps.push(at..at, format, Awaited::Response);
     }
 
     /// Whether a request for this key has been deferred, so that later ones have to follow it.

@@ -7,7 +7,7 @@ use crate::peers::completion::CallSet;
 use crate::peers::replies::Value;
 use crate::router::Router;
 use ringcached_net::Output;
-use ringcached_protocol::item::{Failure, Op, Request, Response};
+use ringcached_protocol::item::{Failure, Get, Op, Request, Response};
 use ringcached_protocol::memcache::ReplyFormat;
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -125,6 +125,23 @@ impl Gaps {
     }
 }
 
+/// Writes a response whose value is not in the store.
+pub(super) fn render(
+    request: &Request<'_>,
+    format: &ReplyFormat<'_>,
+    response: &Response,
+    value: Option<Value<'_>>,
+    out: &mut Output,
+) {
+    match value {
+        None => format.render(request, response, out.bytes()),
+        Some(value) => format.render_with_value(request, response, out, |out| match value {
+            Value::Small(bytes) => out.bytes().extend_from_slice(bytes),
+            Value::Large(bytes) => out.large_value(bytes.clone()),
+        }),
+    }
+}
+
 /// Counts and renders the answers to deferred requests.
 struct AnswerWriter<'a> {
     router: &'a Router,
@@ -150,13 +167,7 @@ impl AnswerWriter<'_> {
             }
         };
         self.accounting.record(request, dialect, &response);
-        match value {
-            None => format.render(request, &response, out.bytes()),
-            Some(value) => format.render_with_value(request, &response, out, |out| match value {
-                Value::Small(bytes) => out.bytes().extend_from_slice(bytes),
-                Value::Large(bytes) => out.large_value(bytes.clone()),
-            }),
-        }
+        render(request, format, &response, value, out);
     }
 
     /// Turns the failure of a read into a miss, which every client can handle. With
@@ -188,7 +199,8 @@ impl AnswerWriter<'_> {
         response: Option<&Response>,
     ) {
         let counters = self.router.counters();
-        counters.reads_from_copies.add(answer.is_from_copy().into());
+        counters.reads_past_primary.add(answer.is_from_copy().into());
+        counters.reads_revalidated.add(answer.was_revalidated().into());
         if !answer.was_forwarded() || dialect == Dialect::Internal {
             return;
         }
@@ -197,7 +209,8 @@ impl AnswerWriter<'_> {
             && matches!(request.op, Op::Get(_) | Op::Touch(_))
             && !request.wanted.footprint
         {
-            counters.reads_forwarded.add(1);
+            let is_read = matches!(request.op, Op::Get(Get { touch: None, .. }));
+            (if is_read { &counters.reads_forwarded } else { &counters.touches_forwarded }).add(1);
             counters.hits_forwarded.add(response.found().is_some().into());
         }
     }

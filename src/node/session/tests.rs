@@ -5,7 +5,7 @@ use crate::authority::Primary;
 use crate::observe::counters::Sums;
 use crate::peer_server::executor::PeerExecutor;
 use crate::test_nodes::{START_MS, node_of};
-use ringcached_protocol::item::{Expiry, Key, Op, StoreMode, StoreOp};
+use ringcached_protocol::item::{Expiry, Key, Op, Outcome, Response, StoreMode, StoreOp};
 use ringcached_ring::NodeId;
 use ringcached_transport::peers::Link;
 use ringcached_wire::{Executed, FRAME_PREFIX_BYTES, Frames, Message, Reply};
@@ -24,6 +24,22 @@ struct Scene {
 }
 
 impl Scene {
+    /// Sends a request for a key of the other node, and replies in its place.
+    fn forward(&mut self, request: fn(&str) -> String, reply: Reply<&[u8]>, left_out: &[NodeId]) {
+        let link = self.link();
+        self.send(&request(&self.key_of(Primary::Other(OTHER))));
+        let request = link.take_outgoing();
+        let Ok(Message::Execute(execute)) = Message::decode(&request[FRAME_PREFIX_BYTES..]) else {
+            panic!("the request is not forwarded");
+        };
+        let left_out = left_out.iter().map(|node| node.0).collect();
+        let mut answer = Vec::new();
+        Message::Executed(Executed { call: execute.call, replies: vec![reply], left_out })
+            .encode(&mut answer);
+        let mut executor = PeerExecutor::new(Rc::clone(&self.session.router), || {});
+        executor.frame(&link, &answer[FRAME_PREFIX_BYTES..]).unwrap();
+    }
+
     fn new(nodes: &[NodeId]) -> Self {
         let clock_ms = Arc::new(AtomicU64::new(START_MS));
         let shared = node_of(nodes, &clock_ms);
@@ -132,22 +148,21 @@ fn a_worker_that_was_paused_over_the_deadline_gets_a_moment_to_read_its_answers(
 #[test]
 fn a_value_that_could_never_fit_fails_at_once() {
     let mut scene = Scene::new(&[ME, OTHER]);
-    let link = scene.link();
-    let key = scene.key_of(Primary::Other(OTHER));
-    scene.send(&format!("mg {key} v T9\r\n"));
-    let request = link.take_outgoing();
-    let Ok(Message::Execute(execute)) = Message::decode(&request[FRAME_PREFIX_BYTES..]) else {
-        panic!("the request is not forwarded");
-    };
-    let replies = vec![Reply::Postponed { value_len: u32::MAX as usize }];
-    let mut answer = Vec::new();
-    let left_out = Vec::new();
-    Message::Executed(Executed { call: execute.call, replies, left_out }).encode(&mut answer);
-    let mut executor = PeerExecutor::new(Rc::clone(&scene.session.router), || {});
-    executor.frame(&link, &answer[FRAME_PREFIX_BYTES..]).unwrap();
+    let reply = Reply::Postponed { value_len: u32::MAX as usize };
+    scene.forward(|key| format!("mg {key} v T9\r\n"), reply, &[]);
     let reply = scene.finish();
     assert!(reply.starts_with("SERVER_ERROR out of memory"), "{reply}");
     assert_eq!(scene.shared.now().unix_ms(), START_MS);
+}
+
+#[test]
+fn a_write_is_not_acknowledged_without_an_owner_that_this_node_lets_serve() {
+    let deleted = Reply::Done(Response { outcome: Outcome::Deleted, ..Response::NOT_FOUND }, None);
+    for (left_out, expected) in [(ME, TIMED_OUT), (NodeId(9), "DELETED\r\n")] {
+        let mut scene = Scene::new(&[ME, OTHER]);
+        scene.forward(|key| format!("delete {key}\r\n"), deleted, &[left_out]);
+        assert_eq!(scene.finish(), expected);
+    }
 }
 
 #[test]

@@ -1,10 +1,12 @@
 //! The settings that a node was started with, as far as clients can see them.
 
+pub(crate) mod discovery;
 pub(crate) mod transfer_limit;
 pub(crate) mod write_ack;
 
 use crate::rate_limit::RequestsPerS;
 use crate::users::Users;
+use discovery::DiscoveryScope;
 use ringcached_cluster::ReadFrom;
 use ringcached_net::OverLimit;
 use ringcached_ring::{Layout, NodeId};
@@ -86,8 +88,10 @@ pub struct Settings {
     pub cluster_name: String,
     /// The layout of the ring, which all nodes of a cluster share.
     pub layout: Layout,
-    /// Which owners answer reads.
+    /// Which copies answer reads.
     pub read_from: ReadFrom,
+    /// Which nodes `config get cluster` lists.
+    pub discovery: DiscoveryScope,
     /// How fast slots are transferred to other nodes.
     pub move_limit: TransferLimit,
     /// The least number of serving nodes, this one included, that this node must see to accept
@@ -146,7 +150,8 @@ impl Default for Settings {
             shutdown_enabled: false,
             cluster_name: String::new(),
             layout: Layout { copies: 1, ..Layout::default() },
-            read_from: ReadFrom::Primary,
+            read_from: ReadFrom::default(),
+            discovery: DiscoveryScope::default(),
             move_limit: TransferLimit::Auto,
             min_nodes_for_writes: 0,
             strict_quorum: false,

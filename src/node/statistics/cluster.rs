@@ -38,6 +38,9 @@ pub(super) fn report(shared: &Shared, now: Timestamp, report: &mut StatsWriter<'
     let (opened, skipped_reads) = cluster.breakers.counts();
     report.stat("breakers_opened", opened);
     report.stat("reads_past_breakers", skipped_reads);
+    let sent = cluster.sent_bytes();
+    report.stat("bytes_sent_in_zone", sent.in_zone);
+    report.stat("bytes_sent_across_zones", sent.across_zones);
     let (items, bytes) = cluster.transfers.counts();
     report.stat("moved_items", items);
     report.stat("moved_bytes", bytes);
@@ -74,7 +77,14 @@ fn reads(shared: &Shared, report: &mut StatsWriter<'_>) {
     report.stat("requests_executed_for_clients", own);
     report.stat("requests_executed_for_nodes", for_peers.requests());
     report.stat("requests_forwarded", sums.requests_forwarded);
-    report.stat("reads_from_copies", sums.reads_from_copies);
+    report.stat("reads_from_replica", sums.reads_from_replica);
+    report.stat("reads_from_mirror", sums.reads_from_mirror);
+    report.stat("reads_forwarded", sums.reads_forwarded);
+    report.stat("reads_revalidated", sums.reads_revalidated);
+    report.stat("reads_past_primary", sums.reads_past_primary);
+    report.stat("mirrors", shared.mirrors.count());
+    report.stat("mirror_bytes", shared.mirror_bytes());
+    report.stat("mirror_invalidations", sums.mirror_invalidations);
     report.stat("reads_hedged", sums.reads_hedged);
     report.stat("requests_without_owner", sums.requests_without_owner);
     report.stat("requests_unreachable", sums.requests_unreachable);

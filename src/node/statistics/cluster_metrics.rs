@@ -12,6 +12,8 @@ use ringcached_sync::Locked;
 /// Records these metrics for one scrape.
 pub(super) fn record(shared: &Shared, cluster: &ClusterPeers) {
     slots(shared, cluster);
+    reads(shared);
+    traffic(cluster);
     failovers(cluster);
     ring_change(cluster);
     transfers(cluster);
@@ -50,6 +52,43 @@ fn slots(shared: &Shared, cluster: &ClusterPeers) {
     describe_gauge!(name, "This node's fair share of the slots according to its weight, by role");
     gauge!(name, "role" => "primary").set(fair.primaries * f64::from(summary.slots));
     gauge!(name, "role" => "any").set(fair.copies * f64::from(summary.slots));
+}
+
+fn reads(shared: &Shared) {
+    let [clients, _] = shared.totals();
+    let name = "ringcached_reads_from_copies_total";
+    describe_counter!(name, "Reads that this node answered although it is not their primary");
+    counter!(name, "copy" => "replica").absolute(clients.reads_from_replica);
+    counter!(name, "copy" => "mirror").absolute(clients.reads_from_mirror);
+    count(
+        "ringcached_reads_forwarded_total",
+        "Reads from this node's clients that were forwarded to another node",
+        clients.reads_forwarded,
+    );
+    count(
+        "ringcached_reads_revalidated_total",
+        "Forwarded reads whose value was not sent again, because a mirror had it",
+        clients.reads_revalidated,
+    );
+    count(
+        "ringcached_mirror_invalidations_total",
+        "Invalidations that writes on this node sent to mirrors on other nodes",
+        clients.mirror_invalidations,
+    );
+    set("ringcached_mirrors", "Hot items that this node mirrors", shared.mirrors.count() as f64);
+    set(
+        "ringcached_mirror_bytes",
+        "Memory used for mirrors, which counts towards the memory limit",
+        shared.mirror_bytes() as f64,
+    );
+}
+
+fn traffic(cluster: &ClusterPeers) {
+    let sent = cluster.sent_bytes();
+    let name = "ringcached_link_sent_bytes_total";
+    describe_counter!(name, "Bytes sent to other nodes, by whether they are in this node's zone");
+    counter!(name, "to" => "same_zone").absolute(sent.in_zone);
+    counter!(name, "to" => "other_zone").absolute(sent.across_zones);
 }
 
 fn failovers(cluster: &ClusterPeers) {

@@ -216,7 +216,8 @@ impl Recent {
     }
 
     fn executed_hit_ratio(&self) -> Option<f64> {
-        let reads = self.executed(|it| it.cmd_get + it.cmd_touch, self.clients.reads_forwarded);
+        let forwarded = self.clients.reads_forwarded + self.clients.touches_forwarded;
+        let reads = self.executed(|it| it.cmd_get + it.cmd_touch, forwarded);
         let hits = self.executed(|it| it.get_hits + it.touch_hits, self.clients.hits_forwarded);
         (reads > 0).then(|| (hits as f64 / reads as f64).min(1.0))
     }
@@ -236,6 +237,10 @@ impl Recent {
             errors_per_s: self.rate(sums.errors()),
             reads_per_s: self.rate(sums.cmd_get + sums.get_errors),
             hits_per_s: self.rate(sums.get_hits),
+            replica_reads_per_s: self.rate(sums.reads_from_replica),
+            mirror_reads_per_s: self.rate(sums.reads_from_mirror),
+            forwarded_reads_per_s: self.rate(sums.reads_forwarded + sums.get_errors),
+            revalidated_reads_per_s: self.rate(sums.reads_revalidated),
             evictions_per_s: self.store_rate(|store| store.evicted),
             bytes_per_s: self.rate(sums.bytes_read + sums.bytes_written),
             ..Traffic::default()

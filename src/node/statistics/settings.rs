@@ -19,6 +19,7 @@ pub(super) fn report(shared: &Shared, report: &mut StatsWriter<'_>) {
     // memcached has no such setting, so a node without a cluster leaves it out.
     if shared.joinable_cluster().is_some_and(|cluster| !cluster.overview().is_alone()) {
         report.stat("read_from", shared.settings.read_from);
+        report.stat("discovery", shared.settings.discovery);
     }
 }
 

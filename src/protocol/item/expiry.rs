@@ -106,6 +106,25 @@ impl Expiry {
         }
     }
 
+    /// Whether this expiry comes before another one.
+    #[inline]
+    #[must_use]
+    pub fn is_before(self, other: Self) -> bool {
+        match (self, other) {
+            (Self::Never, _) => false,
+            (Self::At(_), Self::Never) => true,
+            (Self::At(second), Self::At(other)) => second < other,
+        }
+    }
+
+    /// Whether the original of a copy with this expiry cannot have expired. Nodes exchange whole
+    /// seconds, which begin at different moments on each of them.
+    #[inline]
+    #[must_use]
+    pub fn is_unexpired_on_all_nodes(self, now: Timestamp) -> bool {
+        !self.has_passed(now.after_ms(1000))
+    }
+
     /// Seconds until the expiry, or `None` if the item never expires.
     #[must_use]
     pub fn left_s(self, now: Timestamp) -> Option<u32> {

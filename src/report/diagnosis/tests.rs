@@ -275,7 +275,7 @@ fn trouble_with_the_traffic_leaves_the_cluster_healthy() {
         move |it: &mut ClusterReport| {
             report(it, 0).executed_per_s = 10_000.0;
             it.lists.hot_keys =
-                vec![HotKey { key: "a%3Ab".into(), requests_per_s, bytes_per_s: 0.0 }];
+                vec![HotKey { key: "a%3Ab".into(), requests_per_s, ..HotKey::default() }];
         }
     };
     expect(Healthy, &["the key a:b gets 3000 requests per second, 30% of"], hot(3000.0));

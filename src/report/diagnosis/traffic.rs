@@ -6,6 +6,10 @@ use ringcached_protocol::item::readable_key;
 
 /// A key is hot if it gets this share of all requests, and at least [`HOT_REQUESTS_PER_S`].
 const HOT_SHARE: f64 = 0.2;
+
+/// A hot key is no burden on its primary if mirrors answer this share of its requests. With three
+/// nodes and two copies, the most that they can answer is a third.
+const MIRRORED_SHARE: f64 = 0.25;
 const HOT_REQUESTS_PER_S: f64 = 1000.0;
 
 /// A 99th percentile is worth a look if it exceeds this, and [`ROUND_TRIPS_EXPECTED`] of the longest
@@ -77,10 +81,11 @@ impl ClusterReport {
         let executed_per_s: f64 = self.reports().map(|(_, report)| report.executed_per_s).sum();
         let hottest = self.lists.hot_keys.first()?;
         let is_hot = hottest.requests_per_s >= HOT_REQUESTS_PER_S.max(HOT_SHARE * executed_per_s);
-        is_hot.then(|| {
+        let is_spread = hottest.mirror_reads_per_s >= MIRRORED_SHARE * hottest.requests_per_s;
+        (is_hot && !is_spread).then(|| {
             format!(
-                "the key {} gets {} requests per second, {} of the total. Cache it in the client, or \
-                 spread its reads with --read-from nearest",
+                "the key {} gets {} requests per second, {} of the total, and mirrors don't \
+                 absorb them. Cache it in the client, or split it into several keys",
                 readable_key(&hottest.key),
                 rate(hottest.requests_per_s),
                 percent(hottest.requests_per_s / executed_per_s)

@@ -194,6 +194,12 @@ impl Link {
         self.connection.as_ref().map_or(Duration::ZERO, quinn::Connection::rtt)
     }
 
+    /// The bytes of all datagrams so far. Zero for a link without a connection.
+    #[must_use]
+    pub fn bytes_sent(&self) -> u64 {
+        self.connection.as_ref().map_or(0, |connection| connection.stats().udp_tx.bytes)
+    }
+
     /// Appends the complete frames that `write` encodes to the outbox, and sends them soon. `write`
     /// runs with the outbox locked, so it must only encode.
     ///

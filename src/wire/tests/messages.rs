@@ -3,9 +3,9 @@
 use crate::{
     Ack, Announce, ApplyPhase, Clocks, CompareDigests, CompareItems, Confirm, DecodeError,
     EXECUTE_REQUESTS_MAX, Execute, Executed, FRAME_BYTES_MAX, Flush, ForwardedRequest, Frames,
-    Hello, Inspect, Inspected, LeaseRequest, Message, NeverServed, PathProbe, PhaseApplied,
-    REPLICATE_ITEMS_MAX, RecentReads, ReplicaBody, ReplicaItem, Replicate, Reply, Role, SyncAnswer,
-    SyncDone, append_frame,
+    Hello, Inspect, Inspected, Invalidate, LeaseRequest, Message, MirrorRequest, MirrorTerms,
+    NeverServed, PathProbe, PhaseApplied, REPLICATE_ITEMS_MAX, ReadLease, RecentReads, ReplicaBody,
+    ReplicaItem, Replicate, Reply, Role, SyncAnswer, SyncDone, append_frame,
 };
 use bytes::Bytes;
 use proptest::prelude::*;
@@ -30,7 +30,14 @@ const ITEM: ReplicaItem<'_> = ReplicaItem {
     key: b"user:1",
     version: 0x0102_0304_0506_0708,
     left_s: 1_800_000_000,
-    body: Some(ReplicaBody { cas: 300, flags: 70_000, stale: true, won: false, value: b"v\r\n" }),
+    body: Some(ReplicaBody {
+        cas: 300,
+        flags: 70_000,
+        stale: true,
+        won: false,
+        is_first: true,
+        value: b"v\r\n",
+    }),
 };
 
 const TOMBSTONE: ReplicaItem<'_> = ReplicaItem { key: b"k", version: 5, left_s: 0, body: None };
@@ -51,7 +58,7 @@ fn executed(replies: Vec<Reply<&[u8]>>) -> Message<'_> {
 }
 
 fn request(op: Op<'_>, wanted: Wanted) -> ForwardedRequest<'_> {
-    ForwardedRequest { key: Key::new(b"k").unwrap(), op, wanted }
+    ForwardedRequest { key: Key::new(b"k").unwrap(), op, wanted, mirror: None }
 }
 
 /// One request with each operation, whose fields all differ.
@@ -108,7 +115,7 @@ fn golden() -> Vec<(Message<'static>, &'static str)> {
     vec![
         (
             execute(Role::Primary, requests()),
-            r"\\\x00\x00\x00\x00\x07\t\x00\x08\xfb,\x01\x05\x01k\x00\x01\x01\x01\x01\x02\x01\x06\x01\x04\x01\x00\x02\x05\x00\x00\x01k\x01\x03\x02\x01\x01\x03\x01\x04\x00\x01\x05\x05value\x00\x00\x00\x00\x01k\x02\x01\x01\x01\x02\x01\x00\x03\x01\x04\x01\x01\x00\x01\x01k\x03\x01\x03\x01\x01\x01\x02\x01\x04\x00\x01\x05\x00\x00\x01\x00\x01k\x04\x01\x00\x00\x00\x00",
+            r"a\x00\x00\x00\x00\x07\t\x00\x08\xfb,\x01\x05\x01k\x00\x01\x01\x01\x01\x02\x01\x06\x01\x04\x01\x00\x02\x05\x00\x00\x00\x01k\x01\x03\x02\x01\x01\x03\x01\x04\x00\x01\x05\x05value\x00\x00\x00\x00\x00\x01k\x02\x01\x01\x01\x02\x01\x00\x03\x01\x04\x01\x01\x00\x01\x00\x01k\x03\x01\x03\x01\x01\x01\x02\x01\x04\x00\x01\x05\x00\x00\x01\x00\x00\x01k\x04\x01\x00\x00\x00\x00\x00",
         ),
         (execute(Role::HedgedRead, vec![]), r"\t\x00\x00\x00\x00\x07\t\x01\x08\xfb,\x01\x00"),
         (execute(Role::ReplicaRead, vec![]), r"\t\x00\x00\x00\x00\x07\t\x02\x08\xfb,\x01\x00"),
@@ -123,12 +130,12 @@ fn golden() -> Vec<(Message<'static>, &'static str)> {
                 current_until: 8,
                 items: vec![ITEM, TOMBSTONE],
             }),
-            r"2\x00\x00\x00\x02\xfcp\x11\x01\x00\t\x08\x02\x06user:1\xfd\x08\x07\x06\x05\x04\x03\x02\x01\xfc\x00\xd2Ik\x01\xfb,\x01\xfcp\x11\x01\x00\x01\x00\x03v\r\n\x01k\x05\x00\x00",
+            r"3\x00\x00\x00\x02\xfcp\x11\x01\x00\t\x08\x02\x06user:1\xfd\x08\x07\x06\x05\x04\x03\x02\x01\xfc\x00\xd2Ik\x01\xfb,\x01\xfcp\x11\x01\x00\x01\x00\x01\x03v\r\n\x01k\x05\x00\x00",
         ),
         (Message::Ack(Ack { call: 1, accepted: true }), r"\x03\x00\x00\x00\x03\x01\x01"),
         (
-            Message::LeaseRequest(LeaseRequest { call: 2, term_ms: 4000 }),
-            r"\x05\x00\x00\x00\x04\x02\xfb\xa0\x0f",
+            Message::LeaseRequest(LeaseRequest { call: 2, term_ms: 4000, wants_reads: true }),
+            r"\x06\x00\x00\x00\x04\x02\xfb\xa0\x0f\x01",
         ),
         (
             Message::Announce(Announce { call: 4, info: b"card" }),
@@ -159,7 +166,31 @@ fn golden() -> Vec<(Message<'static>, &'static str)> {
 }
 
 pub(crate) fn all_golden() -> impl Iterator<Item = (Message<'static>, &'static str)> {
-    golden().into_iter().chain(golden_sync_and_reports())
+    golden().into_iter().chain(golden_sync_and_reports()).chain(golden_mirrors())
+}
+
+/// The messages by which nodes keep their mirrors current.
+fn golden_mirrors() -> Vec<(Message<'static>, &'static str)> {
+    let mirror = Some(MirrorRequest { version: 300, wants_term: true });
+    let read = ForwardedRequest { mirror, ..request(Op::Get(Get::default()), Wanted::VALUE) };
+    let Reply::Done(response, value) = hit(b"v") else { unreachable!() };
+    let terms = MirrorTerms { version: 300, term_ms: 9 };
+    vec![
+        (
+            execute(Role::Primary, vec![read]),
+            r"\x18\x00\x00\x00\x00\x07\t\x00\x08\xfb,\x01\x01\x01k\x00\x00\x00\x00\x01\x01\x00\x00\x01\xfb,\x01\x01",
+        ),
+        (
+            executed(vec![Reply::ForMirror(response, value, terms)]),
+            r"\x1b\x00\x00\x00\x01\x07\x01\x04\x00\x01\x00\x01\x02\x03\x01\x04\x06\x01\x00\x01\x07\x01\x00\x01\x01v\xfb,\x01\t\x00",
+        ),
+        (Message::ReadLease(ReadLease { call: 7 }), r"\x02\x00\x00\x00\x14\x07"),
+        (Message::RevokeReadLease(ReadLease { call: 7 }), r"\x02\x00\x00\x00\x15\x07"),
+        (
+            Message::Invalidate(Invalidate { call: 7, hashes: b"a hash" }),
+            r"\t\x00\x00\x00\x16\x07\x06a hash",
+        ),
+    ]
 }
 
 /// The messages by which nodes sync slots and report to each other.
@@ -304,7 +335,14 @@ fn claimed_list_length_is_not_trusted() {
 #[test]
 fn frames_hold_the_largest_item() {
     let key = [b'k'; KEY_BYTES_MAX];
-    let body = ReplicaBody { cas: u64::MAX, flags: u32::MAX, stale: true, won: true, value: b"" };
+    let body = ReplicaBody {
+        cas: u64::MAX,
+        flags: u32::MAX,
+        stale: true,
+        won: true,
+        is_first: true,
+        value: b"",
+    };
     let item = ReplicaItem { key: &key, version: u64::MAX, left_s: u32::MAX, body: Some(body) };
     let message = Message::Replicate(Replicate {
         call: u32::MAX,
@@ -339,6 +377,9 @@ fn heap_bytes(message: &Message<'_>) -> usize {
         | Message::PathProbe(_)
         | Message::NeverServed(_)
         | Message::Inspect(_)
+        | Message::ReadLease(_)
+        | Message::RevokeReadLease(_)
+        | Message::Invalidate(_)
         | Message::Inspected(_) => 0,
     }
 }
@@ -431,7 +472,8 @@ impl Parts {
         let cas = number / 3;
         let flags = *number as u32;
         let value = &text[..];
-        let body = (*tag & 1 > 0).then_some(ReplicaBody { cas, flags, stale, won, value });
+        let body =
+            (*tag & 1 > 0).then_some(ReplicaBody { cas, flags, stale, won, is_first: won, value });
         let key = &text[..text.len().min(KEY_BYTES_MAX)];
         ReplicaItem { key, version: *number, left_s: (*number >> 7) as u32, body }
     }
@@ -441,7 +483,8 @@ impl Parts {
         let template = all[usize::from(*tag) % all.len()];
         let key = Key::new(text).unwrap_or(template.key);
         let wanted = Wanted { value: WantedValue::Unless(*number), ..template.wanted };
-        ForwardedRequest { key, op: template.op.with_value(text), wanted }
+        let mirror = (*tag > 127).then_some(MirrorRequest { version: *number, wants_term: true });
+        ForwardedRequest { key, op: template.op.with_value(text), wanted, mirror }
     }
 
     fn reply((text, tag, number): &Text) -> Reply<&[u8]> {
@@ -482,7 +525,11 @@ impl Parts {
             }),
             6 => Message::Confirm(Confirm { call, is_last: self.flag, slots: self.first() }),
             7 => Message::SyncAnswer(SyncAnswer { call, bytes: self.first() }),
-            _ => Message::LeaseRequest(LeaseRequest { call, term_ms: self.term_ms }),
+            _ => Message::LeaseRequest(LeaseRequest {
+                call,
+                term_ms: self.term_ms,
+                wants_reads: self.flag,
+            }),
         }
     }
 }

@@ -49,7 +49,7 @@ fn types_in_messages_have_no_new_variants() {
     let golden = [
         ("Role", 3),
         ("Op", 5),
-        ("Reply", 4),
+        ("Reply", 5),
         ("Outcome", 10),
         ("Failure", 8),
         ("SwimMessage", 11),

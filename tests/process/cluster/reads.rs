@@ -1,8 +1,12 @@
 //! Reads from real nodes that need not go to the primary.
 
-use crate::support::cluster::nodes;
-use crate::support::node::Node;
+use crate::support::cluster::{listed, nodes, start_another, wait_until_all_serve};
+use crate::support::http::get;
+use crate::support::metrics::{self, scrape};
+use crate::support::node::{Node, wait_until};
 use std::fmt::Write as _;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::thread;
 use std::time::{Duration, Instant};
 
 fn stat(node: &Node, topic: &str, name: &str) -> String {
@@ -11,40 +15,113 @@ fn stat(node: &Node, topic: &str, name: &str) -> String {
     lines.iter().find_map(|line| line.strip_prefix(&start)).unwrap().to_owned()
 }
 
+fn count(node: &Node, name: &str) -> u64 {
+    stat(node, "cluster", name).parse().unwrap()
+}
+
 /// Every owner has all acknowledged writes.
 #[test]
-fn the_nearest_owner_answers_reads() {
-    let nodes = nodes("read-nearest", 3, "--read-from nearest --zone east");
-    let mut writer = nodes[0].connect();
+fn a_replica_answers_reads_unless_told_not_to() {
+    let mut nodes = nodes("read-nearest", 1, "");
+    nodes.push(start_another(&nodes, "read-nearest", 1, "--read-from primary"));
+    wait_until_all_serve(&nodes);
+    let mut client = nodes[0].connect();
     let mut line = "get".to_owned();
     let mut values = String::new();
     for number in 0..60 {
-        writer.ask(&format!("set key-{number} 0 0 1\r\nx\r\n"), "STORED\r\n");
+        client.ask(&format!("set key-{number} 0 0 1\r\nx\r\n"), "STORED\r\n");
         write!(line, " key-{number}").unwrap();
         write!(values, "VALUE key-{number} 0 1\r\nx\r\n").unwrap();
     }
-    for node in &nodes {
-        let mut client = node.connect();
-        client.ask(&format!("{line}\r\n"), &format!("{values}END\r\n"));
-        for number in 0..60 {
-            let value = format!("VALUE key-{number} 0 1\r\nx\r\nEND\r\n");
-            client.ask(&format!("get key-{number}\r\n"), &value);
-            client.ask(&format!("mg key-{number} v\r\n"), "VA 1\r\nx\r\n");
+    wait_until("the first node answers as a replica", || {
+        for node in &nodes {
+            node.connect().ask(&format!("{line}\r\n"), &format!("{values}END\r\n"));
         }
-        client.ask("delete key-7\r\nget key-7\r\n", "DELETED\r\nEND\r\n");
-        client.ask("set key-7 0 0 1\r\nx\r\n", "STORED\r\n");
-        assert_eq!(stat(node, "settings", "read_from"), "nearest");
-        let counted: u64 = stat(node, "cluster", "reads_from_copies").parse().unwrap();
-        // For a third of the keys this node is an owner, but not the primary.
-        assert!(counted > 20, "{counted}");
+        count(&nodes[0], "reads_from_replica") > 100
+    });
+    assert_eq!(stat(&nodes[1], "settings", "read_from"), "primary");
+    assert_eq!(["reads_from_replica", "mirrors"].map(|name| count(&nodes[1], name)), [0, 0]);
+}
+
+#[test]
+fn a_hot_value_stays_in_each_zone_and_operators_can_see_it() {
+    let mut nodes = Vec::new();
+    for zone in 0..3 {
+        nodes.push(start_another(&nodes, "read-zones", zone, &format!("--zone z{zone}")));
     }
+    wait_until_all_serve(&nodes);
+    let value = "v".repeat(100_000);
+    let mut clients: Vec<_> = nodes.iter().map(Node::connect).collect();
+    clients[0].ask(&format!("set hot 0 0 100000\r\n{value}\r\n"), "STORED\r\n");
+    let reply = format!("VALUE hot 0 100000\r\n{value}\r\nEND\r\n");
+    let mut read_everywhere = || {
+        for client in &mut clients {
+            client.ask("get hot\r\n", &reply);
+        }
+    };
+    let sum = |name| nodes.iter().map(|node| count(node, name)).sum::<u64>();
+    wait_until("the value is mirrored", || {
+        read_everywhere();
+        sum("reads_from_mirror") > 0 && sum("reads_from_replica") > 0
+    });
+    for _ in 0..500 {
+        read_everywhere();
+    }
+    let sent = r#"ringcached_link_sent_bytes_total{to="other_zone"}"#;
+    let across: f64 = nodes.iter().map(|node| metrics::value(&scrape(node), sent).unwrap()).sum();
+    assert!((300_000.0..0.02 * 1500.0 * 100_000.0).contains(&across), "{across} bytes");
+    wait_until("the key is listed as mirrored", || {
+        read_everywhere();
+        let report = get(&nodes[0], "/v1/cluster").body;
+        let rates = [&report["hot_keys"][0], &report["traffic"]];
+        rates.iter().all(|it| it["mirror_reads_per_s"].as_f64() > Some(0.0))
+    });
+}
+
+/// The writers' copies and invalidations take different links, and overtake each other.
+#[test]
+fn no_read_of_a_hot_counter_is_older_than_an_acknowledged_increment() {
+    let nodes = nodes("read-counter", 4, "");
+    nodes[0].connect().ask("set hot 0 0 1\r\n0\r\n", "STORED\r\n");
+    let acknowledged = AtomicU64::new(0);
+    let invalidations = || nodes.iter().map(|it| count(it, "mirror_invalidations")).sum::<u64>();
+    let read_and_count = |node: &Node| {
+        let mut client = node.connect();
+        for _ in 0..10 {
+            for _ in 0..50 {
+                let least = acknowledged.load(Ordering::SeqCst);
+                let read: u64 = client.lines("get hot\r\n")[1].trim().parse().unwrap();
+                assert!(read >= least, "{read} after {least}");
+            }
+            let written = client.lines("incr hot 1\r\nget none\r\n")[0].parse().unwrap();
+            acknowledged.fetch_max(written, Ordering::SeqCst);
+        }
+    };
+    wait_until("many mirrors have been invalidated", || {
+        thread::scope(|scope| {
+            for node in nodes.iter().chain(&nodes) {
+                scope.spawn(|| read_and_count(node));
+            }
+        });
+        invalidations() > 200
+    });
+}
+
+#[test]
+fn discovery_can_be_limited_to_the_zone() {
+    let mut nodes = nodes("discovery", 2, "--zone east");
+    nodes.push(start_another(&nodes, "discovery", 2, "--zone west"));
+    nodes.push(start_another(&nodes, "discovery", 3, "--zone east --discovery zone"));
+    wait_until("all nodes serve", || listed(&nodes[0]) == 4 && listed(&nodes[3]) == 3);
+    let list = nodes[3].connect().lines("config get cluster\r\n").join(" ") + " ";
+    assert!(!list.contains(&format!("|{} ", nodes[2].address().port())), "{list}");
 }
 
 /// Each item is read at its primary only. The other owner's memory is full as well, and it must not
 /// take the items for unread ones.
 #[test]
 fn items_that_are_read_survive_the_death_of_their_primary() {
-    let mut nodes = nodes("hot", 2, "-m 16");
+    let mut nodes = nodes("hot", 2, "-m 16 --read-from primary");
     let mut client = nodes[0].connect();
     let hot = 1000;
     let value = "v".repeat(1000);

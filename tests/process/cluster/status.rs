@@ -116,7 +116,7 @@ fn a_node_that_is_frozen_half_of_the_time_is_the_only_one_blamed() {
 
 #[test]
 fn a_hot_key_and_the_work_for_it_show_where_it_is_executed() {
-    let nodes = nodes("celebrity", 3, "--profile local");
+    let nodes = nodes("celebrity", 3, "--profile local --read-from primary");
     nodes[0].connect().ask("set celebrity 0 0 1\r\nx\r\n", "STORED\r\n");
     let copies = get(&nodes[0], "/v1/keys/celebrity").body["copies"].take();
     let primary = copies[0]["node"].as_str().unwrap();

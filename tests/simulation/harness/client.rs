@@ -9,6 +9,8 @@ use std::task::Waker;
 pub(crate) struct Client {
     node: usize,
     session: Option<Session>,
+    /// The process that the session belongs to.
+    generation: u64,
     /// Requests that the session has not consumed yet.
     input: Vec<u8>,
     out: Output,
@@ -42,6 +44,7 @@ impl Client {
         Self {
             node,
             session,
+            generation: 0,
             input,
             out,
             answer,
@@ -66,6 +69,11 @@ impl Client {
     pub(crate) fn begin(&mut self, world: &mut World, requests: &str) -> Option<BatchResult> {
         while !world.accepts_clients(self.node) {
             self.node = world.random.below(world.regular_nodes);
+            self.session = None;
+        }
+        let generation = world.nodes[self.node].generation;
+        if std::mem::replace(&mut self.generation, generation) != generation {
+            // The node restarted while this client was idle, which closed the connection.
             self.session = None;
         }
         self.session.get_or_insert_with(|| world.session(self.node));

@@ -7,11 +7,12 @@ use crate::harness::conditions::Conditions;
 use crate::harness::faults::{Fault, Faults, Kind};
 use crate::harness::filler::Filler;
 use crate::harness::requests::Request;
-use crate::harness::workload::Workload;
+use crate::harness::workload::{Mix, Workload};
 use crate::harness::world::World;
 use ringcached_cluster::ReadFrom;
 use ringcached_node::WriteAck;
 use ringcached_store::StoreStats;
+use std::cmp::Ordering;
 
 /// The parameters of a run.
 #[derive(Clone, Debug)]
@@ -28,6 +29,7 @@ pub(crate) struct Plan {
     pub(crate) strict_quorum: bool,
     pub(crate) deadline_ms: u64,
     pub(crate) clients: usize,
+    pub(crate) mix: Mix,
     pub(crate) work_ms: u64,
     pub(crate) faults: Faults,
     pub(crate) conditions: Conditions,
@@ -39,11 +41,12 @@ impl Plan {
         copies: 2,
         zones: 1,
         write_ack: WriteAck::All,
-        read_from: ReadFrom::Primary,
+        read_from: ReadFrom::Nearest,
         min_nodes_for_writes: 0,
         strict_quorum: false,
         deadline_ms: 5000,
         clients: 6,
+        mix: Mix::Even,
         work_ms: 3000,
         faults: Faults::NONE,
         conditions: Conditions::Ample,
@@ -63,8 +66,21 @@ const FINAL_READ_KEYS: usize = 40;
 /// holds.
 const FILLER_PER_ROUND: usize = 8;
 
+/// With [`Mix::MostlyReads`], a client begins a batch once in this many idle milliseconds, and so does
+/// a reader. Each node then reads a hot key dozens of times between two writes.
+const CLIENT_PAUSE_MS: usize = 100;
+const READER_PAUSE_MS: usize = 2;
+
+/// At that pace, clients need this long to write enough for the checker.
+const MOSTLY_READS_WORK_MS: u64 = 11_000;
+
 pub(crate) fn run(seed: u64, plan: &Plan) -> History {
-    let mut run = Run::new(seed, plan);
+    run_in(World::new(seed, plan), seed, plan).0
+}
+
+/// Makes a run in a world that has just been created by this plan, and returns it afterwards.
+pub(crate) fn run_in(world: World, seed: u64, plan: &Plan) -> (History, World) {
+    let mut run = Run::new(world, seed, plan);
     wait_until_settled(&mut run.world, seed, "at the start");
     if plan.conditions != Conditions::Ample {
         run.create_cold_keys();
@@ -77,7 +93,7 @@ pub(crate) fn run(seed: u64, plan: &Plan) -> History {
     run.wait_for_delayed_flushes();
     run.read_all_keys();
     run.check_items_were_forgotten(&before);
-    run.history
+    (run.history, run.world)
 }
 
 struct Run<'a> {
@@ -91,7 +107,7 @@ struct Run<'a> {
 }
 
 impl<'a> Run<'a> {
-    fn new(seed: u64, plan: &'a Plan) -> Self {
+    fn new(world: World, seed: u64, plan: &'a Plan) -> Self {
         // Flushes remove old values too, so the first seeds have none where those are looked for.
         let flushing_run = if plan.conditions == Conditions::Ample { 0 } else { 2 };
         let flushes = seed % FLUSH_EVERY_RUNS == flushing_run;
@@ -99,7 +115,7 @@ impl<'a> Run<'a> {
         Self {
             seed,
             plan,
-            world: World::new(seed, plan),
+            world,
             history: History::new(seed, plan.faults.may_refuse(), plan.conditions)
                 .with_deadline_ms(plan.deadline_ms),
             workload: Workload::new(plan.conditions, flushes, delayed_flushes),
@@ -129,15 +145,18 @@ impl<'a> Run<'a> {
             (0..plan.clients).map(|number| (Client::new(number % plan.nodes), None)).collect();
         // The filler and the client of the cold keys have to work on during the fault.
         self.filler.client = Client::new(fault.other);
-        if plan.conditions != Conditions::Ample {
-            clients.push((Client::new(fault.other), None));
+        clients.push((Client::new(fault.other), None));
+        let mut work_ms = plan.work_ms + fault.extra_ms;
+        if plan.mix == Mix::MostlyReads {
+            work_ms = work_ms.max(MOSTLY_READS_WORK_MS);
+            clients.extend((0..plan.nodes).map(|node| (Client::new(node), None)));
         }
         loop {
             self.world.step();
             fault.step(&mut self.world);
             let now_ms = self.world.now_ms();
             self.history.complete_due_flushes(now_ms);
-            let is_time_up = now_ms >= started + plan.work_ms + fault.extra_ms;
+            let is_time_up = now_ms >= started + work_ms;
             if plan.conditions == Conditions::Full && (!is_time_up || self.filler.client.is_busy())
             {
                 self.filler.step(&mut self.world);
@@ -168,14 +187,19 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// The next batch of a client, if one is due.
+    /// The next batch of a client, if one is due. The regular clients are followed by that of the cold
+    /// keys, and then by the readers.
     fn draw(&mut self, client: usize, fault: &Fault) -> Option<Vec<Request>> {
         let now_ms = self.world.now_ms();
         let random = &mut self.world.random;
-        if client < self.plan.clients {
-            Some(self.workload.draw(random, client, &self.history.tokens))
-        } else {
-            self.cold_keys.draw(random, &mut self.workload, fault, now_ms)
+        match client.cmp(&self.plan.clients) {
+            Ordering::Less => (self.plan.mix == Mix::Even || random.below(CLIENT_PAUSE_MS) == 0)
+                .then(|| self.workload.draw(random, client, &self.history.tokens)),
+            Ordering::Equal if self.plan.conditions == Conditions::Ample => None,
+            Ordering::Equal => self.cold_keys.draw(random, &mut self.workload, fault, now_ms),
+            Ordering::Greater => {
+                (random.below(READER_PAUSE_MS) == 0).then(|| vec![self.workload.draw_read(random)])
+            }
         }
     }
 

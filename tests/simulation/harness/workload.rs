@@ -27,6 +27,15 @@ const MULTIGET_KEYS_MAX: usize = 5;
 /// In runs with flushes, one in this many batches ends with one.
 const FLUSH_EVERY: usize = 400;
 
+/// How often the hot keys are read, compared with how often they are written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Mix {
+    /// They change too often to be mirrored for long.
+    Even,
+    /// Each node also has a client that only reads, and so goes on while writes wait.
+    MostlyReads,
+}
+
 /// Draws the requests of one run.
 #[derive(Debug)]
 pub(crate) struct Workload {
@@ -145,6 +154,18 @@ impl Workload {
                 self.single_key(format!("add-{}", self.adds), Command::Add { value }, form)
             }
         }
+    }
+
+    /// A read of a few hot keys. Most of them have no short TTL, and so are usually there.
+    pub(crate) fn draw_read(&mut self, random: &mut Random) -> Request {
+        let first = 2 * random.below(KEYS / 2) + usize::from(random.below(6) == 0);
+        let keys = (0..=random.below(3)).map(|more| format!("key-{}", (first + 2 * more) % KEYS));
+        let mut keys: Vec<String> = keys.collect();
+        if random.below(8) == 0 {
+            keys.push(format!("count-{}", random.below(COUNTERS)));
+        }
+        let form = if random.below(2) == 0 { Form::Classic } else { Form::Quiet };
+        self.request(keys, Command::Get { token: true }, form)
     }
 
     /// A request for several keys.

@@ -20,7 +20,7 @@ use ringcached_ring::{Layout, NodeId, Ring};
 use ringcached_store::{Store, StoreConfig};
 use ringcached_transport::gossip::{Agent, ClusterTime, GossipConfig};
 use ringcached_transport::peers::{Link, PEER_IDLE_MS};
-use ringcached_wire::{Frames, NodeGeneration};
+use ringcached_wire::{FRAME_PREFIX_BYTES, Frames, Invalidate, Message, NodeGeneration};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 use std::net::SocketAddr;
@@ -88,6 +88,8 @@ pub(crate) struct World {
     pub(crate) held: Vec<Delivery>,
     /// Nodes whose transfer plans lack a transfer.
     pub(crate) flawed_plans: BTreeSet<usize>,
+    /// If set, the invalidation after this many others arrives without its keys.
+    pub(crate) invalidations_until_loss: Option<u32>,
     /// What nodes told operators about clocks, writes and stuck ring changes, and when.
     pub(crate) reports: Vec<(u64, usize, ControlEffect)>,
     /// The last arrival over each link: frames sent later arrive later.
@@ -196,6 +198,21 @@ pub(crate) fn id(node: usize) -> NodeId {
     NodeId::from_name(&format!("node-{node}"))
 }
 
+/// The frame as it arrives. If it is an invalidation, it counts towards the one that is lost.
+fn lose_invalidation(frame: &[u8], until_loss: &mut Option<u32>) -> Vec<u8> {
+    if let Some(left) = *until_loss
+        && let Ok(Message::Invalidate(invalidate)) = Message::decode(frame)
+    {
+        *until_loss = left.checked_sub(1);
+        if left == 0 {
+            let mut empty = Vec::new();
+            Message::Invalidate(Invalidate { hashes: &[], ..invalidate }).encode(&mut empty);
+            return empty.split_off(FRAME_PREFIX_BYTES);
+        }
+    }
+    frame.to_vec()
+}
+
 impl Delivery {
     fn receiver(&self) -> usize {
         match self {
@@ -251,6 +268,7 @@ impl World {
             gossip_delayed: BTreeSet::new(),
             held: Vec::new(),
             flawed_plans: BTreeSet::new(),
+            invalidations_until_loss: None,
             reports: Vec::new(),
             arrivals: BTreeMap::new(),
         };
@@ -608,7 +626,7 @@ impl World {
                 }
                 link_end.frames.push(&bytes);
                 while let Some(frame) = link_end.frames.next_frame().unwrap() {
-                    let frame = frame.to_vec();
+                    let frame = lose_invalidation(frame, &mut self.invalidations_until_loss);
                     assert!(
                         up.controller.handle_frame(&link_end.link, &frame, now).unwrap(),
                         "the frame is not a message"

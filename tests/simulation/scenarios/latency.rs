@@ -54,7 +54,7 @@ fn reads_from_distant_nodes_are_not_hedged() {
     write(&mut world, 0..60);
     let (took, hedged) = read(&mut world, 0..60);
     let remote_reads = took.iter().filter(|&&ms| ms >= 2 * FAR_MS).count();
-    assert!((20..60).contains(&remote_reads), "{took:?}");
+    assert!((10..60).contains(&remote_reads), "{took:?}");
     assert_eq!((hedged, breakers_opened(&mut world).as_str()), (0, "0"));
 }
 

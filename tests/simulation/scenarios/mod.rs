@@ -12,6 +12,7 @@ pub(crate) mod large_values;
 pub(crate) mod latency;
 pub(crate) mod link_failure;
 pub(crate) mod minority_partition;
+mod mirrors;
 pub(crate) mod old_values;
 pub(crate) mod owners_down;
 pub(crate) mod periodic_check;

@@ -233,7 +233,12 @@ fn a_value_does_not_come_back_through_an_empty_owner_while_the_third_is_down() {
 /// As above, but the empty owner has been catching up since before the absence.
 #[test]
 fn a_value_does_not_come_back_through_an_owner_that_has_been_empty_all_along() {
-    let mut world = World::new(1, &Plan { conditions: Conditions::Expiring, ..FIVE });
+    // With some seeds, the node that is away has begun to sync the empty one.
+    (1..5).for_each(check_owner_that_has_been_empty_all_along);
+}
+
+fn check_owner_that_has_been_empty_all_along(seed: u64) {
+    let mut world = World::new(seed, &Plan { conditions: Conditions::Expiring, ..FIVE });
     wait_until_settled(&mut world, 1, "at the start");
     write(&mut world, 0, CHANGED, |key| format!("set {key} 0 0 3\r\nold\r\n"));
     control_transfers(&world, [0, AWAY, 3, 4], Transfers::pause);

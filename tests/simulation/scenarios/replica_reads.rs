@@ -3,7 +3,7 @@
 use crate::harness::client::{BatchResult, Client};
 use crate::harness::run::{Plan, advance, ask, wait_until_settled};
 use crate::harness::world::{World, id};
-use crate::{FIVE, FIVE_NEAREST_READS};
+use crate::{FIVE, FIVE_PRIMARY_READS};
 use ringcached_net::{ConnectionHandler, Output};
 use ringcached_node::testing::BATCH_BYTES_HIGH;
 use ringcached_protocol::item::Request;
@@ -14,11 +14,13 @@ use std::sync::Arc;
 fn world(plan: &Plan) -> World {
     let mut world = World::new(3, plan);
     wait_until_settled(&mut world, 3, "at the start");
+    // Leases cover reads from their first renewal on.
+    advance(&mut world, 1000);
     world
 }
 
 /// The owners of a key, the primary first.
-fn owners(world: &World, key: &str) -> Vec<usize> {
+pub(crate) fn owners(world: &World, key: &str) -> Vec<usize> {
     let mut reader = world.nodes[0].up.as_ref().unwrap().shared.view.reader();
     let view = reader.view();
     let number = |owner| (0..world.nodes.len()).find(|&node| id(node) == view.node(owner));
@@ -32,14 +34,17 @@ fn unsent(world: &World, node: usize) -> usize {
 }
 
 /// The sum of a counter over all nodes.
-fn sum_counter(world: &World, counter: impl Fn(&ringcached_node::testing::Sums) -> u64) -> u64 {
+pub(crate) fn sum_counter(
+    world: &World,
+    counter: impl Fn(&ringcached_node::testing::Sums) -> u64,
+) -> u64 {
     let up = world.nodes.iter().filter_map(|node| node.up.as_ref());
     up.map(|up| counter(&up.shared.sums())).sum()
 }
 
 #[test]
 fn an_owner_answers_reads_locally() {
-    let mut world = world(&FIVE_NEAREST_READS);
+    let mut world = world(&FIVE);
     for number in 0..8 {
         let key = format!("key-{number}");
         ask(&mut world, &mut Client::new(0), &format!("set {key} 0 0 1\r\nx\r\n"));
@@ -71,12 +76,29 @@ fn an_owner_answers_reads_locally() {
         assert_eq!(owners.iter().map(at_once).collect::<Vec<_>>(), [false; 3]);
         advance(&mut world, 50);
     }
-    assert!(sum_counter(&world, |sums| sums.reads_from_copies) >= 8 * 3 * 2);
+    assert!(sum_counter(&world, |sums| sums.reads_from_replica) >= 8 * 3 * 2);
+}
+
+/// Owners evict independently.
+#[test]
+fn a_replica_that_lacks_an_item_asks_the_primary() {
+    let mut world = world(&Plan { zones: 3, ..FIVE });
+    ask(&mut world, &mut Client::new(0), "set key 0 0 1\r\nx\r\n");
+    for &replica in &owners(&world, "key")[1..] {
+        let shared = &world.nodes[replica].up.as_ref().unwrap().shared;
+        let hash = shared.view.reader().view().hash(b"key");
+        let version = shared.store.find(hash, shared.now(), |_, item| item.meta().version);
+        assert!(shared.store.discard(hash, version.unwrap()));
+    }
+    world.has_delay_spikes = false;
+    for node in 0..5 {
+        assert_eq!(ask(&mut world, &mut Client::new(node), "mg key v\r\n"), "VA 1\r\nx\r\n");
+    }
 }
 
 #[test]
 fn a_non_owner_reads_from_a_replica_in_its_own_zone() {
-    let mut world = world(&Plan { zones: 2, ..FIVE_NEAREST_READS });
+    let mut world = world(&Plan { zones: 2, ..FIVE });
     let mut skipped = 0;
     for number in 0..20 {
         let key = format!("key-{number}");
@@ -98,7 +120,7 @@ fn a_non_owner_reads_from_a_replica_in_its_own_zone() {
 
 #[test]
 fn a_read_sees_earlier_writes_in_its_batch() {
-    for plan in [FIVE_NEAREST_READS, FIVE] {
+    for plan in [FIVE, FIVE_PRIMARY_READS] {
         let mut world = world(&plan);
         for node in 0..5 {
             let mut client = Client::new(node);
@@ -114,7 +136,7 @@ fn a_read_sees_earlier_writes_in_its_batch() {
 
 #[test]
 fn only_the_primary_grants_a_recache() {
-    for plan in [FIVE_NEAREST_READS, FIVE] {
+    for plan in [FIVE, FIVE_PRIMARY_READS] {
         let mut world = world(&plan);
         for number in 0..6 {
             let key = format!("key-{number}");
@@ -154,7 +176,7 @@ fn any_one_owner_answers_a_hedged_read() {
 /// is left.
 #[test]
 fn reads_do_not_wait_for_a_replica_that_is_catching_up() {
-    let mut world = world(&Plan { nodes: 3, copies: 3, ..Plan::DEFAULT });
+    let mut world = world(&Plan { nodes: 3, ..FIVE_PRIMARY_READS });
     let key = (0..).map(|number| format!("key-{number}"));
     let key = key.into_iter().find(|key| owners(&world, key)[0] == 0).unwrap();
     ask(&mut world, &mut Client::new(0), &format!("set {key} 0 0 1\r\nx\r\n"));
@@ -191,14 +213,14 @@ fn reads_do_not_wait_for_a_replica_that_is_catching_up() {
 /// A read of a replica never changes it, and a node that does not own the key answers nothing.
 #[test]
 fn replica_reads_are_read_only_and_served_only_by_owners() {
-    let mut world = world(&FIVE_NEAREST_READS);
+    let mut world = world(&FIVE);
     ask(&mut world, &mut Client::new(0), "set key 0 0 1\r\nx\r\n");
     let owners = owners(&world, "key");
     let non_owner = (0..5).find(|node| !owners.contains(node)).unwrap();
     let mut answer = |to: usize, role, text: &str| {
         let command = ItemRequest::parse(Protocol::Text, text.as_bytes(), 0).unwrap();
         let (Request { key, op, wanted }, _) = command.translate(b"y", world.now());
-        let requests = vec![ForwardedRequest { key: key.key, op, wanted }];
+        let requests = vec![ForwardedRequest { key: key.key, op, wanted, mirror: None }];
         let clock_s = world.now().unix_s();
         let call =
             Execute { call: 1, deadline_ms: u64::MAX, role, clock_s, room_bytes: 9, requests };
@@ -239,7 +261,7 @@ fn replica_reads_are_read_only_and_served_only_by_owners() {
 /// with the pipeline.
 #[test]
 fn buffered_local_reads_are_bounded() {
-    let mut world = world(&FIVE_NEAREST_READS);
+    let mut world = world(&FIVE);
     let value = "x".repeat(60_000);
     ask(&mut world, &mut Client::new(0), &format!("set key 0 0 60000\r\n{value}\r\n"));
     wait_until_settled(&mut world, 3, "once all owners have it");
@@ -253,7 +275,7 @@ fn buffered_local_reads_are_bounded() {
 /// The nearest copy cannot grant it, and passes the read on to the primary.
 #[test]
 fn a_recache_is_granted_through_every_node() {
-    let mut world = world(&Plan { zones: 3, ..FIVE_NEAREST_READS });
+    let mut world = world(&Plan { zones: 3, ..FIVE });
     for (node, key) in (0..5).flat_map(|node| (0..20).map(move |key| (node, key))) {
         let mut client = Client::new(node);
         let mut read_stale = || {
@@ -270,7 +292,7 @@ fn a_recache_is_granted_through_every_node() {
 /// primary at once.
 #[test]
 fn the_first_read_of_a_pipeline_gets_the_recache() {
-    let mut world = world(&FIVE_NEAREST_READS);
+    let mut world = world(&FIVE);
     for node in 0..5 {
         let mut client = Client::new(node);
         ask(&mut world, &mut client, "set k 0 0 1\r\nx\r\nmd k I\r\n");

@@ -5,7 +5,7 @@ use crate::harness::client::Client;
 use crate::harness::run::{Plan, advance, ask, wait_until_settled};
 use crate::harness::world::{Delivery, World, id};
 use crate::scenarios::circuit_breaker::key_owned_by;
-use crate::{FIVE, FIVE_NEAREST_READS, THREE};
+use crate::{FIVE, FIVE_PRIMARY_READS, THREE};
 use ringcached_cluster::{NodeState, ReadFrom};
 use ringcached_net::{ConnectionHandler, Next, Output};
 use ringcached_transport::gossip::GossipConfig;
@@ -283,7 +283,7 @@ fn key_with_nearby_replica(world: &World) -> (String, usize) {
 /// The replica that was asked is stalled, so that the primary gets the read after all.
 #[test]
 fn a_read_does_not_see_later_writes_in_its_batch() {
-    for plan in [FIVE_NEAREST_READS, FIVE] {
+    for plan in [FIVE, FIVE_PRIMARY_READS] {
         let mut world = world(&Plan { zones: 2, ..plan }, GossipConfig::lan());
         let (key, entry_node) = key_with_nearby_replica(&world);
         let owners = owners(&world, &key);
@@ -324,7 +324,7 @@ enum Outage {
 #[test]
 fn reads_do_not_wait_for_an_unavailable_node() {
     for gossip in [GossipConfig::local(), GossipConfig::lan(), GossipConfig::wan()] {
-        for plan in [THREE, FIVE, FIVE] {
+        for plan in [THREE, FIVE, FIVE_PRIMARY_READS] {
             for outage in [Outage::Stalled, Outage::Killed, Outage::CutFromOne] {
                 let mut world = world(&plan, gossip.clone());
                 let keys: Vec<String> = (0..40).map(|number| format!("key-{number}")).collect();
@@ -344,6 +344,8 @@ fn reads_do_not_wait_for_an_unavailable_node() {
                 let from = world.now_ms();
                 let mut slowest = (0, 0, String::new());
                 while world.now_ms() < from + 25_000 {
+                    // A local read takes no time.
+                    advance(&mut world, 2);
                     for node in [0, 2] {
                         let key = &keys[world.random.below(keys.len())];
                         let asked = world.now_ms();

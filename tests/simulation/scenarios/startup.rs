@@ -86,6 +86,7 @@ fn a_standalone_node_joins_an_older_cluster() {
             assert!(world.now_ms() < healed + 10_000, "seed {seed}: it does not join");
         }
         while node_state(&world) != NodeState::Serving {
+            world.step();
             for node in [0, 2] {
                 let others = world.nodes[node].up.as_ref().unwrap().controller.info().state;
                 assert_eq!(

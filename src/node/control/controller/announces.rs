@@ -41,12 +41,15 @@ impl PendingAnnounces {
         membership: &Membership,
         out: &mut EffectQueue,
     ) {
+        // The caller may become the primary of keys that such a node mirrors by a lease from this one.
+        let has_absent_reader = || cluster.readers.any(|node| !membership.is_live(node));
         // Calls that could not be sent count as ended, and their slots are marked stale. A node
         // that shuts down is not synced.
         let is_over = |PendingAnnounce { link, barrier, .. }: &mut PendingAnnounce| {
             let node = link.node();
             let is_shutting_down = membership.shutdown_generation(node) == Some(link.generation());
-            barrier.is_over(cluster) && (is_shutting_down || cluster.stale.is_synced(node))
+            barrier.is_over(cluster)
+                && (is_shutting_down || cluster.stale.is_synced(node) && !has_absent_reader())
         };
         for PendingAnnounce { link, call, .. } in self.announces.extract_if(.., is_over) {
             out.reply(&link, ControlReply::Accept(call));

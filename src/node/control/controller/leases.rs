@@ -10,12 +10,16 @@
 //! A lease lasts as long as it takes to detect a failure. When another owner fails, the primary
 //! learns of it before the lease ends, and goes on alone. When the primary fails, the next primary
 //! learns of it shortly before it may take over, or within that quarter.
+//!
+//! A lease may also cover [reads](super::read_leases). This module asks for that, and keeps the
+//! holder's side of the bargain.
 
 use super::effects::EffectQueue;
 use super::transmit::{Answers, ControlCall};
-use crate::peers::ClusterPeers;
 use crate::peers::completion::CallOutcome;
 use crate::peers::held_leases::LATE_DETECTION;
+use crate::shared::Shared;
+use ringcached_cluster::ReadFrom;
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::NodeId;
 use std::collections::BTreeMap;
@@ -33,8 +37,9 @@ const TERM_MAX: Duration = Duration::from_secs(60);
 
 /// Grants leases to other nodes, and requests leases from them. Belongs to the control thread.
 pub(super) struct PrimaryLeases {
-    cluster: Arc<ClusterPeers>,
+    shared: Arc<Shared>,
     term: Duration,
+    wants_reads: bool,
     /// The last lease granted to each node.
     granted: BTreeMap<NodeId, GrantedLease>,
     requested: BTreeMap<NodeId, RequestedLease>,
@@ -53,32 +58,34 @@ struct GrantedLease {
 struct RequestedLease {
     at: Timestamp,
     next: Timestamp,
+    /// Whether the answer may cover reads. It may not once they have been given up.
+    wants_reads: bool,
     /// None once the answer has been taken.
     answers: Option<Answers>,
 }
 
 impl PrimaryLeases {
     /// `term` is the time within which a failed node is normally detected.
-    pub(super) fn new(cluster: &Arc<ClusterPeers>, term: Duration) -> Self {
+    pub(super) fn new(shared: &Arc<Shared>, term: Duration) -> Self {
         let term = term.min(TERM_MAX);
-        cluster.leases.set_term(term);
+        shared.cluster.leases.set_term(term);
         let granted = BTreeMap::new();
         let requested = BTreeMap::new();
         let blocked = BTreeMap::new();
-        Self { cluster: Arc::clone(cluster), term, granted, requested, blocked }
+        Self { shared: Arc::clone(shared), term, wants_reads: false, granted, requested, blocked }
     }
 
     /// Grants a lease to a live node. If the lease from that node is soon to be renewed, it is renewed
-    /// now, so that the request shares a packet with the grant.
+    /// now, so that the request shares a packet with the grant. Returns the end of the lease.
     pub(super) fn grant(
         &mut self,
         node: NodeId,
         term: Duration,
         now: Timestamp,
         out: &mut EffectQueue,
-    ) {
+    ) -> Timestamp {
         // A node that has stalled must first see that its leases have run out.
-        if self.requested.contains_key(&node) && self.cluster.may_execute(now) {
+        if self.requested.contains_key(&node) && self.shared.cluster.may_execute(now) {
             self.renew(node, now + self.term / RENEWALS / 2, now, out);
         }
         let term = term.min(TERM_MAX);
@@ -86,6 +93,26 @@ impl PrimaryLeases {
         let lease = GrantedLease { until, late_until: until + term / LATE_DETECTION };
         let granted = self.granted.entry(node).or_insert(lease);
         *granted = lease.max(*granted);
+        until
+    }
+
+    /// Stops relying on the read lease from a node, and on any that it is granting at the moment.
+    pub(super) fn give_up_reads(&mut self, node: NodeId) {
+        self.requested.entry(node).and_modify(|requested| requested.wants_reads = false);
+        self.shared.cluster.leases.set_reads(node, Timestamp::default());
+        // The node may be about to stand in for owners that this one still takes for live.
+        self.shared.mirrors.invalidate_all();
+    }
+
+    /// Notes whether this node executes. The others count its read leases as over once they hear that
+    /// it does not.
+    pub(super) fn set_executes(&mut self, executes: bool) {
+        if self.wants_reads && !executes {
+            for node in self.requested.keys().copied().collect::<Vec<_>>() {
+                self.give_up_reads(node);
+            }
+        }
+        self.wants_reads = executes && self.shared.settings.read_from == ReadFrom::Nearest;
     }
 
     /// Notes that a node is down. The node may still be alive and rely on a lease, from this node
@@ -110,7 +137,7 @@ impl PrimaryLeases {
     pub(super) fn forget_peer(&mut self, node: NodeId) {
         self.granted.remove(&node);
         self.requested.remove(&node);
-        self.cluster.leases.forget(node);
+        self.shared.cluster.leases.forget(node);
     }
 
     /// Whether this node may take over the slots of all nodes that are down. Nodes for which
@@ -132,17 +159,28 @@ impl PrimaryLeases {
 
     /// Takes a node's answer to the last request, and asks again if that is due by this time.
     fn renew(&mut self, node: NodeId, due_by: Timestamp, now: Timestamp, out: &mut EffectQueue) {
-        let first = RequestedLease { at: now, next: now, answers: None };
+        let first = RequestedLease { at: now, next: now, wants_reads: false, answers: None };
         let requested = self.requested.entry(node).or_insert(first);
         if let Some(outcome) = requested.answers.as_ref().and_then(Answers::take) {
             requested.answers = None;
+            let leases = &self.shared.cluster.leases;
+            // The lease counts from before the request was sent. The other node starts its term
+            // later, so it ends later.
+            let until = requested.at + self.term;
             match outcome {
-                // The lease counts from before the request was sent. The other node starts its
-                // term later, so it ends later.
-                CallOutcome::Accepted => self.cluster.leases.set(node, requested.at + self.term),
+                CallOutcome::ReadLeaseGranted if requested.wants_reads => {
+                    // In a gap between two leases, the node may have written without telling this one.
+                    if !leases.covers_reads_from(node, self.shared.now()) {
+                        self.shared.mirrors.invalidate_all();
+                    }
+                    leases.set(node, until);
+                    leases.set_reads(node, until);
+                }
+                CallOutcome::Accepted | CallOutcome::ReadLeaseGranted => leases.set(node, until),
                 // The other node considers this node down, or does not know it yet.
                 CallOutcome::Refused => {
-                    self.cluster.leases.set(node, now);
+                    leases.set(node, now);
+                    leases.set_reads(node, Timestamp::default());
                     requested.next = requested.next.min(now + RETRY_DELAY);
                 }
                 // There is no link at the moment.
@@ -152,9 +190,12 @@ impl PrimaryLeases {
         // One request at a time, unless the answer would come too late to be of use.
         let is_pending = requested.answers.is_some() && now < requested.at + self.term;
         if due_by >= requested.next && !is_pending {
-            let call = ControlCall::LeaseRequest { term_ms: self.term.as_millis() as u32 };
+            let wants_reads = self.wants_reads;
+            let term_ms = self.term.as_millis() as u32;
+            let call = ControlCall::LeaseRequest { term_ms, wants_reads };
             let answers = Some(out.call(vec![node], call, now));
-            *requested = RequestedLease { at: now, next: now + self.term / RENEWALS, answers };
+            let next = now + self.term / RENEWALS;
+            *requested = RequestedLease { at: now, next, wants_reads, answers };
         }
     }
 }
@@ -162,10 +203,11 @@ impl PrimaryLeases {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::settings::write_ack::WriteAck;
-    use crate::test_nodes::START_MS;
+    use crate::peers::ClusterPeers;
+    use crate::test_nodes::{START_MS, node_of};
     use ringcached_cluster::ClusterView;
     use ringcached_ring::{KeyHash, Layout, Node, Ring};
+    use std::sync::atomic::AtomicU64;
 
     const ME: NodeId = NodeId(1);
     const OTHERS: [NodeId; 2] = [NodeId(2), NodeId(3)];
@@ -205,7 +247,7 @@ mod tests {
         leases.step(&OTHERS, now, &mut out);
         while let Some(request) = out.pop_transmit() {
             request.answer(|node, call| {
-                assert!(matches!(call, ControlCall::LeaseRequest { term_ms: 4000 }));
+                assert!(matches!(call, ControlCall::LeaseRequest { term_ms: 4000, .. }));
                 answers[OTHERS.iter().position(|&other| other == node).unwrap()].clone()
             });
         }
@@ -213,9 +255,8 @@ mod tests {
     }
 
     fn begin() -> (Arc<ClusterPeers>, PrimaryLeases) {
-        let cluster = Arc::new(ClusterPeers::new(ME, WriteAck::All, 1, 256));
-        let leases = PrimaryLeases::new(&cluster, TERM);
-        (cluster, leases)
+        let shared = node_of(&[ME], &Arc::new(AtomicU64::new(START_MS)));
+        (Arc::clone(&shared.cluster), PrimaryLeases::new(&shared, TERM))
     }
 
     #[test]

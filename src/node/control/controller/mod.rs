@@ -33,6 +33,7 @@ mod peer_syncs;
 mod possible_exit;
 mod purging;
 mod reachability;
+mod read_leases;
 mod reconciler;
 pub(crate) mod ring_follower;
 mod slot_sync;
@@ -348,8 +349,7 @@ impl Controller {
 
     /// Handles a report that the process of this generation has ended, and probes it.
     pub fn handle_process_exit(&mut self, ended: NodeGeneration, now: Timestamp) {
-        let me = self.reconciler.known().info();
-        self.exits.begin(ended, me, &self.shared.cluster, now, &mut self.out);
+        self.exits.begin(ended, &self.shared.cluster, now, &mut self.out);
     }
 
     /// Handles a frame from another node. Returns false if the frame is invalid and the link must
@@ -382,8 +382,14 @@ impl Controller {
                 self.coordinator.handle_newer_ring(&rings, &mut self.follower, known);
             }
             ControlMessage::PhaseApplied(version) => self.coordinator.note_applied(node, version),
-            ControlMessage::LeaseRequest(term) => {
-                self.reconciler.leases().grant(node, term, now, &mut self.out);
+            ControlMessage::LeaseRequest(request) => {
+                let takeover = self.reconciler.takeover_mut();
+                let reply = takeover.grant_lease(node, request, now, &mut self.out);
+                self.out.reply(link, reply);
+            }
+            ControlMessage::RevokeReadLease(call) => {
+                self.reconciler.takeover_mut().leases().give_up_reads(node);
+                self.out.reply(link, ControlReply::Accept(call));
             }
             ControlMessage::NeverServed(message) => {
                 if message.receiver_generation == self.info().generation {
@@ -459,6 +465,9 @@ impl Controller {
         for (node, _) in self.members().iter().filter(|(_, member)| !member.is_live()) {
             cluster.down(node);
         }
+        self.reconciler.takeover_mut().advance_read_leases(now, &mut self.out);
+        cluster.mirror_holders.sweep(now);
+        self.shared.store.lend_memory(self.shared.mirror_bytes());
         self.executor.finish_jobs();
         self.acknowledge_announces();
         self.withdrawal.check(&mut self.reconciler, now, &mut self.out)?;
@@ -488,7 +497,7 @@ impl Controller {
         for (owner, hashes) in reads.by_owner {
             self.out.tell(vec![owner], ControlNotice::RecentReads(hashes));
         }
-        self.reconciler.leases().step(&others, now, &mut self.out);
+        self.reconciler.takeover_mut().leases().step(&others, now, &mut self.out);
         let input = SyncInput {
             is_settled: self.is_settled(),
             awaits_seeds: self.awaits_seeds(now),

@@ -7,7 +7,7 @@ use super::effects::{ControlEffect, EffectQueue};
 use super::reconciler::Reconciler;
 use super::transmit::{Answers, ControlCall};
 use crate::peers::ClusterPeers;
-use ringcached_cluster::{Cause, LivenessNotice, MemberEvent, NodeInfo};
+use ringcached_cluster::{Cause, LivenessNotice, MemberEvent};
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::RingError;
 use ringcached_wire::NodeGeneration;
@@ -35,14 +35,11 @@ impl ExitProbes {
     pub(super) fn begin(
         &mut self,
         ended: NodeGeneration,
-        me: &NodeInfo,
         cluster: &ClusterPeers,
         now: Timestamp,
         out: &mut EffectQueue,
     ) {
-        // The probe repeats the latest flush that all nodes know of. Any answer proves that the node
-        // is alive.
-        let probe = out.call(vec![ended.node], ControlCall::Flush(me.flush_floor), now);
+        let probe = out.call(vec![ended.node], ControlCall::PathProbe(b""), now);
         let until = now.after_ms(2 * cluster.peers.hedge_after_ms(ended.node));
         self.exits.push(PossibleExit { ended, probe, until });
     }
@@ -69,7 +66,7 @@ impl ExitProbes {
             reconciler.apply_event(&down, now, out)?;
             // Gossip may have reported the node as down before, without knowing that its process
             // has ended.
-            reconciler.leases().ended(node);
+            reconciler.takeover_mut().note_exit(node);
             out.push(ControlEffect::Ended(ended));
         }
         Ok(())

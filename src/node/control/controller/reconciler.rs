@@ -9,7 +9,6 @@ use super::catching_up::CatchUp;
 use super::effects::{ControlEffect, EffectQueue};
 use super::fallback::Fallback;
 use super::knowledge::Knowledge;
-use super::leases::PrimaryLeases;
 use super::lifecycle::{LifecycleEffect, LifecycleInput};
 use super::peer_syncs::{PeerSyncs, SyncInput};
 use super::purging::{Purging, Receivers};
@@ -17,6 +16,7 @@ use super::status::StatusBoard;
 use super::takeover::Takeover;
 use super::transmit::ControlCall;
 use super::view_publisher::ViewPublisher;
+use crate::authority::Authority;
 use crate::control::rediscovery::Rediscovery;
 use crate::peer_server::executor::SyncedBy;
 use crate::peers::barrier::Barrier;
@@ -92,8 +92,8 @@ impl Reconciler {
         &self.takeover
     }
 
-    pub(super) fn leases(&mut self) -> &mut PrimaryLeases {
-        self.takeover.leases()
+    pub(super) fn takeover_mut(&mut self) -> &mut Takeover {
+        &mut self.takeover
     }
 
     /// Whether no items are left of the slots that this node has given up.
@@ -103,7 +103,9 @@ impl Reconciler {
 
     /// Whether no failover and no sync is under way.
     pub(super) fn is_idle(&self) -> bool {
-        self.takeover.has_recovered(self.known.rings()) && self.syncs.is_idle()
+        self.takeover.has_recovered(self.known.rings())
+            && !self.takeover.awaits_read_leases()
+            && self.syncs.is_idle()
     }
 
     /// Builds and publishes the view from all that is known.
@@ -113,6 +115,8 @@ impl Reconciler {
         let view = self.known.build_view()?;
         self.fallback.update(&view, &self.known, &mut self.purging, &mut self.takeover);
         self.catch_up.note_absences(&view, &self.known);
+        let executes = Authority::new(&self.shared.cluster, &view).executes(self.known.me());
+        self.takeover.leases().set_executes(executes);
         self.view.publish(view, &self.known);
         self.status.publish_roster(&self.known);
         self.publish_overview();
@@ -302,6 +306,7 @@ impl Reconciler {
         for node in lost {
             self.takeover.cut_off(node);
         }
+        self.takeover.advance_read_leases(self.shared.now(), out);
         Ok(())
     }
 

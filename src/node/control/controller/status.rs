@@ -4,6 +4,7 @@
 use super::knowledge::Knowledge;
 use super::lifecycle::Lifecycle;
 use crate::peers::overview::{ClientRoster, ClusterOverview};
+use crate::settings::discovery::DiscoveryScope;
 use crate::shared::Shared;
 use ringcached_cluster::{Cause, MemberChange, MemberChangeKind, NodeInfo, NodeState};
 use ringcached_report::Fate;
@@ -61,6 +62,10 @@ impl StatusBoard {
         let mut infos: Vec<&NodeInfo> =
             known.membership().live_infos().chain([known.info()]).collect();
         infos.retain(|info| info.state == NodeState::Serving && known.owns(info.node));
+        let is_in_zone = |info: &&NodeInfo| info.zone == known.info().zone;
+        if shared.settings.discovery == DiscoveryScope::Zone && infos.iter().any(is_in_zone) {
+            infos.retain(is_in_zone);
+        }
         infos.sort_unstable_by_key(|info| info.node);
         let addresses: Vec<Box<str>> = infos.iter().map(|info| info.client.clone()).collect();
         let before = shared.cluster.roster();

@@ -1,14 +1,20 @@
 //! Decides when this node may serve the slots of nodes that have failed: once their leases have
-//! expired, and the copies that they sent are stored.
+//! expired, the copies that they sent are stored, and no node relies on a mirror that they gave a
+//! term.
 
+use super::effects::EffectQueue;
 use super::knowledge::Knowledge;
 use super::leases::PrimaryLeases;
+use super::read_leases::ReadLeases;
+use super::transmit::ControlReply;
 use crate::peers::barrier::Barrier;
 use crate::replication::failover::Failover;
 use crate::router::Router;
 use crate::shared::Shared;
 use ringcached_cluster::{Cause, MemberChange, MemberChangeKind, NodeState, RingState};
+use ringcached_protocol::item::Timestamp;
 use ringcached_ring::NodeId;
+use ringcached_wire::LeaseRequest;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,6 +24,7 @@ pub(super) struct Takeover {
     shared: Arc<Shared>,
     router: Rc<Router>,
     leases: PrimaryLeases,
+    read_leases: ReadLeases,
     failover: Failover,
     /// Work that must end before the slots of down nodes get a new primary. A worker may still
     /// store copies that they sent, although the view already shows them as down.
@@ -29,7 +36,8 @@ impl Takeover {
         Self {
             shared: Arc::clone(shared),
             router: Rc::clone(router),
-            leases: PrimaryLeases::new(&shared.cluster, lease_term),
+            leases: PrimaryLeases::new(shared, lease_term),
+            read_leases: ReadLeases::new(&shared.cluster),
             failover: Failover::new(Rc::clone(router)),
             barriers: Vec::new(),
         }
@@ -37,6 +45,45 @@ impl Takeover {
 
     pub(super) fn leases(&mut self) -> &mut PrimaryLeases {
         &mut self.leases
+    }
+
+    /// Grants a lease to a live node, and returns the reply to its request.
+    pub(super) fn grant_lease(
+        &mut self,
+        node: NodeId,
+        LeaseRequest { call, term_ms, wants_reads }: LeaseRequest,
+        now: Timestamp,
+        out: &mut EffectQueue,
+    ) -> ControlReply {
+        let until = self.leases.grant(node, Duration::from_millis(term_ms.into()), now, out);
+        // Until the takeover, the previous primary may still give terms to mirrors.
+        let may_read =
+            wants_reads && self.failover.is_idle() && self.router.replica().executes(node);
+        if may_read && self.read_leases.grant(node, until) {
+            ControlReply::GrantReadLease(call)
+        } else {
+            ControlReply::Accept(call)
+        }
+    }
+
+    /// Ends all leases of a node whose process has exited.
+    pub(super) fn note_exit(&mut self, node: NodeId) {
+        self.leases.ended(node);
+        self.read_leases.end(node);
+    }
+
+    /// Ends read leases, and revokes those that are in the way. Only a failed primary knew who mirrors
+    /// its items, so a takeover needs all of them back.
+    pub(super) fn advance_read_leases(&mut self, now: Timestamp, out: &mut EffectQueue) {
+        self.read_leases.advance(now, out);
+        if !self.failover.is_idle() {
+            self.read_leases.revoke_all(now, out);
+        }
+    }
+
+    /// Whether requests are waiting for read leases to end.
+    pub(super) fn awaits_read_leases(&self) -> bool {
+        !(self.read_leases.is_idle() && (self.failover.is_idle() || self.read_leases.is_empty()))
     }
 
     /// Holds back the slots of the nodes that have failed. Call it before the view changes.
@@ -65,6 +112,7 @@ impl Takeover {
                     && !self.router.replica().executes(node);
                 if change.cause == Cause::Itself || never_executed {
                     self.leases.forget_peer(node);
+                    self.read_leases.end(node);
                 } else {
                     self.leases.peer_down(node, self.shared.now());
                 }
@@ -74,6 +122,7 @@ impl Takeover {
             // The node no longer executes: it stalled, or has stepped down.
             MemberChangeKind::InfoChanged if known.membership().is_joining(node) => {
                 self.failover.peers_stopped_executing([node]);
+                self.read_leases.end(node);
             }
             _ => {}
         }
@@ -91,7 +140,8 @@ impl Takeover {
     /// remaining copies should be compared.
     pub(super) fn advance(&mut self, rings: Option<&RingState>) -> bool {
         self.barriers.retain_mut(|barrier| !barrier.is_over(&self.shared.cluster));
-        if !self.barriers.is_empty() || !self.have_leases_expired(rings) {
+        let has_readers = !self.failover.is_idle() && !self.read_leases.is_empty();
+        if has_readers || !self.barriers.is_empty() || !self.have_leases_expired(rings) {
             return false;
         }
         self.failover.release_slots();

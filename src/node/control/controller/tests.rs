@@ -318,7 +318,8 @@ fn joining() -> (Controller, Arc<Link>) {
 /// Whether the node accepts a copy that this link sends.
 fn accepts_copy(controller: &mut Controller, link: &Arc<Link>) -> bool {
     drop(link.take_outgoing());
-    let body = ReplicaBody { cas: 9, flags: 0, stale: false, won: false, value: b"v" };
+    let body =
+        ReplicaBody { cas: 9, flags: 0, stale: false, won: false, is_first: true, value: b"v" };
     let version = START_MS << 21;
     let item = ReplicaItem { key: b"k", version, left_s: 0, body: Some(body) };
     let copy = message(&Message::Replicate(Replicate {

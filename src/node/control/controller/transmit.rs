@@ -12,7 +12,7 @@ use ringcached_ring::NodeId;
 use ringcached_transport::peers::Link;
 use ringcached_wire::{
     Announce, ApplyPhase, Clocks, CompareDigests, Flush, LeaseRequest, Message, NeverServed,
-    PathProbe, PhaseApplied, RecentReads, SyncDone,
+    PathProbe, PhaseApplied, ReadLease, RecentReads, SyncDone,
 };
 use std::rc::Rc;
 use std::sync::Arc;
@@ -36,6 +36,8 @@ pub(super) enum ControlReply {
     Accept(u32),
     /// Refuses the call with this number.
     Refuse(u32),
+    /// Grants the lease that the call with this number asks for, reads included.
+    GrantReadLease(u32),
     /// Corrects a coordinator that is behind, with the encoded ring of this node.
     NewerRing(Vec<u8>),
     PhaseApplied(RingVersion),
@@ -54,7 +56,9 @@ pub(crate) enum ControlCall {
     PathProbe(&'static [u8]),
     LeaseRequest {
         term_ms: u32,
+        wants_reads: bool,
     },
+    RevokeReadLease,
     /// The encoded slots whose digests are wanted.
     CompareDigests(Vec<u8>),
 }
@@ -123,6 +127,7 @@ impl ControlReply {
         match self {
             Self::Accept(call) => acknowledge(link, call, true),
             Self::Refuse(call) => acknowledge(link, call, false),
+            Self::GrantReadLease(call) => respond(link, &Message::ReadLease(ReadLease { call })),
             Self::NewerRing(rings) => {
                 respond(link, &Message::ApplyPhase(ApplyPhase { call: None, rings: &rings }));
             }
@@ -146,9 +151,10 @@ impl ControlCall {
             Self::ApplyPhase(rings) => Message::ApplyPhase(ApplyPhase { call: Some(call), rings }),
             Self::Flush(floor) => Message::Flush(Flush { call, floor: floor.0 }),
             Self::PathProbe(padding) => Message::PathProbe(PathProbe { call, padding }),
-            &Self::LeaseRequest { term_ms } => {
-                Message::LeaseRequest(LeaseRequest { call, term_ms })
+            &Self::LeaseRequest { term_ms, wants_reads } => {
+                Message::LeaseRequest(LeaseRequest { call, term_ms, wants_reads })
             }
+            Self::RevokeReadLease => Message::RevokeReadLease(ReadLease { call }),
             Self::CompareDigests(slots) => Message::CompareDigests(CompareDigests { call, slots }),
         }
     }

@@ -52,10 +52,14 @@ impl ViewPublisher {
 
     pub(super) fn publish(&self, view: ClusterView, known: &Knowledge) {
         let shared = &self.shared;
+        // Leases that the new view does not need may have run out. A worker that still has the old
+        // view must not use mirrors from before that.
+        shared.mirrors.invalidate_all();
         shared.cluster.leases.set_required(&view, known.me(), shared.now());
         shared.view.publish(with_unknown_peers(view, known));
         // Other nodes may execute for some keys from now on, and announce no changes of what this one
         // has read.
+        shared.mirrors.invalidate_all();
         shared.watch.announce(ChangeNotice::All, shared.now());
     }
 
