@@ -20,7 +20,7 @@ spec:
       app.kubernetes.io/instance: ringcached
 
 ---
-# Clients connect here. Each connection goes to one of the pods that are ready.
+# Clients connect here. Each connection goes to one of the pods that are ready, in the client's zone if there is one.
 apiVersion: v1
 kind: Service
 metadata:
@@ -36,6 +36,7 @@ spec:
   selector:
     app.kubernetes.io/instance: ringcached
     app.kubernetes.io/name: ringcached
+  trafficDistribution: PreferClose
 ---
 # The pods find each other through this name, so it has to list them before they are ready.
 apiVersion: v1

@@ -108,6 +108,16 @@ pod:
 
 #[test]
 #[ignore = "needs helm"]
+fn clients_stay_in_their_zone_unless_that_is_turned_off() {
+    require("helm");
+    let chart = ["template", "ringcached", "docs/deploy/helm", "--set", "existingSecret=shared"];
+    assert!(output("helm", &chart).contains("trafficDistribution: PreferClose"));
+    let off = [&chart[..], &["--set", "service.trafficDistribution=null"]].concat();
+    assert!(!output("helm", &off).contains("PreferClose"));
+}
+
+#[test]
+#[ignore = "needs helm"]
 fn each_release_has_its_own_cluster_name() {
     require("helm");
     let name = |release: &str, namespace: &str| {

@@ -30,8 +30,10 @@ serviceMonitor:
   enabled: false
   labels: {}
 
-# Extra fields for the spec of the client Service, such as `type: LoadBalancer`.
-service: {}
+# Extra fields for the spec of the client Service, such as `type: LoadBalancer`. Clients stay in their own zone;
+# `trafficDistribution: null` spreads them over all zones.
+service:
+  trafficDistribution: PreferClose
 
 # Extra fields for the pod spec, such as `tolerations`. `containers` and `volumes` are appended to the chart's own.
 pod: {}

@@ -1,4 +1,4 @@
-# Clients connect here. Each connection goes to one of the pods that are ready.
+# Clients connect here. Each connection goes to one of the pods that are ready, in the client's zone if there is one.
 apiVersion: v1
 kind: Service
 metadata:
