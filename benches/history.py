@@ -3,8 +3,9 @@
 Each kind of key has one rule:
 
 register   One client writes increasing numbers to it, and all clients read it through any node. A read that starts
-           after a write was acknowledged, or after another read saw it, returns that write or a later one.
-           It uses all kinds of writes, and one that finds nothing counts as a delete.
+           after a write was acknowledged returns that write or a later one. It uses all kinds of writes, and one
+           that finds nothing counts as a delete. Until a write is acknowledged, one copy may have it and another
+           not, so a read may be older than an earlier one. Such reads are counted, but break no guarantee.
 counter    All clients increment it. No two increments return the same number, and an increment that starts after
            N were acknowledged returns more than N.
 swap       Like a counter, but with `gets` and `cas`: no two clients win the same number.
@@ -13,6 +14,8 @@ lock       All clients `add` it, and only one wins.
 Under real conditions, half of the keys get short TTLs, and one more client keeps the memory full. Any key may then
 miss, but it must never return an old value. A counter that misses is created again, and must not go back to an
 earlier incarnation. Locks are left out, because an evicted lock has a second winner.
+
+With hot keys, there are only a few registers, and further clients do nothing but read them through all nodes.
 
 A request that got no reply may have been executed, or may still be until its deadline. If such a late write replaces
 one that began before that deadline, the stale reads are counted separately, because they break no guarantee.
@@ -35,6 +38,11 @@ THINK_TIME_S = 0.002
 RETRY_S = 0.01
 REGISTERS_PER_CLIENT = 50
 COUNTERS = 60
+HOT_REGISTERS_PER_CLIENT = 2
+# Hot keys are only mirrored if each node reads them several times between two writes.
+HOT_THINK_TIME_S = 0.1
+HOT_READERS = 4
+HOT_READS_PER_CONNECTION = 100
 # Under real conditions there are this many times as many keys, so that most have time to expire or be evicted.
 REAL_KEYS_FACTOR = 5
 # The distance between the initial values of a counter's incarnations.
@@ -97,6 +105,8 @@ class Connection:
         return value, token
 
 
+# The highest numbers that had been acknowledged and read when a request began.
+Minimum = namedtuple("Minimum", "acknowledged seen")
 UnansweredWrite = namedtuple("UnansweredWrite", "verb deadline")
 
 
@@ -122,21 +132,21 @@ class Register:
         self.unanswered = {number: write for number, write in self.unanswered.items() if write.deadline > began_at}
 
     def minimum(self):
-        return max(self.acknowledged, self.seen)
+        return Minimum(self.acknowledged, self.seen)
 
     def check(self, number, minimum):
         """Returns the violation that reading this number (None for a miss) amounts to, or None if it is
         valid."""
         if number is None:
-            if self.may_miss or self.last_delete >= minimum:
+            if self.may_miss or self.last_delete >= minimum.acknowledged:
                 return None
             return "late" if any(write.verb == "delete" for write in list(self.unanswered.values())) else "lost"
         if number > self.attempted:
             return "never written"
-        if number < minimum:
+        if number < minimum.acknowledged:
             return "late" if number in self.unanswered else "old value"
         self.seen = max(self.seen, number)
-        return None
+        return "overtaken" if number < minimum.seen else None
 
 
 class Tally:
@@ -234,10 +244,11 @@ class ForgettableTally:
 class History:
     """The state that all clients share."""
 
-    def __init__(self, seed, clients, nodes, is_real):
+    def __init__(self, seed, clients, nodes, is_real, has_hot_keys=False):
         """`nodes` is a function that returns the nodes which clients may currently use. `is_real` selects real
         conditions, in which items expire and are evicted."""
         self.is_real = is_real
+        self.has_hot_keys = has_hot_keys
         self.hits = 0
         self.nodes = nodes
         self.stopping = threading.Event()
@@ -255,6 +266,8 @@ class History:
         self.registers = [register for client in self.clients for register in client.registers]
         if is_real:
             self.clients.append(Filler(self, seed, clients))
+        if has_hot_keys:
+            self.clients += [Reader(self, seed, clients + 1 + number) for number in range(HOT_READERS)]
         for client in self.clients:
             client.start()
 
@@ -302,7 +315,7 @@ class History:
         self.hits += value is not None
         number = None if value is None else int(value.split(b" ")[0])
         if violation := register.check(number, minimum):
-            self.fault(violation, f"{register.name.decode()} at {node.name} is {number}, but {minimum} was acknowledged or read")
+            self.fault(violation, f"{register.name.decode()} at {node.name} is {number}, after {minimum.acknowledged} was acknowledged and {minimum.seen} read")
 
     def check_count(self, tally, reply, node):
         if isinstance(reply, bytes):
@@ -328,9 +341,10 @@ class Client(threading.Thread):
         self.number = number
         self.random = random.Random(f"{seed} {number}")
         is_real = history.is_real
+        registers = REGISTERS_PER_CLIENT * (REAL_KEYS_FACTOR if is_real else 1)
         self.registers = [
             Register(b"register-%d-%d" % (number, key), may_miss=is_real, expires=is_real and key % 2 == 1)
-            for key in range(REGISTERS_PER_CLIENT * (REAL_KEYS_FACTOR if is_real else 1))
+            for key in range(HOT_REGISTERS_PER_CLIENT if history.has_hot_keys else registers)
         ]
         self.node = self.connection = self.busy_node = None
         self.saw_frozen_at = 0
@@ -340,7 +354,7 @@ class Client(threading.Thread):
         weights = (35, 45, 10, 6, 0 if self.history.is_real else 4)
         while not self.history.stopping.is_set():
             self.random.choices(kinds, weights)[0]()
-            time.sleep(THINK_TIME_S)
+            time.sleep(HOT_THINK_TIME_S if self.history.has_hot_keys else THINK_TIME_S)
         self.disconnect()
 
     def ask(self, what, request):
@@ -458,8 +472,8 @@ class Client(threading.Thread):
         if register.is_absent or reply == b"STORED":
             register.acknowledge(began_at)
 
-    def read(self):
-        register = self.random.choice(self.history.registers)
+    def read(self, register=None):
+        register = register or self.random.choice(self.history.registers)
         minimum = register.minimum()
         try:
             reply = self.ask("get", lambda connection: connection.read(register.name))
@@ -569,6 +583,19 @@ class Client(threading.Thread):
                 winner = self.history.locks.setdefault(key, self.number)
             if winner != self.number:
                 self.history.fault("two winners", f"{key.decode()}: clients {winner} and {self.number}")
+
+
+class Reader(Client):
+    """Only reads, so it goes on while writes wait. It prefers registers that do not expire, which are usually there."""
+
+    def run(self):
+        registers = self.history.registers
+        weights = [1 if register.expires else 5 for register in registers]
+        while not self.history.stopping.is_set():
+            for register in self.random.choices(registers, weights, k=HOT_READS_PER_CONNECTION):
+                self.read(register)
+                time.sleep(THINK_TIME_S)
+            self.disconnect()
 
 
 class Filler(Client):

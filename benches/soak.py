@@ -5,6 +5,7 @@
     benches/soak.py                       # two minutes
     benches/soak.py --minutes 60 --seed 7
     benches/soak.py --minutes 60 --ample-memory
+    benches/soak.py --minutes 60 --hot-keys  # replicas and mirrors answer most reads
     benches/soak.py --minutes 60 --locks 4   # also run programs under `ringcached lock`
 
 The nodes run as a real cache does: their memory is full, and many items have short TTLs. A read may miss, but it must
@@ -97,7 +98,7 @@ class Member:
         memory = ["-m", str(sizes_mib[self.number % len(sizes_mib)])]
         warm = ["--warm-file", str(self.warm_file)] if self.soak.options.warm_files else []
         command = [
-            self.soak.options.ringcached, "-l", self.host, "-p", str(CLIENT_PORT), "-t", "1", *memory, *warm,
+            self.soak.options.ringcached, "-l", self.host, "-p", str(CLIENT_PORT), "-t", "2", *memory, *warm,
             "--peer-listen", self.peer, "--admin-listen", self.admin, "--node-id", self.name,
             "--copies", str(self.soak.options.copies), "--profile", self.soak.options.profile, "--grace", f"{GRACE_S}s",
             "--ready-file", str(self.ready), *join, *self.soak.options.flags,
@@ -197,6 +198,8 @@ class Soak:
         self.injected = []
         # The highest figures that any node has reported.
         self.forgotten = dict.fromkeys(FORGETTING_STATS, 0)
+        # The last counts of reads of each process.
+        self.reads = {}
         self.next_number = 0
         for _ in range(options.nodes):
             self.add()
@@ -255,7 +258,8 @@ class Soak:
             time.sleep(POLL_INTERVAL_S)
 
     def run(self):
-        history = History(self.options.seed, self.options.clients, self.available_nodes, is_real=not self.options.ample_memory)
+        options = self.options
+        history = History(options.seed, options.clients, self.available_nodes, not options.ample_memory, options.hot_keys)
         self.history = history
         deadline = time.monotonic() + self.options.minutes * 60
         holders = [LockHolder(self, number) for number in range(self.options.locks)]
@@ -269,7 +273,7 @@ class Soak:
             what = fault()
             self.await_settled()
             self.injected.append(name)
-            self.sample_forgotten()
+            self.sample_stats()
             broken = ", ".join(f"{count} {fault}" for fault, count in history.faults.items())
             note(f"{name}: {what}; recovered after {time.monotonic() - started_at:.1f} s" + (f"; so far {broken}" if broken else ""))
             if history.stalls and history.stalls[0][0] > slowest:
@@ -284,12 +288,20 @@ class Soak:
         if history.is_real:
             # Such a run would prove nothing.
             history.faults.update(f"no {name}" for name, count in {**self.forgotten, "hits": history.hits}.items() if not count)
+        if options.hot_keys and self.read_share("reads_forwarded") > 0.5:
+            history.faults.update(["most reads were forwarded"])
         return self.report(history)
 
-    def sample_forgotten(self):
+    def sample_stats(self):
         for member in self.members:
             stats = member.stats()
             self.forgotten = {name: max(count, int(stats[name])) for name, count in self.forgotten.items()}
+            stats = {**member.cluster_stats(), **stats}
+            self.reads[member.process] = Counter({name: int(stats[name]) for name in READ_STATS})
+
+    def read_share(self, name):
+        reads = sum(self.reads.values(), Counter())
+        return reads[name] / max(reads["cmd_get"], 1)
 
     def possible_faults(self):
         faults = [self.kill, self.freeze, self.stop, self.warm, self.replace]
@@ -401,8 +413,8 @@ class Soak:
         """Prints the results, and returns whether all guarantees held."""
         rows = [["requests", f"{history.counts.total():,}"], ["faults", ", ".join(
             f"{self.injected.count(name)} {name}" for name in sorted(set(self.injected)))]]
-        rows += [[f"BROKEN: {what}" if what != "late" else "stale reads after an unanswered write was applied late", count]
-                 for what, count in sorted(history.faults.items())]
+        rows += [[ALLOWED.get(what, f"BROKEN: {what}"), count] for what, count in sorted(history.faults.items())]
+        rows += [[name.replace("_", " "), f"{self.read_share(name):.0%}"] for name in READ_STATS[1:]]
         rows += [["reads of registers that hit", f"{history.hits:,}"]]
         rows += [[f"most {name} of a node", f"{count:,}"] for name, count in self.forgotten.items()]
         rows += [["requests that failed", f"{history.errors.total():,}"]]
@@ -415,7 +427,7 @@ class Soak:
             note(f"{count} of {what}")
         for at, what, example in history.examples:
             note(f"{what} at {at:.1f} s: {example}")
-        return not set(history.faults) - {"late"}
+        return not set(history.faults) - set(ALLOWED)
 
     def shut_down(self):
         for member in self.members:
@@ -425,6 +437,15 @@ class Soak:
 
 # The figures of `stats` which show that items were evicted, and that others expired.
 FORGETTING_STATS = ("evictions", "expired_unfetched")
+
+# All reads, and those that the primary did not answer for a client of its own.
+READ_STATS = ("cmd_get", "reads_from_replica", "reads_from_mirror", "reads_forwarded")
+
+# What clients may see although no guarantee is broken.
+ALLOWED = {
+    "late": "stale reads after an unanswered write was applied late",
+    "overtaken": "reads without an unacknowledged write that an earlier read saw",
+}
 
 # The values of `stats cluster` on a settled node.
 SETTLED_STATS = {
@@ -462,6 +483,7 @@ def arguments():
     parser.add_argument("--only", type=lambda names: names.split(","), help="comma-separated faults to inject")
     parser.add_argument("--locks", type=int, default=0, help="programs that compete for a lock")
     parser.add_argument("--ample-memory", action="store_true", help="nothing expires or is evicted, and nothing may be lost")
+    parser.add_argument("--hot-keys", action="store_true", help="few keys, which are mostly read")
     options = parser.parse_args()
     options.ample_memory |= options.locks > 0
     options.warm_files = True
