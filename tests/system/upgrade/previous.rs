@@ -6,7 +6,7 @@ use std::process::Command;
 use std::{env, fs};
 
 /// The commit of the previous release.
-const PREVIOUS: &str = "d70348fe414c7bbd640aba28caf021f88ac4eac1";
+const PREVIOUS: &str = "ed7e634dbadee4d4fd203e6c959957c52211b045";
 
 /// This variable names a program to use instead.
 const READY_PROGRAM: &str = "PREVIOUS_RINGCACHED";
