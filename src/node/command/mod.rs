@@ -6,7 +6,6 @@ pub(crate) mod execution;
 
 use crate::observe::hot_keys::SampledOp;
 use crate::observe::watch::Topic;
-use crate::replication::verdict::EXPIRY_SLACK_S;
 use crate::router::Router;
 use ringcached_cluster::ClusterView;
 use ringcached_protocol::item::{
@@ -15,6 +14,10 @@ use ringcached_protocol::item::{
 };
 use ringcached_store::{ReadMode, SharedValue, Store, StoredItem};
 use ringcached_wire::Role;
+
+/// Seconds by which the expiries of two copies may differ although no `touch` was missed. Each node
+/// rounds the remaining time to its own seconds, and a message takes time.
+pub(crate) const EXPIRY_SLACK_S: u32 = 2;
 
 /// Executes requests in one role. The caller has checked that this node may take that role.
 #[derive(Clone, Copy)]

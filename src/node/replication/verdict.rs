@@ -1,16 +1,13 @@
 //! The receiver's part in a slot sync: it says which of the listed items it wants, and takes note of
 //! what the sender has forgotten.
 
+use crate::command::EXPIRY_SLACK_S;
 use crate::peers::stale_slots::Doubts;
 use crate::router::Router;
 use ringcached_protocol::item::{Timestamp, VERSION_UNIX_MS_MAX, Version};
 use ringcached_ring::{KeyHash, NodeId};
 use ringcached_store::{PREFETCH_MAX, Store, StoredItem};
 use ringcached_wire::{CompareItems, Confirm, DecodeError, ForgottenSlot, ListedItem, Verdict};
-
-/// Seconds by which the expiries of two copies may differ although no `touch` was missed. Each node
-/// rounds the remaining time to its own seconds, and a message takes time.
-pub(crate) const EXPIRY_SLACK_S: u32 = 2;
 
 /// The entry for an item or a tombstone of this node.
 pub(super) fn listed(hash: KeyHash, item: &StoredItem<'_>, now: Timestamp) -> ListedItem {
