@@ -53,7 +53,9 @@ fn adapted(manifest: &str) -> String {
             format!("version = \"{}+previous.{PREVIOUS:.8}\"\n", version.trim_matches('"'))
         }
         Some(("default-run", _)) => String::new(),
-        // Unoptimised, the crates build in a third of the time, and are fast enough.
+        // Without it, a joining node takes seconds to build its ring, and the others log a warning.
+        Some(("ringcached-ring", _)) => format!("{line}\n"),
+        // Unoptimised, the other crates build in a third of the time, and are fast enough.
         Some((name, _)) if name.starts_with("ringcached-") && line.contains("opt-level") => {
             String::new()
         }
