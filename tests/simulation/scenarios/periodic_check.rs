@@ -2,7 +2,10 @@
 //! has forgotten.
 
 use crate::harness::client::Client;
-use crate::harness::run::{Plan, advance, ask, wait_until_settled};
+use crate::harness::conditions::Conditions;
+use crate::harness::faults::{Faults, Kind};
+use crate::harness::run::{Plan, advance, ask, run, wait_until_settled};
+use crate::harness::workload::Mix;
 use crate::harness::world::{World, id};
 use crate::scenarios::catch_up::stat;
 use crate::{FIVE, THREE};
@@ -145,4 +148,13 @@ fn replicas_converge_soon_after_a_quick_restart() {
     pause(&world, false);
     advance(&mut world, 15_000);
     assert_eq!(world.replica_differences(), Vec::<String>::new());
+}
+
+/// With this seed, the last write of a killed primary reaches only an owner that is about to give up the
+/// slot. The restarted primary gets the write back from it, and is then the only owner that has it.
+#[test]
+fn a_node_that_has_caught_up_passes_on_what_only_one_owner_had() {
+    let faults = Faults::of(Kind::JoinAndRestart);
+    let plan = Plan { faults, conditions: Conditions::Full, mix: Mix::MostlyReads, ..FIVE };
+    run(1330, &plan).check_nothing_lost();
 }

@@ -189,6 +189,11 @@ impl Reconciler {
             LifecycleEffect::TakeSlots => {
                 self.catch_up.note_serving(&self.known);
                 self.purging.request(Receivers::Live);
+                // One owner may have given this node the last write of a failed primary, which the
+                // others lack. If that owner is giving up the slot, only this node can pass it on.
+                if self.router.replica().copies_per_key() > 2 {
+                    self.syncs.check_soon();
+                }
             }
         }
         Ok(())

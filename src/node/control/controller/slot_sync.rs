@@ -37,7 +37,7 @@ pub(super) struct SlotSync {
     /// info and the ring by which they own their slots.
     to_notify: BTreeMap<NodeId, (InfoVersion, u64)>,
     check: PeriodicCheck,
-    /// Whether a primary has failed since the last check began.
+    /// Whether the copies may have come apart since the last check began.
     is_check_wanted: bool,
 }
 
@@ -94,7 +94,7 @@ impl SlotSync {
         }
     }
 
-    /// Brings the next periodic check forward, because a primary has failed. Its last writes may have
+    /// Brings the next periodic check forward, because the last writes of a failed primary may have
     /// reached only some of the other owners.
     pub(super) fn check_soon(&mut self) {
         self.is_check_wanted = true;
