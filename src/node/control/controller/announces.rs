@@ -4,8 +4,8 @@
 use super::effects::EffectQueue;
 use super::membership::Membership;
 use super::transmit::ControlReply;
-use crate::peers::ClusterPeers;
 use crate::peers::barrier::Barrier;
+use crate::router::Router;
 use ringcached_transport::peers::Link;
 use std::sync::Arc;
 
@@ -37,19 +37,20 @@ impl PendingAnnounces {
     /// Acknowledges announces once all earlier work of this node has ended.
     pub(super) fn acknowledge(
         &mut self,
-        cluster: &ClusterPeers,
+        router: &Router,
         membership: &Membership,
         out: &mut EffectQueue,
     ) {
-        // The caller may become the primary of keys that such a node mirrors by a lease from this one.
-        let has_absent_reader = || cluster.readers.any(|node| !membership.is_live(node));
+        let cluster = router.cluster();
         // Calls that could not be sent count as ended, and their slots are marked stale. A node
-        // that shuts down is not synced.
+        // that shuts down is not synced. Any other may become the primary of keys that an absent
+        // reader still mirrors.
         let is_over = |PendingAnnounce { link, barrier, .. }: &mut PendingAnnounce| {
             let node = link.node();
             let is_shutting_down = membership.shutdown_generation(node) == Some(link.generation());
             barrier.is_over(cluster)
-                && (is_shutting_down || cluster.stale.is_synced(node) && !has_absent_reader())
+                && (is_shutting_down
+                    || cluster.stale.is_synced(node) && !router.has_absent_reader())
         };
         for PendingAnnounce { link, call, .. } in self.announces.extract_if(.., is_over) {
             out.reply(&link, ControlReply::Accept(call));

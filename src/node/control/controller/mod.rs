@@ -536,7 +536,7 @@ impl Controller {
 
     fn acknowledge_announces(&mut self) {
         let membership = self.reconciler.known().membership();
-        self.announces.acknowledge(&self.shared.cluster, membership, &mut self.out);
+        self.announces.acknowledge(self.reconciler.router(), membership, &mut self.out);
     }
 
     fn check_links(&mut self) -> Result<(), RingError> {

@@ -88,6 +88,10 @@ impl Reconciler {
         &self.known
     }
 
+    pub(super) fn router(&self) -> &Router {
+        &self.router
+    }
+
     pub(super) fn takeover(&self) -> &Takeover {
         &self.takeover
     }
