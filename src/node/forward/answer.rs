@@ -30,9 +30,9 @@ impl Answer {
         let was_forwarded = requests.was_forwarded(number);
         let mut answer = Self { result, was_forwarded, revalidated: None };
         if let Some(fetch) = requests.mirror_fetch(number)
-            && let Ok(Reply::ForMirror(response, None, terms)) = answer.reply()
+            && let Ok(Reply::ForMirror(_, None, _)) = answer.reply()
         {
-            answer.revalidated = fetch.confirmed(&response, terms).cloned();
+            answer.revalidated = fetch.held().cloned();
         }
         answer
     }

@@ -250,11 +250,9 @@ impl Dispatcher {
             let fetch = self.requests.mirror_fetch(number);
             let state = match outcome.replies().and_then(|replies| replies.get(position)) {
                 _ if !self.requests.is_open(number) => continue,
-                // The mirror has another value under that version, so it is of no use.
                 Some(Reply::ForMirror(response, None, terms))
-                    if fetch.and_then(|it| it.confirmed(&response, terms)).is_none() =>
+                    if !fetch.is_some_and(|fetch| fetch.confirm(&response, terms)) =>
                 {
-                    self.router.shared().mirrors.remove(self.requests.hash(number));
                     continue;
                 }
                 Some(Reply::Done(..) | Reply::ForMirror(..)) => {

@@ -10,6 +10,7 @@ use ringcached_ring::NodeId;
 use ringcached_store::Store;
 use ringcached_sync::ChangeStamp;
 use ringcached_wire::{MirrorRequest, MirrorTerms};
+use std::cell::Cell;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU32, Ordering};
 
@@ -42,6 +43,8 @@ pub(crate) struct Mirror {
 pub(crate) struct MirrorFetch {
     /// The mirror that is out of date, or may be.
     held: Option<Arc<Mirror>>,
+    /// Whether the primary has another value under the version of that mirror.
+    is_disproved: Cell<bool>,
     /// Both are from before the request is sent.
     stamp: ChangeStamp,
     began: Timestamp,
@@ -132,32 +135,36 @@ impl MirrorFetch {
             if now < held.term_end { credit.after_change() } else { credit }
         });
         let wants_term = access.has_read_lease && credit.pays_for_invalidations();
-        Self { held, stamp, began: now, credit, wants_term }
+        Self { held, is_disproved: Cell::new(false), stamp, began: now, credit, wants_term }
     }
 
     /// What the forwarded read has to say.
     pub(crate) fn request(&self) -> MirrorRequest {
-        let version = self.held.as_ref().map_or(Version::ZERO, |held| held.version);
+        let version = self.held().map_or(Version::ZERO, |held| held.version);
         MirrorRequest { version: version.0, wants_term: self.wants_term }
     }
 
-    /// The mirror whose value a reply has confirmed, if there is one.
-    pub(crate) fn confirmed(
-        &self,
-        response: &Response,
-        terms: MirrorTerms,
-    ) -> Option<&Arc<Mirror>> {
-        let value_len = response.found()?.value_len;
-        self.held
-            .as_ref()
-            .filter(|held| held.version.0 == terms.version && held.value().len() == value_len)
+    /// Checks a reply that has left the value out. If it does not describe the held mirror, the next
+    /// request asks for the value.
+    pub(crate) fn confirm(&self, response: &Response, terms: MirrorTerms) -> bool {
+        let value_len = response.found().map(|facts| facts.value_len);
+        let is_confirmed = self.held().is_some_and(|held| {
+            held.version.0 == terms.version && Some(held.value().len()) == value_len
+        });
+        self.is_disproved.set(!is_confirmed);
+        is_confirmed
+    }
+
+    /// The mirror that the request asks about.
+    pub(crate) fn held(&self) -> Option<&Arc<Mirror>> {
+        self.held.as_ref().filter(|_| !self.is_disproved.get())
     }
 
     /// The mirror of what was fetched. A new large value is copied into memory of the store's pool,
     /// because it would keep its whole frame alive.
     pub(super) fn to_mirror(&self, key: Key<'_>, item: &FetchedItem<'_>, store: &Store) -> Mirror {
         let version = Version(item.terms.version);
-        let unchanged = self.held.as_ref().filter(|held| held.version == version);
+        let unchanged = self.held().filter(|held| held.version == version);
         let (small_value, large_value) = match item.value {
             Value::Small(value) => (value, None),
             Value::Large(value) => {
