@@ -4,12 +4,14 @@ use crate::FIVE_HOT_KEYS;
 use crate::harness::client::{BatchResult, Client};
 use crate::harness::conditions::Conditions;
 use crate::harness::filler::Filler;
-use crate::harness::run::{Plan, advance, ask, run_in, wait_until_settled};
+use crate::harness::run::{Plan, advance, ask, run_in, wait_until, wait_until_settled};
 use crate::harness::world::World;
 use crate::scenarios::replica_reads::{owners, sum_counter};
 use ringcached_cluster::ReadFrom;
 use ringcached_node::WriteAck;
-use ringcached_protocol::item::Version;
+use ringcached_protocol::item::{
+    Expiry, HashedKey, Key, RecacheState, ReplicatedBody, ReplicatedItem, Version,
+};
 use ringcached_random::Random;
 use ringcached_transport::gossip::GossipConfig;
 use ringcached_wire::{FRAME_PREFIX_BYTES, Message, ReplicaItem, Replicate};
@@ -215,6 +217,51 @@ fn the_next_primary_revokes_the_mirrors_of_the_last_one() {
     assert_eq!(local_answer(&mut scene.world, scene.mirror), None);
 }
 
+/// The primary returns just when the silent node is declared down, which is before its lease ends.
+#[test]
+fn a_returning_primary_waits_for_the_mirrors_of_its_stand_in() {
+    for (seed, cut_off_ms) in (1..).zip((detection_ms() / 2..detection_ms()).step_by(40)) {
+        let Scene { mut world, primary, mirror, .. } = Scene::new(seed);
+        let returns_ms = world.now_ms() + 4 * detection_ms();
+        world.stall(primary, 4 * detection_ms());
+        advance(&mut world, 3 * detection_ms() - 200);
+        for _ in 0..20 {
+            assert_eq!(ask(&mut world, &mut Client::new(mirror), READ), OLD);
+        }
+        assert_eq!(local_answer(&mut world, mirror).as_deref(), Some(OLD));
+        wait_until(&mut world, "the cut", |world| world.now_ms() >= returns_ms - cut_off_ms);
+        world.partition(|it| it == mirror);
+        advance(&mut world, cut_off_ms + 1);
+        while ask(&mut world, &mut Client::new(primary), WRITE) != "STORED\r\n" {
+            world.step();
+        }
+        assert_eq!(local_answer(&mut world, mirror), None, "cut off for {cut_off_ms} ms");
+    }
+}
+
+/// Two sides of a partition can give one version to different values.
+#[test]
+fn a_read_gets_the_value_if_its_mirror_has_another_one_under_that_version() {
+    let mut world = settled(1, &Plan { write_ack: WriteAck::One, ..PLAN });
+    let primary = owners(&world, "hot")[0];
+    let reader = (0..5).find(|node| !owners(&world, "hot").contains(node)).unwrap();
+    ask(&mut world, &mut Client::new(primary), &format!("ms hot 60000\r\n{:60000}\r\n", ""));
+    for _ in 0..10 {
+        ask(&mut world, &mut Client::new(reader), READ);
+    }
+    assert!(sum_counter(&world, |sums| sums.reads_revalidated) > 0);
+    let now = world.now_at(primary);
+    let shared = &world.nodes[primary].up.as_ref().unwrap().shared;
+    let store = &shared.store;
+    let hash = shared.view.reader().view().hash(b"hot");
+    let key = HashedKey { key: Key::new(b"hot").unwrap(), hash };
+    let version = store.find(key.hash, now, |_, item| item.meta().version).unwrap();
+    assert!(store.discard(key.hash, version));
+    let body = ReplicatedBody { flags: 0, cas: 1, lease: RecacheState::default(), value: b"2" };
+    store.merge(key, now, &ReplicatedItem { version, expiry: Expiry::Never, body: Some(body) });
+    assert_eq!(ask(&mut world, &mut Client::new(reader), READ), NEW);
+}
+
 /// Each worker has a link of its own, so a copy can overtake an earlier one.
 #[test]
 fn a_late_copy_does_not_undo_a_touch() {
@@ -354,9 +401,16 @@ fn busiest_over_mean(plan: &Plan) -> f64 {
         format!("mg {} v\r\n", bounds.partition_point(|&bound| bound < point))
     };
     let mut read_and_sum_work = |rounds: usize| -> Vec<u64> {
-        for node in (0..plan.nodes).cycle().take(rounds * plan.nodes) {
-            let reads: String = std::iter::repeat_with(&mut draw_read).take(50).collect();
-            ask(&mut world, &mut Client::new(node), &reads);
+        for _ in 0..rounds {
+            let mut clients: Vec<Client> = (0..plan.nodes).map(Client::new).collect();
+            clients.retain_mut(|client| {
+                let reads: String = std::iter::repeat_with(&mut draw_read).take(50).collect();
+                client.begin(&mut world, &reads).is_none()
+            });
+            while !clients.is_empty() {
+                world.step();
+                clients.retain_mut(|client| client.poll(&world).is_none());
+            }
         }
         let nodes = world.nodes.iter().map(|node| &node.up.as_ref().unwrap().shared);
         let work = nodes.map(|node| {
@@ -364,8 +418,9 @@ fn busiest_over_mean(plan: &Plan) -> f64 {
         });
         work.collect()
     };
-    let warm_up = read_and_sum_work(5);
-    let work = read_and_sum_work(10).into_iter().zip(warm_up).map(|(all, early)| all - early);
+    let warm_up = read_and_sum_work(2 * plan.nodes);
+    let work =
+        read_and_sum_work(2 * plan.nodes).into_iter().zip(warm_up).map(|(all, early)| all - early);
     let work: Vec<u64> = work.collect();
     let busiest = *work.iter().max().unwrap();
     (busiest * plan.nodes as u64) as f64 / work.iter().sum::<u64>() as f64
