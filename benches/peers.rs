@@ -5,7 +5,7 @@
 //! The nodes do nothing with a frame but answer it.
 
 use ringcached_ring::NodeId;
-use ringcached_transport::Secret;
+use ringcached_transport::Keyring;
 use ringcached_transport::peers::{
     LaneConfig, LaneLinks, Link, LinkRefusal, NodeCertificate, PeerHandler,
 };
@@ -78,8 +78,8 @@ struct Node {
 }
 
 fn node(id: u64, segmentation_offload: bool) -> Node {
-    let secret = Secret::new("correct horse battery staple").unwrap();
-    let identity = NodeCertificate::from_secret(&secret, "bench", NodeId(id)).unwrap();
+    let keyring = Keyring::of_machine();
+    let identity = NodeCertificate::new(&keyring, None, "bench", NodeId(id)).unwrap();
     let hello = Hello {
         versions: Versions::OURS,
         cluster: "bench".into(),
@@ -92,6 +92,7 @@ fn node(id: u64, segmentation_offload: bool) -> Node {
         lanes: Box::default(),
         bulk: 0,
         dialled: None,
+        confirms: None,
     };
     let mut config = LaneConfig::new(identity, hello, "127.0.0.1:0".parse().unwrap());
     config.segmentation_offload = segmentation_offload;

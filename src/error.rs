@@ -44,8 +44,8 @@ pub enum NodeOptionError {
     UnspecifiedPeerAddress,
     /// Other machines can reach `peer_listen`, but there is no secret.
     SecretRequired,
-    /// The secret has fewer than 16 bytes, or more than 4096.
-    SecretLength,
+    /// The secret has fewer than 16 bytes or more than 4096, or its text has a wrong line.
+    InvalidSecret,
     /// The number of copies is not from 1 to 4.
     Copies,
     /// The memory is less than 2 MiB, or more than any machine has.
@@ -88,7 +88,9 @@ impl fmt::Display for NodeOptionError {
                 "peer_listen: other nodes need the address of one interface"
             }
             Self::SecretRequired => "peer_listen: other machines can reach it, so set a secret",
-            Self::SecretLength => "secret: from 16 to 4096 bytes",
+            Self::InvalidSecret => {
+                "secret: what `ringcached secret new` prints, or 16 to 4096 bytes"
+            }
             Self::Copies => "copies: from 1 to 4",
             Self::Memory => "memory: at least 2 MiB, and no more than any machine has",
             Self::NameLength => "a name is empty or too long",

@@ -12,7 +12,7 @@ use ringcached_node::{
 };
 use ringcached_protocol::item::Key;
 use ringcached_ring::{COPIES_MAX, Node, NodeId};
-use ringcached_transport::Secret;
+use ringcached_transport::Keyring;
 use ringcached_transport::gossip::{GossipConfig, Seed};
 use ringcached_wire::CLUSTER_NAME_BYTES_MAX;
 use std::error::Error;
@@ -112,7 +112,8 @@ impl LocalNodeBuilder {
         self
     }
 
-    /// The secret that all nodes of the cluster share: at least 16 bytes that nobody can guess.
+    /// The secret that all nodes of the cluster share: the text that `ringcached secret new` prints, or
+    /// at least 16 bytes that nobody can guess.
     #[must_use]
     pub fn secret(mut self, secret: impl Into<String>) -> Self {
         self.secret = Some(Redacted(secret.into()));
@@ -133,7 +134,8 @@ impl LocalNodeBuilder {
         self
     }
 
-    /// How many nodes keep each item: two by default. All nodes of a cluster need the same number.
+    /// How many nodes keep each item: two by default. A node that joins a cluster follows that
+    /// cluster instead.
     #[must_use]
     pub fn copies(mut self, copies: u8) -> Self {
         self.copies = copies;
@@ -178,13 +180,12 @@ impl LocalNodeBuilder {
         let starts_alone = join.is_empty()
             && self.secret.is_none()
             && self.config.settings.min_nodes_for_writes <= 1;
-        let secret =
-            self.secret.map_or_else(|| Ok(Secret::of_machine()), |text| Secret::new(&text.0));
+        let keyring = self.secret.map_or_else(|| Ok(Keyring::of_machine()), |text| text.0.parse());
         let node =
             self.name.as_deref().map_or(self.config.node, |it| Node::new(NodeId::from_name(it)));
         let cluster = ClusterConfig {
             name: self.cluster,
-            secret: secret.map_err(|_| NodeOptionError::SecretLength)?,
+            keyring: keyring.map_err(|_| NodeOptionError::InvalidSecret)?,
             certificates: None,
             node_name: self.name.unwrap_or_else(|| node.id.to_string()),
             zone: String::new(),

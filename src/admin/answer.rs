@@ -45,7 +45,7 @@ pub(super) async fn method_not_allowed() -> Response {
     refusal(
         StatusCode::METHOD_NOT_ALLOWED,
         "method not allowed: use POST for /v1/drain, /v1/reload, /v1/members/NAME/dismiss, \
-         /v1/rebalance/pause and /v1/rebalance/resume, and GET to read",
+         /v1/settings/NAME/VALUE, /v1/rebalance/pause and /v1/rebalance/resume, and GET to read",
     )
 }
 

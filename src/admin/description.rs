@@ -16,7 +16,9 @@ pub(super) async fn openapi() -> Response {
 #[cfg(test)]
 mod tests {
     use super::OPENAPI;
-    use crate::{cluster, dismiss, drain, events, health, history, metrics, rebalance, reload};
+    use crate::{
+        cluster, dismiss, drain, events, health, history, metrics, rebalance, reload, settings,
+    };
     use utoipa::OpenApi;
 
     /// All endpoints, as their own code describes them.
@@ -41,6 +43,7 @@ mod tests {
             drain::state,
             dismiss::dismiss,
             reload::reload,
+            settings::change,
         )
     )]
     struct AdminApi;

@@ -1,6 +1,6 @@
 //! The endpoint that dismisses a dead node, so that the cluster no longer misses it.
 
-use super::guard::Caller;
+use super::caller::Caller;
 use super::{AdminState, answer};
 use axum::Extension;
 use axum::extract::{Path, State};
@@ -27,12 +27,12 @@ pub(super) struct Dismissal {
 ))]
 pub(super) async fn dismiss(
     State(state): State<AdminState>,
-    Extension(Caller(by)): Extension<Caller>,
+    Extension(by): Extension<Caller>,
     Path(name): Path<String>,
 ) -> Response {
     // A node that started after the death learns of it from the reports of the others.
     let report = state.cluster_report().await;
-    if !state.status.dismiss(&name, by) {
+    if !state.status.dismiss(&name, &by) {
         return answer::refusal(StatusCode::CONFLICT, "no dead node has this name");
     }
     let is_owner = |member: &MemberReport| member.display_name() == name && !member.is_removed();

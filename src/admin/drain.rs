@@ -1,6 +1,6 @@
 //! The endpoint that drains a node: it hands over all its slots, and then stops.
 
-use super::guard::Caller;
+use super::caller::Caller;
 use super::{AdminState, DrainReport, answer};
 use crate::serve::ADMIN_WAIT_MS;
 use axum::Extension;
@@ -31,9 +31,9 @@ pub(super) struct DrainStatus {
 ))]
 pub(super) async fn begin(
     State(state): State<AdminState>,
-    Extension(Caller(by)): Extension<Caller>,
+    Extension(by): Extension<Caller>,
 ) -> Response {
-    match state.status.drain(by) {
+    match state.status.drain(&by) {
         Ok(()) => {
             state.drain_report.send_if_modified(|report| {
                 let is_new = *report == DrainReport::Nothing;

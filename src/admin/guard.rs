@@ -1,12 +1,13 @@
 //! Authorizes requests. Health checks and metrics are open to everyone who reaches the port. All other
 //! reads need a token, unless they come from the same machine. Requests of web pages are refused there,
-//! even if their host name resolves to this machine.
+//! even if their host name resolves to this machine. Changes need the full token.
 
 use super::AdminState;
 use super::answer;
+use super::caller::Caller;
 use super::cluster::KEYS_PATH;
 use super::console::is_console;
-use super::token::{CHALLENGE_HEADER, Challenge};
+use super::token::{AdminTokens, CHALLENGE_HEADER, Challenge, Token, TokenScope};
 use axum::Extension;
 use axum::body::HttpBody;
 use axum::extract::{Request, State};
@@ -14,6 +15,7 @@ use axum::http::header::{AUTHORIZATION, HOST};
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode};
 use axum::middleware::Next;
 use axum::response::Response;
+use ringcached_transport::Tls;
 use std::net::IpAddr;
 use subtle::ConstantTimeEq;
 
@@ -26,15 +28,26 @@ pub enum LocalAccess {
     WithoutKeys,
 }
 
-/// The address that a request comes from.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Caller(pub(super) IpAddr);
-
-impl Caller {
-    fn is_local(self) -> bool {
-        self.0.to_canonical().is_loopback()
-    }
+/// The rules for access to the admin port.
+#[derive(Clone, Debug)]
+pub struct AdminAccess {
+    /// The tokens that the node accepts.
+    pub tokens: AdminTokens,
+    /// What needs no token on the node's own machine.
+    pub local_access: LocalAccess,
+    /// The certificates for HTTPS. If there are any, other machines have to use it wherever a token
+    /// is involved.
+    pub tls: Option<Tls>,
+    /// Whether a change needs a client certificate as well as the token.
+    pub changes_need_certificate: bool,
 }
+
+const NO_TLS: &str = "this admin port needs HTTPS; add --admin-ca to `ringcached` commands";
+
+const READ_ONLY: &str = "this token is read-only";
+
+const NO_CERTIFICATE: &str = "changes need a client certificate; add --admin-ca, --admin-cert and \
+    --admin-key to `ringcached` commands";
 
 const NOT_LOCAL: &str =
     "the Host header must be an IP address or localhost, to protect against DNS rebinding";
@@ -56,7 +69,7 @@ pub(super) async fn guard(
     request: Request,
     next: Next,
 ) -> Response {
-    if let Some(refusal) = refusal(&state, caller, &request) {
+    if let Some(refusal) = refusal(&state.access, &caller, &request) {
         return refusal;
     }
     if !request.body().is_end_stream() {
@@ -66,32 +79,50 @@ pub(super) async fn guard(
 }
 
 /// The response to a request that is not authorized.
-fn refusal(state: &AdminState, caller: Caller, request: &Request) -> Option<Response> {
+fn refusal(access: &AdminAccess, caller: &Caller, request: &Request) -> Option<Response> {
     let path = request.uri().path();
     let headers = request.headers();
     let reads = matches!(*request.method(), Method::GET | Method::HEAD);
     if reads && OPEN_PATHS.contains(&path) {
         return None;
     }
-    // Requests from other machines need a token, which a web page does not have.
-    if caller.is_local() && !is_for_this_machine(headers) {
-        return Some(answer::refusal(StatusCode::FORBIDDEN, NOT_LOCAL));
+    let forbidden = |why| Some(answer::refusal(StatusCode::FORBIDDEN, why));
+    // The console is refused too, because it would ask for the token.
+    if access.tls.is_some() && !caller.uses_tls() && !caller.is_local() {
+        return forbidden(NO_TLS);
+    }
+    // Requests from other machines need a token, which a web page does not have. A request by TLS
+    // has the name in the certificate, and is treated like one of those.
+    if caller.is_local() && !caller.uses_tls() && !is_for_this_machine(headers) {
+        return forbidden(NOT_LOCAL);
     }
     // A client that asks for a challenge has the token, and should get the whole answer with it.
     let wants_keys = path.starts_with(KEYS_PATH) || headers.contains_key(CHALLENGE_HEADER);
-    let may_read = caller.is_local() && (state.local_access == LocalAccess::Open || !wants_keys);
-    let is_open = reads && (may_read || is_console(path));
-    let is_allowed = is_open || is_authorized(state, request);
-    (!is_allowed).then(|| unauthorized(request))
+    let may_read = caller.is_local()
+        && is_for_this_machine(headers)
+        && (access.local_access == LocalAccess::Open || !wants_keys);
+    if reads && (may_read || is_console(path)) {
+        return None;
+    }
+    match scope(access, request) {
+        None => Some(unauthorized(request)),
+        Some(_) if reads => None,
+        Some(TokenScope::ReadOnly) => forbidden(READ_ONLY),
+        Some(TokenScope::Full) if access.changes_need_certificate && !caller.has_certificate() => {
+            forbidden(NO_CERTIFICATE)
+        }
+        Some(TokenScope::Full) => None,
+    }
 }
 
 /// Whether the answer to a request that the guard has passed on may name keys.
 pub(super) fn may_see_keys(state: &AdminState, request: &Request) -> bool {
-    state.local_access == LocalAccess::Open || is_authorized(state, request)
+    state.access.local_access == LocalAccess::Open || scope(&state.access, request).is_some()
 }
 
-fn is_authorized(state: &AdminState, request: &Request) -> bool {
-    has_token(state, request.headers()) || is_signed(state, request)
+/// What the token allows that a request has sent, or is signed with.
+fn scope(access: &AdminAccess, request: &Request) -> Option<TokenScope> {
+    access.tokens.scope_of(|token| has_token(token, request.headers()) || is_signed(token, request))
 }
 
 /// Refuses a request without the token, and adds the challenge if the client asks for it.
@@ -110,21 +141,20 @@ fn challenge(request: &Request) -> Option<&str> {
     request.extensions().get::<Option<Challenge>>()?.as_ref().map(Challenge::text)
 }
 
-fn is_signed(state: &AdminState, request: &Request) -> bool {
+fn is_signed(token: &Token, request: &Request) -> bool {
     let Some(challenge) = challenge(request) else { return false };
     let Some(target) = request.uri().path_and_query() else { return false };
     request.headers().get(AUTHORIZATION).is_some_and(|authorization| {
-        let expected = state.token.sign(request.method().as_str(), target.as_str(), challenge);
+        let expected = token.sign(request.method().as_str(), target.as_str(), challenge);
         expected.as_bytes().ct_eq(authorization.as_bytes()).into()
     })
 }
 
-fn has_token(state: &AdminState, headers: &HeaderMap) -> bool {
+fn has_token(token: &Token, headers: &HeaderMap) -> bool {
     let authorization = headers.get(AUTHORIZATION).map(HeaderValue::as_bytes);
     let authorization = authorization.and_then(|value| value.split_at_checked(b"bearer ".len()));
-    authorization.is_some_and(|(scheme, token)| {
-        scheme.eq_ignore_ascii_case(b"bearer ") && state.token.is(token)
-    })
+    authorization
+        .is_some_and(|(scheme, sent)| scheme.eq_ignore_ascii_case(b"bearer ") && token.is(sent))
 }
 
 /// Whether the `Host` header is an address or `localhost`. A browser sends any other name for a web
@@ -170,21 +200,6 @@ mod tests {
             "[]",
         ] {
             assert!(!is_local_name(host), "{host}");
-        }
-    }
-
-    #[test]
-    fn mapped_addresses_are_local_too() {
-        for (from, is_local) in [
-            ("127.0.0.1", true),
-            ("127.9.9.9", true),
-            ("::1", true),
-            ("::ffff:127.0.0.1", true),
-            ("::ffff:10.0.0.1", false),
-            ("10.0.0.1", false),
-            ("0.0.0.0", false),
-        ] {
-            assert_eq!(Caller(from.parse().unwrap()).is_local(), is_local, "{from}");
         }
     }
 }

@@ -4,6 +4,7 @@
 //! All answers come from the node's [`NodeStatus`]. The server itself keeps only their history.
 
 mod answer;
+mod caller;
 mod cluster;
 mod console;
 mod description;
@@ -18,14 +19,15 @@ mod metrics;
 mod rebalance;
 mod reload;
 mod serve;
+mod settings;
 mod spare;
 mod token;
 
-pub use guard::LocalAccess;
+pub use guard::{AdminAccess, LocalAccess};
 pub use listener::{ADMIN_PORT, AdminListener};
 pub use reload::Reload;
 pub use serve::{ADMIN_CONNECTIONS_MAX, ADMIN_HEAD_BYTES_MAX, ADMIN_REQUEST_MS, ADMIN_WAIT_MS};
-pub use token::{CHALLENGE_HEADER, Token};
+pub use token::{AdminTokens, CHALLENGE_HEADER, Token, TokenScope, USER_HEADER};
 
 use cluster::LastReport;
 use history::History;
@@ -50,8 +52,7 @@ const ADMIN_CLOSE_MS: u64 = 250;
 #[derive(Clone, Debug)]
 struct AdminState {
     status: Arc<NodeStatus>,
-    token: Token,
-    local_access: LocalAccess,
+    access: Arc<AdminAccess>,
     drain_report: watch::Sender<DrainReport>,
     last_report: Arc<LastReport>,
     history: Arc<Mutex<History>>,
@@ -84,8 +85,7 @@ impl Admin {
     pub fn start(
         listener: AdminListener,
         status: NodeStatus,
-        token: Token,
-        local_access: LocalAccess,
+        access: AdminAccess,
         reload: Reload,
     ) -> io::Result<Self> {
         let AdminListener { listener, address, moved_from } = listener;
@@ -97,13 +97,14 @@ impl Admin {
         let drain_report = watch::Sender::default();
         let drain_reports = drain_report.subscribe();
         let status = Arc::new(status);
+        let tls = access.tls.clone();
+        let access = Arc::new(access);
         let last_report = Arc::default();
         let history = Arc::default();
-        let state =
-            AdminState { status, token, local_access, drain_report, last_report, history, reload };
+        let state = AdminState { status, access, drain_report, last_report, history, reload };
         runtime.spawn(history::keep_recording(state.clone()));
-        let routes = routes(state);
-        let run = move || runtime.block_on(serve::serve(listener, routes, stopped, drain_reports));
+        let site = serve::Site { routes: routes(state), tls };
+        let run = move || runtime.block_on(serve::serve(listener, site, stopped, drain_reports));
         let thread = thread::Builder::new().name("admin".to_owned()).spawn(run)?;
         Ok(Self { thread: Some(thread), stop, address, moved_from })
     }
@@ -152,6 +153,7 @@ fn routes(state: AdminState) -> Router {
         .route("/v1/rebalance/pause", post(rebalance::pause))
         .route("/v1/rebalance/resume", post(rebalance::resume))
         .route("/v1/members/{name}/dismiss", post(dismiss::dismiss))
+        .route("/v1/settings/{name}/{value}", post(settings::change))
         .route("/v1/drain", post(drain::begin).get(drain::state))
         .merge(console::routes())
         .fallback(answer::not_found)

@@ -1,6 +1,6 @@
 //! Endpoints that show, pause and resume the slot transfers of this node.
 
-use super::guard::Caller;
+use super::caller::Caller;
 use super::{AdminState, answer};
 use axum::Extension;
 use axum::extract::State;
@@ -35,9 +35,9 @@ pub(super) async fn state(State(state): State<AdminState>) -> Response {
 ))]
 pub(super) async fn pause(
     State(state): State<AdminState>,
-    Extension(Caller(by)): Extension<Caller>,
+    Extension(by): Extension<Caller>,
 ) -> Response {
-    changed(&state, state.status.pause_transfers(by))
+    changed(&state, state.status.pause_transfers(&by))
 }
 
 /// Resumes the slot transfers of this node.
@@ -48,9 +48,9 @@ pub(super) async fn pause(
 ))]
 pub(super) async fn resume(
     State(state): State<AdminState>,
-    Extension(Caller(by)): Extension<Caller>,
+    Extension(by): Extension<Caller>,
 ) -> Response {
-    changed(&state, state.status.resume_transfers(by))
+    changed(&state, state.status.resume_transfers(&by))
 }
 
 fn changed(state: &AdminState, transfers: Option<&Transfers>) -> Response {

@@ -1,6 +1,6 @@
 //! The endpoint that makes the node read its options and secrets again.
 
-use super::guard::Caller;
+use super::caller::Caller;
 use super::{AdminState, answer};
 use axum::Extension;
 use axum::extract::State;
@@ -43,11 +43,11 @@ impl fmt::Debug for Reload {
 ))]
 pub(super) async fn reload(
     State(state): State<AdminState>,
-    Extension(Caller(by)): Extension<Caller>,
+    Extension(by): Extension<Caller>,
 ) -> Response {
     match state.reload.run() {
         Ok(report) => {
-            info!("reload by an operator at {by}: {report}");
+            info!("reload by {by}: {report}");
             answer::json(StatusCode::OK, &report)
         }
         Err(why) => answer::refusal(StatusCode::CONFLICT, &why),

@@ -8,26 +8,30 @@
 //! all places again. With this rule a probe keeps its place until many others have connected after
 //! it.
 
-use super::guard::Caller;
+use super::caller::{AdminChannel, Caller};
 use super::spare::SpareDescriptor;
 use super::token::{CHALLENGE_HEADER, Challenge};
 use super::{CLOSE_TIMEOUT, DrainReport};
-use axum::http::HeaderValue;
 use axum::http::header::CONNECTION;
+use axum::http::{HeaderValue, Request};
 use axum::{Extension, Router};
+use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
 use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
 use ringcached_net::ACCEPT_PAUSE_MS;
+use ringcached_transport::{Tls, certificate_names};
 use std::collections::VecDeque;
 use std::future::poll_fn;
-use std::net::SocketAddr;
+use std::io;
+use std::net::{IpAddr, SocketAddr};
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
 use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet, yield_now};
@@ -51,22 +55,32 @@ pub const ADMIN_REQUEST_MS: u64 = 10_000;
 /// is well below [`ADMIN_REQUEST_MS`]; a client that waits longer sends another request.
 pub const ADMIN_WAIT_MS: u64 = 5000;
 
+/// The first byte of a TLS handshake, with which no HTTP request begins.
+const TLS_HANDSHAKE: u8 = 0x16;
+
+/// What the port serves.
+#[derive(Clone)]
+pub(super) struct Site {
+    pub(super) routes: Router,
+    pub(super) tls: Option<Tls>,
+}
+
 /// Serves requests until `stop` is set, and lets open requests finish.
 pub(super) async fn serve(
     listener: TcpListener,
-    routes: Router,
+    site: Site,
     mut stop: watch::Receiver<bool>,
     mut drain_report: watch::Receiver<DrainReport>,
 ) {
     let mut connections = OpenConnections::default();
     // Waiting fails only if the sender is gone: then the server stops too.
     let stopped = async { drop(stop.wait_for(|stop| *stop).await) };
-    accept(&listener, &routes, &mut connections, stopped).await;
+    accept(&listener, &site, &mut connections, stopped).await;
     // The operator who requested the drain may be about to request its outcome.
     let delivered =
         async { drop(drain_report.wait_for(|report| *report != DrainReport::Pending).await) };
     let delivered = async { drop(timeout(CLOSE_TIMEOUT, delivered).await) };
-    accept(&listener, &routes, &mut connections, delivered).await;
+    accept(&listener, &site, &mut connections, delivered).await;
     drop(listener);
     // Connections that are still open after this time are closed.
     let _ = timeout(CLOSE_TIMEOUT, connections.all_closed()).await;
@@ -74,7 +88,7 @@ pub(super) async fn serve(
 
 async fn accept(
     listener: &TcpListener,
-    routes: &Router,
+    site: &Site,
     connections: &mut OpenConnections,
     until: impl Future<Output = ()>,
 ) {
@@ -93,10 +107,12 @@ async fn accept(
         };
         match accepted {
             Some((stream, from)) => {
-                let routes = routes.clone().layer(Extension(Caller(from.ip())));
+                let site = site.clone();
                 let spare = spare.clone();
                 connections.serve(|request_received| async move {
-                    connection(stream, routes, request_received).await;
+                    let served = connection(stream, from.ip(), site, request_received);
+                    // An error concerns only this client, which has received a response or is gone.
+                    let _ = timeout(Duration::from_millis(ADMIN_REQUEST_MS), served).await;
                     spare.refill();
                 });
                 // Lets the new connection's task read a request that has already arrived, before
@@ -120,10 +136,41 @@ async fn accept_with_spare(
     if let Poll::Ready(accepted) = accepted { accepted.ok() } else { None }
 }
 
-async fn connection(stream: TcpStream, routes: Router, request_received: RequestReceived) {
+/// Serves one connection. HTTPS shares the port with plain HTTP, so that probes, Prometheus and the
+/// commands on this machine need no certificates.
+async fn connection(
+    stream: TcpStream,
+    from: IpAddr,
+    Site { routes, tls }: Site,
+    request_received: RequestReceived,
+) -> io::Result<()> {
+    let mut first = [0];
+    stream.peek(&mut first).await?;
+    let Some(tls) = tls.filter(|_| first == [TLS_HANDSHAKE]) else {
+        return answer(stream, from, AdminChannel::Plain, routes, request_received).await;
+    };
+    let stream = tls.acceptor().accept(stream).await?;
+    let channel = match stream.get_ref().1.peer_certificates().and_then(<[_]>::first) {
+        Some(own) => {
+            AdminChannel::Certified(certificate_names(own).into_iter().next().unwrap_or_default())
+        }
+        None => AdminChannel::Tls,
+    };
+    answer(stream, from, channel, routes, request_received).await
+}
+
+async fn answer(
+    stream: impl AsyncRead + AsyncWrite + Unpin,
+    from: IpAddr,
+    channel: AdminChannel,
+    routes: Router,
+    request_received: RequestReceived,
+) -> io::Result<()> {
     let service = TowerToHyperService::new(routes.layer(Extension(Challenge::random())));
-    let service = service_fn(move |request| {
+    let service = service_fn(move |mut request: Request<Incoming>| {
         request_received.set();
+        let caller = Caller::new(from, channel.clone(), request.headers());
+        request.extensions_mut().insert(caller);
         let response = service.call(request);
         async move {
             response.await.map(|mut response| {
@@ -137,8 +184,7 @@ async fn connection(stream: TcpStream, routes: Router, request_received: Request
     let connection = http1::Builder::new()
         .max_buf_size(ADMIN_HEAD_BYTES_MAX)
         .serve_connection(TokioIo::new(stream), service);
-    // An error concerns only this client, which has received a response or is gone.
-    let _ = timeout(Duration::from_millis(ADMIN_REQUEST_MS), connection).await;
+    connection.await.map_err(io::Error::other)
 }
 
 /// Whether the head of a request has arrived on a connection.

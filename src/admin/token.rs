@@ -6,24 +6,77 @@
 
 use ring::hmac;
 use ring::rand::{SecureRandom, SystemRandom};
-use ringcached_transport::Secret;
+use ringcached_transport::{Keyring, Secret};
 use std::fmt;
 use subtle::ConstantTimeEq;
-
-/// Length of a token in text form: 32 bytes in hexadecimal.
-const TEXT_BYTES: usize = 64;
 
 /// The header by which a request asks for a challenge, and in which a refusal has it. The connection
 /// then stays open for the signed request.
 pub const CHALLENGE_HEADER: &str = "ringcached-challenge";
 
-/// The token that authorizes admin requests. It is derived from the cluster's secret, so operators
-/// who have the secret need nothing else.
+/// The header in which a request may say who sends it, for the log. Nothing proves that.
+pub const USER_HEADER: &str = "ringcached-user";
+
+/// What a token allows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TokenScope {
+    /// Reading everything, as a dashboard does.
+    ReadOnly,
+    /// Reading and changing everything.
+    Full,
+}
+
+/// The tokens of a cluster. They are derived from its secret, so operators who have the secret need
+/// nothing else, and a rotation of the secret replaces them too.
 ///
-/// Without a secret it is derived from the cluster's name, which is public. Such a node listens
+/// Without a secret they are derived from the cluster's name, which is public. Such a node listens
 /// only on its own machine, whose users may join the cluster anyway. The token then protects
 /// against web pages: a browser sends the header to another origin only if the node allows it, and
 /// the node never does.
+#[derive(Clone, Debug)]
+pub struct AdminTokens {
+    keyring: Keyring,
+    /// Empty if there is a secret, so that the secret alone is enough to derive a token.
+    context: String,
+}
+
+impl AdminTokens {
+    /// The tokens of all clusters with these secrets. They follow each change of the keyring.
+    #[must_use]
+    pub fn of_keyring(keyring: &Keyring) -> Self {
+        Self { keyring: keyring.clone(), context: String::new() }
+    }
+
+    /// The tokens of a cluster without a secret, which runs on this machine only.
+    #[must_use]
+    pub fn of_name(cluster: &str) -> Self {
+        Self { keyring: Keyring::of_machine(), context: cluster.to_owned() }
+    }
+
+    /// The token to present.
+    #[must_use]
+    pub fn token(&self, scope: TokenScope) -> Token {
+        self.derive(self.keyring.secrets().used(), scope)
+    }
+
+    /// What a request is allowed that `presents` one of the tokens that a node accepts.
+    pub(super) fn scope_of(&self, presents: impl Fn(&Token) -> bool) -> Option<TokenScope> {
+        let secrets = self.keyring.secrets();
+        let is_given =
+            |&scope: &TokenScope| secrets.accepted().any(|it| presents(&self.derive(it, scope)));
+        [TokenScope::Full, TokenScope::ReadOnly].into_iter().find(is_given)
+    }
+
+    fn derive(&self, secret: &Secret, scope: TokenScope) -> Token {
+        let bytes = match scope {
+            TokenScope::ReadOnly => secret.read_only_token(&self.context),
+            TokenScope::Full => secret.admin_token(&self.context),
+        };
+        Token(hex(&bytes).into())
+    }
+}
+
+/// A token that authorizes admin requests.
 #[derive(Clone)]
 pub struct Token(Box<str>);
 
@@ -34,22 +87,6 @@ impl fmt::Debug for Token {
 }
 
 impl Token {
-    /// The token of all clusters with this secret.
-    #[must_use]
-    pub fn of_secret(secret: &Secret) -> Self {
-        Self::written(secret.admin_token(""))
-    }
-
-    /// The token of a cluster without a secret, which runs on this machine only.
-    #[must_use]
-    pub fn of_name(cluster: &str) -> Self {
-        Self::written(Secret::of_machine().admin_token(cluster))
-    }
-
-    fn written(bytes: [u8; TEXT_BYTES / 2]) -> Self {
-        Self(hex(&bytes).into())
-    }
-
     /// The token in text form, as clients send it.
     #[must_use]
     pub fn text(&self) -> &str {
@@ -97,20 +134,36 @@ fn hex(bytes: &[u8]) -> String {
 mod tests {
     use super::*;
 
-    #[test]
-    fn clusters_without_a_secret_have_tokens_by_their_names() {
-        let one = Token::of_name("one");
-        let other = Token::of_name("other");
-        assert!(one.is(one.text().as_bytes()) && one.text().len() == TEXT_BYTES);
-        assert!(!one.is(other.text().as_bytes()));
-        assert!(!one.is(b"") && !one.is(&one.text().as_bytes()[1..]));
-        assert_eq!(format!("{one:?}"), "Token(not shown)");
+    fn scope(tokens: &AdminTokens, text: &str) -> Option<TokenScope> {
+        tokens.scope_of(|token| token.is(text.as_bytes()))
     }
 
     #[test]
-    fn whoever_has_the_secret_needs_nothing_else() {
-        let secret = Secret::new("correct horse battery staple").unwrap();
-        assert!(Token::of_secret(&secret).is(Token::of_secret(&secret).text().as_bytes()));
-        assert_ne!(Token::of_secret(&secret).text(), Token::of_name("").text());
+    fn clusters_without_a_secret_have_tokens_by_their_names() {
+        let tokens = AdminTokens::of_name("one");
+        let token = tokens.token(TokenScope::Full);
+        assert_eq!(scope(&tokens, token.text()), Some(TokenScope::Full));
+        let other = AdminTokens::of_name("other").token(TokenScope::Full);
+        for wrong in [other.text(), "", &token.text()[1..]] {
+            assert_eq!(scope(&tokens, wrong), None);
+        }
+        assert_eq!(format!("{token:?}"), "Token(not shown)");
+    }
+
+    #[test]
+    fn the_tokens_of_a_secret_work_until_the_rotation_is_over() {
+        let keyring = |text: &str| text.parse::<Keyring>().unwrap();
+        let [old, new] = ["the secret of yesterday", "the secret of tomorrow"];
+        let rotating = keyring(&format!("secret = {new}\nprevious = {old}"));
+        let tokens = AdminTokens::of_keyring(&rotating);
+        let scopes = |wanted| {
+            [old, new].map(|it| {
+                scope(&tokens, AdminTokens::of_keyring(&keyring(it)).token(wanted).text())
+            })
+        };
+        let all = [TokenScope::ReadOnly, TokenScope::Full];
+        assert_eq!(all.map(scopes), all.map(|scope| [Some(scope); 2]));
+        rotating.replace_secrets(&keyring(new));
+        assert_eq!(all.map(scopes), all.map(|scope| [None, Some(scope)]));
     }
 }

@@ -1,7 +1,8 @@
-//! `config`: shows and checks the options of a node.
+//! `config`: shows and checks the options of a node, and changes the settings of a cluster.
 
 use super::getopt::CommandLine;
-use super::options::{self, NodeOption};
+use super::operator::{self, AdminArgs};
+use super::options::{self, NodeOption, OptionOrigin};
 use super::{Arguments, help, node_options, serve};
 use clap::{Arg, ArgAction, Command, CommandFactory, Subcommand};
 use ringcached_terminal::output::{self, Format, TableBuilder};
@@ -18,10 +19,15 @@ const COMMENT_WIDTH: usize = 97;
 pub(super) enum ConfigCommand {
     /// List the options that a node would start with, and where each one is set
     Show {
+        /// Ask the running node for the settings that belong to its cluster, such as --copies
+        #[arg(long)]
+        running: bool,
         /// The node's command line
         #[arg(trailing_var_arg = true, allow_hyphen_values = true, value_name = "OPTIONS")]
         node: Vec<OsString>,
     },
+    /// Change the number of copies, or strict-quorum, for a whole cluster while it serves
+    Set(operator::SetSettingArgs),
     /// Check a config file, and the files that it refers to
     Check {
         /// File to check
@@ -33,7 +39,8 @@ pub(super) enum ConfigCommand {
 
 pub(super) fn run(command: &ConfigCommand) -> Result<Exit, CliError> {
     match command {
-        ConfigCommand::Show { node } => show(node)?,
+        ConfigCommand::Show { running, node } => show(node, *running)?,
+        ConfigCommand::Set(args) => return operator::set_setting(args),
         ConfigCommand::Check { file } => {
             let command_line = ["ringcached".into(), "--config".into(), file.into()];
             serve::check(&node_options(&command_line)?.0)
@@ -48,14 +55,17 @@ pub(super) fn run(command: &ConfigCommand) -> Result<Exit, CliError> {
     Ok(Exit::Ok)
 }
 
-fn show(node: &[OsString]) -> Result<(), CliError> {
+fn show(node: &[OsString], is_running: bool) -> Result<(), CliError> {
     let command = Arguments::command();
     let arguments = std::iter::once("ringcached".into()).chain(node.iter().cloned());
     let CommandLine { arguments, warnings } = CommandLine::read(&command, arguments.collect());
     warnings.iter().for_each(output::note);
     let refused = |error| CliError::usage(options::in_short(&error));
     let matches = command.clone().try_get_matches_from(arguments).map_err(refused)?;
-    let options = options::all(&command, &matches)?;
+    let mut options = options::all(&command, &matches)?;
+    if is_running {
+        take_cluster_settings(&mut options)?;
+    }
     let mut table = TableBuilder::new(&options);
     table.words("option", |it| it.arg.get_long().map(str::to_owned));
     table.words("value", |it: &NodeOption<'_>| match &it.values[..] {
@@ -65,6 +75,29 @@ fn show(node: &[OsString]) -> Result<(), CliError> {
     table.words("from", |it| it.origin.to_string());
     let table = table.finish();
     output::print(|out| table.write_aligned(out, Format::Table))
+}
+
+/// Asks the node with these options for its cluster's settings, and puts them in place of its own.
+fn take_cluster_settings(options: &mut [NodeOption<'_>]) -> Result<(), CliError> {
+    let value = |name| options.iter().find(|it| it.arg.get_long() == Some(name))?.values.first();
+    // A node that listens on all addresses is asked at the local one, which needs no TLS.
+    let local =
+        |address: &String| address.replace("0.0.0.0:", "127.0.0.1:").replace("[::]:", "[::1]:");
+    let node = AdminArgs::of_node(
+        value("admin-listen").map(local),
+        value("secret-file").map(PathBuf::from),
+    );
+    let settings = operator::cluster_settings(&node)?;
+    for option in options {
+        let value = match option.arg.get_long() {
+            Some("copies") => settings.copies.to_string(),
+            Some("strict-quorum") => settings.strict_quorum.to_string(),
+            _ => continue,
+        };
+        option.values = vec![value];
+        option.origin = OptionOrigin::Cluster;
+    }
+    Ok(())
 }
 
 /// A file in which every option has its description and its default.

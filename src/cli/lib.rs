@@ -14,6 +14,7 @@ mod operator;
 mod options;
 mod reach;
 mod ring;
+mod secret;
 mod serve;
 mod terminal_mode;
 mod top;
@@ -58,7 +59,7 @@ enum CliCommand {
     Drain(operator::DrainArgs),
     /// Stop listing a dead node that will not return
     Dismiss(operator::DismissArgs),
-    /// Make a node reload its options, users and certificates, like SIGHUP
+    /// Make a node reload its options, secret, users and certificates, like SIGHUP
     Reload(operator::ReloadArgs),
     /// Show, pause or resume rebalancing
     Rebalance(operator::RebalanceArgs),
@@ -82,7 +83,7 @@ enum CliCommand {
     Stats(operator::StatsArgs),
     /// See how keys are spread over the nodes, and what a change would move
     Ring(Box<ring::RingArgs>),
-    /// Show or check a node's options, wherever they are set
+    /// Show or check a node's options, or change a setting of the whole cluster
     #[command(subcommand)]
     Config(config::ConfigCommand),
     /// Run a command while holding a lock, so that it runs on one machine at a time
@@ -94,6 +95,9 @@ enum CliCommand {
     /// See `ringcached-bench load`
     #[command(hide = true)]
     Bench(moved::MovedArgs),
+    /// Make a secret for a new cluster, or replace that of a running one
+    #[command(subcommand)]
+    Secret(secret::SecretCommand),
     /// Print the token for the admin port, for use with curl
     AdminToken(operator::TokenArgs),
     /// Hash a password from stdin, for use in --auth-file
@@ -180,6 +184,7 @@ impl CliCommand {
             Self::Lock(args) => operator::lock(args),
             Self::Lead(args) => operator::lead(args),
             Self::RunLocked(args) => operator::run_locked(args),
+            Self::Secret(command) => secret::run(command),
             Self::AdminToken(args) => operator::admin_token(args),
             Self::HashPassword => hash_password::run(),
             Self::Completions { shell } => completions(*shell),

@@ -38,7 +38,12 @@ const BARE_ADDRESS: &str = "invalid float, expected nothing";
 pub(super) enum OptionOrigin {
     CommandLine,
     Variable(String),
-    File { path: String, line: usize },
+    File {
+        path: String,
+        line: usize,
+    },
+    /// The running cluster, which overrides the options of its nodes.
+    Cluster,
     Default,
 }
 
@@ -48,6 +53,7 @@ impl fmt::Display for OptionOrigin {
             Self::CommandLine => f.write_str("command line"),
             Self::Variable(name) => f.write_str(name),
             Self::File { path, line } => write!(f, "{path}:{line}"),
+            Self::Cluster => f.write_str("cluster"),
             Self::Default => f.write_str("default"),
         }
     }

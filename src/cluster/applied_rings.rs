@@ -16,7 +16,7 @@ pub struct AppliedRings {
 }
 
 impl AppliedRings {
-    /// Builds the rings of a ring change.
+    /// Builds the rings of a ring change, whose settings replace the layout's number of copies.
     ///
     /// # Errors
     /// If the nodes do not form a valid ring.
@@ -33,13 +33,15 @@ impl AppliedRings {
         layout: &Layout,
         rings: RingState,
     ) -> Result<Self, RingError> {
-        let ring = |nodes: &[Node]| match known.and_then(|known| known.ring_of(nodes)) {
+        let ring = |nodes: &[Node], copies| match known.and_then(|it| it.ring_of(nodes, copies)) {
             Some(ring) => Ok(ring.clone()),
-            None => Ring::new(layout, nodes),
+            None => Ring::new(&Layout { copies, ..*layout }, nodes),
         };
-        let read_ring = ring(rings.read_nodes())?;
+        let read_ring = ring(rings.read_nodes(), rings.settings().copies)?;
         let is_changing = rings.phase != RingPhase::Settled;
-        let write_only_ring = is_changing.then(|| ring(rings.write_only_nodes())).transpose()?;
+        let write_only_ring = is_changing
+            .then(|| ring(rings.write_only_nodes(), rings.write_only_settings().copies))
+            .transpose()?;
         Ok(Self { rings, read_ring, write_only_ring })
     }
 
@@ -49,14 +51,15 @@ impl AppliedRings {
         Self { rings: RingState { coordinator_epoch, coordinator, ..self.rings }, ..self }
     }
 
-    fn ring_of(&self, nodes: &[Node]) -> Option<&Ring> {
+    fn ring_of(&self, nodes: &[Node], copies: u8) -> Option<&Ring> {
         let mut rings = std::iter::once(&self.read_ring).chain(&self.write_only_ring);
-        rings.find(|ring| ring.nodes() == nodes)
+        rings.find(|ring| ring.nodes() == nodes && ring.layout().copies == copies)
     }
 
-    /// Whether one of the rings has exactly these nodes.
-    pub(super) fn has_ring_of(&self, nodes: &[Node]) -> bool {
-        self.ring_of(nodes).is_some()
+    /// Whether both rings of another phase are among these.
+    pub(super) fn has_rings_of(&self, other: &RingState) -> bool {
+        self.ring_of(other.read_nodes(), other.settings().copies).is_some()
+            && self.ring_of(other.write_only_nodes(), other.write_only_settings().copies).is_some()
     }
 
     /// The nodes of the rings and the phase of the change.
@@ -126,8 +129,11 @@ mod tests {
             generation: 1,
             is_complete: id == 1,
         });
-        let rings =
-            RingState::bootstrap(ClusterId { generation: 1, founder: NodeId(1) }, Vec::new());
+        let rings = RingState::bootstrap(
+            ClusterId { generation: 1, founder: NodeId(1) },
+            Vec::new(),
+            crate::ClusterSettings::with_copies(2),
+        );
         let rings = RingState { phase, old, new, participants: participants.into(), ..rings };
         let layout = Layout { slot_bits: 10, ..Layout::default() };
         AppliedRings::new(&layout, rings).unwrap()
@@ -154,6 +160,7 @@ mod tests {
         let rings = RingState::bootstrap(
             ClusterId { generation: 1, founder: NodeId(1) },
             nodes(&[1, 2]).into(),
+            crate::ClusterSettings::with_copies(2),
         );
         let applied = AppliedRings::new(&Layout::default(), rings).unwrap();
         assert_eq!(applied.plan().unwrap(), TransferPlan::default());

@@ -188,7 +188,11 @@ mod tests {
 
     fn settled(nodes: &[NodeId]) -> RingState {
         let nodes = nodes.iter().copied().map(Node::new).collect();
-        RingState::bootstrap(ClusterId { generation: 7, founder: A }, nodes)
+        RingState::bootstrap(
+            ClusterId { generation: 7, founder: A },
+            nodes,
+            crate::ClusterSettings::with_copies(2),
+        )
     }
 
     /// Node C joins. Of the owners A and B, the coordinator knows these as live.
@@ -198,6 +202,7 @@ mod tests {
         let next = before.next(&CoordinatorInput {
             me: coordinator,
             wanted: settled(&[A, B, C]).new.into(),
+            requested_settings: None,
             live,
             is_acknowledged: true,
             is_established: true,

@@ -1,6 +1,6 @@
 //! Node info: what one node announces about itself.
 
-use super::Fitness;
+use super::{ClusterSettings, Fitness, HeldSecrets, SecretId};
 use ringcached_protocol::item::Version;
 use ringcached_ring::{Node, NodeId, WEIGHT_MAX, ZoneId};
 use std::fmt;
@@ -51,6 +51,10 @@ pub struct NodeInfo {
     pub build: Box<str>,
     /// Whether the node can do its work.
     pub fitness: Fitness,
+    /// The secrets that the node uses and accepts.
+    pub secrets: HeldSecrets<SecretId>,
+    /// The last settings that an operator has asked this node for. The coordinator acts on them.
+    pub requested_settings: Option<ClusterSettings>,
     /// Encoded fields of a newer version, which this node passes on.
     pub newer_fields: Box<[u8]>,
 }

@@ -11,6 +11,7 @@ mod event;
 mod fallback;
 mod fitness;
 mod follower;
+mod held_secrets;
 mod info;
 mod members;
 mod plan;
@@ -19,6 +20,7 @@ mod ring_build;
 mod ring_tables;
 mod rings;
 mod roster;
+mod settings;
 mod stop_impact;
 #[cfg(test)]
 mod tests;
@@ -32,6 +34,7 @@ pub use coordinator::{OwnerInput, choose_coordinator};
 pub use event::{Cause, LivenessNotice, MemberEvent};
 pub use fitness::{Cover, Fitness, FitnessInput, FitnessJudge, Impairment, StarvationMeter};
 pub use follower::{FollowerInput, PendingStep, PhaseCondition, RingAnswer};
+pub use held_secrets::{HeldSecrets, SecretId};
 pub use info::{ADDRESS_BYTES_MAX, NODE_NAME_BYTES_MAX, NodeInfo, NodeState, ZONE_NAME_BYTES_MAX};
 pub use members::{Incompatibility, Liveness, Member, MemberChange, MemberChangeKind, Members};
 pub use plan::{SlotSource, TransferPlan};
@@ -42,5 +45,6 @@ pub use rings::{
     ClusterId, CoordinatorInput, EpochOrder, Participant, RingPhase, RingState, RingVersion,
 };
 pub use roster::{Capability, Roster};
+pub use settings::ClusterSettings;
 pub use stop_impact::StopImpact;
 pub use view::ClusterView;

@@ -184,7 +184,9 @@ impl Members {
         let name = self.name(node);
         Some(match why {
             Incompatibility::Layout => {
-                format!("{name} has a different --copies setting; it must be the same on all nodes")
+                format!(
+                    "{name} has a different seed in its secret file; give all nodes the same file"
+                )
             }
             Incompatibility::Version => {
                 let build = self.current_info(node).map_or("another version", |info| &*info.build);
@@ -362,6 +364,8 @@ pub(super) mod tests {
             flush_floor: Version::ZERO,
             build: "".into(),
             fitness: Fitness::Fit,
+            secrets: crate::HeldSecrets::default(),
+            requested_settings: None,
             newer_fields: Box::default(),
         }
     }

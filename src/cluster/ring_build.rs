@@ -39,9 +39,8 @@ impl RingBuild {
         let read = rings.read_nodes();
         let write_only = rings.write_only_nodes();
         let is_alone = read.len() <= 1 && write_only.len() <= 1;
-        let has_both =
-            |known: &AppliedRings| known.has_ring_of(read) && known.has_ring_of(write_only);
-        rings.phase != RingPhase::Fill && (is_alone || known.is_some_and(has_both))
+        rings.phase != RingPhase::Fill
+            && (is_alone || known.is_some_and(|it| it.has_rings_of(rings)))
     }
 
     /// Builds the rings, and the transfer plan if one is needed.
@@ -83,7 +82,11 @@ mod tests {
             generation: 1,
             is_complete: id < 3,
         });
-        let rings = RingState::bootstrap(ClusterId { generation: 1, founder: ME }, Vec::new());
+        let rings = RingState::bootstrap(
+            ClusterId { generation: 1, founder: ME },
+            Vec::new(),
+            crate::ClusterSettings::with_copies(2),
+        );
         let old = nodes(old);
         let new = nodes(new);
         let rings = RingState { phase, old, new, participants: participants.into(), ..rings };

@@ -59,8 +59,11 @@ mod tests {
 
     fn applied(phase: RingPhase, old: &[u64], new: &[u64]) -> AppliedRings {
         let nodes = |list: &[u64]| ids(list).into_iter().map(Node::new).collect();
-        let rings =
-            RingState::bootstrap(ClusterId { generation: 1, founder: NodeId(1) }, Vec::new());
+        let rings = RingState::bootstrap(
+            ClusterId { generation: 1, founder: NodeId(1) },
+            Vec::new(),
+            crate::ClusterSettings::with_copies(2),
+        );
         let rings = RingState { phase, old: nodes(old), new: nodes(new), ..rings };
         AppliedRings::new(&Layout { slot_bits: 8, ..Layout::default() }, rings).unwrap()
     }

@@ -1,4 +1,4 @@
-//! Ring changes: which nodes own slots, and the phases from one ring to the next.
+//! Ring changes: which nodes own slots, in how many copies, and the phases from one ring to the next.
 //!
 //! One node, the coordinator, drives a change. It announces a phase to every live node, and goes on
 //! only after all of them have acknowledged it. So two neighbouring phases may be in force at a
@@ -17,8 +17,8 @@
 //! execute, and still write to the old ones, because some nodes may read from them. A change can be
 //! rolled back until all nodes have acknowledged `hand_over`, and never after that.
 
-use super::NodeState;
 use super::members::Members;
+use super::{ClusterSettings, NodeState};
 use ringcached_ring::{Node, NodeId};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -40,6 +40,10 @@ pub struct RingState {
     pub old: Box<[Node]>,
     /// The nodes of the ring after the change. Equal to `old` while nothing changes.
     pub new: Box<[Node]>,
+    /// The settings before the change.
+    pub old_settings: ClusterSettings,
+    /// The settings after the change. Equal to `old_settings` while nothing changes.
+    pub new_settings: ClusterSettings,
     /// The nodes of both rings that were live when the coordinator announced the change.
     pub participants: Box<[Participant]>,
 }
@@ -150,6 +154,8 @@ pub struct CoordinatorInput {
     pub me: NodeId,
     /// The nodes that should own slots.
     pub wanted: Vec<Node>,
+    /// The latest settings that a live node has been asked for.
+    pub requested_settings: Option<ClusterSettings>,
     /// Live nodes, each with its generation and whether it has all data that it owns.
     pub live: BTreeMap<NodeId, (u64, bool)>,
     /// All live nodes of both rings have finished the current phase.
@@ -166,7 +172,7 @@ pub struct CoordinatorInput {
 impl RingState {
     /// The first ring of a new cluster with these nodes.
     #[must_use]
-    pub fn bootstrap(cluster: ClusterId, nodes: Vec<Node>) -> Self {
+    pub fn bootstrap(cluster: ClusterId, nodes: Vec<Node>, settings: ClusterSettings) -> Self {
         let nodes = sorted(nodes);
         Self {
             cluster,
@@ -176,6 +182,8 @@ impl RingState {
             phase: RingPhase::Settled,
             old: nodes.clone(),
             new: nodes,
+            old_settings: settings,
+            new_settings: settings,
             participants: [].into(),
         }
     }
@@ -198,6 +206,17 @@ impl RingState {
     #[must_use]
     pub fn write_only_nodes(&self) -> &[Node] {
         if self.phase == RingPhase::Commit { &self.old } else { &self.new }
+    }
+
+    /// The settings in force, which belong to the ring that is read.
+    #[must_use]
+    pub fn settings(&self) -> ClusterSettings {
+        if self.phase == RingPhase::Commit { self.new_settings } else { self.old_settings }
+    }
+
+    /// The settings of the ring that only gets writes.
+    pub(super) fn write_only_settings(&self) -> ClusterSettings {
+        if self.phase == RingPhase::Commit { self.old_settings } else { self.new_settings }
     }
 
     /// Whether a node is on one of the two rings.
@@ -271,16 +290,20 @@ impl RingState {
     /// cancels a change without waiting for acknowledgements, so phases of that kind may be
     /// skipped.
     fn may_follow(&self, before: &Self) -> bool {
-        let is_next_phase = self.ring_epoch == before.ring_epoch + 1
-            && self.old == before.old
-            && self.new == before.new
-            && self.participants == before.participants;
+        let is_next_epoch = self.ring_epoch == before.ring_epoch + 1;
+        let is_next_phase = is_next_epoch && self.is_same_change(before);
+        // Settings that leave the ring as it is take effect without further phases.
+        let starts_from = |nodes: &[Node], settings: ClusterSettings| {
+            *self.old == *nodes && self.old_settings.copies == settings.copies
+        };
         match (before.phase, self.phase) {
             (RingPhase::Commit, RingPhase::Settled) => {
-                self.ring_epoch == before.ring_epoch + 1 && self.old == before.new
+                is_next_epoch && starts_from(&before.new, before.new_settings)
             }
             (RingPhase::Commit, _) => false,
-            (_, RingPhase::Settled | RingPhase::Write) => self.old == before.old,
+            (_, RingPhase::Settled | RingPhase::Write) => {
+                starts_from(&before.old, before.old_settings)
+            }
             (RingPhase::Write, RingPhase::Fill)
             | (RingPhase::Fill, RingPhase::HandOver)
             | (RingPhase::HandOver, RingPhase::Commit) => is_next_phase,
@@ -292,9 +315,14 @@ impl RingState {
     #[must_use]
     pub fn is_equivalent(&self, other: &Self) -> bool {
         let version = |rings: &Self| (rings.cluster, rings.ring_epoch, rings.phase);
-        version(self) == version(other)
-            && self.old == other.old
+        version(self) == version(other) && self.is_same_change(other)
+    }
+
+    fn is_same_change(&self, other: &Self) -> bool {
+        self.old == other.old
             && self.new == other.new
+            && self.old_settings == other.old_settings
+            && self.new_settings == other.new_settings
             && self.participants == other.participants
     }
 
@@ -326,12 +354,14 @@ impl RingState {
         let has_heir = wanted.iter().any(|node| input.live.contains_key(&node.id));
         let wanted = if has_heir { wanted } else { self.old.clone() };
         let is_acknowledged = input.is_acknowledged;
+        let has_other_goal =
+            wanted != self.new || self.wanted_settings(input, &wanted) != self.new_settings;
         match self.phase {
-            RingPhase::Settled if is_acknowledged && wanted != self.old => {
+            RingPhase::Settled if is_acknowledged && has_other_goal => {
                 Some(self.start_change(input, wanted).on_side_of(input))
             }
             RingPhase::Commit if is_acknowledged => {
-                let next = self.settled(self.new.clone());
+                let next = self.settled(self.new.clone(), self.new_settings);
                 let is_whole = !self.has_changed_participants(input);
                 Some(if is_whole { next } else { next.on_side_of(input) })
             }
@@ -340,7 +370,7 @@ impl RingState {
             _ if self.has_changed_participants(input) => {
                 Some(self.start_change(input, wanted).on_side_of(input))
             }
-            RingPhase::Write if wanted != self.new => Some(self.start_change(input, wanted)),
+            RingPhase::Write if has_other_goal => Some(self.start_change(input, wanted)),
             // Some node cannot finish `hand_over` yet. The old owners execute again until it can.
             RingPhase::HandOver if input.is_late && !is_acknowledged => {
                 Some(self.start_change(input, wanted))
@@ -371,8 +401,9 @@ impl RingState {
 
     /// The first phase of a change from the old nodes to `wanted`.
     fn start_change(&self, input: &CoordinatorInput, wanted: Box<[Node]>) -> Self {
-        if wanted == self.old {
-            return self.settled(self.old.clone());
+        let new_settings = self.wanted_settings(input, &wanted);
+        if wanted == self.old && new_settings.copies == self.old_settings.copies {
+            return self.settled(wanted, new_settings);
         }
         let both = sorted(self.old.iter().chain(&wanted).copied().collect());
         let participants = both.iter().filter_map(|node| {
@@ -383,14 +414,29 @@ impl RingState {
         Self {
             participants: participants.collect(),
             new: wanted,
+            new_settings,
             ..self.with_phase(RingPhase::Write)
         }
     }
 
-    fn settled(&self, nodes: Box<[Node]>) -> Self {
+    /// The settings for a ring of these nodes.
+    fn wanted_settings(&self, input: &CoordinatorInput, nodes: &[Node]) -> ClusterSettings {
+        let latest =
+            input.requested_settings.map_or(self.new_settings, |it| it.max(self.new_settings));
+        let are_all_live = nodes.iter().all(|node| input.live.contains_key(&node.id));
+        if are_all_live || !latest.drops_holders_of(self.old_settings) {
+            latest
+        } else {
+            self.old_settings
+        }
+    }
+
+    fn settled(&self, nodes: Box<[Node]>, settings: ClusterSettings) -> Self {
         Self {
             old: nodes.clone(),
             new: nodes,
+            old_settings: settings,
+            new_settings: settings,
             participants: [].into(),
             ..self.with_phase(RingPhase::Settled)
         }
@@ -458,7 +504,11 @@ mod tests {
 
     /// A settled ring of nodes that all serve.
     fn settled(ids: &[NodeId]) -> RingState {
-        RingState::bootstrap(ClusterId { generation: 7, founder: A }, nodes(ids))
+        RingState::bootstrap(
+            ClusterId { generation: 7, founder: A },
+            nodes(ids),
+            ClusterSettings::with_copies(2),
+        )
     }
 
     fn known(wanted: &[NodeId], live: &[(NodeId, u64, bool)]) -> CoordinatorInput {
@@ -467,6 +517,7 @@ mod tests {
         CoordinatorInput {
             me: A,
             wanted: nodes(wanted),
+            requested_settings: None,
             live: live.collect(),
             is_acknowledged: true,
             is_established: true,
@@ -602,7 +653,11 @@ mod tests {
     #[test]
     fn the_older_of_two_clusters_survives() {
         let older = settled(&[A]);
-        let younger = RingState::bootstrap(ClusterId { generation: 8, founder: B }, nodes(&[B]));
+        let younger = RingState::bootstrap(
+            ClusterId { generation: 8, founder: B },
+            nodes(&[B]),
+            ClusterSettings::with_copies(2),
+        );
         assert_eq!(older.compare_epoch(&younger), EpochOrder::Older);
         assert_eq!(younger.compare_epoch(&older), EpochOrder::Diverged);
     }
@@ -692,5 +747,60 @@ mod tests {
             "the minority joins the majority"
         );
         assert_eq!(majority.compare_epoch(&rings), EpochOrder::Older);
+    }
+
+    /// All nodes are live, and an operator has asked for these settings.
+    fn asking_for(settings: ClusterSettings) -> CoordinatorInput {
+        let input = known(&[A, B, C], &[(A, 1, true), (B, 1, true), (C, 1, true)]);
+        CoordinatorInput {
+            requested_settings: Some(ClusterSettings { version: 1, ..settings }),
+            ..input
+        }
+    }
+
+    #[test]
+    fn copies_change_through_all_phases_even_if_the_request_is_forgotten() {
+        let asked = asking_for(ClusterSettings::with_copies(3));
+        let mut rings = settled(&[A, B, C]).next(&asked).unwrap();
+        let forgotten = CoordinatorInput { requested_settings: None, ..asked.clone() };
+        let mut copies = vec![rings.settings().copies];
+        while let Some(next) = rings.next(&forgotten) {
+            assert_eq!(rings.compare_epoch(&next), EpochOrder::Next);
+            copies.push(next.settings().copies);
+            rings = next;
+        }
+        assert_eq!(copies, [2, 2, 2, 3, 3]);
+        assert_eq!(rings.next(&asked), None);
+        let skipped = RingState { phase: RingPhase::Settled, ..rings };
+        assert_eq!(settled(&[A, B, C]).compare_epoch(&skipped), EpochOrder::Diverged);
+    }
+
+    #[test]
+    fn a_setting_that_moves_no_key_takes_one_phase() {
+        let before = settled(&[A, B, C]);
+        let asked = asking_for(ClusterSettings { strict_quorum: true, ..before.settings() });
+        let after = before.next(&asked).unwrap();
+        assert!(after.phase == RingPhase::Settled && after.settings().strict_quorum);
+        assert_eq!((before.compare_epoch(&after), after.next(&asked)), (EpochOrder::Next, None));
+    }
+
+    #[test]
+    fn fallback_is_not_turned_off_while_a_node_is_down() {
+        let before = settled(&[A, B, C]);
+        let mut asked = asking_for(ClusterSettings { strict_quorum: true, ..before.settings() });
+        asked.live.remove(&C);
+        assert_eq!(before.next(&asked), None);
+    }
+
+    #[test]
+    fn copies_are_added_but_not_given_up_while_a_node_is_down() {
+        let before = settled(&[A, B, C]);
+        for (copies, goal) in [(3, 3), (1, 2)] {
+            let mut asked = asking_for(ClusterSettings::with_copies(copies));
+            let write = before.next(&asked).unwrap();
+            asked.live.remove(&C);
+            assert_eq!(write.next(&asked).unwrap().new_settings.copies, goal);
+            assert_eq!(before.next(&asked).is_some(), copies == goal);
+        }
     }
 }

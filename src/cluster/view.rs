@@ -1,7 +1,9 @@
 //! How a node routes requests: the rings that it follows, and what each node can do.
 
 use super::fallback::FallbackOwners;
-use super::{AppliedRings, Capability, Members, NodeInfo, RingPhase, RingTables, Roster};
+use super::{
+    AppliedRings, Capability, ClusterSettings, Members, NodeInfo, RingPhase, RingTables, Roster,
+};
 use ringcached_ring::{KeyHash, NodeId, Owners, Ring, RingError, Table, ZoneId};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,6 +21,7 @@ pub struct ClusterView {
     write_only: Option<Table>,
     /// The phase of the ring change.
     phase: RingPhase,
+    settings: ClusterSettings,
     /// The nodes that serve keys whose owners are all down: see [`ClusterView::with_fallback`].
     fallback: FallbackOwners,
 }
@@ -28,7 +31,13 @@ impl ClusterView {
     #[must_use]
     pub fn settled(ring: &Ring) -> Self {
         let zones = ring.nodes().iter().map(|node| (node.id, node.zone)).collect();
-        Self::with_all_live(zones, ring.fingerprint(), ring.table().clone(), None)
+        Self::with_all_live(
+            zones,
+            ring.fingerprint(),
+            ring.layout().copies,
+            ring.table().clone(),
+            None,
+        )
     }
 
     /// A view in which keys move from their owners on the ring `read` to those on `write`.
@@ -43,15 +52,17 @@ impl ClusterView {
         let zones: BTreeMap<NodeId, ZoneId> = all.map(|node| (node.id, node.zone)).collect();
         let nodes: Vec<NodeId> = zones.keys().copied().collect();
         let fingerprint = read.fingerprint() ^ write.fingerprint().rotate_left(32);
+        let copies = read.layout().copies;
         let read = read.table_for(&nodes)?;
         let write = write.table_for(&nodes)?;
-        Ok(Self::with_all_live(zones, fingerprint, read, Some(write)))
+        Ok(Self::with_all_live(zones, fingerprint, copies, read, Some(write)))
     }
 
     /// A view of these nodes, which all execute.
     fn with_all_live(
         zones: BTreeMap<NodeId, ZoneId>,
         fingerprint: u64,
+        copies: u8,
         read: Table,
         write_only: Option<Table>,
     ) -> Self {
@@ -61,6 +72,7 @@ impl ClusterView {
             read,
             phase: if write_only.is_some() { RingPhase::Write } else { RingPhase::Settled },
             write_only,
+            settings: ClusterSettings::with_copies(copies),
             fallback: FallbackOwners::none(),
         }
     }
@@ -90,7 +102,8 @@ impl ClusterView {
             fingerprint ^= rings.ring_epoch.rotate_left(32);
         }
         let fallback = FallbackOwners::none();
-        Ok(Self { roster, fingerprint, read, write_only, phase: rings.phase, fallback })
+        let settings = rings.settings();
+        Ok(Self { roster, fingerprint, read, write_only, phase: rings.phase, settings, fallback })
     }
 
     /// A view of the same rings in which each node has the capability that `capability` returns.
@@ -122,6 +135,12 @@ impl ClusterView {
             self.fallback = fallback;
         }
         self
+    }
+
+    /// The cluster's settings that are in force.
+    #[must_use]
+    pub fn settings(&self) -> ClusterSettings {
+        self.settings
     }
 
     /// What each node can do, where it runs and whether it is on the ring.

@@ -41,7 +41,7 @@ pub use crate::peers::transfers::Transfers;
 pub use crate::rate_limit::RequestsPerS;
 pub use crate::server::bind::PORTS_TRIED;
 pub use crate::server::hand_over::RunningHandOver;
-pub use crate::server::panel::{NodeStatus, NotReady};
+pub use crate::server::panel::{NodeStatus, NotReady, SettingsChange};
 pub use crate::server::{
     GRACE, ListenAt, ListenerTls, Running, ServerConfig, Serving, StartError, TakenPort,
 };

@@ -20,7 +20,7 @@ use crate::rate_limit::RateLimits;
 use crate::settings::Settings;
 use crate::settings::write_ack::WriteAck;
 use crate::shared_view::SharedView;
-use ringcached_cluster::{Member, NodeState, ReadFrom};
+use ringcached_cluster::{ClusterSettings, Member, NodeState, ReadFrom};
 use ringcached_net::Budget;
 use ringcached_protocol::item::{Timestamp, VERSION_UNIX_MS_MAX, Version};
 use ringcached_report::LargeKey;
@@ -381,6 +381,21 @@ impl Shared {
         if let Some(log) = &self.log {
             log.set_verbosity(level);
         }
+    }
+
+    /// Asks the cluster for other settings, and returns them. None if this node has no ring that it
+    /// shares with others.
+    pub fn change_settings(
+        &self,
+        change: impl FnOnce(&mut ClusterSettings),
+    ) -> Option<ClusterSettings> {
+        let mut requested = self.cluster.requested_settings.locked();
+        let mut settings = self.cluster.overview().latest_settings.max(*requested)?;
+        settings.version =
+            self.store.version_time(self.now()).unix_ms().max(settings.version.saturating_add(1));
+        change(&mut settings);
+        *requested = Some(settings);
+        *requested
     }
 
     /// Changes the memory limit.

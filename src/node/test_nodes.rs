@@ -4,7 +4,7 @@ use crate::settings::Settings;
 use crate::settings::write_ack::WriteAck;
 use crate::shared::Shared;
 use crate::shared_view::SharedView;
-use ringcached_cluster::{ClusterView, Fitness, NodeInfo, NodeState};
+use ringcached_cluster::{ClusterView, Fitness, HeldSecrets, NodeInfo, NodeState};
 use ringcached_protocol::item::{Timestamp, Version};
 use ringcached_ring::{Layout, Node, NodeId, Ring};
 use ringcached_store::{Store, StoreConfig};
@@ -53,6 +53,8 @@ pub(crate) fn info(node: NodeId) -> NodeInfo {
         flush_floor: Version::ZERO,
         build: "".into(),
         fitness: Fitness::Fit,
+        secrets: HeldSecrets::default(),
+        requested_settings: None,
         newer_fields: Box::default(),
     }
 }

@@ -1,6 +1,8 @@
 //! The report of a whole cluster.
 
-use super::{ActivityLists, Failures, Health, Latency, Misses, NodeReport, Problem, Traffic};
+use super::{
+    ActivityLists, Failures, Health, Latency, Misses, NodeReport, Problem, SettingsReport, Traffic,
+};
 use serde::{Deserialize, Serialize};
 
 /// A cluster as one of its nodes sees it, with what all members report about themselves.
@@ -20,6 +22,10 @@ pub struct ClusterReport {
     pub problems: Vec<Problem>,
     /// Copies of each key.
     pub copies: u64,
+    /// The cluster's settings. None if the node cannot be part of a cluster.
+    pub settings: Option<SettingsReport>,
+    /// The settings that an operator has asked for, until they are in force.
+    pub pending_settings: Option<SettingsReport>,
     /// How many owners acknowledge a write: `one` or `all`.
     pub write_ack: String,
     /// The ring. None as long as the node has none.
@@ -118,6 +124,8 @@ pub struct MemberReport {
     pub incompatible: Option<String>,
     /// Why the node cannot do its work, by its own account. If it is down, it has withdrawn.
     pub impairment: Option<String>,
+    /// How far the node is with replacing the secret. Null if it has only one.
+    pub rotation: Option<RotationReport>,
     /// Greater with each start.
     pub generation: u64,
     /// The part of the keys whose primary the node is, from 0 to 1.
@@ -168,6 +176,27 @@ impl MemberReport {
     pub(crate) fn is_dead_owner(&self) -> bool {
         self.is_down() && !self.stopped && !self.is_removed()
     }
+}
+
+/// A node that has two secrets, because one is being replaced.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct RotationReport {
+    /// The last step that the node has taken.
+    pub step: RotationStep,
+    /// A short fingerprint of the new secret, which has to be equal on all nodes.
+    pub new_secret: String,
+}
+
+/// The steps of a rotation that leave a node with two secrets.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum RotationStep {
+    /// The node uses the old secret, and accepts the new one as well.
+    AcceptsNew,
+    /// The node uses the new secret, and still accepts the old one.
+    AcceptsOld,
 }
 
 /// The condition of a member in one word.

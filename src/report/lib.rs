@@ -13,10 +13,14 @@ mod node;
 mod problem;
 mod reload;
 mod seen;
+mod settings;
 mod summary;
 mod versioned;
 
-pub use cluster::{ClusterReport, MemberReport, MemberState, RingReport, TransferReport};
+pub use cluster::{
+    ClusterReport, MemberReport, MemberState, RingReport, RotationReport, RotationStep,
+    TransferReport,
+};
 pub use delays::Delay;
 pub use departure::{Departure, Fate};
 pub use diagnosis::CLOCK_OFF_MS;
@@ -29,4 +33,5 @@ pub use node::{
 pub use problem::{Health, Problem, Severity};
 pub use reload::ReloadReport;
 pub use seen::SeenEvents;
+pub use settings::SettingsReport;
 pub use versioned::Versioned;

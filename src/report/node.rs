@@ -1,6 +1,6 @@
 //! The report of one node.
 
-use super::{Delay, Departure, TransferReport};
+use super::{Delay, Departure, SettingsReport, TransferReport};
 use serde::{Deserialize, Serialize};
 
 /// The report of one node. Rates and latencies are those of the last ten seconds.
@@ -54,6 +54,8 @@ pub struct NodeReport {
     pub certificate_expires_s: Option<i64>,
     /// When the certificate for other nodes expires, in seconds since 1970.
     pub peer_certificate_expires_s: Option<i64>,
+    /// What the node's options say about the cluster's settings. That only counts for a new cluster.
+    pub started_with: Option<SettingsReport>,
 }
 
 /// Everything that a node tells another one about itself.

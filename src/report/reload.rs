@@ -11,7 +11,7 @@ pub struct ReloadReport {
     pub changed: Vec<String>,
     /// The changed options that take effect only after a restart.
     pub needs_restart: Vec<String>,
-    /// The secrets that were read again: users and certificates.
+    /// The secrets that were read again: the cluster's secret, users and certificates.
     pub renewed: Vec<String>,
 }
 

@@ -4,82 +4,29 @@
 //! certificates that the other nodes trust, and write gossip that they accept.
 
 use ring::hkdf::{HKDF_SHA256, KeyType, Prk, Salt};
+use ringcached_cluster::SecretId;
 use ringcached_ring::NodeId;
 use ringcached_wire::NodeGeneration;
 use std::fmt;
-use std::fs::{self, File, Metadata};
-use std::io::{self, Read};
+use std::fs::{self, Metadata};
 use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 /// Maximum bytes of a file with certificates, a key or passwords.
 pub const SECRETS_FILE_BYTES_MAX: u64 = 4 << 20;
-
-/// Minimum bytes of a cluster secret. Every client can read the ring's seed, which is derived from
-/// the secret, and can try guesses against it without asking a node.
-const SECRET_BYTES_MIN: usize = 16;
-
-/// Maximum bytes of a cluster secret. A key fits in any encoding.
-const SECRET_BYTES_MAX: usize = 4 << 10;
 
 /// Separates these keys from those that other programs derive from the same string. The salt and
 /// the labels below must never change, because nodes with other keys are another cluster.
 const SALT: &[u8] = b"ringcached secret 1";
 
 /// Used in place of a secret if none is configured.
-const MACHINE_SECRET: &[u8] = b"no secret: whoever is on this machine may join";
+const MACHINE_SECRET: &str = "no secret: whoever is on this machine may join";
 
-/// An id that all processes of this machine can read, also in containers, and no other machine.
-const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
-
-/// The cluster secret. The text itself is not kept.
+/// A cluster secret. The text itself is not kept.
 #[derive(Clone)]
 pub struct Secret {
     keys: Prk,
-    /// An extra input for the seed of the ring's hashes.
-    ring_salt: Box<str>,
 }
-
-/// The reason why a secret was refused.
-#[derive(Debug)]
-pub enum SecretError {
-    /// The secret is empty.
-    Empty,
-    /// The secret is shorter than `SECRET_BYTES_MIN`.
-    TooShort,
-    /// The secret is longer than `SECRET_BYTES_MAX`.
-    TooLong,
-    /// The file cannot be read.
-    Unreadable(PathBuf, io::Error),
-    /// Every user of the machine can read the file.
-    Public(PathBuf),
-}
-
-impl fmt::Display for SecretError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Empty => f.write_str("the cluster's secret is empty"),
-            Self::TooShort => write!(
-                f,
-                "the cluster's secret has fewer than {SECRET_BYTES_MIN} bytes, so clients could \
-                 guess it: generate one with `openssl rand -base64 32`"
-            ),
-            Self::TooLong => {
-                write!(f, "the cluster's secret has more than {SECRET_BYTES_MAX} bytes")
-            }
-            Self::Unreadable(path, error) => {
-                write!(f, "the cluster's secret: {}: {error}", path.display())
-            }
-            Self::Public(path) => write!(
-                f,
-                "{}: everyone on this machine can read the cluster's secret: chmod o-r it",
-                path.display()
-            ),
-        }
-    }
-}
-
-impl std::error::Error for SecretError {}
 
 impl fmt::Debug for Secret {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -88,63 +35,28 @@ impl fmt::Debug for Secret {
 }
 
 impl Secret {
-    /// Creates the secret from its text, without surrounding white space.
-    ///
-    /// # Errors
-    /// When the text has fewer than 16 bytes, or is too long.
-    pub fn new(text: &str) -> Result<Self, SecretError> {
-        let text = text.trim();
-        match text.len() {
-            0 => Err(SecretError::Empty),
-            1..SECRET_BYTES_MIN => Err(SecretError::TooShort),
-            SECRET_BYTES_MIN..=SECRET_BYTES_MAX => Ok(Self::of_text(text.as_bytes())),
-            _ => Err(SecretError::TooLong),
-        }
-    }
-
-    /// The secret of nodes without a configured one, which can only talk to nodes on the same
-    /// machine: every process there may join. The ring's seed includes a number that the system
-    /// draws at boot. So clients on other machines cannot tell which keys share a slot.
+    /// The secret of nodes without a configured one. Everybody knows it.
     #[must_use]
     pub fn of_machine() -> Self {
-        let ring_salt = fs::read_to_string(BOOT_ID).unwrap_or_default().into();
-        Self { ring_salt, ..Self::of_text(MACHINE_SECRET) }
+        Self::of_text(MACHINE_SECRET)
     }
 
-    fn of_text(text: &[u8]) -> Self {
-        Self { keys: Salt::new(HKDF_SHA256, SALT).extract(text), ring_salt: "".into() }
+    pub(super) fn of_text(text: &str) -> Self {
+        Self { keys: Salt::new(HKDF_SHA256, SALT).extract(text.as_bytes()) }
     }
 
-    /// Reads the secret from a file that contains nothing else.
-    ///
-    /// # Errors
-    /// As [`Secret::new`], and when the file is missing, is not text, or can be read by every user.
-    pub fn from_file(path: &Path) -> Result<Self, SecretError> {
-        let unreadable = |error| SecretError::Unreadable(path.to_owned(), error);
-        let file = File::open(path).map_err(unreadable)?;
-        if is_public(path, &file.metadata().map_err(unreadable)?) {
-            return Err(SecretError::Public(path.to_owned()));
-        }
-        let mut text = String::new();
-        // Reading one byte more than the maximum reveals a file that is too long.
-        file.take(SECRET_BYTES_MAX as u64 + 1).read_to_string(&mut text).map_err(unreadable)?;
-        if text.len() > SECRET_BYTES_MAX {
-            return Err(SecretError::TooLong);
-        }
-        Self::new(&text)
+    /// What a node announces in place of the secret.
+    pub(super) fn id(&self) -> SecretId {
+        SecretId(u32::from_le_bytes(self.derive("id", b"")))
     }
 
-    /// The seed of the ring's hashes. Outsiders do not know it, so they cannot aim keys at one
-    /// node.
-    #[must_use]
-    pub fn ring_seed(&self, cluster: &str) -> u64 {
-        let context = [cluster, &self.ring_salt].concat();
-        u64::from_le_bytes(self.derive("ring seed", context.as_bytes()))
+    pub(super) fn ring_seed(&self, cluster: &str) -> u64 {
+        u64::from_le_bytes(self.derive("ring seed", cluster.as_bytes()))
     }
 
     /// The key that encrypts gossip.
     #[must_use]
-    pub fn gossip_key(&self, cluster: &str) -> [u8; 32] {
+    pub(super) fn gossip_key(&self, cluster: &str) -> [u8; 32] {
         self.derive("gossip key", cluster.as_bytes())
     }
 
@@ -152,7 +64,7 @@ impl Secret {
     /// cluster's name: nodes of two clusters with one secret can then exchange hellos, which tell
     /// the difference.
     #[must_use]
-    pub fn ca_key(&self) -> [u8; 32] {
+    pub(super) fn ca_key(&self) -> [u8; 32] {
         self.derive("certificate authority key", b"")
     }
 
@@ -161,6 +73,12 @@ impl Secret {
     #[must_use]
     pub fn admin_token(&self, context: &str) -> [u8; 32] {
         self.derive("admin token", context.as_bytes())
+    }
+
+    /// The token that lets a dashboard read. It says nothing about the other token.
+    #[must_use]
+    pub fn read_only_token(&self, context: &str) -> [u8; 32] {
+        self.derive("read-only admin token", context.as_bytes())
     }
 
     /// The proof that a process is this generation of a node.
@@ -226,7 +144,8 @@ impl KeyType for Bytes {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::fs::{Permissions, remove_file, set_permissions, write};
+    use crate::{KeyringText, SecretError};
+    use std::fs::{Permissions, set_permissions, write};
     use std::os::unix::fs::symlink;
 
     fn hex(bytes: &[u8]) -> String {
@@ -237,7 +156,7 @@ mod tests {
     /// Nodes of different builds have to derive the same keys.
     #[test]
     fn keys_never_change() {
-        let secret = Secret::new("correct horse battery staple").unwrap();
+        let secret = Secret::of_text("correct horse battery staple");
         assert_eq!(format!("{:016x}", secret.ring_seed("shop")), "65f6a3d1c48a1b0a");
         assert_eq!(
             hex(&secret.gossip_key("shop")),
@@ -255,7 +174,7 @@ mod tests {
 
     #[test]
     fn tokens_never_change() {
-        let secret = Secret::new("correct horse battery staple").unwrap();
+        let secret = Secret::of_text("correct horse battery staple");
         assert_eq!(
             hex(&secret.admin_token("")),
             "e0d8182b10e9fc9c86ba36ddfe81e9a111b8aadd43ab006726fd9839d7e62e6b"
@@ -265,14 +184,14 @@ mod tests {
             "c72fad675e69fada78d3e0cece02d86a0a010b5b3e752ad241aba6b57931c798"
         );
         let text = "no secret: whoever is on this machine may join";
-        let by_text = Secret::new(text).unwrap();
+        let by_text = Secret::of_text(text);
         assert_eq!(Secret::of_machine().gossip_key("shop"), by_text.gossip_key("shop"));
     }
 
     #[test]
     fn clusters_and_secrets_have_keys_of_their_own() {
-        let one = Secret::new("the secret of one cluster").unwrap();
-        let other = Secret::new("the secret of another").unwrap();
+        let one = Secret::of_text("the secret of one cluster");
+        let other = Secret::of_text("the secret of another");
         assert_ne!(one.ring_seed("shop"), one.ring_seed("shop2"));
         assert_ne!(one.gossip_key("shop"), one.gossip_key("shop2"));
         assert_ne!(one.gossip_key("shop"), other.gossip_key("shop"));
@@ -282,18 +201,8 @@ mod tests {
 
     #[test]
     fn debug_output_hides_the_text() {
-        let secret = Secret::new("correct horse battery staple").unwrap();
+        let secret = Secret::of_text("correct horse battery staple");
         assert_eq!(format!("{secret:?}"), "Secret(not shown)");
-    }
-
-    #[test]
-    fn invalid_secrets_are_refused() {
-        let refusal = |text: &str| Secret::new(text).unwrap_err().to_string();
-        assert_eq!(refusal(" \n"), "the cluster's secret is empty");
-        let shortest = "x".repeat(SECRET_BYTES_MIN);
-        assert!(Secret::new(&shortest).is_ok());
-        assert!(refusal(&format!("{}\n", &shortest[1..])).contains("fewer than 16 bytes"));
-        assert!(refusal(&"x".repeat(SECRET_BYTES_MAX + 1)).contains("more than"));
     }
 
     /// Kubernetes replaces all files of a secret at once, by replacing the link `..data`.
@@ -307,18 +216,15 @@ mod tests {
         let path = folder.join("secret");
         symlink("..data/secret", &path).unwrap();
         symlink("..2026_12_24", folder.join("..data")).unwrap();
-        let secret = Secret::from_file(&path);
-        let direct = Secret::from_file(&mounted);
+        let secret = KeyringText::read(&path);
+        let direct = KeyringText::read(&mounted);
         // A file beside the mounted ones is an ordinary file.
         let beside = folder.join("beside");
         write(&beside, "correct horse battery staple").unwrap();
         set_permissions(&beside, Permissions::from_mode(0o644)).unwrap();
-        let beside = Secret::from_file(&beside);
+        let beside = KeyringText::read(&beside);
         fs::remove_dir_all(&folder).unwrap();
-        assert_eq!(
-            secret.unwrap().ca_key(),
-            Secret::new("correct horse battery staple").unwrap().ca_key()
-        );
+        assert_eq!(secret.unwrap().secrets().used(), "correct horse battery staple");
         assert!(matches!(direct, Err(SecretError::Public(_))));
         assert!(matches!(beside, Err(SecretError::Public(_))));
     }
@@ -338,26 +244,5 @@ mod tests {
         fs::remove_dir_all(&root).unwrap();
         assert!(!on_host);
         assert_eq!(in_container, [true, false]);
-    }
-
-    #[test]
-    fn a_file_is_read_if_it_is_secret() {
-        let path = std::env::temp_dir().join(format!("ringcached-secret-{}", std::process::id()));
-        write(&path, " correct horse battery staple\n").unwrap();
-        set_permissions(&path, Permissions::from_mode(0o644)).unwrap();
-        let public = Secret::from_file(&path).unwrap_err().to_string();
-        set_permissions(&path, Permissions::from_mode(0o600)).unwrap();
-        let secret = Secret::from_file(&path).unwrap();
-        write(&path, "\n").unwrap();
-        let empty = Secret::from_file(&path).unwrap_err();
-        write(&path, vec![b'x'; SECRET_BYTES_MAX + 2]).unwrap();
-        let long = Secret::from_file(&path).unwrap_err();
-        remove_file(&path).unwrap();
-        let missing = Secret::from_file(&path).unwrap_err();
-        assert!(public.ends_with("can read the cluster's secret: chmod o-r it"), "{public}");
-        assert_eq!(secret.ca_key(), Secret::new("correct horse battery staple").unwrap().ca_key());
-        assert!(matches!(empty, SecretError::Empty));
-        assert!(matches!(long, SecretError::TooLong));
-        assert!(matches!(missing, SecretError::Unreadable(..)));
     }
 }

@@ -54,7 +54,13 @@ pub struct Hello {
     pub bulk: u16,
     /// The process that the node expects at the address it dialled. None in an answer.
     pub dialled: Option<NodeGeneration>,
+    /// Set if this connection is not to become a link, but to show that the other node is the one at the
+    /// end of an existing link. The answer repeats the ID if that is so.
+    pub confirms: Option<LinkId>,
 }
+
+/// Identifies a link. Only its two ends know the ID.
+pub type LinkId = [u8; 16];
 
 /// A node between one start and the next. Not to be confused with the incarnation of SWIM, a
 /// counter by which a node refutes a suspicion.
@@ -138,7 +144,7 @@ impl fmt::Display for HandshakeRefusal {
                 write!(f, "the slot count differs: 2^{ours} on this node, 2^{theirs} on the other")
             }
             Self::Layout { .. } => {
-                f.write_str("the ring layout differs (hash seed, virtual nodes, bound or copies)")
+                f.write_str("the ring layout differs (hash seed, virtual nodes or bound)")
             }
             Self::OurId { name } => write!(f, "the node {name:?} has this node's id"),
         }
@@ -170,6 +176,7 @@ struct Rest<'a> {
     lanes: &'a [u8],
     bulk: u16,
     dialled: Option<(u64, u64)>,
+    confirms: Option<LinkId>,
 }
 
 impl Hello {
@@ -190,6 +197,7 @@ impl Hello {
             lanes: &lanes,
             bulk: self.bulk,
             dialled: self.dialled.map(|dialled| (dialled.node.0, dialled.generation)),
+            confirms: self.confirms,
         };
         append(into, &rest);
     }
@@ -223,6 +231,7 @@ impl Hello {
             dialled: rest
                 .dialled
                 .map(|(node, generation)| NodeGeneration { node: NodeId(node), generation }),
+            confirms: rest.confirms,
         };
         if hello.is_short() { Ok(hello) } else { Err(HandshakeError::Malformed) }
     }
@@ -279,20 +288,14 @@ impl Hello {
 }
 
 /// A fingerprint of a ring layout. Nodes with equal fingerprints build equal rings from equal
-/// nodes.
+/// nodes. The number of copies is left out, because it comes with the ring.
 #[must_use]
 pub fn layout_fingerprint(layout: &Layout) -> u64 {
     let bound = match layout.bound {
         Bound::Permille(permille) => u64::from(permille),
         Bound::Unlimited => u64::MAX,
     };
-    let words = [
-        layout.seed,
-        u64::from(layout.slot_bits),
-        u64::from(layout.vnodes),
-        bound,
-        u64::from(layout.copies),
-    ];
+    let words = [layout.seed, u64::from(layout.slot_bits), u64::from(layout.vnodes), bound];
     let bytes: Vec<u8> = words.iter().flat_map(|word| word.to_le_bytes()).collect();
     xxh3_64(&bytes)
 }
@@ -318,6 +321,7 @@ mod tests {
             lanes: [11213, 11214].into(),
             bulk: 11215,
             dialled: Some(NodeGeneration { node: NodeId(2), generation: 7 }),
+            confirms: None,
         }
     }
 
@@ -335,7 +339,7 @@ mod tests {
     #[test]
     fn bytes_of_a_hello_never_change() {
         let expected: &[&[u8]] = &[
-            b"ringcach\x08\x00\x08\x00",
+            b"ringcach\x09\x00\x09\x00",
             b"\x04shop\x10",
             b"\xfd\x08\x07\x06\x05\x04\x03\x02\x01",
             b"\xfd\x18\x17\x16\x15\x14\x13\x12\x11",
@@ -343,7 +347,7 @@ mod tests {
             b"\xfd\x00\x50\x5c\x18\xa3\x01\x00\x00",
             b"\x00\x04\xcd\x2b\xce\x2b",
             b"\xfb\xcf\x2b",
-            b"\x01\x02\x07",
+            b"\x01\x02\x07\x00",
         ];
         assert_eq!(
             bytes(&hello()).escape_ascii().to_string(),
@@ -372,7 +376,7 @@ mod tests {
         let far = Hello { lane: LANES_MAX as u16 + 1, ..hello() };
         assert_eq!(Hello::decode(&bytes(&far)), Err(HandshakeError::Malformed));
         let mut odd = bytes(&hello());
-        let lanes_at = odd.len() - 11;
+        let lanes_at = odd.len() - 12;
         odd[lanes_at] = 3;
         assert_eq!(Hello::decode(&odd), Err(HandshakeError::Malformed));
     }
@@ -383,7 +387,7 @@ mod tests {
         let refusal = hello().negotiate(&Hello::decode(&bytes(&theirs)).unwrap()).unwrap_err();
         assert_eq!(
             refusal.to_string(),
-            r#"no common protocol version: this node speaks 8, and node "cache-1" 900 to 901"#
+            r#"no common protocol version: this node speaks 9, and node "cache-1" 900 to 901"#
         );
         let peer = NodeGeneration { node: NodeId(2), generation: 7 };
         assert_eq!(refusal.incompatible_node(), Some((peer, Incompatibility::Version)));
@@ -423,7 +427,6 @@ mod tests {
             Layout { slot_bits: 17, ..usual },
             Layout { vnodes: 1024, ..usual },
             Layout { bound: Bound::Unlimited, ..usual },
-            Layout { copies: 3, ..usual },
         ];
         let mut seen: Vec<u64> = others.iter().map(layout_fingerprint).collect();
         seen.push(layout_fingerprint(&usual));

@@ -1,10 +1,11 @@
 //! The encoding of a node info: one format byte, then the fields. Newer versions add fields to the
 //! end.
 
+use crate::settings::{EncodedSettings, are_in_bounds};
 use bincode::{BorrowDecode, Decode, Encode, config};
 use ringcached_cluster::{
-    ADDRESS_BYTES_MAX, Fitness, Impairment, NODE_NAME_BYTES_MAX, NodeInfo, NodeState,
-    ZONE_NAME_BYTES_MAX,
+    ADDRESS_BYTES_MAX, Fitness, HeldSecrets, Impairment, NODE_NAME_BYTES_MAX, NodeInfo, NodeState,
+    SecretId, ZONE_NAME_BYTES_MAX,
 };
 use ringcached_protocol::item::Version;
 use ringcached_ring::{NodeId, WEIGHT_MAX};
@@ -16,7 +17,7 @@ const FORMAT: u8 = 2;
 /// Maximum bytes of an encoded node info: its four texts, two addresses, the numbers, the lengths
 /// and tags between them, and the fields of newer versions.
 pub const NODE_INFO_BYTES_MAX: usize =
-    2 * NODE_NAME_BYTES_MAX + ZONE_NAME_BYTES_MAX + ADDRESS_BYTES_MAX + 128 + NEWER_BYTES_MAX;
+    2 * NODE_NAME_BYTES_MAX + ZONE_NAME_BYTES_MAX + ADDRESS_BYTES_MAX + 160 + NEWER_BYTES_MAX;
 
 /// Bytes for fields that newer versions may add.
 const NEWER_BYTES_MAX: usize = 64;
@@ -50,6 +51,16 @@ struct EncodedNodeInfo<'a> {
     flush_floor: u64,
     build: &'a str,
     fitness: EncodedFitness,
+    secrets: EncodedSecrets,
+    requested_settings: Option<EncodedSettings>,
+}
+
+/// Where there are two secrets, the old one comes first.
+#[derive(Encode, Decode)]
+enum EncodedSecrets {
+    One(u32),
+    AcceptsNew(u32, u32),
+    AcceptsOld(u32, u32),
 }
 
 #[derive(Encode, Decode)]
@@ -111,7 +122,10 @@ pub fn decode_info(bytes: &[u8]) -> Result<NodeInfo, NodeInfoError> {
 }
 
 fn is_in_bounds(info: &NodeInfo) -> bool {
-    info.is_short() && info.weight <= WEIGHT_MAX && info.newer_fields.len() <= NEWER_BYTES_MAX
+    info.is_short()
+        && info.requested_settings.is_none_or(are_in_bounds)
+        && info.weight <= WEIGHT_MAX
+        && info.newer_fields.len() <= NEWER_BYTES_MAX
 }
 
 impl<'a> From<&'a NodeInfo> for EncodedNodeInfo<'a> {
@@ -142,6 +156,12 @@ impl<'a> From<&'a NodeInfo> for EncodedNodeInfo<'a> {
                 Fitness::Impaired(why) => EncodedFitness::Impaired(why.into()),
                 Fitness::Withdrawn(why) => EncodedFitness::Withdrawn(why.into()),
             },
+            secrets: match info.secrets {
+                HeldSecrets::One(secret) => EncodedSecrets::One(secret.0),
+                HeldSecrets::AcceptsNew { old, new } => EncodedSecrets::AcceptsNew(old.0, new.0),
+                HeldSecrets::AcceptsOld { old, new } => EncodedSecrets::AcceptsOld(old.0, new.0),
+            },
+            requested_settings: info.requested_settings.map(Into::into),
         }
     }
 }
@@ -174,6 +194,13 @@ impl From<EncodedNodeInfo<'_>> for NodeInfo {
                 EncodedFitness::Impaired(why) => Fitness::Impaired(why.into()),
                 EncodedFitness::Withdrawn(why) => Fitness::Withdrawn(why.into()),
             },
+            secrets: match encoded.secrets {
+                EncodedSecrets::One(secret) => HeldSecrets::One(secret),
+                EncodedSecrets::AcceptsNew(old, new) => HeldSecrets::AcceptsNew { old, new },
+                EncodedSecrets::AcceptsOld(old, new) => HeldSecrets::AcceptsOld { old, new },
+            }
+            .map(|&id| SecretId(id)),
+            requested_settings: encoded.requested_settings.map(Into::into),
             newer_fields: Box::default(),
         }
     }
@@ -202,6 +229,7 @@ impl From<EncodedImpairment> for Impairment {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use ringcached_cluster::ClusterSettings;
 
     fn sample() -> NodeInfo {
         NodeInfo {
@@ -220,6 +248,12 @@ mod tests {
             flush_floor: Version(9),
             build: "b".into(),
             fitness: Fitness::Withdrawn(Impairment::HungThread),
+            secrets: HeldSecrets::AcceptsOld { old: SecretId(5), new: SecretId(6) },
+            requested_settings: Some(ClusterSettings {
+                version: 8,
+                copies: 3,
+                strict_quorum: true,
+            }),
             newer_fields: Box::default(),
         }
     }
@@ -237,6 +271,8 @@ mod tests {
             &[0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 80],
             &[1, b'z', 2, 2, 4, 9, 1, b'b'], // zone, weight, state, serves since, floor, build
             &[2, 1],                         // fitness
+            &[2, 5, 6],                      // secrets
+            &[1, 8, 3, 1],                   // requested settings
         ]
         .concat();
         assert_eq!(encode_info(&sample()).unwrap(), golden);
@@ -261,6 +297,11 @@ mod tests {
             flush_floor: Version(u64::MAX),
             build: "b".repeat(NODE_NAME_BYTES_MAX).into(),
             fitness: Fitness::Impaired(Impairment::BlockedLinks),
+            secrets: HeldSecrets::AcceptsNew { old: SecretId(u32::MAX), new: SecretId(u32::MAX) },
+            requested_settings: Some(ClusterSettings {
+                version: u64::MAX,
+                ..ClusterSettings::with_copies(4)
+            }),
             newer_fields: [255; NEWER_BYTES_MAX].into(),
         };
         let bytes = encode_info(&longest).unwrap();

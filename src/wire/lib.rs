@@ -12,6 +12,7 @@ mod info;
 mod message;
 mod request;
 mod rings;
+mod settings;
 mod sync;
 #[cfg(test)]
 mod tests;
@@ -23,7 +24,7 @@ pub use frame::{
 };
 pub use hello::{
     BULK_LANE, CLUSTER_NAME_BYTES_MAX, HELLO_BYTES_MAX, HandshakeError, HandshakeRefusal, Hello,
-    LANES_MAX, NodeGeneration, layout_fingerprint,
+    LANES_MAX, LinkId, NodeGeneration, layout_fingerprint,
 };
 pub use info::{NODE_INFO_BYTES_MAX, NodeInfoError, decode_info, encode_info};
 pub use message::{

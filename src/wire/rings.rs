@@ -1,5 +1,6 @@
 //! The encoding of a ring change: one format byte, then the fields.
 
+use crate::settings::{EncodedSettings, are_in_bounds};
 use bincode::config::{Configuration, Fixint, Limit, LittleEndian};
 use bincode::{Decode, Encode};
 use ringcached_cluster::{ClusterId, Participant, RingPhase, RingState};
@@ -32,6 +33,7 @@ struct RingsHead {
     old: u32,
     new: u32,
     participants: u32,
+    settings: [EncodedSettings; 2],
 }
 
 #[derive(Encode, Decode)]
@@ -76,6 +78,7 @@ pub fn encode_rings(rings: &RingState) -> Vec<u8> {
         old: rings.old.len() as u32,
         new: rings.new.len() as u32,
         participants: rings.participants.len() as u32,
+        settings: [rings.old_settings, rings.new_settings].map(Into::into),
     };
     let mut bytes = vec![FORMAT];
     append(&mut bytes, &head);
@@ -126,7 +129,9 @@ pub fn decode_rings(bytes: &[u8]) -> Result<RingState, RingDecodeError> {
         let EncodedParticipant { node, generation, is_complete } = take(&mut rest)?;
         participants.push(Participant { node: NodeId(node), generation, is_complete });
     }
-    if !rest.is_empty() || old.is_empty() || new.is_empty() {
+    let [old_settings, new_settings] = head.settings.map(Into::into);
+    let has_settings = are_in_bounds(old_settings) && are_in_bounds(new_settings);
+    if !rest.is_empty() || old.is_empty() || new.is_empty() || !has_settings {
         return Err(RingDecodeError);
     }
     let phase = match head.phase {
@@ -144,6 +149,8 @@ pub fn decode_rings(bytes: &[u8]) -> Result<RingState, RingDecodeError> {
         phase,
         old,
         new,
+        old_settings,
+        new_settings,
         participants: participants.into(),
     })
 }
@@ -163,6 +170,7 @@ fn take<T: Decode<()>>(rest: &mut &[u8]) -> Result<T, RingDecodeError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use ringcached_cluster::ClusterSettings;
 
     fn node(id: u64, weight: u32) -> Node {
         Node { id: NodeId(id), zone: ZoneId(9), weight }
@@ -177,6 +185,8 @@ mod tests {
             phase: RingPhase::HandOver,
             old: [node(1, 1), node(2, 5)].into(),
             new: [node(1, 1), node(2, 5), node(3, 1)].into(),
+            old_settings: ClusterSettings::with_copies(2),
+            new_settings: ClusterSettings { version: 5, copies: 3, strict_quorum: true },
             participants: [Participant { node: NodeId(1), generation: 4, is_complete: true }]
                 .into(),
         }
@@ -208,6 +218,8 @@ mod tests {
             &[2, 0, 0, 0, 0, 0, 0, 0],         // coordinator
             &[3, 0, 0, 0],                     // phase
             &[1, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0],
+            &[0, 0, 0, 0, 0, 0, 0, 0, 2, 0], // old settings
+            &[5, 0, 0, 0, 0, 0, 0, 0, 3, 1], // new settings
             &encoded_node,
             &encoded_node,
         ]
@@ -233,6 +245,8 @@ mod tests {
         }
         let refused = [
             RingState { new: [].into(), ..sample() },
+            RingState { old_settings: ClusterSettings::with_copies(0), ..sample() },
+            RingState { new_settings: ClusterSettings::with_copies(200), ..sample() },
             RingState { old: [node(2, 1), node(1, 1)].into(), ..sample() },
             RingState { old: [node(2, 1), node(2, 1)].into(), ..sample() },
             RingState { old: [node(1, WEIGHT_MAX + 1)].into(), ..sample() },

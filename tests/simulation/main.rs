@@ -175,4 +175,11 @@ simulations! {
     primary_reads_are_not_stale_after_a_stall: FIVE_PRIMARY_READS, Faults::of(Kind::Stall), check_nothing_lost;
     a_stall_with_a_short_deadline_loses_nothing: THREE_IMPATIENT, Faults::of(Kind::Stall), check_nothing_lost;
     a_partition_with_a_short_deadline_loses_nothing: THREE_IMPATIENT, Faults::of(Kind::Cut), check_nothing_lost;
+    changing_the_copies_loses_nothing: THREE, Faults::of(Kind::Copies), check_nothing_lost;
+    changing_the_copies_loses_nothing_with_five_nodes: FIVE, Faults::of(Kind::Copies), check_nothing_lost;
+    local_reads_are_not_stale_while_the_copies_change: FIVE_HOT_KEYS, Faults::of(Kind::Copies), check_nothing_lost;
+    a_crash_while_copies_are_added_loses_nothing: THREE, Faults::of(Kind::CopiesAndKill), check_nothing_lost;
+    a_crash_while_copies_are_added_loses_nothing_with_five_nodes: FIVE, Faults::of(Kind::CopiesAndKill), check_nothing_lost;
+    a_restart_while_copies_are_added_loses_nothing: THREE, Faults::of(Kind::CopiesAndRestart), check_nothing_lost;
+    a_stall_while_copies_are_given_up_loses_nothing: FIVE, Faults::of(Kind::FewerCopiesAndStall), check_nothing_lost;
 }

@@ -20,7 +20,7 @@ pub(crate) fn nodes_at_once(name: &str, count: usize, flags: &str) -> Vec<Node> 
 }
 
 /// Three nodes, of which the last owns almost nothing: others answer whatever it is asked. The
-/// secret decides which keys it owns, so a fixed one gives equal results everywhere.
+/// seed decides which keys it owns, so a fixed one gives equal results everywhere.
 pub(crate) fn start_with_non_owner(name: &str, flags: &str) -> Vec<Node> {
     let flags = format!("--secret-file {} {flags}", secret_file(name).display());
     let mut nodes = nodes_at_once(name, 2, &format!("--weight 20 {flags}"));

@@ -1,10 +1,12 @@
 //! A client of the admin port that sends exactly the bytes it is given.
 
 use crate::support::node::{Node, PATIENCE};
-use ringcached_admin::Token;
+use ringcached_admin::{AdminTokens, Token, TokenScope};
+use ringcached_transport::{Keyring, KeyringText};
 use serde_json::Value;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
+use std::path::Path;
 
 /// A reply of the admin port.
 #[derive(Debug)]
@@ -64,6 +66,17 @@ pub(crate) fn get(node: &Node, path: &str) -> AdminReply {
 pub(crate) fn reasons(reply: &AdminReply) -> Vec<&str> {
     let reasons = reply.body["reasons"].as_array().unwrap().iter();
     reasons.map(|reason| reason["reason"].as_str().or(reason.as_str()).unwrap()).collect()
+}
+
+/// The full token of a cluster without a secret.
+pub(crate) fn token_of_name(cluster: &str) -> Token {
+    AdminTokens::of_name(cluster).token(TokenScope::Full)
+}
+
+/// The full token of the secret in this file.
+pub(crate) fn token_of_file(file: &Path) -> Token {
+    AdminTokens::of_keyring(&Keyring::new(&KeyringText::read(file).unwrap()))
+        .token(TokenScope::Full)
 }
 
 /// The header that presents this token.

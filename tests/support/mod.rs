@@ -3,6 +3,7 @@
 
 #![allow(dead_code, reason = "`process` and `system` each use a part of it")]
 
+pub(crate) mod certificates;
 pub(crate) mod cleanup;
 pub(crate) mod client;
 pub(crate) mod cluster;

@@ -43,6 +43,21 @@ pub(crate) fn program(line: &str) -> Command {
     program
 }
 
+/// Runs a command, which has to exit with this code and print this text. Returns all that it has printed,
+/// on both streams.
+#[track_caller]
+pub(crate) fn assert_prints(line: &str, code: i32, text: &str) -> String {
+    let output = program(line).output().unwrap();
+    let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    let is_expected = output.status.code() == Some(code) && printed.contains(text);
+    assert!(
+        is_expected,
+        "`{line}` should print `{text}`, but ended with {}:\n{printed}",
+        output.status
+    );
+    printed
+}
+
 /// `ringcached-bench` with these arguments. Cargo names only the programs of this package, but puts
 /// all of them into one folder.
 pub(crate) fn bench_program(line: &str) -> Command {
@@ -273,11 +288,12 @@ pub(crate) fn path(name: &str) -> PathBuf {
     PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(format!("serve-{name}"))
 }
 
-/// A file with the secret of a cluster. All tests use one secret, so that keys have the same owners
+/// A file with the secret of a cluster. All tests use one seed, so that keys have the same owners
 /// on all machines.
 pub(crate) fn secret_file(name: &str) -> PathBuf {
     let file = path(&format!("{name}-secret"));
-    fs::write(&file, "correct horse battery staple\n").unwrap();
+    fs::write(&file, "seed = correct horse battery staple\nsecret = the secret of all tests\n")
+        .unwrap();
     fs::set_permissions(&file, Permissions::from_mode(0o600)).unwrap();
     file
 }

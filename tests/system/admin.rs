@@ -1,10 +1,9 @@
 //! The admin port, as curl and other machines reach it.
 
-use crate::support::http::{address, ask, bearer, raw};
-use crate::support::node::{Node, secret_file};
+use crate::support::certificates::self_signed;
+use crate::support::http::{address, ask, bearer, raw, token_of_file, token_of_name};
+use crate::support::node::{Node, assert_prints, secret_file};
 use crate::tools::require;
-use ringcached_admin::Token;
-use ringcached_transport::Secret;
 use serde_json::Value;
 use std::net::{SocketAddr, UdpSocket};
 use std::path::Path;
@@ -58,7 +57,7 @@ fn remote_requests_need_the_token_except_for_probes() {
     let flags = format!("--admin-listen 0.0.0.0:0 --secret-file {}", file.display());
     let node = Node::start("admin-elsewhere", &flags);
     let port = address(&node).port();
-    let token = bearer(&Token::of_secret(&Secret::new("correct horse battery staple").unwrap()));
+    let token = bearer(&token_of_file(&file));
     let outside = SocketAddr::new(own.ip(), port);
     let open = ["/livez", "/readyz", "/safe-to-stop", "/metrics"];
     for (path, host) in open.iter().flat_map(|path| [(path, "cache-0.cache"), (path, "10.0.0.1")]) {
@@ -71,7 +70,7 @@ fn remote_requests_need_the_token_except_for_probes() {
     }
     for path in ["/v1/cluster", "/v1/keys/k", "/v1/events", "/no/such/thing"] {
         assert_eq!(ask(outside, "GET", path, "").status, 401, "{path}");
-        let by_name = bearer(&Token::of_name("ringcached"));
+        let by_name = bearer(&token_of_name("ringcached"));
         assert_eq!(ask(outside, "GET", path, &by_name).status, 401, "{path}");
     }
     let response = ask(outside, "GET", "/v1/cluster", &token);
@@ -79,4 +78,25 @@ fn remote_requests_need_the_token_except_for_probes() {
     // Other nodes are told an address that works for them: that of the peer port.
     assert_eq!(response.body["members"][0]["admin"], format!("127.0.0.1:{port}"));
     assert_eq!(ask(SocketAddr::from(([127, 0, 0, 1], port)), "GET", "/livez", "").status, 200);
+}
+
+#[test]
+#[ignore = "needs a non-loopback address"]
+fn with_a_certificate_other_machines_get_only_probes_by_plain_http() {
+    let own = own_address().expect("this test needs a non-loopback address and a default route");
+    let file = secret_file("admin-remote-https");
+    let (cert, key) = self_signed("admin-remote-https", &own.ip().to_string());
+    let secret = format!("--secret-file {}", file.display());
+    let tls = format!("--admin-tls-cert {cert} --admin-tls-key {key}");
+    let node =
+        Node::start("admin-remote-https", &format!("--admin-listen 0.0.0.0:0 {secret} {tls}"));
+    let outside = SocketAddr::new(own.ip(), address(&node).port());
+    assert_eq!(ask(outside, "GET", "/readyz", "").status, 200);
+    for path in ["/", "/v1/cluster"] {
+        assert_eq!(ask(outside, "GET", path, &bearer(&token_of_file(&file))).status, 403, "{path}");
+    }
+    let status = format!("status --admin {outside}");
+    assert_prints(&format!("{status} {secret}"), 1, "needs HTTPS");
+    assert_prints(&format!("{status} --admin-ca {cert}"), 1, "secret is missing");
+    assert_prints(&format!("{status} --admin-ca {cert} {secret}"), 0, "HEALTHY");
 }

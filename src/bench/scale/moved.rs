@@ -1,7 +1,7 @@
 //! Computes the data that nodes have to transfer after a ring change, with the ring's own code.
 
 use ringcached_cluster::{
-    AppliedRings, ClusterId, ClusterView, Members, NodeInfo, RingState, RingTables,
+    AppliedRings, ClusterId, ClusterSettings, ClusterView, Members, NodeInfo, RingState, RingTables,
 };
 use ringcached_ring::analysis::{Moved, Movement};
 use ringcached_ring::{Diff, Layout, Node, NodeId, Ring, RingError};
@@ -68,7 +68,10 @@ pub(super) fn have_one_view(layout: &Layout, witnesses: &[(NodeInfo, &Members)])
         let known = members.iter().filter_map(|(_, member)| member.info.as_ref());
         let nodes = known.chain([own]).map(NodeInfo::ring_node).collect();
         let founded = ClusterId { generation: 0, founder: own.node };
-        let agreed = AppliedRings::new(layout, RingState::bootstrap(founded, nodes))?;
+        let agreed = AppliedRings::new(
+            layout,
+            RingState::bootstrap(founded, nodes, ClusterSettings::with_copies(layout.copies)),
+        )?;
         ClusterView::of_rings(&agreed, own, members, |_| true, &mut RingTables::default())
             .map(|view| view.fingerprint())
     };

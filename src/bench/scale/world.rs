@@ -6,7 +6,7 @@
 use super::seen::{NodeKnowledge, Truth};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
-use ringcached_cluster::{Fitness, MemberEvent, Members, NodeInfo, NodeState};
+use ringcached_cluster::{Fitness, HeldSecrets, MemberEvent, Members, NodeInfo, NodeState};
 use ringcached_protocol::item::Version;
 use ringcached_ring::NodeId;
 use ringcached_transport::gossip::{Agent, GossipConfig};
@@ -395,6 +395,8 @@ fn info(node: usize, starts: u64) -> NodeInfo {
         flush_floor: Version::ZERO,
         build: concat!("ringcached ", env!("CARGO_PKG_VERSION")).into(),
         fitness: Fitness::Fit,
+        secrets: HeldSecrets::default(),
+        requested_settings: None,
         newer_fields: Box::default(),
     }
 }

@@ -1,6 +1,6 @@
 //! Finds the admin port of a node by its client port.
 
-use super::http;
+use super::http::{self, AdminCredentials};
 use crate::reach;
 use axum::http::Method;
 use ringcached_admin::ADMIN_PORT;
@@ -57,7 +57,8 @@ pub(super) fn is_admin_port(address: &str) -> Result<bool, CliError> {
 fn neighbour(port: u16) -> Option<String> {
     let mut others = (port + 1..=port + PORTS_TRIED).map(|port| format!("127.0.0.1:{port}"));
     others.find(|other| {
-        let answer = http::send_request(other, &Method::GET, "/livez", None);
+        let answer =
+            http::send_request(other, &Method::GET, "/livez", &AdminCredentials::default());
         answer.is_ok_and(|answer| answer.status == 200)
     })
 }

@@ -3,11 +3,15 @@
 
 use crate::reach;
 use axum::http::Method;
-use ringcached_admin::{ADMIN_REQUEST_MS, CHALLENGE_HEADER, Token};
+use ringcached_admin::{ADMIN_REQUEST_MS, CHALLENGE_HEADER, Token, USER_HEADER};
 use ringcached_terminal::{CliError, Exit};
+use std::env;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
+use std::sync::Arc;
 use std::time::Duration;
+use tokio_rustls::rustls::pki_types::ServerName;
+use tokio_rustls::rustls::{ClientConfig, ClientConnection, StreamOwned};
 
 /// Maximum bytes of an admin reply that a command reads: the node info of `NODES_MAX` nodes in
 /// JSON.
@@ -15,6 +19,16 @@ const ADMIN_ANSWER_BYTES_MAX: u64 = 128 << 20;
 
 /// Read timeout, longer than the node's own limit for a request.
 const READ_TIMEOUT: Duration = Duration::from_millis(ADMIN_REQUEST_MS + 2000);
+
+/// What a command has to show to a node, and to check it by.
+#[derive(Clone, Debug, Default)]
+pub(super) struct AdminCredentials {
+    /// The token derived from the cluster's secret, if the secret is known.
+    pub(super) token: Option<Token>,
+    /// Whether the secret is being replaced, which may be why a node refuses the token.
+    pub(super) is_rotating: bool,
+    pub(super) tls: Option<Arc<ClientConfig>>,
+}
 
 /// The answer of a node.
 #[derive(Clone, Debug)]
@@ -31,25 +45,60 @@ pub(super) fn send_request(
     address: &str,
     method: &Method,
     path: &str,
-    token: Option<&Token>,
+    credentials: &AdminCredentials,
 ) -> Result<AdminResponse, CliError> {
-    let mut stream = reach::connect(address, READ_TIMEOUT)?;
+    let stream = reach::connect(address, READ_TIMEOUT)?;
     // The request names the address, because nodes refuse host names other than `localhost` to
     // prevent DNS rebinding.
     let host = stream.peer_addr().map_err(|error| reach::failed(address, &error))?;
-    let mut ask = |headers: &str| {
-        let request = format!("{method} {path} HTTP/1.1\r\nHost: {host}\r\n{headers}\r\n");
-        exchange(&mut stream, address, &request)
+    let mut stream: Box<dyn AdminStream> = match &credentials.tls {
+        Some(tls) => Box::new(start_tls(stream, address, tls)?),
+        None => Box::new(stream),
     };
-    let Some(token) = token else { return ask("") };
+    let user = user().map(|user| format!("{USER_HEADER}: {user}\r\n")).unwrap_or_default();
+    let mut ask = |headers: &str| {
+        let request = format!("{method} {path} HTTP/1.1\r\nHost: {host}\r\n{user}{headers}\r\n");
+        exchange(&mut *stream, address, &request)
+    };
+    let Some(token) = &credentials.token else { return ask("") };
     let response = ask(&format!("{CHALLENGE_HEADER}: wanted\r\n"))?;
     let Some(challenge) = &response.challenge else { return Ok(response) };
     ask(&format!("Authorization: {}\r\n", token.sign(method.as_str(), path, challenge)))
 }
 
+/// A connection with or without TLS.
+trait AdminStream: Read + Write {}
+
+impl<S: Read + Write> AdminStream for S {}
+
+fn start_tls(
+    mut stream: TcpStream,
+    address: &str,
+    config: &Arc<ClientConfig>,
+) -> Result<StreamOwned<ClientConnection, TcpStream>, CliError> {
+    let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
+    let mut handshake = || {
+        let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
+        let mut tls = ClientConnection::new(Arc::clone(config), name).map_err(io::Error::other)?;
+        tls.complete_io(&mut stream).map(|_| tls)
+    };
+    let tls = handshake().map_err(|why| {
+        let error = reach::failed(address, &why);
+        error
+            .reworded(format_args!("{error}; --admin-ca has to match that node's --admin-tls-cert"))
+    })?;
+    Ok(StreamOwned::new(tls, stream))
+}
+
+/// The login name of whoever runs this command, for the node's log.
+fn user() -> Option<String> {
+    let name = ["SUDO_USER", "USER"].into_iter().find_map(|variable| env::var(variable).ok())?;
+    (!name.is_empty() && name.bytes().all(|byte| byte.is_ascii_graphic())).then_some(name)
+}
+
 /// Sends a request, and reads until its answer is complete.
 fn exchange(
-    stream: &mut TcpStream,
+    stream: &mut dyn AdminStream,
     address: &str,
     request: &str,
 ) -> Result<AdminResponse, CliError> {

@@ -14,6 +14,7 @@ mod progress;
 mod ready;
 mod rebalance;
 mod reload;
+mod settings;
 mod stats;
 pub(super) mod status;
 pub(super) mod tables;
@@ -30,6 +31,7 @@ pub(super) use lock::{LockArgs, RunLockedArgs, lead, lock, run_locked};
 pub(super) use ready::ready;
 pub(super) use rebalance::{RebalanceArgs, rebalance};
 pub(super) use reload::{ReloadArgs, reload};
+pub(super) use settings::{SetSettingArgs, cluster_settings, set_setting};
 pub(super) use stats::{StatsArgs, stats};
 pub(super) use status::{STATUS_EXIT_CODES, members, status};
 pub(super) use token::{TokenArgs, admin_token};
@@ -38,17 +40,19 @@ pub(super) use watch::{WatchArgs, watch};
 use super::serve;
 use axum::http::Method;
 use clap::Args;
-use http::AdminResponse;
-use ringcached_admin::{ADMIN_PORT, Token};
+use http::{AdminCredentials, AdminResponse};
+use ringcached_admin::{ADMIN_PORT, AdminTokens, TokenScope};
 use ringcached_report::{ClusterReport, MemberReport};
 use ringcached_terminal::CliError;
 use ringcached_terminal::output::{self, Format};
+use ringcached_transport::ClientFiles;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use std::env;
 use std::net::Ipv6Addr;
 use std::num::NonZeroU16;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 /// Environment variable for the address, as an alternative to the flag.
 const ADMIN_VARIABLE: &str = "RINGCACHED_ADMIN";
@@ -63,6 +67,18 @@ pub(crate) struct AdminArgs {
     /// File with the cluster's secret, if it has one; or set `RINGCACHED_SECRET`
     #[arg(long, value_name = "PATH")]
     secret_file: Option<PathBuf>,
+
+    /// Use HTTPS for the admin port, and trust these CA certificates, in PEM
+    #[arg(long, value_name = "FILE")]
+    admin_ca: Option<PathBuf>,
+
+    /// Client certificate for the admin port, if changes need one
+    #[arg(long, value_name = "FILE", requires_all = ["admin_ca", "admin_key"])]
+    admin_cert: Option<PathBuf>,
+
+    /// Private key for --admin-cert
+    #[arg(long, value_name = "FILE", requires = "admin_cert")]
+    admin_key: Option<PathBuf>,
 }
 
 /// The options of commands that show what a node answers.
@@ -77,6 +93,11 @@ pub(crate) struct ReportArgs {
 }
 
 impl AdminArgs {
+    /// The node at this address, or else the usual one, with the secret in this file.
+    pub(crate) fn of_node(admin: Option<String>, secret_file: Option<PathBuf>) -> Self {
+        Self { admin, secret_file, ..Self::default() }
+    }
+
     /// The address that the user named, or the default.
     fn address(&self) -> Result<String, CliError> {
         let (source, named) = self.named();
@@ -87,6 +108,17 @@ impl AdminArgs {
     fn addresses(&self) -> Result<Vec<String>, CliError> {
         let (source, named) = self.named();
         named.split(',').map(|one| address(source, one)).collect()
+    }
+
+    fn credentials(&self) -> Result<AdminCredentials, CliError> {
+        let keyring = serve::secret(self.secret_file.as_deref())?;
+        let is_rotating = keyring.as_ref().is_some_and(|it| it.secrets().accepted().count() > 1);
+        let token =
+            keyring.map(|keyring| AdminTokens::of_keyring(&keyring).token(TokenScope::Full));
+        let own = self.admin_cert.clone().zip(self.admin_key.clone());
+        let tls = self.admin_ca.clone().map(|ca| ClientFiles { ca, own }.open()).transpose();
+        let tls = tls.map_err(|why| CliError::usage(format!("TLS for the admin port: {why}")))?;
+        Ok(AdminCredentials { token, is_rotating, tls: tls.map(Arc::new) })
     }
 
     fn named(&self) -> (&'static str, String) {
@@ -122,8 +154,7 @@ fn address(source: &str, text: &str) -> Result<String, CliError> {
 pub(super) struct Operator {
     /// The address of the admin port.
     address: String,
-    /// The token derived from the cluster's secret, if the secret is known.
-    token: Option<Token>,
+    credentials: AdminCredentials,
 }
 
 /// The body of a refusal.
@@ -147,19 +178,21 @@ impl Operator {
 
     /// A client of the admin port of a node on this machine that has no secret.
     pub(super) fn without_secret(address: String) -> Self {
-        Self { address, token: None }
+        Self { address, credentials: AdminCredentials::default() }
     }
 
     /// Asks the admin port at this address.
     fn at(address: String, args: &AdminArgs) -> Result<Self, CliError> {
-        let secret = serve::secret(args.secret_file.as_deref())?;
-        Ok(Self { address, token: secret.as_ref().map(Token::of_secret) })
+        Ok(Self { address, credentials: args.credentials()? })
     }
 
     /// Adds the token of a cluster without a secret, which is derived from the cluster's name.
-    fn with_token_for(self, report: &ClusterReport) -> Self {
-        let of_name = || Token::of_name(report.cluster.as_deref().unwrap_or_default());
-        Self { token: Some(self.token.unwrap_or_else(of_name)), ..self }
+    fn with_token_for(mut self, report: &ClusterReport) -> Self {
+        let name = report.cluster.as_deref().unwrap_or_default();
+        self.credentials
+            .token
+            .get_or_insert_with(|| AdminTokens::of_name(name).token(TokenScope::Full));
+        self
     }
 
     /// A client of a member's admin port, given the ID of the node that this client asks.
@@ -172,7 +205,7 @@ impl Operator {
         }
         let address =
             member.admin.clone().ok_or("its admin port is not reachable from other machines")?;
-        let operator = Self { address, token: self.token.clone() };
+        let operator = Self { address, credentials: self.credentials.clone() };
         // Another machine's loopback address would lead to this machine.
         let AnsweringNode { node_id } = operator.get("/v1/drain").map_err(|why| why.to_string())?;
         if node_id == member.node_id {
@@ -205,13 +238,18 @@ impl Operator {
     /// Sends a request and returns the JSON of the answer.
     fn request(&self, method: &Method, path: &str) -> Result<Vec<u8>, CliError> {
         let address = &self.address;
-        let token = self.token.as_ref();
-        let AdminResponse { status, body, .. } = http::send_request(address, method, path, token)?;
+        let AdminResponse { status, body, .. } =
+            http::send_request(address, method, path, &self.credentials)?;
         match status {
             200..=299 => Ok(body),
             401 => Err(CliError::failed(format!(
                 "{address} refused the request, because the cluster's secret is missing or wrong; \
-                 pass --secret-file, or set RINGCACHED_SECRET"
+                 {}",
+                if self.credentials.is_rotating {
+                    "the node may have missed the first step of the rotation"
+                } else {
+                    "pass --secret-file, or set RINGCACHED_SECRET"
+                }
             ))),
             _ => {
                 let AdminRefusal { error } = serde_json::from_slice(&body).unwrap_or_default();

@@ -1,6 +1,6 @@
 //! `ready`: whether one node serves clients.
 
-use super::http::{self, AdminResponse};
+use super::http::{self, AdminCredentials, AdminResponse};
 use super::{AdminArgs, Operator};
 use axum::http::Method;
 use ringcached_terminal::{CliError, Exit, output};
@@ -24,7 +24,7 @@ struct ReadinessFault {
 pub(crate) fn ready(args: &AdminArgs) -> Result<Exit, CliError> {
     let Operator { address, .. } = Operator::new(args)?;
     let AdminResponse { status, body, .. } =
-        http::send_request(&address, &Method::GET, "/readyz", None)?;
+        http::send_request(&address, &Method::GET, "/readyz", &AdminCredentials::default())?;
     if status == 200 {
         return Ok(Exit::Ok);
     }

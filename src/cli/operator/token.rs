@@ -3,7 +3,7 @@
 
 use crate::serve;
 use clap::Args;
-use ringcached_admin::Token;
+use ringcached_admin::{AdminTokens, TokenScope};
 use ringcached_terminal::{CliError, Exit, output};
 use std::path::PathBuf;
 
@@ -17,14 +17,18 @@ pub(crate) struct TokenArgs {
     /// Name of the cluster, if it has no secret; anyone who knows it can compute the token
     #[arg(long, value_name = "NAME")]
     cluster: Option<String>,
+
+    /// Print the token for dashboards, which can see everything but change nothing
+    #[arg(long)]
+    read_only: bool,
 }
 
 /// Prints the token and nothing else.
 pub(crate) fn admin_token(args: &TokenArgs) -> Result<Exit, CliError> {
     // The secret takes precedence over the cluster's name, as in a node that has both.
-    let token = match (serve::secret(args.secret_file.as_deref())?, &args.cluster) {
-        (Some(secret), _) => Token::of_secret(&secret),
-        (None, Some(name)) => Token::of_name(name),
+    let tokens = match (serve::secret(args.secret_file.as_deref())?, &args.cluster) {
+        (Some(secret), _) => AdminTokens::of_keyring(&secret),
+        (None, Some(name)) => AdminTokens::of_name(name),
         // An error here is clearer than a token that every node refuses.
         (None, None) => {
             return Err(CliError::usage(
@@ -33,6 +37,7 @@ pub(crate) fn admin_token(args: &TokenArgs) -> Result<Exit, CliError> {
             ));
         }
     };
+    let token = tokens.token(if args.read_only { TokenScope::ReadOnly } else { TokenScope::Full });
     output::print(|out| writeln!(out, "{}", token.text()))?;
     Ok(Exit::Ok)
 }

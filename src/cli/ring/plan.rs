@@ -50,9 +50,6 @@ const ROWS_MAX: usize = 40;
 const NEXT: &str = "
 next: `--keys 1M --value-bytes 100` estimates the data to move; `-o wide` lists the transfers";
 
-const COPIES_NEED_A_STOP: &str = "
-warning: to change the number of copies, you have to stop all nodes, which empties the cache";
-
 pub(crate) fn run(args: &PlanArgs, format: Format) -> Result<Exit, CliError> {
     check::refuse_unknown(&args.check, &FIGURES)?;
     let before = args.cluster.cluster()?;
@@ -61,7 +58,10 @@ pub(crate) fn run(args: &PlanArgs, format: Format) -> Result<Exit, CliError> {
     let report = plan.report();
     output::print_report(&report.nodes, &report, format, |out| plan.write(out, format))?;
     if args.cluster.running().is_some() && after.layout().copies != before.layout().copies {
-        output::note(COPIES_NEED_A_STOP);
+        let copies = after.layout().copies;
+        output::note(format_args!(
+            "\n`ringcached config set copies {copies}` changes the number of copies."
+        ));
     }
     if format.is_for_people() && args.keys.is_none() {
         output::note(NEXT);

@@ -1,28 +1,27 @@
-//! Converts the admin flags to the admin port's address and token.
+//! Converts the admin flags to the admin port's address and its rules for access.
 
-use super::args::{ListenOrOff, ServeArgs};
+use super::args::{ClusterArgs, ListenOrOff, ServeArgs};
 use super::cluster::SECRET_VARIABLE;
-use ringcached_admin::{ADMIN_PORT, AdminListener, LocalAccess, Token};
+use ringcached_admin::{ADMIN_PORT, AdminAccess, AdminListener, AdminTokens, LocalAccess};
 use ringcached_node::{ServerConfig, TakenPort};
 use ringcached_terminal::CliError;
-use ringcached_transport::Secret;
+use ringcached_transport::{ClientCertificates, Keyring, Tls, TlsFiles, TlsVersion};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
-/// The address of the admin port, and the token that its clients must send.
+/// The address of the admin port, and its rules for access.
 #[derive(Debug)]
 pub(super) struct AdminPlan {
     address: SocketAddr,
     if_taken: TakenPort,
-    token: Token,
-    local_access: LocalAccess,
+    access: AdminAccess,
 }
 
 impl AdminPlan {
     /// `None` if the admin port is off.
     pub(super) fn new(
         args: &ServeArgs,
-        secret: Option<&Secret>,
+        secret: Option<&Keyring>,
         config: &ServerConfig,
     ) -> Result<Option<Self>, CliError> {
         let (address, if_taken) = match args.cluster.admin_listen {
@@ -37,11 +36,14 @@ impl AdminPlan {
             )));
         }
         let name = config.cluster.as_ref().map_or("", |cluster| &cluster.name);
-        let token = secret.map_or_else(|| Token::of_name(name), Token::of_secret);
+        let tokens = secret.map_or_else(|| AdminTokens::of_name(name), AdminTokens::of_keyring);
         // Without a secret, everybody can make the token.
         let is_protected = args.auth_file.is_some() && secret.is_some();
         let local_access = if is_protected { LocalAccess::WithoutKeys } else { LocalAccess::Open };
-        Ok(Some(Self { address, if_taken, token, local_access }))
+        let tls = tls(&args.cluster)?;
+        let changes_need_certificate = args.cluster.admin_tls_ca.is_some();
+        let access = AdminAccess { tokens, local_access, tls, changes_need_certificate };
+        Ok(Some(Self { address, if_taken, access }))
     }
 
     /// Opens the admin port and adds its address to the node info. Requests are answered only
@@ -49,15 +51,37 @@ impl AdminPlan {
     pub(super) fn open(
         self,
         config: &mut ServerConfig,
-    ) -> Result<(AdminListener, Token, LocalAccess), CliError> {
+    ) -> Result<(AdminListener, AdminAccess), CliError> {
         let promised: Vec<u16> = config.listen.iter().map(|at| at.address.port()).collect();
         let door = AdminListener::open(self.address, self.if_taken, &promised)
             .map_err(|why| refused(self.address, &why))?;
         if let Some(cluster) = &mut config.cluster {
             cluster.admin = announced_address(door.address(), cluster.host);
         }
-        Ok((door, self.token, self.local_access))
+        Ok((door, self.access))
     }
+}
+
+/// Reads the certificates for HTTPS, if the port is to have it.
+fn tls(args: &ClusterArgs) -> Result<Option<Tls>, CliError> {
+    let key = args.admin_tls_key.clone();
+    let client_ca = args.admin_tls_ca.clone();
+    let Some(chain) = args.admin_tls_cert.clone() else {
+        return match key.or(client_ca) {
+            Some(_) => {
+                Err(CliError::usage("--admin-tls-key and --admin-tls-ca need --admin-tls-cert"))
+            }
+            None => Ok(None),
+        };
+    };
+    // Dashboards and probes only read, and need no certificate.
+    let clients = if client_ca.is_some() {
+        ClientCertificates::Requested
+    } else {
+        ClientCertificates::Ignored
+    };
+    let tls = Tls::open(TlsFiles { chain, key, client_ca, clients, oldest: TlsVersion::default() });
+    tls.map(Some).map_err(|why| CliError::usage(format!("certificates for the admin port: {why}")))
 }
 
 /// The admin address to announce to other nodes, which reach this node at `peer`. `None` for a

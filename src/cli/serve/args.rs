@@ -227,6 +227,20 @@ pub(crate) struct ClusterArgs {
     #[arg(long, value_name = "ADDR:PORT", value_parser = listen_or_off)]
     pub(super) admin_listen: Option<ListenOrOff>,
 
+    /// Certificate chain for HTTPS on the admin port, in PEM. Other machines can then use plain HTTP
+    /// only for health checks and metrics
+    #[arg(long, value_name = "FILE")]
+    pub(super) admin_tls_cert: Option<PathBuf>,
+
+    /// Private key for --admin-tls-cert [default: in the same file]
+    #[arg(long, value_name = "FILE")]
+    pub(super) admin_tls_key: Option<PathBuf>,
+
+    /// Allow changes through the admin port only with a client certificate from one of these CAs, and
+    /// log its name with each change
+    #[arg(long, value_name = "FILE")]
+    pub(super) admin_tls_ca: Option<PathBuf>,
+
     /// The --peer-listen address of a node to join; you can repeat this. `dns://NAME:PORT` and
     /// `srv://SERVICE` find nodes through DNS. The node starts serving once it has joined
     #[arg(long, value_name = "ADDR:PORT", value_parser = seed)]
@@ -242,7 +256,7 @@ pub(crate) struct ClusterArgs {
     #[arg(long, value_name = "NAME")]
     pub(super) cluster: Option<String>,
 
-    /// File with the secret that all nodes share; or set `RINGCACHED_SECRET`
+    /// File with the secret that all nodes share, from `ringcached secret new`; or set `RINGCACHED_SECRET`
     #[arg(long, value_name = "PATH")]
     pub(super) secret_file: Option<PathBuf>,
 
@@ -259,7 +273,13 @@ pub(crate) struct ClusterArgs {
     #[arg(long, value_name = "FILE")]
     pub(super) peer_key: Option<PathBuf>,
 
-    /// Number of copies of each key, from 1 to 4; must be the same on all nodes
+    /// The steps by which a running cluster moves to --peer-ca, or away from it; take each one on all
+    /// nodes before the next
+    #[arg(long, value_name = "MODE", default_value = "require")]
+    pub(super) peer_ca_mode: CaModeName,
+
+    /// Number of copies of each key, from 1 to 4, in a new cluster; change it in a running one with
+    /// `ringcached config set`
     #[arg(long, value_name = "COUNT", default_value_t = 2)]
     pub(super) copies: u8,
 
@@ -274,7 +294,7 @@ pub(crate) struct ClusterArgs {
     pub(super) min_nodes_for_writes: usize,
 
     /// Fail reads and writes of a key while all its owners are down. By default, other nodes stand
-    /// in and reads miss. Must be the same on all nodes
+    /// in and reads miss. Like --copies, this belongs to the cluster
     #[arg(long)]
     pub(super) strict_quorum: bool,
 
@@ -321,6 +341,16 @@ pub(crate) enum ReadFromName {
     Nearest,
     /// The primary, or another owner if it does not answer. The node keeps no mirrors
     Primary,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum CaModeName {
+    /// Accept both kinds of certificates, and present one that is derived from the secret
+    Allow,
+    /// Accept both kinds of certificates, and present --peer-cert
+    Prefer,
+    /// Accept only certificates from --peer-ca
+    Require,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

@@ -1,16 +1,16 @@
 //! Converts the cluster flags to a cluster configuration.
 
-use super::args::{ClusterArgs, ListenOrOff, ProfileName, ServeArgs};
+use super::args::{CaModeName, ClusterArgs, ListenOrOff, ProfileName, ServeArgs};
 use ringcached_node::ClusterConfig;
 use ringcached_ring::{COPIES_MAX, NODES_MAX, Node};
 use ringcached_terminal::CliError;
 use ringcached_transport::gossip::{GossipConfig, Seed};
-use ringcached_transport::peers::{PeerCertificates, PeerFiles};
-use ringcached_transport::{Secret, SecretError};
+use ringcached_transport::peers::{CaMode, PeerCertificates, PeerFiles};
+use ringcached_transport::{Keyring, KeyringText};
 use ringcached_wire::CLUSTER_NAME_BYTES_MAX;
 use std::env;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// Environment variable for the secret, as an alternative to a file.
@@ -43,7 +43,7 @@ pub(super) enum PeerPlan {
 pub(super) fn config(
     args: &ServeArgs,
     node: Node,
-    secret: Option<&Secret>,
+    secret: Option<&Keyring>,
 ) -> Result<PeerPlan, CliError> {
     let told = &args.cluster;
     if !(1..=COPIES_MAX).contains(&told.copies) {
@@ -95,7 +95,7 @@ pub(super) fn config(
     let listen = peer_address(args, listen, secret.is_some())?;
     Ok(PeerPlan::Some(Box::new(ClusterConfig {
         name,
-        secret: secret.cloned().unwrap_or_else(Secret::of_machine),
+        keyring: secret.cloned().unwrap_or_else(Keyring::of_machine),
         certificates,
         node_name: args.node_name().unwrap_or_else(|| node.id.to_string()),
         zone: args.zone.clone().unwrap_or_default(),
@@ -194,18 +194,21 @@ pub(super) fn min_nodes_for_writes(
     }
 }
 
-/// The cluster's secret, from the file or the environment.
-pub(crate) fn secret(file: Option<&Path>) -> Result<Option<Secret>, CliError> {
-    let unusable = |why: SecretError| CliError::usage(why.to_string());
+/// The file with the cluster's secret: the one that was named, or the one in the environment.
+pub(super) fn secret_file(named: Option<&Path>) -> Option<PathBuf> {
     let variable = env::var_os(SECRET_FILE_VARIABLE).filter(|path| !path.is_empty());
-    if let Some(path) = file.or(variable.as_ref().map(Path::new)) {
-        return Secret::from_file(path).map(Some).map_err(unusable);
-    }
-    match env::var(SECRET_VARIABLE) {
-        Ok(text) => Secret::new(&text).map(Some).map_err(unusable),
-        Err(env::VarError::NotPresent) => Ok(None),
-        Err(why) => Err(CliError::usage(format!("{SECRET_VARIABLE}: {why}"))),
-    }
+    named.map(Path::to_owned).or(variable.map(PathBuf::from))
+}
+
+/// The cluster's secret, from the file or the environment.
+pub(crate) fn secret(file: Option<&Path>) -> Result<Option<Keyring>, CliError> {
+    let text = match (secret_file(file), env::var(SECRET_VARIABLE)) {
+        (Some(path), _) => KeyringText::read(&path),
+        (None, Ok(text)) => KeyringText::parse(&text),
+        (None, Err(env::VarError::NotPresent)) => return Ok(None),
+        (None, Err(why)) => return Err(CliError::usage(format!("{SECRET_VARIABLE}: {why}"))),
+    };
+    Ok(Some(Keyring::new(&text.map_err(CliError::usage)?)))
 }
 
 /// Opens the certificates signed by the operator's own authority, which need all three files.
@@ -219,7 +222,12 @@ fn certificates(told: &ClusterArgs) -> Result<Option<Arc<PeerCertificates>>, Cli
             ));
         }
     };
-    let opened = PeerCertificates::open(PeerFiles { ca, chain, key });
+    let mode = match told.peer_ca_mode {
+        CaModeName::Allow => CaMode::Allow,
+        CaModeName::Prefer => CaMode::Prefer,
+        CaModeName::Require => CaMode::Require,
+    };
+    let opened = PeerCertificates::open(PeerFiles { ca, chain, key, mode });
     let wrong = |why| CliError::usage(format!("certificates for other nodes: {why}"));
     opened.map(|opened| Some(Arc::new(opened))).map_err(wrong)
 }

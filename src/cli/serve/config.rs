@@ -6,6 +6,7 @@ use super::args::{ReadFromName, ServeArgs};
 use super::cluster::PeerPlan;
 use super::extended::Extended;
 use super::process::memory_available;
+use super::secret_file::SecretFile;
 use super::secrets::UsersFile;
 use crate::options::unknown_variables;
 use crate::ring::cluster::NAME_BYTES_MAX;
@@ -32,6 +33,9 @@ const PORT: u16 = 11_211;
 /// memcached's limits for `-I`.
 const ITEM_BYTES: std::ops::RangeInclusive<u64> = 1 << 10..=1 << 30;
 
+const NO_SEED: &str = "warning: the secret comes without a seed, so outsiders who can choose your keys \
+    can aim them at one node; for a new cluster, use `ringcached secret new`";
+
 /// The configuration of a node to start, with messages for the user.
 #[derive(Debug)]
 pub(super) struct ServePlan {
@@ -42,6 +46,8 @@ pub(super) struct ServePlan {
     pub(super) no_peers: Option<String>,
     /// The users file, if there is one.
     pub(super) users: Option<UsersFile>,
+    /// The file with the secret, if it can be read again.
+    pub(super) secret_file: Option<SecretFile>,
     /// Messages that are always shown.
     pub(super) warnings: Vec<String>,
     /// Messages that are shown with `-v`.
@@ -106,7 +112,12 @@ impl ServePlan {
         warnings.extend(extended.warnings);
         warnings.extend(addresses::warnings(&args.listen));
         warnings.extend(users.iter().flat_map(UsersFile::warnings));
-        Ok(Self { config, admin, no_peers, users, warnings, remarks })
+        if config.cluster.is_some() && secret.as_ref().is_some_and(|secret| !secret.has_seed()) {
+            warnings.push(NO_SEED.to_owned());
+        }
+        let secret_file = super::cluster::secret_file(args.cluster.secret_file.as_deref());
+        let secret_file = secret_file.zip(secret).and_then(|(path, it)| SecretFile::new(path, it));
+        Ok(Self { config, admin, no_peers, users, secret_file, warnings, remarks })
     }
 }
 

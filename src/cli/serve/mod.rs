@@ -10,6 +10,7 @@ mod extended;
 mod notify;
 mod process;
 mod reload;
+mod secret_file;
 mod secrets;
 mod signals;
 mod users_file;
@@ -69,7 +70,8 @@ pub(crate) fn run(
     options: OptionValues,
 ) -> Result<Exit, CliError> {
     allocator::map_large_blocks();
-    let ServePlan { mut config, admin, no_peers, users, warnings, remarks } = ServePlan::new(args)?;
+    let ServePlan { mut config, admin, no_peers, users, secret_file, warnings, remarks } =
+        ServePlan::new(args)?;
     let unlimited = process::allow_connections(args.connections);
     if let Some(user) = &args.user {
         process::become_user(user)?;
@@ -96,7 +98,8 @@ pub(crate) fn run(
     let manager = Arc::new(ServiceManager::new(args));
     manager.starting("starting");
     let running = Running::start(config).map_err(|why| refused(&why))?;
-    let secrets = Secrets { tls: running.tls(), users, peers };
+    let admin_tls = door.as_ref().and_then(|(_, access)| access.tls.clone());
+    let secrets = Secrets { secret_file, tls: running.tls(), admin_tls, users, peers };
     let draining = running.draining().filter(|_| !args.cluster.drain_timeout.is_zero());
     let panel = running.panel(draining.clone());
     let handing_over = draining.map(|draining| HandingOver {
@@ -111,9 +114,9 @@ pub(crate) fn run(
     let command_line = command_line.arguments.clone();
     let reloader = Arc::new(Reloader { command_line, options, secrets, node: panel.clone() });
     let reload = Arc::clone(&reloader);
-    let admin = door.map(|(door, token, local_access)| {
+    let admin = door.map(|(door, access)| {
         let reload = move || reload.reload().map_err(|why| why.to_string());
-        Admin::start(door, panel, token, local_access, Reload::new(reload))
+        Admin::start(door, panel, access, Reload::new(reload))
     });
     // The admin port stays open until the node has ended, so that `drain --wait` learns the
     // outcome.
@@ -243,7 +246,8 @@ fn banner(
     lines.extend(peers_line(running, no_peers));
     if let Some(admin) = admin {
         lines.push(format!(
-            "admin    http://{}{}",
+            "admin    {}://{}{}",
+            if args.cluster.admin_tls_cert.is_some() { "https" } else { "http" },
             admin.address(),
             self::moved(admin.moved_from())
         ));

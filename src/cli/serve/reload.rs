@@ -39,7 +39,7 @@ impl Reloader {
                 "-m: too small to hold the largest items that -I allows",
             )));
         }
-        let renew = self.secrets.renewal().map_err(locate)?;
+        let renew = self.secrets.renewal(&self.node).map_err(locate)?;
         let mut report = ReloadReport { renewed: renew(), ..ReloadReport::default() };
         for (name, values) in options::changes(&options, &new_options) {
             if CHANGEABLE.contains(&name) {

@@ -1,8 +1,9 @@
-//! The files of secrets that a node reads at its start and again on SIGHUP: users, certificates for
-//! clients, and certificates for other nodes.
+//! The files of secrets that a node reads at its start and again on SIGHUP: the cluster's secret,
+//! users, and the certificates for clients, operators and other nodes.
 
+use super::secret_file::SecretFile;
 use super::users_file;
-use ringcached_node::{User, Users};
+use ringcached_node::{NodeStatus, User, Users};
 use ringcached_terminal::CliError;
 use ringcached_transport::peers::PeerCertificates;
 use ringcached_transport::{SECRETS_FILE_BYTES_MAX, Tls};
@@ -71,7 +72,9 @@ fn bytes(path: &Path) -> Result<Vec<u8>, String> {
 /// The files of secrets that can be read again while a node runs.
 #[derive(Debug)]
 pub(super) struct Secrets {
+    pub(super) secret_file: Option<SecretFile>,
     pub(super) tls: Option<Arc<Tls>>,
+    pub(super) admin_tls: Option<Tls>,
     pub(super) users: Option<UsersFile>,
     pub(super) peers: Option<Arc<PeerCertificates>>,
 }
@@ -79,13 +82,24 @@ pub(super) struct Secrets {
 impl Secrets {
     /// Reads all files again, and returns a function that puts them into use. It tells what it
     /// renewed.
-    pub(super) fn renewal(&self) -> Result<impl FnOnce() -> Vec<String> + use<'_>, CliError> {
+    pub(super) fn renewal(
+        &self,
+        node: &NodeStatus,
+    ) -> Result<impl FnOnce() -> Vec<String> + use<'_>, CliError> {
+        let secret = self.secret_file.as_ref().map(|file| file.renewal(node)).transpose()?;
+        let admin =
+            self.admin_tls.as_ref().map(Tls::renewal).transpose().map_err(CliError::usage)?;
         let tls = self.tls.as_deref().map(Tls::renewal).transpose().map_err(CliError::usage)?;
         let peers = self.peers.as_deref().map(PeerCertificates::renewal).transpose();
         let peers =
             peers.map_err(|why| CliError::usage(format!("certificates for other nodes: {why}")))?;
         let users = self.users.as_ref().map(UsersFile::renewal).transpose()?;
         Ok(|| {
+            let secret = secret.flatten().map(|renew| renew());
+            let admin = admin.map(|renew| {
+                renew();
+                "the admin port will use the new certificates".to_owned()
+            });
             let tls = tls.map(|renew| {
                 renew();
                 "new connections will use the new certificates".to_owned()
@@ -99,7 +113,7 @@ impl Secrets {
                 format!("{} users", file.users.count())
             });
             let warnings = self.users.iter().flat_map(UsersFile::warnings);
-            tls.into_iter().chain(peers).chain(users).chain(warnings).collect()
+            [secret, tls, admin, peers, users].into_iter().flatten().chain(warnings).collect()
         })
     }
 }

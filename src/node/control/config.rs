@@ -1,10 +1,10 @@
 //! How a node takes part in a cluster.
 
 use crate::settings::write_ack::WriteAck;
-use ringcached_ring::Layout;
-use ringcached_transport::Secret;
+use ringcached_ring::{Layout, NodeId};
 use ringcached_transport::gossip::{GossipConfig, Seal, Seed};
-use ringcached_transport::peers::PeerCertificates;
+use ringcached_transport::peers::{NodeCertificate, PeerCertificates};
+use ringcached_transport::{Keyring, TlsError};
 use std::io;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::sync::Arc;
@@ -15,8 +15,8 @@ use std::time::Duration;
 pub struct ClusterConfig {
     /// The cluster's name. Nodes of other clusters are refused.
     pub name: String,
-    /// The secret that all nodes of the cluster share.
-    pub secret: Secret,
+    /// The seed and the secrets that all nodes of the cluster share.
+    pub keyring: Keyring,
     /// Certificates for the links between nodes, if they are not derived from the secret.
     pub certificates: Option<Arc<PeerCertificates>>,
     /// This node's name. Its ID is the hash of the name.
@@ -51,10 +51,10 @@ pub struct ClusterConfig {
 }
 
 impl ClusterConfig {
-    /// The cluster's layout, equal on all its nodes.
+    /// The cluster's layout, equal on all its nodes but for the copies, which come with each ring.
     #[must_use]
     pub fn layout(&self) -> Layout {
-        let seed = self.secret.ring_seed(&self.name);
+        let seed = self.keyring.ring_seed(&self.name);
         Layout { seed, copies: self.copies, ..Layout::default() }
     }
 
@@ -69,6 +69,12 @@ impl ClusterConfig {
     }
 
     pub(crate) fn seal(&self) -> Seal {
-        Seal::new(&self.secret.gossip_key(&self.name), &self.name)
+        Seal::new(&self.keyring, &self.name)
+    }
+
+    /// The certificate for links to other nodes, by the present secrets and certificate files.
+    pub(crate) fn certificate(&self, me: NodeId) -> Result<NodeCertificate, TlsError> {
+        let issued = self.certificates.as_ref().map(|files| files.certificate());
+        NodeCertificate::new(&self.keyring, issued.as_deref(), &self.name, me)
     }
 }

@@ -27,15 +27,18 @@ pub(crate) fn start_build(build: RingBuild, events: &Arc<EventQueue>) {
 mod tests {
     use super::*;
     use crate::test_nodes::node_of;
-    use ringcached_cluster::{ClusterId, RingPhase, RingState};
+    use ringcached_cluster::{ClusterId, ClusterSettings, RingPhase, RingState};
     use ringcached_ring::{Layout, Node, NodeId};
 
     #[test]
     fn the_built_tables_are_reported() {
         let me = NodeId(1);
         let layout = Layout { slot_bits: 8, ..Layout::default() };
-        let rings =
-            RingState::bootstrap(ClusterId { generation: 1, founder: me }, vec![Node::new(me)]);
+        let rings = RingState::bootstrap(
+            ClusterId { generation: 1, founder: me },
+            vec![Node::new(me)],
+            ClusterSettings::with_copies(2),
+        );
         let rings = RingState { phase: RingPhase::Fill, ..rings };
         let events = Arc::new(EventQueue::new(&node_of(&[me], &Arc::default())));
         start_build(RingBuild { me, layout, known: None, rings }, &events);

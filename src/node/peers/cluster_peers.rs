@@ -27,7 +27,7 @@ use super::wait_times::WaitTimes;
 use super::wall_clocks::WallClocks;
 use crate::peers::breaker::BREAKER_FAILURES;
 use crate::settings::write_ack::WriteAck;
-use ringcached_cluster::{ClusterView, NodeInfo};
+use ringcached_cluster::{ClusterSettings, ClusterView, NodeInfo};
 use ringcached_protocol::item::{HashedKey, Op, Timestamp, Version};
 use ringcached_ring::{KeyHash, NodeId};
 use ringcached_store::StoredItem;
@@ -60,6 +60,8 @@ pub(crate) struct ClusterPeers {
     stepped_down: AtomicBool,
     /// The handover before this node stops or leaves.
     pub(crate) drain: DrainHandle,
+    /// The last settings that an operator has asked this node for.
+    pub(crate) requested_settings: Mutex<Option<ClusterSettings>>,
     pub(crate) outdated: Mutex<OutdatedSlots>,
     pub(crate) purges: Purges,
     pub(crate) unreachable_nodes: UnreachableNodes,

@@ -1,6 +1,6 @@
 //! A snapshot of the cluster for all threads, published by the controller.
 
-use ringcached_cluster::{Member, Members, NodeInfo, NodeState, RingPhase};
+use ringcached_cluster::{ClusterSettings, Member, Members, NodeInfo, NodeState, RingPhase};
 use ringcached_ring::NodeId;
 use ringcached_sync::{Locked, Published};
 use std::sync::{Arc, Condvar, Mutex};
@@ -17,6 +17,8 @@ pub(crate) struct ClusterOverview {
     pub(crate) phase: Option<RingPhase>,
     /// The ring epoch of that phase.
     pub(crate) epoch: Option<u64>,
+    /// The settings that the cluster has, or is going to have; `None` before the first ring is known.
+    pub(crate) latest_settings: Option<ClusterSettings>,
     /// While this node joins: the names of the nodes that it waits for.
     pub(crate) waits_for: Vec<Box<str>>,
     /// While this node joins: one sentence for each configured seed that cannot be found.

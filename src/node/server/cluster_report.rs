@@ -6,11 +6,11 @@ use crate::peers::overview::ClusterOverview;
 use crate::settings::BUILD;
 use crate::statistics::node_report;
 use crate::statistics::slots::SlotSummary;
-use ringcached_cluster::{ClusterView, Liveness, Member, NodeInfo, NodeState};
+use ringcached_cluster::{ClusterView, HeldSecrets, Liveness, Member, NodeInfo, NodeState};
 use ringcached_protocol::item::{Timestamp, UriEncoded};
 use ringcached_report::{
     ClusterReport, CopyReport, Departure, Fate, ItemReport, KeyReport, MemberReport, NodeAnswer,
-    RingMap, RingReport,
+    RingMap, RingReport, RotationReport, RotationStep,
 };
 use ringcached_ring::NodeId;
 use ringcached_sync::Locked;
@@ -79,8 +79,12 @@ impl NodeStatus {
         let view = reader.view();
         let mut members = known_members(cluster, &overview, view);
         add_departures(&mut members, cluster, view, self.shared.unix_ms());
-        let copies = self.shared.settings.layout.copies;
-        let slots = SlotSummary::of(view, copies);
+        // A node that is alone has made its view without a ring change.
+        let own = self.shared.settings.for_new_cluster();
+        let settings = overview.latest_settings.map_or(own, |_| view.settings());
+        let latest = overview.latest_settings.max(*cluster.requested_settings.locked());
+        let pending = latest.filter(|&latest| latest != settings);
+        let slots = SlotSummary::of(view);
         let clocks = cluster.wall_clocks.ahead_ms(cluster.me);
         let mut lists = Vec::new();
         let mut delays = BTreeMap::new();
@@ -107,7 +111,9 @@ impl NodeStatus {
             node_id: cluster.me.to_string(),
             name: overview.name(cluster.me),
             cluster: Some(self.shared.settings.cluster_name.clone()),
-            copies: copies.into(),
+            copies: settings.copies.into(),
+            settings: Some(node_report::settings(settings)),
+            pending_settings: pending.map(node_report::settings),
             write_ack: cluster.write_ack.to_string(),
             ring: ring.map(|ring| RingReport { transfers, ..ring }),
             members,
@@ -289,9 +295,20 @@ fn member_info(info: &NodeInfo) -> MemberReport {
         admin: info.admin.map(|admin| admin.to_string()),
         build: Some(info.build.to_string()),
         impairment: info.fitness.impairment().map(|why| why.to_string()),
+        rotation: rotation(info),
         generation: info.generation,
         ..MemberReport::default()
     }
+}
+
+fn rotation(info: &NodeInfo) -> Option<RotationReport> {
+    let (step, new) = match info.secrets {
+        HeldSecrets::One(_) => return None,
+        HeldSecrets::AcceptsNew { new, .. } => (RotationStep::AcceptsNew, new),
+        HeldSecrets::AcceptsOld { new, .. } => (RotationStep::AcceptsOld, new),
+    };
+    // Sixteen bits show that two nodes differ, and are too few to confirm a guess.
+    Some(RotationReport { step, new_secret: format!("{:04x}", new.0 >> 16) })
 }
 
 fn own_member(info: &NodeInfo) -> MemberReport {

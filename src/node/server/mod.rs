@@ -487,7 +487,7 @@ fn store_config(config: &ServerConfig, layout: &Layout) -> StoreConfig {
 mod tests {
     use super::*;
     use crate::shared::StopOnPanic;
-    use ringcached_transport::Secret;
+    use ringcached_transport::Keyring;
     use ringcached_transport::gossip::GossipConfig;
     use std::thread;
 
@@ -496,7 +496,7 @@ mod tests {
         let listen = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         let cluster = ClusterConfig {
             name: "test".to_owned(),
-            secret: Secret::of_machine(),
+            keyring: Keyring::of_machine(),
             certificates: None,
             node_name: "a".to_owned(),
             zone: String::new(),

@@ -7,14 +7,13 @@ use crate::peers::transfers::Transfers;
 use crate::rate_limit::RequestsPerS;
 use crate::shared::Shared;
 use crate::statistics::{metrics, node_report};
-use ringcached_cluster::NodeState;
+use ringcached_cluster::{HeldSecrets, NodeInfo, NodeState, SecretId};
 use ringcached_net::Stopper;
-use ringcached_report::TransferReport;
-use ringcached_ring::NodeId;
+use ringcached_report::{SettingsReport, TransferReport};
+use ringcached_ring::{COPIES_MAX, NodeId};
 use ringcached_sync::Locked;
 use ringcached_transport::gossip::ClusterTime;
 use std::fmt;
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tracing::info;
@@ -46,6 +45,39 @@ pub enum NotReady {
     Stopping,
     /// A worker or the control thread hangs.
     Hung,
+}
+
+/// A new value for one of the settings that belong to the cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SettingsChange {
+    /// As `--copies`.
+    Copies(u8),
+    /// As `--strict-quorum`.
+    StrictQuorum(bool),
+}
+
+impl SettingsChange {
+    /// Parses the name of an option and its value.
+    ///
+    /// # Errors
+    /// Returns a sentence that says what is wrong.
+    pub fn parse(name: &str, value: &str) -> Result<Self, String> {
+        match name {
+            "copies" => match value.parse() {
+                Ok(copies @ 1..=COPIES_MAX) => Ok(Self::Copies(copies)),
+                _ => Err(format!("copies must be from 1 to {COPIES_MAX}")),
+            },
+            "strict-quorum" => value
+                .parse()
+                .map(Self::StrictQuorum)
+                .map_err(|_| "strict-quorum must be true or false".to_owned()),
+            _ => {
+                Err("only copies and strict-quorum belong to the cluster; change other options on \
+                each node, and then reload or restart it"
+                    .to_owned())
+            }
+        }
+    }
 }
 
 /// The node cannot hand over its slots.
@@ -135,6 +167,35 @@ impl NodeStatus {
         StopRisk::of(&self.shared)
     }
 
+    /// The names of the live nodes that this one could not talk to if it had these secrets.
+    #[must_use]
+    pub fn nodes_cut_off_by(&self, secrets: &HeldSecrets<SecretId>) -> Vec<String> {
+        let overview = self.shared.cluster.overview();
+        let is_cut_off = |other: &&NodeInfo| {
+            let can_talk =
+                secrets.understands(&other.secrets) && other.secrets.understands(secrets);
+            other.node != self.id() && overview.is_up(other.node) && !can_talk
+        };
+        overview.infos().filter(is_cut_off).map(|info| info.name.to_string()).collect()
+    }
+
+    /// Asks the cluster for other settings, and logs who wanted them. Returns at once, with the
+    /// settings that the cluster is going to have. None if this node shares no ring with others.
+    #[must_use]
+    pub fn change_settings(
+        &self,
+        change: SettingsChange,
+        by: &dyn fmt::Display,
+    ) -> Option<SettingsReport> {
+        let settings = self.shared.change_settings(|settings| match change {
+            SettingsChange::Copies(copies) => settings.copies = copies,
+            SettingsChange::StrictQuorum(is_strict) => settings.strict_quorum = is_strict,
+        })?;
+        let settings = node_report::settings(settings);
+        info!("a change to {settings} was requested by {by}");
+        Some(settings)
+    }
+
     /// The lowest memory limit, in bytes.
     #[must_use]
     pub fn memory_min(&self) -> u64 {
@@ -167,26 +228,26 @@ impl NodeStatus {
         metrics::render(&self.shared, self.shared.now())
     }
 
-    /// Pauses slot transfers to other nodes, and logs the operator's address. Returns their state, or
+    /// Pauses slot transfers to other nodes, and logs who asked for it. Returns their state, or
     /// none without a cluster.
     #[must_use]
-    pub fn pause_transfers(&self, by: IpAddr) -> Option<&Transfers> {
+    pub fn pause_transfers(&self, by: &dyn fmt::Display) -> Option<&Transfers> {
         let transfers = self.transfers()?;
         if !transfers.is_paused() {
             transfers.pause();
-            info!("slot transfers paused by an operator at {by}");
+            info!("slot transfers paused by {by}");
         }
         Some(transfers)
     }
 
-    /// Resumes slot transfers to other nodes, and logs the operator's address. Returns their state,
+    /// Resumes slot transfers to other nodes, and logs who asked for it. Returns their state,
     /// or none without a cluster.
     #[must_use]
-    pub fn resume_transfers(&self, by: IpAddr) -> Option<&Transfers> {
+    pub fn resume_transfers(&self, by: &dyn fmt::Display) -> Option<&Transfers> {
         let transfers = self.transfers()?;
         if transfers.is_paused() {
             transfers.resume();
-            info!("slot transfers resumed by an operator at {by}");
+            info!("slot transfers resumed by {by}");
         }
         Some(transfers)
     }
@@ -203,28 +264,28 @@ impl NodeStatus {
         node_report::transfers(&self.shared.cluster)
     }
 
-    /// Asks the node to hand over all its slots and then stop, and logs the operator's address.
+    /// Asks the node to hand over all its slots and then stop, and logs who asked for it.
     /// Returns at once.
     ///
     /// # Errors
     /// If the node cannot hand over its slots.
-    pub fn drain(&self, by: IpAddr) -> Result<(), NoDrain> {
+    pub fn drain(&self, by: &dyn fmt::Display) -> Result<(), NoDrain> {
         let draining = self.draining.as_ref().ok_or(NoDrain)?;
         if !draining.is_requested() {
-            info!("drain requested by an operator at {by}");
+            info!("drain requested by {by}");
         }
         draining.begin(HandOverScope::Drain);
         Ok(())
     }
 
-    /// Stops listing the dead node with this name, and logs the operator's address. The other nodes
+    /// Stops listing the dead node with this name, and logs who asked for it. The other nodes
     /// follow within seconds. Returns false if this node misses no such node.
     #[must_use]
-    pub fn dismiss(&self, name: &str, by: IpAddr) -> bool {
+    pub fn dismiss(&self, name: &str, by: &dyn fmt::Display) -> bool {
         let now_ms = self.shared.unix_ms();
         let was_missed = self.shared.cluster.departures.locked().dismiss(name, now_ms);
         if was_missed {
-            info!(node = name, "node {name} was dismissed by an operator at {by}");
+            info!(node = name, "node {name} was dismissed by {by}");
         }
         was_missed
     }

@@ -179,7 +179,7 @@ impl AnswerWriter<'_> {
         failure: Failure,
     ) -> Result<(Response, Option<Value<'static>>), Failure> {
         let is_miss = request.reads()
-            && !self.router.shared().settings.strict_quorum
+            && !self.router.view(|view| view.settings().strict_quorum)
             && failure != Failure::Unacknowledged;
         if !is_miss && !format.can_only_miss() {
             return Err(failure);

@@ -7,7 +7,7 @@ pub(crate) mod write_ack;
 use crate::rate_limit::RequestsPerS;
 use crate::users::Users;
 use discovery::DiscoveryScope;
-use ringcached_cluster::ReadFrom;
+use ringcached_cluster::{ClusterSettings, ReadFrom};
 use ringcached_net::OverLimit;
 use ringcached_ring::{Layout, NodeId};
 use ringcached_transport::TlsFiles;
@@ -130,6 +130,16 @@ pub struct Settings {
     pub buffers_bytes: usize,
     /// The certificates, if clients connect by TLS.
     pub tls: Option<TlsFiles>,
+}
+
+impl Settings {
+    /// The settings that a cluster gets if this node starts it. Any other cluster has its own.
+    pub(crate) fn for_new_cluster(&self) -> ClusterSettings {
+        ClusterSettings {
+            strict_quorum: self.strict_quorum,
+            ..ClusterSettings::with_copies(self.layout.copies)
+        }
+    }
 }
 
 impl Default for Settings {

@@ -17,7 +17,8 @@ pub(super) fn report(shared: &Shared, now: Timestamp, report: &mut StatsWriter<'
     let mut reader = shared.view.reader();
     let view = reader.view();
     report.stat("cluster_name", &shared.settings.cluster_name);
-    report.stat("copies", shared.settings.layout.copies);
+    report.stat("copies", view.settings().copies);
+    report.yes_no("strict_quorum", view.settings().strict_quorum);
     report.stat("write_ack", cluster.write_ack);
     report.stat("read_from", shared.settings.read_from);
     report.stat("min_nodes_for_writes", shared.settings.min_nodes_for_writes);
@@ -34,7 +35,7 @@ pub(super) fn report(shared: &Shared, now: Timestamp, report: &mut StatsWriter<'
     report.stat("flush_floor", shared.store.flush_floor(now).0);
     report.stat("view", view.fingerprint());
     reads(shared, report);
-    slots(view, shared.settings.layout.copies, report);
+    slots(view, report);
     let (opened, skipped_reads) = cluster.breakers.counts();
     report.stat("breakers_opened", opened);
     report.stat("reads_past_breakers", skipped_reads);
@@ -94,8 +95,8 @@ fn reads(shared: &Shared, report: &mut StatsWriter<'_>) {
 }
 
 /// Reports how many slots lack copies, and how many slots each node owns.
-fn slots(view: &ClusterView, copies: u8, report: &mut StatsWriter<'_>) {
-    let summary = SlotSummary::of(view, copies);
+fn slots(view: &ClusterView, report: &mut StatsWriter<'_>) {
+    let summary = SlotSummary::of(view);
     report.stat("slots", summary.slots);
     report.stat("slots_with_too_few_copies", summary.too_few_copies);
     report.stat("slots_without_any_copy", summary.without_copy);

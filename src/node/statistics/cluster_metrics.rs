@@ -28,8 +28,7 @@ pub(super) fn record(shared: &Shared, cluster: &ClusterPeers) {
 fn slots(shared: &Shared, cluster: &ClusterPeers) {
     let mut reader = shared.view.reader();
     let view = reader.view();
-    let copies = shared.settings.layout.copies;
-    let summary = SlotSummary::of(view, copies);
+    let summary = SlotSummary::of(view);
     set("ringcached_slots", "Slots in the hash ring", summary.slots.into());
     set(
         "ringcached_slots_with_too_few_copies",
@@ -47,7 +46,7 @@ fn slots(shared: &Shared, cluster: &ClusterPeers) {
     describe_gauge!(name, "Slots that this node owns, by role");
     gauge!(name, "role" => "primary").set(primary);
     gauge!(name, "role" => "any").set(all);
-    let fair = fair_share(cluster.me, view, &cluster.overview(), copies);
+    let fair = fair_share(cluster.me, view, &cluster.overview());
     let name = "ringcached_slots_fair";
     describe_gauge!(name, "This node's fair share of the slots according to its weight, by role");
     gauge!(name, "role" => "primary").set(fair.primaries * f64::from(summary.slots));
@@ -249,7 +248,7 @@ mod tests {
     use crate::peers::overview::ClusterOverview;
     use crate::peers::transfers::TransferProgress;
     use crate::test_nodes::{START_MS, node_of};
-    use ringcached_cluster::{Fitness, MemberEvent, NodeState};
+    use ringcached_cluster::{Fitness, HeldSecrets, MemberEvent, NodeState};
     use ringcached_protocol::item::Version;
     use std::sync::Arc;
     use std::sync::atomic::AtomicU64;
@@ -272,6 +271,8 @@ mod tests {
             flush_floor: Version::ZERO,
             build: "0.1.0".into(),
             fitness: Fitness::Fit,
+            secrets: HeldSecrets::default(),
+            requested_settings: None,
             newer_fields: Box::default(),
         }
     }
@@ -336,10 +337,10 @@ mod tests {
         let slots: u32 = value(&text, "ringcached_slots").parse().unwrap();
         let fair =
             ["primary", "any"].map(|role| format!("ringcached_slots_fair{{role=\"{role}\"}}"));
-        // These nodes keep one copy.
+        // With two copies on two nodes, each node has all slots.
         assert_eq!(
             fair.map(|series| value(&text, &series)),
-            [(); 2].map(|()| (slots / 4).to_string())
+            [slots / 4, slots].map(|it| it.to_string())
         );
     }
 }

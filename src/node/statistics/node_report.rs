@@ -8,10 +8,11 @@ use crate::observe::recent::CounterSample;
 use crate::peers::ClusterPeers;
 use crate::peers::transfers::TransferProgress;
 use crate::shared::Shared;
+use ringcached_cluster::ClusterSettings;
 use ringcached_protocol::item::{HashedKey, Key, Timestamp, UriEncoded};
 use ringcached_report::{
     ActivityLists, Failures, FlushReport, ItemReport, LargeKey, Latency, MemoryReport, Misses,
-    NodeAnswer, NodeReport, Traffic, TransferReport,
+    NodeAnswer, NodeReport, SettingsReport, Traffic, TransferReport,
 };
 use ringcached_ring::NodeId;
 use ringcached_store::StoreStats;
@@ -96,12 +97,20 @@ pub(crate) fn of_node(shared: &Shared, now: Timestamp) -> NodeAnswer {
     let overview = cluster.overview();
     let departures = cluster.departures.locked().all();
     NodeAnswer {
-        report: in_cluster(report, cluster),
+        report: NodeReport {
+            started_with: Some(settings(shared.settings.for_new_cluster())),
+            ..in_cluster(report, cluster)
+        },
         lists,
         transfers: transfers(cluster),
         delays: shared.delays.latest(now, (shared.wall_ms)(), |node| overview.name(node)),
         departures,
     }
+}
+
+pub(crate) fn settings(settings: ClusterSettings) -> SettingsReport {
+    let ClusterSettings { version, copies, strict_quorum } = settings;
+    SettingsReport { version, copies, strict_quorum }
 }
 
 fn in_cluster(report: NodeReport, cluster: &ClusterPeers) -> NodeReport {

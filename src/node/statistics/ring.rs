@@ -1,8 +1,8 @@
 //! `stats ring`: all that a client needs to send each key directly to its primary.
 //!
-//! Any client that may read items may read the seed. The seed is derived from the cluster's secret,
-//! and reveals nothing else derived from it. With the seed, a client can choose keys that all
-//! belong to one node. But a client that may write can fill a node without it, too.
+//! Any client that may read items may read the seed. It says nothing about the cluster's secret.
+//! With the seed, a client can choose keys that all belong to one node. But a client that may write
+//! can fill a node without it, too.
 
 use super::report::StatsWriter;
 use crate::shared::Shared;
@@ -28,7 +28,7 @@ pub(super) fn report(shared: &Shared, report: &mut StatsWriter<'_>) {
         Bound::Permille(permille) => report.stat("bound_permille", permille),
         Bound::Unlimited => report.stat("bound_permille", "none"),
     }
-    report.stat("copies", layout.copies);
+    report.stat("copies", view.settings().copies);
     let owning = view.roster().on_read_ring();
     report.stat("nodes", owning.count());
     for info in overview.infos() {

@@ -19,10 +19,10 @@ pub(crate) struct SlotSummary {
 }
 
 impl SlotSummary {
-    pub(crate) fn of(view: &ClusterView, copies: u8) -> Self {
+    pub(crate) fn of(view: &ClusterView) -> Self {
         let nodes = view.nodes();
         let owning = view.roster().on_read_ring().count();
-        let copies = usize::from(copies).min(owning);
+        let copies = usize::from(view.settings().copies).min(owning);
         let mut summary = Self { owned: vec![(0, 0); nodes.len()], ..Self::default() };
         for owners in view.read_table().slots() {
             for (place, owner) in owners.iter().enumerate() {
@@ -46,10 +46,9 @@ pub(super) fn fair_share(
     node: NodeId,
     view: &ClusterView,
     overview: &ClusterOverview,
-    copies: u8,
 ) -> FairShare {
     let is_on_ring = |node: &Node| view.roster().index_on_read_ring(node.id).is_some();
     let nodes: Vec<Node> = overview.infos().map(NodeInfo::ring_node).filter(is_on_ring).collect();
     let position = nodes.iter().position(|other| other.id == node);
-    position.map_or_else(FairShare::default, |at| fair_shares(&nodes, copies)[at])
+    position.map_or_else(FairShare::default, |at| fair_shares(&nodes, view.settings().copies)[at])
 }

@@ -96,9 +96,9 @@ impl fmt::Display for ReadError {
             Self::Truncated => f.write_str("it is truncated"),
             Self::Damaged => f.write_str("it is damaged: wrong checksum"),
             Self::Format(format) => write!(f, "unknown format {format}"),
-            Self::OtherCluster => {
-                f.write_str("it belongs to another cluster, or the secret or --copies has changed")
-            }
+            Self::OtherCluster => f.write_str(
+                "it belongs to another cluster, or the seed in the secret file has changed",
+            ),
             Self::RanAlone => f.write_str(
                 "the node ran alone: to bring its items into a cluster, start it first, without \
                  --join, and let the others join it",

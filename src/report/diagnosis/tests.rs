@@ -1,6 +1,6 @@
 use crate::{
     ClusterReport, Event, EventLevel, FlushReport, Health, HotKey, MemberReport, MemberState,
-    NodeReport, RejectedPeer, RingReport, Traffic,
+    NodeReport, RejectedPeer, RingReport, RotationReport, RotationStep, SettingsReport, Traffic,
 };
 use Health::{Critical, Degraded, Healthy, Rebalancing};
 
@@ -347,4 +347,46 @@ fn only_recent_errors_of_the_log_are_repeated() {
             event(EventLevel::Error, 11, "long ago"),
         ];
     });
+}
+
+#[test]
+fn a_rotation_names_the_nodes_that_are_a_step_behind() {
+    let at = |step, new: &str| Some(RotationReport { step, new_secret: new.to_owned() });
+    let new = at(RotationStep::AcceptsNew, "1");
+    let old = at(RotationStep::AcceptsOld, "1");
+    let another = at(RotationStep::AcceptsNew, "2");
+    for (rotations, health, message) in [
+        ([&new, &None, &None], Healthy, "step 1 of 3: b and c don't have the new secret yet"),
+        ([&new, &new, &new], Healthy, "step 1 of 3 of the secret rotation is done"),
+        ([&old, &new, &old], Healthy, "step 2 of 3: b still uses the old secret"),
+        ([&old, &old, &old], Healthy, "step 2 of 3 of the secret rotation is done"),
+        ([&None, &old, &old], Healthy, "step 3 of 3: b and c still accept the old secret"),
+        ([&new, &another, &new], Degraded, "different new secrets (a and c; b)"),
+    ] {
+        let cluster = diagnosed(|cluster| {
+            for (member, rotation) in cluster.members.iter_mut().zip(rotations) {
+                member.rotation.clone_from(rotation);
+            }
+        });
+        let [problem] = &cluster.problems[..] else { panic!("{:?}", cluster.problems) };
+        assert!(problem.message.contains(message) && cluster.health == health, "{problem:?}");
+    }
+}
+
+#[test]
+fn settings_that_are_not_in_force_are_pointed_out() {
+    let with = |copies| Some(SettingsReport { copies, ..SettingsReport::default() });
+    let diagnosis = |pending| {
+        let mut cluster = diagnosed(|cluster| {
+            cluster.settings = with(2);
+            cluster.pending_settings = pending;
+            report(cluster, 0).started_with = with(2);
+            report(cluster, 1).started_with = with(3);
+        });
+        (cluster.health, cluster.problems.remove(0).message)
+    };
+    let changing = "the cluster is changing from --copies 2 to --copies 3";
+    assert_eq!(diagnosis(with(3)), (Rebalancing, changing.to_owned()));
+    let (health, message) = diagnosis(None);
+    assert!(health == Healthy && message.contains("but b was started with other"), "{message}");
 }

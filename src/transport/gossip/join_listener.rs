@@ -130,7 +130,7 @@ impl JoinListener {
 
 #[cfg(test)]
 mod tests {
-    use super::super::samples::Ahead;
+    use super::super::samples::{Ahead, keyring};
     use super::*;
     use ringcached_ring::NodeId;
 
@@ -138,7 +138,7 @@ mod tests {
         let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
         let at = socket.local_addr().unwrap();
         let me = Identity::new(NodeId(node), 1, at);
-        let seal = Seal::new(&[key; 32], "test");
+        let seal = Seal::new(&keyring(key), "test");
         let time = Arc::new(Ahead(ahead_ms.into()));
         let listener = JoinListener::new(socket, seal, time, me).unwrap();
         (listener, at)

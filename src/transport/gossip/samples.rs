@@ -1,7 +1,7 @@
 //! Sample data for the tests of gossip.
 
 use super::socket::ClusterTime;
-use ringcached_cluster::{Fitness, NodeInfo, NodeState};
+use ringcached_cluster::{Fitness, HeldSecrets, NodeInfo, NodeState};
 use ringcached_protocol::item::Version;
 use ringcached_ring::NodeId;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -32,6 +32,8 @@ pub(super) fn info(node: u64) -> NodeInfo {
         flush_floor: Version::ZERO,
         build: "ringcached 0.1.0".into(),
         fitness: Fitness::Fit,
+        secrets: HeldSecrets::default(),
+        requested_settings: None,
         newer_fields: Box::default(),
     }
 }
@@ -49,4 +51,9 @@ impl ClusterTime for Ahead {
     fn observe_time(&self, unix_ms: u64) {
         self.0.fetch_add(unix_ms.saturating_sub(self.unix_ms()), Ordering::Relaxed);
     }
+}
+
+/// One of many keyrings with different secrets.
+pub(super) fn keyring(number: u8) -> crate::Keyring {
+    format!("the secret with the number {number}").parse().unwrap()
 }

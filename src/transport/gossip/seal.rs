@@ -22,6 +22,7 @@
 //! Nonces are random. Two of 2^40 datagrams share one with a probability of 2^-17; a thousand nodes
 //! take three years to send as many.
 
+use crate::{Keyring, Secret};
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::error::Unspecified;
 use ring::rand::{SecureRandom, SystemRandom};
@@ -127,8 +128,8 @@ impl Rejection {
 
 /// Encrypts and decrypts the datagrams of one cluster.
 pub struct Seal {
-    key: LessSafeKey,
-    cluster: Box<[u8]>,
+    keyring: Keyring,
+    cluster: Box<str>,
     random: SystemRandom,
     seen: Seen,
     /// The number of rejections sent in the current second, and its start.
@@ -136,16 +137,12 @@ pub struct Seal {
 }
 
 impl Seal {
-    /// Creates the seal of a cluster from its gossip key and its name.
-    ///
-    /// # Panics
-    /// Never, because every key of 32 bytes is valid.
+    /// Creates the seal of a cluster, which follows each change of the keyring.
     #[must_use]
-    pub fn new(key: &[u8; 32], cluster: &str) -> Self {
-        let key = UnboundKey::new(&CHACHA20_POLY1305, key).expect("32 bytes are a key");
+    pub fn new(keyring: &Keyring, cluster: &str) -> Self {
         Self {
-            key: LessSafeKey::new(key),
-            cluster: cluster.as_bytes().into(),
+            keyring: keyring.clone(),
+            cluster: cluster.into(),
             random: SystemRandom::new(),
             seen: Seen::default(),
             rejected: None,
@@ -178,7 +175,8 @@ impl Seal {
         sealed.extend(now_ms.to_le_bytes());
         sealed.extend(plain);
         let nonce = Nonce::assume_unique_for_key(nonce);
-        let tag = self.key.seal_in_place_separate_tag(nonce, aad, &mut sealed[CLEAR_BYTES..])?;
+        let key = self.key(self.keyring.secrets().used());
+        let tag = key.seal_in_place_separate_tag(nonce, aad, &mut sealed[CLEAR_BYTES..])?;
         sealed.extend(tag.as_ref());
         Ok(sealed)
     }
@@ -206,11 +204,17 @@ impl Seal {
         }
         let mut nonce = [0; NONCE_LEN];
         nonce.copy_from_slice(&clear[5..]);
-        let aad = self.associated_data(clear);
-        let opened = self
-            .key
-            .open_in_place(Nonce::assume_unique_for_key(nonce), aad, secret)
-            .map_err(|_| SealRefusal::OtherSecret)?;
+        // A failed attempt destroys the bytes.
+        let encrypted = secret.to_vec();
+        let is_opened = self.keyring.secrets().accepted().any(|candidate| {
+            secret.copy_from_slice(&encrypted);
+            let nonce = Nonce::assume_unique_for_key(nonce);
+            self.key(candidate).open_in_place(nonce, self.associated_data(clear), secret).is_ok()
+        });
+        if !is_opened {
+            return Err(SealRefusal::OtherSecret);
+        }
+        let opened = &secret[..secret.len() - TAG_BYTES];
         let (time, plain) =
             opened.split_first_chunk::<TIME_BYTES>().ok_or(SealRefusal::Malformed)?;
         let sealed_ms = u64::from_le_bytes(*time);
@@ -233,15 +237,20 @@ impl Seal {
         (count < REJECTIONS_PER_S).then_some(rejection)
     }
 
+    fn key(&self, secret: &Secret) -> LessSafeKey {
+        let key = UnboundKey::new(&CHACHA20_POLY1305, &secret.gossip_key(&self.cluster));
+        LessSafeKey::new(key.expect("32 bytes are a key"))
+    }
+
     /// A short hash of the cluster's name. It distinguishes another cluster from a wrong secret.
     fn name_hash(&self) -> [u8; 4] {
-        let [a, b, c, d, ..] = xxh3_64(&self.cluster).to_le_bytes();
+        let [a, b, c, d, ..] = xxh3_64(self.cluster.as_bytes()).to_le_bytes();
         [a, b, c, d]
     }
 
     /// The authenticated data that is not encrypted or not sent.
     fn associated_data(&self, clear: &[u8]) -> Aad<Vec<u8>> {
-        Aad::from([clear, &self.cluster].concat())
+        Aad::from([clear, self.cluster.as_bytes()].concat())
     }
 }
 
@@ -289,12 +298,13 @@ impl Seen {
 
 #[cfg(test)]
 mod tests {
+    use super::super::samples::keyring;
     use super::*;
 
     const NOW: u64 = 1_800_000_000_000;
 
     fn seal() -> Seal {
-        Seal::new(&[7; 32], "cluster")
+        Seal::new(&keyring(7), "cluster")
     }
 
     #[test]
@@ -311,9 +321,9 @@ mod tests {
             &[1][..],                                                      // version
             &[0x2a, 0x72, 0x54, 0x29],                                     // hash of the cluster
             &[9; NONCE_LEN],                                               // nonce
-            &[0xfc, 0x29, 0xa7, 0xcf, 0x47, 0x0f, 0x85, 0xa5],             // time
-            &[0xaa, 0x07, 0x7c, 0x5c],                                     // word
-            &0x96b4_66b7_e9fb_c29a_7fa6_18b4_6d38_ea37_u128.to_be_bytes(), // tag
+            &[0x46, 0xa1, 0x89, 0xc1, 0xe1, 0x26, 0x71, 0x08],             // time
+            &[0x01, 0x39, 0xe6, 0x39],                                     // word
+            &0xa7e2_4a9c_732a_c3a2_451b_8e9b_d64a_5b7c_u128.to_be_bytes(), // tag
         ];
         assert_eq!(sealed, golden.concat());
     }
@@ -328,12 +338,33 @@ mod tests {
     #[test]
     fn other_clusters_are_distinguished() {
         let mut sealed = seal().seal(b"word", NOW).unwrap();
-        let mut other = Seal::new(&[8; 32], "cluster");
+        let mut other = Seal::new(&keyring(8), "cluster");
         assert_eq!(other.open(&mut sealed.clone(), NOW), Err(SealRefusal::OtherSecret));
-        let mut other = Seal::new(&[7; 32], "another");
+        let mut other = Seal::new(&keyring(7), "another");
         assert_eq!(other.open(&mut sealed.clone(), NOW), Err(SealRefusal::OtherCluster));
         sealed[0] = 2;
         assert_eq!(seal().open(&mut sealed, NOW), Err(SealRefusal::OtherVersion));
+    }
+
+    #[test]
+    fn a_seal_follows_a_rotation_of_the_secret() {
+        let [old, new] = ["the secret of yesterday", "the secret of tomorrow"];
+        let keyring = |text: &str| text.parse::<Keyring>().unwrap();
+        let rotating = keyring(old);
+        let mut seal = Seal::new(&rotating, "cluster");
+        for (text, used, accepted) in [
+            (format!("secret = {old}\nnext = {new}"), [true, false], [true, true]),
+            (format!("secret = {new}\nprevious = {old}"), [false, true], [true, true]),
+            (new.to_owned(), [false, true], [false, true]),
+        ] {
+            rotating.replace_secrets(&keyring(&text));
+            let opens = |sender: &Seal, receiver: &mut Seal| {
+                receiver.open(&mut sender.seal(b"word", NOW).unwrap(), NOW) == Ok((b"word", NOW))
+            };
+            let others = || [old, new].map(|secret| Seal::new(&keyring(secret), "cluster"));
+            assert_eq!(others().map(|mut other| opens(&seal, &mut other)), used, "{text}");
+            assert_eq!(others().map(|other| opens(&other, &mut seal)), accepted, "{text}");
+        }
     }
 
     #[test]
@@ -353,7 +384,7 @@ mod tests {
     #[test]
     fn rejections_are_limited() {
         let sealed = seal().seal(b"word", NOW).unwrap();
-        let mut other = Seal::new(&[8; 32], "cluster");
+        let mut other = Seal::new(&keyring(8), "cluster");
         assert_eq!(other.reject(SealRefusal::TooOld, &sealed), None);
         let rejections = (0..2 * REJECTIONS_PER_S).filter_map(|_| {
             other
@@ -366,7 +397,7 @@ mod tests {
     #[test]
     fn the_cluster_name_is_authenticated() {
         let mut sealed = seal().seal(b"word", NOW).unwrap();
-        let mut other = Seal::new(&[7; 32], "another");
+        let mut other = Seal::new(&keyring(7), "another");
         sealed[1..5].copy_from_slice(&other.name_hash());
         assert_eq!(other.open(&mut sealed, NOW), Err(SealRefusal::OtherSecret));
     }

@@ -360,7 +360,7 @@ impl<R: FnMut(GossipReport)> GossipTask<R> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::samples::{Ahead, info};
+    use super::super::samples::{Ahead, info, keyring};
     use super::*;
     use ringcached_cluster::Members;
     use ringcached_ring::NodeId;
@@ -386,7 +386,7 @@ mod tests {
         let info = NodeInfo { peer, ..info(number) };
         let start = GossipStart {
             config: GossipConfig::local(),
-            seal: Seal::new(&[key; 32], "test"),
+            seal: Seal::new(&keyring(key), "test"),
             me: info.clone(),
             seeds: seeds.iter().copied().map(Seed::At).collect(),
             random: number,

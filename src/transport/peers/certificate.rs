@@ -2,13 +2,13 @@
 //!
 //! With a cluster secret, every node derives the same certificate authority from it and signs its
 //! own certificate. Otherwise the operator runs an authority and gives each node a certificate in
-//! files.
+//! files. While a cluster moves from one authority to another, its nodes trust both.
 //!
 //! The names in certificates are only for people. A certificate signed by the authority proves that
 //! the peer is a node of the cluster, and the peer's hello identifies the node.
 
-use crate::secret::Secret;
 use crate::tls::{TlsError, certificates, expires_s, private_key};
+use crate::{Keyring, Secret};
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
@@ -62,56 +62,44 @@ pub struct PeerFiles {
     pub chain: PathBuf,
     /// The node's private key.
     pub key: PathBuf,
+    /// How far the cluster has moved to these certificates.
+    pub mode: CaMode,
 }
 
-/// How nodes prove that they belong to the same cluster.
+/// The steps between certificates that are derived from the secret and those of the operator's own
+/// authority. Nodes that are one step apart can talk to each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Proof {
-    Secret,
-    Files,
+pub enum CaMode {
+    /// The node accepts both kinds, and presents one that is derived from the secret.
+    Allow,
+    /// The node accepts both kinds, and presents the operator's.
+    Prefer,
+    /// The node accepts and presents only the operator's.
+    Require,
 }
 
-/// The certificate and key of a node for links to other nodes, with the authority that it trusts.
-#[derive(Clone)]
-pub struct NodeCertificate {
-    pub(super) client: Arc<QuicClientConfig>,
-    pub(super) server: Arc<QuicServerConfig>,
-    pub(super) proof: Proof,
-    pub(super) reset_key: [u8; 32],
-    pub(super) expires_s: Option<i64>,
+/// A certificate and its key.
+#[derive(Debug)]
+struct Presented {
+    chain: Vec<CertificateDer<'static>>,
+    key: PrivateKeyDer<'static>,
+    reset_key: [u8; 32],
 }
 
-impl fmt::Debug for NodeCertificate {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("NodeCertificate").field("proof", &self.proof).finish_non_exhaustive()
-    }
+/// The content of [`PeerFiles`], which is known to fit together.
+#[derive(Debug)]
+pub struct IssuedCertificate {
+    roots: RootCertStore,
+    presented: Presented,
+    mode: CaMode,
 }
 
-impl NodeCertificate {
-    /// Creates a certificate that is signed by the authority of this secret.
-    ///
-    /// # Errors
-    /// When the machine has no random numbers for the key.
-    pub fn from_secret(secret: &Secret, cluster: &str, node: NodeId) -> Result<Self, TlsError> {
-        let (authority, ca_key) = authority(secret)?;
-        let key = KeyPair::generate_for(&PKCS_ED25519).map_err(refused)?;
-        let issuer = Issuer::from_params(&authority, &ca_key);
-        let leaf = leaf(cluster, node)?.signed_by(&key, &issuer).map_err(refused)?;
-        let root = authority.self_signed(&ca_key).map_err(refused)?;
-        let mut roots = RootCertStore::empty();
-        roots.add(root.der().clone()).map_err(refused)?;
-        let key = PrivateKeyDer::from(PrivatePkcs8KeyDer::from(key.serialize_der()));
-        let chain = vec![leaf.der().clone()];
-        let reset_key = secret.reset_key(node);
-        Self::new(roots, chain, key, Proof::Secret, reset_key).map_err(refused)
-    }
-
-    /// Reads an operator's certificates. The result of a second call can be passed to
-    /// [`LaneLinks::renew`](super::LaneLinks::renew).
+impl IssuedCertificate {
+    /// Reads an operator's certificates.
     ///
     /// # Errors
     /// When a file is missing or invalid, or when the files do not match each other.
-    pub fn from_files(files: &PeerFiles) -> Result<Self, TlsError> {
+    pub fn read(files: &PeerFiles) -> Result<Self, TlsError> {
         let mut roots = RootCertStore::empty();
         for certificate in certificates(&files.ca)? {
             let reason = |why: rustls::Error| why.to_string();
@@ -123,33 +111,112 @@ impl NodeCertificate {
         check_signature(files, &roots, &chain)?;
         let mut reset_key = [0; 32];
         reset_key.copy_from_slice(digest(&SHA256, key.secret_der()).as_ref());
-        let certificate = Self::new(roots, chain, key, Proof::Files, reset_key);
-        certificate
-            .map_err(|why| TlsError::File { path: files.key.clone(), reason: why.to_string() })
+        let presented = Presented { chain, key, reset_key };
+        NodeCertificate::build(roots.clone(), &presented, Proof::Files)
+            .map_err(|why| TlsError::File { path: files.key.clone(), reason: why.to_string() })?;
+        Ok(Self { roots, presented, mode: files.mode })
     }
 
-    fn new(
-        roots: RootCertStore,
-        chain: Vec<CertificateDer<'static>>,
-        key: PrivateKeyDer<'static>,
-        proof: Proof,
-        reset_key: [u8; 32],
-    ) -> Result<Self, rustls::Error> {
+    /// When the certificate expires, in seconds since 1970.
+    pub(super) fn expires_s(&self) -> Option<i64> {
+        self.presented.chain.first().and_then(expires_s)
+    }
+}
+
+/// How nodes prove that they belong to the same cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Proof {
+    Secret,
+    Files,
+}
+
+/// The certificate and key of a node for links to other nodes, with the authorities that it trusts.
+#[derive(Clone)]
+pub struct NodeCertificate {
+    pub(super) client: Arc<QuicClientConfig>,
+    pub(super) server: Arc<QuicServerConfig>,
+    pub(super) proof: Proof,
+    pub(super) reset_key: [u8; 32],
+    verifier: Arc<AuthorityVerifier>,
+}
+
+impl fmt::Debug for NodeCertificate {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("NodeCertificate").field("proof", &self.proof).finish_non_exhaustive()
+    }
+}
+
+impl NodeCertificate {
+    /// Creates the certificate for the present secrets, and for the operator's certificates if there
+    /// are any. A later one can be passed to [`LaneLinks::renew`](super::LaneLinks::renew).
+    ///
+    /// # Errors
+    /// When the machine has no random numbers for the key.
+    pub fn new(
+        keyring: &Keyring,
+        issued: Option<&IssuedCertificate>,
+        cluster: &str,
+        node: NodeId,
+    ) -> Result<Self, TlsError> {
+        let secrets = keyring.secrets();
+        let mut roots = issued.map_or_else(RootCertStore::empty, |issued| issued.roots.clone());
+        if issued.is_none_or(|issued| issued.mode != CaMode::Require) {
+            for secret in secrets.accepted() {
+                let (authority, key) = authority(secret)?;
+                let root = authority.self_signed(&key).map_err(refused)?;
+                roots.add(root.der().clone()).map_err(refused)?;
+            }
+        }
+        let proof = if issued.is_some() { Proof::Files } else { Proof::Secret };
+        let built = match issued.filter(|issued| issued.mode != CaMode::Allow) {
+            Some(issued) => Self::build(roots, &issued.presented, proof),
+            None => Self::build(roots, &signed_by_secret(secrets.used(), cluster, node)?, proof),
+        };
+        built.map_err(refused)
+    }
+
+    fn build(roots: RootCertStore, own: &Presented, proof: Proof) -> Result<Self, rustls::Error> {
         let provider = Arc::new(default_provider());
         let roots = Arc::new(roots);
-        let expires_s = chain.first().and_then(expires_s);
-        let client = client(&provider, &roots, chain.clone(), key.clone_key())?;
-        let server = server(&provider, &roots, chain, key)?;
+        let algorithms = provider.signature_verification_algorithms;
+        let verifier = Arc::new(AuthorityVerifier { roots: Arc::clone(&roots), algorithms });
+        let client = client(&provider, &verifier, own.chain.clone(), own.key.clone_key())?;
+        let server = server(&provider, &roots, own.chain.clone(), own.key.clone_key())?;
         let no_initial_suite =
             |_| rustls::Error::General("no cipher suite for the initial packets of QUIC".into());
         Ok(Self {
             client: Arc::new(QuicClientConfig::try_from(client).map_err(no_initial_suite)?),
             server: Arc::new(QuicServerConfig::try_from(server).map_err(no_initial_suite)?),
             proof,
-            reset_key,
-            expires_s,
+            reset_key: own.reset_key,
+            verifier,
         })
     }
+
+    /// Whether this node would accept the certificate that the peer of a connection presented. Only
+    /// the authority counts, because links outlive the certificates that they were made with.
+    pub(super) fn trusts_peer_of(&self, connection: &quinn::Connection) -> bool {
+        let chain = connection.peer_identity();
+        let chain = chain.as_ref().and_then(|it| it.downcast_ref::<Vec<CertificateDer<'static>>>());
+        chain.and_then(|chain| chain.split_first()).is_some_and(|(own, rest)| {
+            let name = ServerName::from(Ipv4Addr::LOCALHOST);
+            let verify = |at| self.verifier.verify_server_cert(own, rest, &name, &[], at);
+            verify(UnixTime::now()).or_else(|why| verify(nearest_valid(&why).ok_or(why)?)).is_ok()
+        })
+    }
+}
+
+/// A new certificate from the authority that is derived from a secret.
+fn signed_by_secret(secret: &Secret, cluster: &str, node: NodeId) -> Result<Presented, TlsError> {
+    let (authority, ca_key) = authority(secret)?;
+    let key = KeyPair::generate_for(&PKCS_ED25519).map_err(refused)?;
+    let issuer = Issuer::from_params(&authority, &ca_key);
+    let leaf = leaf(cluster, node)?.signed_by(&key, &issuer).map_err(refused)?;
+    Ok(Presented {
+        chain: vec![leaf.der().clone()],
+        key: PrivateKeyDer::from(PrivatePkcs8KeyDer::from(key.serialize_der())),
+        reset_key: secret.reset_key(node),
+    })
 }
 
 /// Checks that other nodes will accept the certificate, on both ends of a link. The dates are not
@@ -202,16 +269,14 @@ fn is_date_error(why: &CertificateError) -> bool {
 
 fn client(
     provider: &Arc<CryptoProvider>,
-    roots: &Arc<RootCertStore>,
+    verifier: &Arc<AuthorityVerifier>,
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
 ) -> Result<ClientConfig, rustls::Error> {
-    let algorithms = provider.signature_verification_algorithms;
-    let verifier = Arc::new(AuthorityVerifier { roots: Arc::clone(roots), algorithms });
     let mut client = ClientConfig::builder_with_provider(Arc::clone(provider))
         .with_protocol_versions(&[&TLS13])?
         .dangerous()
-        .with_custom_certificate_verifier(verifier)
+        .with_custom_certificate_verifier(Arc::clone(verifier) as _)
         .with_client_auth_cert(chain, key)?;
     client.alpn_protocols = vec![ALPN.to_vec()];
     // Resumed sessions would skip the certificate, which may have been replaced.

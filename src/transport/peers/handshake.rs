@@ -3,6 +3,7 @@
 use super::certificate::Proof;
 use super::link::ENDED;
 use super::refusal::LinkRefusal;
+use super::registry::PeerRegistry;
 use crate::peers::PEER_CLOSE_MS;
 use quinn::{Connection, ReadError, RecvStream, SendStream, WriteError};
 use ringcached_wire::{Frames, HELLO_BYTES_MAX, Hello, append_frame};
@@ -57,14 +58,17 @@ pub(super) async fn accepted(
     connection: Connection,
     ours: &Hello,
     proof: Proof,
+    registry: &PeerRegistry,
 ) -> Result<GreetedPeer, LinkRefusal> {
     let greeted = async {
         let accepted = connection.accept_bi().await;
         let (mut send, mut recv) = accepted.map_err(|loss| LinkRefusal::from_loss(&loss, proof))?;
         let (theirs, frames) = receive_hello(&mut recv, proof).await?;
-        send_hello(&mut send, ours).await.map_err(|error| write_refusal(error, proof))?;
+        let confirms = theirs.confirms.filter(|&link| registry.has_link(theirs.node, link));
+        let answer = Hello { confirms, ..ours.clone() };
+        send_hello(&mut send, &answer).await.map_err(|error| write_refusal(error, proof))?;
         let negotiated = if theirs.is_for(ours) { negotiate(ours, &theirs) } else { misdialled() };
-        if negotiated.is_err() {
+        if negotiated.is_err() || theirs.confirms.is_some() {
             let _ = timeout(Duration::from_millis(PEER_CLOSE_MS), connection.closed()).await;
         }
         let version = negotiated?;

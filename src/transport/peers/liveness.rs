@@ -10,8 +10,8 @@
 //! connections does not close existing ones. A proxy between two nodes could do both, so the
 //! controller probes the node once more.
 
-use crate::Secret;
 use crate::peers::run::{PEER_HELLO_MS, PEER_REDIAL_MS};
+use crate::{Keyring, Secret};
 use ringcached_ring::NodeId;
 use ringcached_wire::NodeGeneration;
 use socket2::{SockRef, TcpKeepalive};
@@ -65,7 +65,7 @@ struct WatchTarget {
 }
 
 struct WatchState {
-    secret: Secret,
+    keyring: Keyring,
     cluster: String,
     me: NodeId,
     generation: Cell<u64>,
@@ -84,12 +84,12 @@ impl ProcessWatch {
     pub fn start(
         me: NodeGeneration,
         listener: Option<TcpListener>,
-        secret: &Secret,
+        keyring: &Keyring,
         cluster: &str,
         on_end: impl Fn(NodeGeneration) + 'static,
     ) -> Self {
         let shared = Rc::new(WatchState {
-            secret: secret.clone(),
+            keyring: keyring.clone(),
             cluster: cluster.to_owned(),
             me: me.node,
             generation: Cell::new(me.generation),
@@ -148,10 +148,14 @@ impl fmt::Debug for ProcessWatch {
 
 impl WatchState {
     fn greeting(&self, peer: NodeGeneration) -> [u8; GREETING_BYTES] {
+        self.greeting_by(self.keyring.secrets().used(), peer)
+    }
+
+    fn greeting_by(&self, secret: &Secret, peer: NodeGeneration) -> [u8; GREETING_BYTES] {
         let mut greeting = [0; GREETING_BYTES];
         greeting[..8].copy_from_slice(&peer.node.0.to_le_bytes());
         greeting[8..16].copy_from_slice(&peer.generation.to_le_bytes());
-        greeting[16..].copy_from_slice(&self.secret.process_proof(&self.cluster, peer));
+        greeting[16..].copy_from_slice(&secret.process_proof(&self.cluster, peer));
         greeting
     }
 
@@ -167,7 +171,8 @@ impl WatchState {
         let number = |at: usize| greeting[at..at + 8].try_into().map(u64::from_le_bytes);
         let node = NodeId(number(0).unwrap_or_default());
         let peer = NodeGeneration { node, generation: number(8).unwrap_or_default() };
-        if bool::from(greeting[..].ct_eq(&self.greeting(peer))) {
+        let is_proof = |secret| bool::from(greeting[..].ct_eq(&self.greeting_by(secret, peer)));
+        if self.keyring.secrets().accepted().any(is_proof) {
             Ok(peer)
         } else {
             Err(ErrorKind::InvalidData.into())
@@ -307,7 +312,7 @@ mod tests {
         let (sender, ends) = mpsc::unbounded_channel();
         let me = NodeGeneration { node, generation: 7 };
         let any = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.ok();
-        let liveness = ProcessWatch::start(me, any, &Secret::of_machine(), "test", move |peer| {
+        let liveness = ProcessWatch::start(me, any, &Keyring::of_machine(), "test", move |peer| {
             let _ = sender.send(peer);
         });
         (liveness, ends)

@@ -24,8 +24,9 @@ mod registry;
 mod renewal;
 mod run;
 mod transport;
+mod trust;
 
-pub use certificate::{NodeCertificate, PeerFiles};
+pub use certificate::{CaMode, IssuedCertificate, NodeCertificate, PeerFiles};
 pub use link::{Link, SendRefused};
 pub use liveness::{LIVENESS_UNPROVEN_MAX, ProcessWatch};
 pub use refusal::LinkRefusal;
@@ -41,10 +42,10 @@ use ringcached_wire::{BULK_LANE, FRAME_BYTES_MAX, Hello};
 use std::net::{SocketAddr, UdpSocket};
 use std::rc::Rc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use std::{fmt, io};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio::task::spawn_local;
 use tokio::time::timeout;
 
@@ -220,7 +221,7 @@ struct LaneShared {
     /// The generation of this node, which grows when the node rejoins.
     generation: AtomicU64,
     /// The current certificate, with the client configuration made from it.
-    credentials: RwLock<Credentials>,
+    credentials: watch::Sender<Credentials>,
     /// Set when the lane starts to run.
     endpoint: OnceLock<quinn::Endpoint>,
 }
@@ -237,11 +238,11 @@ impl LaneShared {
     }
 
     fn client(&self) -> quinn::ClientConfig {
-        self.credentials.read().unwrap_or_else(PoisonError::into_inner).client.clone()
+        self.credentials.borrow().client.clone()
     }
 
     fn proof(&self) -> Proof {
-        self.credentials.read().unwrap_or_else(PoisonError::into_inner).certificate.proof
+        self.credentials.borrow().certificate.proof
     }
 }
 
@@ -266,7 +267,7 @@ impl LaneLinks {
             address: socket.local_addr()?,
             registry: PeerRegistry::default(),
             generation: AtomicU64::new(config.hello.generation),
-            credentials: RwLock::new(credentials),
+            credentials: watch::Sender::new(credentials),
             endpoint: OnceLock::new(),
             config,
         });
@@ -321,12 +322,13 @@ impl LaneLinks {
         self.shared.registry.forget_above(node, lane);
     }
 
-    /// Uses another certificate for new connections. Existing links keep theirs.
+    /// Uses another certificate from now on. Existing links stay, unless their node has no
+    /// certificate that this one still accepts.
     pub fn renew(&self, certificate: &NodeCertificate) {
         let config = &self.shared.config;
         let client = transport::client_config(certificate, config);
         let credentials = Credentials { certificate: certificate.clone(), client };
-        *self.shared.credentials.write().unwrap_or_else(PoisonError::into_inner) = credentials;
+        self.shared.credentials.send_replace(credentials);
         // An endpoint that is created later reads the new certificate itself.
         if let Some(endpoint) = self.shared.endpoint.get() {
             endpoint.set_server_config(Some(transport::server_config(certificate, config)));
@@ -387,7 +389,7 @@ impl Lane {
     pub async fn run(self, handler: Rc<dyn PeerHandler>) -> io::Result<()> {
         let Self { shared, socket, mut dials } = self;
         let endpoint = {
-            let credentials = shared.credentials.read().unwrap_or_else(PoisonError::into_inner);
+            let credentials = shared.credentials.borrow();
             let config = &shared.config;
             let config =
                 LaneConfig { certificate: credentials.certificate.clone(), ..config.clone() };

@@ -4,6 +4,7 @@ use super::link::Link;
 use super::refusal::{LinkRefusal, STOPPING};
 use ringcached_ring::NodeId;
 use ringcached_sync::Locked;
+use ringcached_wire::LinkId;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::ops::RangeInclusive;
@@ -41,6 +42,7 @@ struct PeerLane {
 #[derive(Clone)]
 pub(super) struct RegisteredLink {
     pub(super) link: Arc<Link>,
+    pub(super) id: LinkId,
     /// Closed when the task of the link has finished.
     pub(super) finished: watch::Receiver<()>,
 }
@@ -190,6 +192,13 @@ impl PeerRegistry {
         let known = nodes.by_lane.get(&(node, lane))?;
         known.dialler.as_ref().filter(|dialler| Arc::ptr_eq(dialler, wakeup))?;
         known.addr.map(|addr| (Target { node, lane, addr }, known.generation))
+    }
+
+    /// Whether there is a link to a node with this ID.
+    pub(super) fn has_link(&self, node: NodeId, id: LinkId) -> bool {
+        let nodes = self.0.locked();
+        let mut links = nodes.by_lane.range(lanes_of(node)).flat_map(|(_, lane)| &lane.link_entry);
+        links.any(|entry| entry.id == id)
     }
 
     /// Registers a new link. An earlier link of the same lane is ended and returned: a node that

@@ -1,9 +1,9 @@
 //! The operator's certificates for links between nodes, which can be reloaded while the node runs.
 
-use super::certificate::{NodeCertificate, PeerFiles};
+use super::certificate::{IssuedCertificate, PeerFiles};
 use crate::tls::{TlsError, warn_of_expiry};
 use ringcached_sync::Locked;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 use tokio::sync::Notify;
 
 /// The certificates in use for links between nodes. One task reloads them, and another one waits
@@ -11,7 +11,7 @@ use tokio::sync::Notify;
 #[derive(Debug)]
 pub struct PeerCertificates {
     files: PeerFiles,
-    current: Mutex<NodeCertificate>,
+    current: Mutex<Arc<IssuedCertificate>>,
     renewed: Notify,
 }
 
@@ -21,7 +21,7 @@ impl PeerCertificates {
     /// # Errors
     /// When a file is missing or invalid, or when the files do not match each other.
     pub fn open(files: PeerFiles) -> Result<Self, TlsError> {
-        let current = Mutex::new(NodeCertificate::from_files(&files)?);
+        let current = Mutex::new(Arc::new(IssuedCertificate::read(&files)?));
         Ok(Self { files, current, renewed: Notify::new() })
     }
 
@@ -31,7 +31,7 @@ impl PeerCertificates {
     /// # Errors
     /// As [`PeerCertificates::open`].
     pub fn renewal(&self) -> Result<impl FnOnce() + use<'_>, TlsError> {
-        let new_certificate = NodeCertificate::from_files(&self.files)?;
+        let new_certificate = Arc::new(IssuedCertificate::read(&self.files)?);
         Ok(|| {
             *self.current.locked() = new_certificate;
             self.warn_of_expiry();
@@ -47,23 +47,19 @@ impl PeerCertificates {
     /// When the node's certificate expires, in seconds since 1970. None if its date is unreadable.
     #[must_use]
     pub fn expires_s(&self) -> Option<i64> {
-        self.current.locked().expires_s
+        self.current.locked().expires_s()
     }
 
     /// The certificate in use.
     #[must_use]
-    pub fn certificate(&self) -> NodeCertificate {
-        self.current.locked().clone()
+    pub fn certificate(&self) -> Arc<IssuedCertificate> {
+        Arc::clone(&self.current.locked())
     }
 
-    /// Waits for the next reload and returns the new certificate. Never returns if `certificates`
-    /// is `None`.
-    pub async fn renewed(certificates: Option<&Self>) -> NodeCertificate {
+    /// Waits for the next reload. Never returns if `certificates` is `None`.
+    pub async fn renewed(certificates: Option<&Self>) {
         match certificates {
-            Some(certificates) => {
-                certificates.renewed.notified().await;
-                certificates.certificate()
-            }
+            Some(certificates) => certificates.renewed.notified().await,
             None => std::future::pending().await,
         }
     }

@@ -4,13 +4,15 @@ use super::handshake::{self, GreetedPeer};
 use super::link::{Link, LinkParts};
 use super::purpose::LinkPurpose;
 use super::refusal::LinkRefusal;
-use super::registry::{RegisteredLink, Target};
+use super::registry::RegisteredLink;
+use super::trust;
 use super::{BULK_IN, Dial, LaneShared, PeerHandler, RunningLane};
 use quinn::{Connection, Incoming, ReadError, RecvStream, SendStream, WriteError};
 use ringcached_ring::NodeId;
 use ringcached_wire::{FRAME_PREFIX_BYTES, FrameTooLong, Frames, Hello, NodeGeneration};
 use std::convert::Infallible;
 use std::error::Error;
+use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -70,7 +72,8 @@ pub(super) async fn accept(running: Rc<RunningLane>) {
             let greeted = accept_handshake(&running.shared, incoming).await;
             drop(permit);
             let outcome = match greeted {
-                Ok(greeted) => run(Rc::clone(&running), greeted).await,
+                Ok(None) => Ok(()),
+                Ok(Some(greeted)) => run(Rc::clone(&running), greeted).await,
                 Err(why) => Err(why),
             };
             // A connection that the other side gave up was not refused.
@@ -83,27 +86,32 @@ pub(super) async fn accept(running: Rc<RunningLane>) {
     }
 }
 
+/// Returns none for a connection that was only made to [confirm a link](super::trust).
 async fn accept_handshake(
     shared: &LaneShared,
     incoming: Incoming,
-) -> Result<GreetedPeer, LinkRefusal> {
+) -> Result<Option<GreetedPeer>, LinkRefusal> {
     let proof = shared.proof();
     let greeted = timeout(HELLO, async {
         let lost = |loss| LinkRefusal::from_loss(&loss, proof);
         let connection = incoming.accept().map_err(lost)?.await.map_err(lost)?;
-        handshake::accepted(connection, &shared.hello(shared.config.hello.lane), proof).await
+        let ours = shared.hello(shared.config.hello.lane);
+        handshake::accepted(connection, &ours, proof, &shared.registry).await
     });
     let mut greeted = greeted.await.unwrap_or(Err(LinkRefusal::Silent))?;
+    if greeted.theirs.confirms.is_some() {
+        return Ok(None);
+    }
     let ours = &shared.config.hello;
     let why = if LinkPurpose::of(greeted.lane) != LinkPurpose::of(ours.lane) {
         LinkRefusal::OtherLane
     } else if LinkPurpose::of(ours.lane) == LinkPurpose::Bulk {
         greeted.lane = BULK_IN;
-        return Ok(greeted);
+        return Ok(Some(greeted));
     } else if greeted.theirs.node > ours.node {
         LinkRefusal::OursToDial
     } else {
-        return Ok(greeted);
+        return Ok(Some(greeted));
     };
     handshake::end(&greeted.connection, &why);
     Err(why)
@@ -115,13 +123,15 @@ pub(super) async fn dial(running: Rc<RunningLane>, dial: Dial) {
     let mut backoff = RedialBackoff::new(running.shared.config.hello.node, node, lane);
     let mut last_failure = None;
     while let Some((target, generation)) = running.shared.registry.target(node, lane, &wakeup) {
+        let dialled = Some(NodeGeneration { node, generation });
+        let ours = Hello { dialled, ..running.shared.hello(lane) };
         let dialled = tokio::select! {
             biased;
             () = wakeup.notified() => {
                 backoff.reset();
                 continue;
             }
-            dialled = connect(&running, target, generation) => dialled,
+            dialled = connect(&running, target.addr, &ours) => dialled,
         };
         let why = match dialled {
             Ok(greeted) => {
@@ -147,20 +157,19 @@ pub(super) async fn dial(running: Rc<RunningLane>, dial: Dial) {
     }
 }
 
-async fn connect(
+pub(super) async fn connect(
     running: &RunningLane,
-    target: Target,
-    generation: u64,
+    addr: SocketAddr,
+    ours: &Hello,
 ) -> Result<GreetedPeer, LinkRefusal> {
     let shared = &running.shared;
     let proof = shared.proof();
     let greeted = timeout(HELLO, async {
         let unreachable = |why: &dyn ToString| LinkRefusal::Unreachable(why.to_string().into());
-        let connecting = running.endpoint.connect_with(shared.client(), target.addr, SERVER_NAME);
+        let connecting = running.endpoint.connect_with(shared.client(), addr, SERVER_NAME);
         let connecting = connecting.map_err(|why| unreachable(&why))?;
         let connection = connecting.await.map_err(|loss| LinkRefusal::from_loss(&loss, proof))?;
-        let dialled = Some(NodeGeneration { node: target.node, generation });
-        handshake::dialled(connection, &Hello { dialled, ..shared.hello(target.lane) }, proof).await
+        handshake::dialled(connection, ours, proof).await
     });
     let no_answer = || Err(LinkRefusal::Unreachable("no answer".into()));
     greeted.await.unwrap_or_else(|_| no_answer())
@@ -171,9 +180,10 @@ async fn run(running: Rc<RunningLane>, mut greeted: GreetedPeer) -> Result<(), L
     let shared = &running.shared;
     let ready = Arc::new(Notify::new());
     let link = Arc::new(link(shared, &greeted, &ready));
+    let id = trust::link_id(&greeted.connection);
     let (finished_sender, finished) = watch::channel(());
     let replaced =
-        match shared.registry.register(RegisteredLink { link: Arc::clone(&link), finished }) {
+        match shared.registry.register(RegisteredLink { link: Arc::clone(&link), id, finished }) {
             Ok(replaced) => replaced,
             Err(why) => {
                 handshake::end(&greeted.connection, &why);
@@ -191,6 +201,8 @@ async fn run(running: Rc<RunningLane>, mut greeted: GreetedPeer) -> Result<(), L
     // Each direction of each stream has a task of its own, so that none polls another. They end
     // with this one.
     let mut tasks = JoinSet::new();
+    let connection = greeted.connection.clone();
+    tasks.spawn_local(trust::watch(Rc::clone(&running), Arc::clone(&link), connection));
     let outgoing = Arc::clone(&link);
     tasks.spawn_local(async move { outgoing.end(&write(&outgoing, &ready, greeted.send).await) });
     if LinkPurpose::of(shared.config.hello.lane) == LinkPurpose::Lane {

@@ -192,7 +192,7 @@ impl ConnectionIdGenerator for RandomIds {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Secret;
+    use crate::Keyring;
     use ringcached_ring::{Layout, NodeId};
     use ringcached_wire::BULK_LANE;
     use ringcached_wire::{Hello, Versions, layout_fingerprint};
@@ -213,9 +213,10 @@ mod tests {
             lanes: Box::default(),
             bulk: 0,
             dialled: None,
+            confirms: None,
         };
-        let secret = Secret::of_machine();
-        let certificate = NodeCertificate::from_secret(&secret, cluster, hello.node).unwrap();
+        let keyring = Keyring::of_machine();
+        let certificate = NodeCertificate::new(&keyring, None, cluster, hello.node).unwrap();
         LaneConfig::new(certificate, hello, (Ipv4Addr::LOCALHOST, 0).into())
     }
 

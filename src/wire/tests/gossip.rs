@@ -4,7 +4,7 @@ use crate::gossip::{decode_gossip, swim_header, swim_member};
 use crate::{decode_info, encode_info};
 use proptest::prelude::*;
 use ringcached_cluster::{
-    Cause, Fitness, LivenessNotice, MemberEvent, Members, NodeInfo, NodeState,
+    Cause, Fitness, HeldSecrets, LivenessNotice, MemberEvent, Members, NodeInfo, NodeState,
 };
 use ringcached_protocol::item::Version;
 use ringcached_ring::NodeId;
@@ -29,6 +29,8 @@ fn sample(node: u64, generation: u64, sequence: u64) -> NodeInfo {
         flush_floor: Version::ZERO,
         build: "b".into(),
         fitness: Fitness::Fit,
+        secrets: HeldSecrets::default(),
+        requested_settings: None,
         newer_fields: Box::default(),
     }
 }

@@ -1,20 +1,10 @@
 //! `get` from a node that restricts access.
 
+use crate::support::certificates::self_signed;
 use crate::support::cluster::start_another;
 use crate::support::node::{Node, path, program};
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
-
-/// Writes a self-signed certificate for this machine and its key. Returns both paths.
-fn certificate(name: &str) -> (String, String) {
-    let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
-    let write = |what: &str, text: String| {
-        let path = path(&format!("access-{name}-{what}.pem"));
-        fs::write(&path, text).unwrap();
-        path.display().to_string()
-    };
-    (write("cert", made.cert.pem()), write("key", made.signing_key.serialize_pem()))
-}
 
 /// Writes a file with these permissions and returns its path.
 fn secret(name: &str, text: &str, mode: u32) -> String {
@@ -43,7 +33,7 @@ fn assert_output(result: &(i32, String), code: i32, text: &str) {
 
 #[test]
 fn the_cli_logs_in_over_tls() {
-    let (cert, key) = certificate("node");
+    let (cert, key) = self_signed("access-node", "127.0.0.1");
     let users = secret("users", "ann:secret word\n", 0o600);
     let shared = secret("cluster-1", "shared by all nodes", 0o600);
     let flags = format!("-Z --tls-cert {cert} --tls-key {key} -Y {users} --secret-file {shared}");
@@ -69,15 +59,15 @@ fn the_cli_logs_in_over_tls() {
     let public = secret("public", "secret word\n", 0o644);
     let by_public = format!("{ann} --password-file {public}");
     assert_output(&ask(&node, &by_public, None), 2, "everyone on this machine can read it");
-    let (other, _) = certificate("other");
+    let (other, _) = self_signed("access-other", "127.0.0.1");
     assert_output(&ask(&node, &format!("--ca {other}"), None), 1, "certificate");
     assert_output(&ask(&node, "--ca /no/such/file", None), 2, "/no/such/file: ");
 }
 
 #[test]
 fn the_cli_presents_a_client_certificate() {
-    let (cert, key) = certificate("asks");
-    let (mine, my_key) = certificate("shows");
+    let (cert, key) = self_signed("access-asks", "127.0.0.1");
+    let (mine, my_key) = self_signed("access-shows", "127.0.0.1");
     let shared = secret("cluster-2", "shared by all nodes", 0o600);
     let flags =
         format!("-Z --tls-cert {cert} --tls-key {key} --tls-ca {mine} --secret-file {shared}");

@@ -2,10 +2,9 @@
 
 use super::scaling::{assert_no_failures, wait_until_settled};
 use crate::support::cluster::{listed, nodes, start_another};
-use crate::support::http::{address, ask, get, reasons};
+use crate::support::http::{address, ask, get, reasons, token_of_name};
 use crate::support::load::{assert_has_all_writes, run_under_load};
 use crate::support::node::{Node, PATIENCE, program, wait_until};
-use ringcached_admin::Token;
 use serde_json::Value;
 use socket2::{Domain, Socket, Type};
 use std::io::{self, BufRead, BufReader, Read, Write};
@@ -138,7 +137,7 @@ fn a_node_leaves_when_it_is_asked_to() {
     let mut nodes = nodes("admin-drain", 2, "");
     store_some(&nodes[0]);
     let admin = address(&nodes[0]);
-    let token = Token::of_name("ringcached");
+    let token = token_of_name("ringcached");
     let token = format!("Authorization: Bearer {}\r\n", token.text());
     assert_eq!(ask(admin, "POST", "/v1/drain", "").status, 401);
     assert_eq!(get(&nodes[0], "/v1/drain").body["state"], "stays");
@@ -159,7 +158,7 @@ fn a_node_leaves_when_it_is_asked_to() {
 #[test]
 fn a_drain_is_refused_if_draining_is_disabled() {
     let nodes = nodes("admin-no-drain", 1, "--drain-timeout 0");
-    let token = Token::of_name("ringcached");
+    let token = token_of_name("ringcached");
     let token = format!("Authorization: Bearer {}\r\n", token.text());
     let reply = ask(address(&nodes[0]), "POST", "/v1/drain", &token);
     assert_eq!(reply.status, 409, "{reply:?}");

@@ -1,13 +1,15 @@
 //! Nodes that authenticate each other with the operator's own certificate authority.
 
+use super::scaling::{SOME_WRITES, assert_no_failures, wait_until_settled};
 use crate::support::cluster::{listed, nodes, start_another, wait_until_all_serve};
-use crate::support::load::assert_writes_succeed;
+use crate::support::load::{assert_has_all_writes, assert_writes_succeed, run_under_load};
 use crate::support::metrics::{scrape, value};
 use crate::support::node::{Node, path, wait_until};
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, ExtendedKeyUsagePurpose, IsCa, KeyPair,
 };
 use std::fs;
+use std::net::SocketAddr;
 use std::time::Duration;
 use time::OffsetDateTime;
 
@@ -25,12 +27,6 @@ impl Files {
         let files = Self { name: format!("peers-{name}"), issuer: authority() };
         files.write();
         files
-    }
-
-    /// Replaces the authority and its files.
-    fn renew(&mut self) {
-        self.issuer = authority();
-        self.write();
     }
 
     fn write(&self) {
@@ -99,13 +95,26 @@ fn nodes_of_one_authority_link_and_others_are_refused() {
 }
 
 #[test]
-fn peer_certificates_are_reloaded() {
+fn the_authority_is_replaced_in_three_reloads() {
     let mut files = Files::new("renewed");
     let mut nodes = nodes("renewed", 2, &files.flags());
-    files.renew();
-    nodes[0].signal("HUP");
-    nodes[0].wait_for_log("SIGHUP: new links to other nodes will use the new certificates");
-    nodes[1].connect().ask("refresh_certs\r\n", "OK\r\n");
+    let reload = |step| {
+        nodes[0].signal("HUP");
+        let line = "SIGHUP: new links to other nodes will use the new certificates";
+        wait_until(line, || nodes[0].stderr().matches(line).count() == step);
+        nodes[1].connect().ask("refresh_certs\r\n", "OK\r\n");
+        assert_writes_succeed(&nodes[0], || true);
+    };
+    let new = authority();
+    let both = files.issuer.pem() + &new.pem();
+    files.put("ca", &both);
+    reload(1);
+    files.issuer = new;
+    files.write();
+    files.put("ca", &both);
+    reload(2);
+    files.put("ca", &files.issuer.pem());
+    reload(3);
     let third = start_another(&nodes, "renewed", 2, &files.flags());
     nodes.push(third);
     wait_until_all_serve(&nodes);
@@ -116,6 +125,28 @@ fn peer_certificates_are_reloaded() {
     for node in &nodes {
         wait_until("all are linked", || linked(node) == 2);
     }
+}
+
+#[test]
+fn a_cluster_moves_to_its_own_authority_and_back_under_load() {
+    let files = Files::new("moving");
+    let with = |mode| format!("{} --peer-ca-mode {mode}", files.flags());
+    let steps = ["allow", "prefer", "require", "prefer", "allow"].map(with);
+    let mut nodes = nodes("moving", 2, "--profile local");
+    let all: Vec<SocketAddr> = nodes.iter().map(Node::address).collect();
+    let report = run_under_load(&all, |load| {
+        for step in steps.into_iter().chain([String::new()]) {
+            for (number, address) in all.iter().enumerate() {
+                nodes.remove(0).stop();
+                let flags = format!("-p {} --profile local {step}", address.port());
+                nodes.push(start_another(&nodes, "moving", number, &flags));
+                wait_until_settled(&nodes);
+            }
+            load.wait_for_writes(SOME_WRITES);
+        }
+    });
+    assert_no_failures("to an own authority and back", &report);
+    assert_has_all_writes(&nodes[0], &report);
 }
 
 #[test]

@@ -25,6 +25,8 @@ mod replication;
 mod requests;
 mod restart;
 mod scaling;
+mod secret_rotation;
+mod settings;
 mod status;
 mod top;
 mod transfers;

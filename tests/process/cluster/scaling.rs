@@ -31,6 +31,12 @@ pub(super) fn assert_no_failures(what: &str, report: &LoadReport) {
     assert!(report.reads > 2 * SOME_WRITES, "{report}");
 }
 
+/// Checks that no request even had to be sent twice.
+pub(super) fn assert_unnoticed(what: &str, report: &LoadReport) {
+    assert_no_failures(what, report);
+    assert_eq!(report.retried, 0, "{report}: {:?}", report.errors);
+}
+
 #[test]
 fn a_join_under_load_fails_no_request() {
     let mut nodes = nodes("elastic-join", 3, "--profile local");

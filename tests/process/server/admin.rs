@@ -1,12 +1,12 @@
 //! The admin port of one node: what it reports, which requests it refuses, and how it behaves under
 //! load.
 
-use crate::support::http::{address, ask, bearer, connect, get, parse_reply, raw, reasons, rest};
-use crate::support::node::{Node, path, program, secret_file, wait_until};
-use ringcached_admin::{
-    ADMIN_HEAD_BYTES_MAX, ADMIN_REQUEST_MS, ADMIN_WAIT_MS, CHALLENGE_HEADER, Token,
+use crate::support::http::{
+    address, ask, bearer, connect, get, parse_reply, raw, reasons, rest, token_of_file,
+    token_of_name,
 };
-use ringcached_transport::Secret;
+use crate::support::node::{Node, path, program, secret_file, wait_until};
+use ringcached_admin::{ADMIN_HEAD_BYTES_MAX, ADMIN_REQUEST_MS, ADMIN_WAIT_MS, CHALLENGE_HEADER};
 use std::fs::{self, Permissions};
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -29,7 +29,7 @@ fn a_standalone_node_reports_its_state() {
     assert!(reply.body["cluster"].is_null(), "{reply:?}");
     assert_eq!(reply.body["members"][0]["client"], node.ready["client"]);
     assert_eq!(get(&node, "/no/such/thing").status, 404);
-    let token = bearer(&Token::of_name(""));
+    let token = bearer(&token_of_name(""));
     let reply = ask(address(&node), "POST", "/livez", &token);
     assert_eq!((reply.status, &reply.body["schema_version"]), (405, &2.into()));
     assert!(reply.head.contains("allow: get"), "{reply:?}");
@@ -50,13 +50,13 @@ fn a_node_with_the_only_copy_is_not_safe_to_stop() {
 fn changes_need_the_token() {
     let node = Node::start("admin-token", "--peer-listen off");
     let post = |headers: &str| ask(address(&node), "POST", "/v1/drain", headers);
-    let wrong = bearer(&Token::of_name("another"));
+    let wrong = bearer(&token_of_name("another"));
     for headers in ["", &wrong, "Authorization: Bearer \r\n", "Authorization: Basic eDp5\r\n"] {
         let reply = post(headers);
         assert_eq!(reply.status, 401, "{headers}: {reply:?}");
         assert!(reply.head.contains("www-authenticate: bearer"), "{reply:?}");
     }
-    let reply = post(&bearer(&Token::of_name("")));
+    let reply = post(&bearer(&token_of_name("")));
     assert_eq!(reply.status, 409, "{reply:?}");
     assert!(reply.body["error"].as_str().unwrap().contains("it is not in a cluster"));
 }
@@ -209,8 +209,8 @@ fn run(line: &str) -> (i32, String, String) {
 #[test]
 fn the_token_is_printed_alone() {
     let file = secret_file("admin-printed").display().to_string();
-    let of_secret = Token::of_secret(&Secret::new("correct horse battery staple").unwrap());
-    let of_name = Token::of_name("name");
+    let of_secret = token_of_file(&secret_file("admin-printed"));
+    let of_name = token_of_name("name");
     for (flags, token) in [
         (format!("--secret-file {file}"), &of_secret),
         (format!("--secret-file {file} --cluster name"), &of_secret),
@@ -274,7 +274,7 @@ fn a_signature_is_good_for_one_request_on_one_connection() {
         write!(stream, "POST /v1/reload HTTP/1.1\r\n{CHALLENGE_HEADER}: wanted\r\n\r\n").unwrap();
         let head = head(&mut stream);
         let challenge = head.lines().find_map(|line| line.strip_prefix("ringcached-challenge: "));
-        (stream, Token::of_name("").sign("POST", "/v1/reload", challenge.unwrap()))
+        (stream, token_of_name("").sign("POST", "/v1/reload", challenge.unwrap()))
     };
     let statuses = |mut stream: TcpStream, path: &str, signature: &str| {
         let request = format!("POST {path} HTTP/1.1\r\nAuthorization: {signature}\r\n\r\n");
@@ -309,7 +309,7 @@ fn a_listener_that_poses_as_a_node_does_not_get_the_token() {
     });
     assert_ne!(run(&format!("status --admin {at} --secret-file {}", file.display())).0, 0);
     let seen = squatter.join().unwrap();
-    let token = Token::of_secret(&Secret::from_file(&file).unwrap());
+    let token = token_of_file(&file);
     assert!(seen.contains("Authorization: Signature ") && !seen.contains(token.text()), "{seen}");
 }
 

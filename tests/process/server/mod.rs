@@ -1,6 +1,7 @@
 //! The program as a server: its flags, its output, its signals and its files.
 
 mod admin;
+mod admin_access;
 mod connections;
 mod deploy;
 mod descriptors;

@@ -74,6 +74,14 @@ pub(crate) enum Kind {
     LongOutage,
     /// A node is cut off for longer than it keeps its slots.
     LongPartition,
+    /// The copies go up by one, then down to one, and then back.
+    Copies,
+    /// The copies go up by one, and a node is killed meanwhile.
+    CopiesAndKill,
+    /// The copies go up by one. Meanwhile a node is killed and restarted without its memory.
+    CopiesAndRestart,
+    /// The copies go down by one, and a node stalls meanwhile.
+    FewerCopiesAndStall,
     /// A node with another ring layout tries to join.
     IncompatibleRing,
     /// A node whose certificate comes from another authority tries to join.
@@ -107,6 +115,7 @@ impl Faults {
             Kind::LeaveAndJoin,
             Kind::LeaveTwo,
             Kind::Stop,
+            Kind::Copies,
             Kind::IncompatibleRing,
             Kind::UntrustedCertificate,
         ];
@@ -137,6 +146,7 @@ impl Kind {
             self,
             Self::Stall
                 | Self::JoinAndStall
+                | Self::FewerCopiesAndStall
                 | Self::WarmRestart
                 | Self::Partition
                 | Self::LongPartition
@@ -156,6 +166,9 @@ const FLAP_MS: u64 = 6000;
 
 /// A node killed while another joins is restarted after this time.
 const RESTART_MS: u64 = 20;
+
+/// The copies are changed back this long after they went down, which may be in the middle of that.
+const COPIES_BACK_MS: u64 = 1500;
 
 /// A stopped node has ended after this time.
 const STOP_MS: u64 = 2000;
@@ -180,7 +193,10 @@ impl Fault {
             | Kind::JoinTwo
             | Kind::JoinAndLeave
             | Kind::LeaveAndJoin
-            | Kind::LeaveTwo => 500,
+            | Kind::LeaveTwo
+            | Kind::CopiesAndKill
+            | Kind::CopiesAndRestart
+            | Kind::FewerCopiesAndStall => 500,
             _ => 12_000,
         };
         let mut outage_ms = 10 + world.random.below(outage_ms_max) as u64;
@@ -193,7 +209,8 @@ impl Fault {
         }
         // Half of the seeds, odd and even ones, keep the short outages.
         let must_forget = world.conditions != Conditions::Ample && seed % 4 < 2;
-        if must_forget && kind.leaves_old_copies() && !kind.flaps() && kind != Kind::JoinAndStall {
+        let stalls_later = matches!(kind, Kind::JoinAndStall | Kind::FewerCopiesAndStall);
+        if must_forget && kind.leaves_old_copies() && !kind.flaps() && !stalls_later {
             outage_ms = outage_ms.max(FORGETTING_MS);
         }
         outage_ms
@@ -249,10 +266,13 @@ impl Fault {
         }
         if world.now_ms() == self.back_ms + RESTART_MS {
             match self.kind {
-                Kind::JoinAndRestart => world.start(self.node, true),
+                Kind::JoinAndRestart | Kind::CopiesAndRestart => world.start(self.node, true),
                 Kind::JoinerRestarts => world.start(world.nodes.len() - 1, true),
                 _ => {}
             }
+        }
+        if self.kind == Kind::Copies && world.now_ms() == self.back_ms + COPIES_BACK_MS {
+            world.change_copies(self.node, world.first_copies());
         }
         let again = self.at_ms + FLAP_MS;
         if self.kind.flaps() && self.flaps > 0 && world.now_ms() + 1 == again {
@@ -294,6 +314,10 @@ impl Fault {
             Kind::Leave | Kind::LeaveAndJoin | Kind::LeaveTwo | Kind::LeaverDies => {
                 world.drain(self.node);
             }
+            Kind::Copies | Kind::CopiesAndKill | Kind::CopiesAndRestart => {
+                world.change_copies(self.other, world.first_copies() + 1);
+            }
+            Kind::FewerCopiesAndStall => world.change_copies(self.other, world.first_copies() - 1),
             Kind::IncompatibleRing => world.add_node_with_other_ring(),
             Kind::UntrustedCertificate => world.add_incompatible_node(Incompatibility::Authority),
         }
@@ -319,10 +343,14 @@ impl Fault {
             Kind::IncompatibleRing | Kind::UntrustedCertificate => world.kill_incompatible_nodes(),
             Kind::JoinTwo | Kind::LeaveAndJoin => world.add_node(),
             Kind::LeaveTwo => world.drain(self.other),
-            Kind::JoinAndKill | Kind::JoinAndRestart => world.kill(self.node),
+            Kind::Copies => world.change_copies(self.other, 1),
+            Kind::JoinAndKill
+            | Kind::JoinAndRestart
+            | Kind::CopiesAndKill
+            | Kind::CopiesAndRestart => world.kill(self.node),
             Kind::JoinAndLeave => world.drain(self.node),
             Kind::JoinerRestarts => world.kill(world.nodes.len() - 1),
-            Kind::JoinAndStall => world.stall(self.node, 6000),
+            Kind::JoinAndStall | Kind::FewerCopiesAndStall => world.stall(self.node, 6000),
             Kind::Nothing
             | Kind::Kill
             | Kind::Stall

@@ -11,21 +11,21 @@ use ringcached_wire::NodeGeneration;
 pub(crate) enum Incompatibility {
     /// Its ring has more slots.
     Slots,
-    /// Its ring keeps more copies.
-    Copies,
+    /// Its ring has more virtual nodes.
+    VirtualNodes,
     /// Its certificate comes from another authority: it takes part in gossip, but gets no link.
     Authority,
 }
 
 impl Incompatibility {
     /// The reasons that concern the ring layout.
-    const LAYOUT_MISMATCHES: [Self; 2] = [Self::Slots, Self::Copies];
+    const LAYOUT_MISMATCHES: [Self; 2] = [Self::Slots, Self::VirtualNodes];
 
     /// The ring layout of this node, given the layout of the others.
     pub(crate) fn layout(self, others: Layout) -> Layout {
         match self {
             Self::Slots => Layout { slot_bits: others.slot_bits + 1, ..others },
-            Self::Copies => Layout { copies: others.copies + 1, ..others },
+            Self::VirtualNodes => Layout { vnodes: others.vnodes + 1, ..others },
             Self::Authority => others,
         }
     }
@@ -66,7 +66,7 @@ impl World {
     /// attempt.
     pub(crate) fn refuse_if_incompatible(&mut self, one: usize, other: usize) -> bool {
         let incompatibility = self.nodes[one].incompatibility.or(self.nodes[other].incompatibility);
-        if matches!(incompatibility, Some(Incompatibility::Slots | Incompatibility::Copies)) {
+        if matches!(incompatibility, Some(Incompatibility::Slots | Incompatibility::VirtualNodes)) {
             for (at, peer) in [(one, other), (other, one)] {
                 let instance =
                     NodeGeneration { node: id(peer), generation: self.nodes[peer].generation };

@@ -292,7 +292,7 @@ pub(crate) fn wait_until_settled(world: &mut World, seed: u64, when: &str) {
     for _ in 0..200 {
         world.step();
     }
-    while !world.is_settled() {
+    while !world.is_settled() || !world.has_wanted_copies() {
         world.step();
         let is_late = world.now_ms() >= from + SETTLE_TIMEOUT_MS;
         assert!(!is_late, "seed {seed}: not settled {when}: {}", world.describe());

@@ -8,7 +8,7 @@ use crate::harness::shutdown::Leaving;
 use crate::harness::snapshot::Snapshot;
 use crate::scenarios::transfer_plan::corrupt_plan;
 use ringcached_cluster::{
-    BuiltRings, ClusterView, Fitness, NodeInfo, NodeState, ReadFrom, RingPhase, Seeds,
+    BuiltRings, ClusterView, Fitness, HeldSecrets, NodeInfo, NodeState, ReadFrom, RingPhase, Seeds,
 };
 use ringcached_node::testing::{
     ControlEffect, Controller, ControllerConfig, Session, Shared, SharedView, SlotTransfer,
@@ -53,6 +53,7 @@ pub(crate) struct World {
     pub(crate) regular_nodes: usize,
     pub(crate) conditions: Conditions,
     layout: Layout,
+    wanted_copies: u8,
     write_ack: WriteAck,
     read_from: ReadFrom,
     min_nodes_for_writes: usize,
@@ -244,6 +245,7 @@ impl World {
             nodes: Vec::new(),
             regular_nodes: nodes,
             conditions: plan.conditions,
+            wanted_copies: copies,
             layout,
             write_ack: plan.write_ack,
             read_from: plan.read_from,
@@ -396,6 +398,29 @@ impl World {
         self.process_effects(number);
     }
 
+    /// The copies that the nodes are started with.
+    pub(crate) fn first_copies(&self) -> u8 {
+        self.layout.copies
+    }
+
+    /// An operator asks a node for another number of copies.
+    pub(crate) fn change_copies(&mut self, number: usize, copies: u8) {
+        self.trace(&format!("node-{number} is asked for {copies} copies"));
+        let node = &self.nodes[number].up.as_ref().unwrap().shared;
+        node.change_settings(|settings| settings.copies = copies).unwrap();
+        self.wanted_copies = copies;
+    }
+
+    /// Whether all nodes that are up have the copies that were asked for last.
+    pub(crate) fn has_wanted_copies(&self) -> bool {
+        let mut up = self
+            .nodes
+            .iter()
+            .filter(|node| node.incompatibility.is_none())
+            .flat_map(|node| &node.up);
+        up.all(|up| up.shared.view.reader().view().settings().copies == self.wanted_copies)
+    }
+
     /// The node info that a node announces when it starts.
     fn info(&self, number: usize, generation: u64) -> NodeInfo {
         NodeInfo {
@@ -414,6 +439,8 @@ impl World {
             flush_floor: Version::ZERO,
             build: "".into(),
             fitness: Fitness::Fit,
+            secrets: HeldSecrets::default(),
+            requested_settings: None,
             newer_fields: Box::default(),
         }
     }

@@ -2,9 +2,9 @@
 //! are made by the production code, in `ringcached_cluster`.
 
 use ringcached_cluster::{
-    Cause, CoordinatorInput, EpochOrder, Fitness, FollowerInput, LivenessNotice, MemberEvent,
-    Members, NodeInfo, NodeState, OwnerInput, PartitionClaim, PendingStep, RingAnswer, RingPhase,
-    RingState, choose_coordinator,
+    Cause, CoordinatorInput, EpochOrder, Fitness, FollowerInput, HeldSecrets, LivenessNotice,
+    MemberEvent, Members, NodeInfo, NodeState, OwnerInput, PartitionClaim, PendingStep, RingAnswer,
+    RingPhase, RingState, choose_coordinator,
 };
 use ringcached_protocol::item::Version;
 use ringcached_ring::{Node, NodeId};
@@ -399,6 +399,7 @@ impl ModelNode {
         };
         let has_acknowledged = |node| has(self.acknowledged_by, index(node));
         let mut input = CoordinatorInput {
+            requested_settings: None,
             me: id(me),
             wanted: ring.wanted_owners(&owners, |node, _| has_acknowledged(node)),
             is_acknowledged: has_finished
@@ -448,6 +449,8 @@ impl Peer {
             flush_floor: Version::ZERO,
             build: "".into(),
             fitness: Fitness::Fit,
+            secrets: HeldSecrets::default(),
+            requested_settings: None,
             newer_fields: Box::default(),
         }
     }

@@ -13,7 +13,7 @@ use crate::model::node::{
 };
 use crate::model::protocol::Protocol;
 use crate::model::slot_views::{SlotSet, SlotViews};
-use ringcached_cluster::{CoordinatorInput, NodeState, RingPhase, RingState};
+use ringcached_cluster::{ClusterSettings, CoordinatorInput, NodeState, RingPhase, RingState};
 use ringcached_ring::Node;
 use std::cmp::Ordering;
 use std::fmt::Write;
@@ -331,7 +331,8 @@ impl Model for RingChanges {
         let begin = |&serving: &NodeSet| {
             let is_serving = |node: &usize| has(serving, *node);
             let nodes = (0..NODES).filter(is_serving).map(ring_node).collect();
-            let mut ring = RingState::bootstrap(FIRST_CLUSTER, nodes);
+            let mut ring =
+                RingState::bootstrap(FIRST_CLUSTER, nodes, ClusterSettings::with_copies(2));
             ring.coordinator = ring.old[0].id;
             let ring = Rc::new(ring);
             let nodes = std::array::from_fn(|number| {

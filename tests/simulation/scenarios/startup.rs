@@ -157,10 +157,10 @@ fn a_firewalled_node_does_not_start_its_own_cluster() {
     });
 }
 
-/// One of three nodes was started with another `--copies`.
+/// One of three nodes has another ring layout.
 #[test]
 fn a_majority_with_matching_settings_starts_the_cluster() {
     check_only_two_of_three_start(|world| {
-        world.nodes[1].incompatibility = Some(Incompatibility::Copies);
+        world.nodes[1].incompatibility = Some(Incompatibility::VirtualNodes);
     });
 }

@@ -275,6 +275,7 @@ impl Coordinator {
         CoordinatorInput {
             me,
             wanted,
+            requested_settings: known.requested_settings(),
             live,
             is_acknowledged,
             is_established: self.established == Some(rings.coordinator_epoch),

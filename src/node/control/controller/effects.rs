@@ -3,7 +3,9 @@
 
 use super::coordinator::PhaseWait;
 use super::transmit::{Answers, ControlCall, ControlNotice, ControlReply, Transmit};
-use ringcached_cluster::{Fitness, MemberChange, NodeInfo, PartitionClaim, PlanFlaw, RingPhase};
+use ringcached_cluster::{
+    ClusterSettings, Fitness, MemberChange, NodeInfo, PartitionClaim, PlanFlaw, RingPhase,
+};
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::NodeId;
 use ringcached_transport::peers::Link;
@@ -39,6 +41,8 @@ pub enum ControlEffect {
     LogMember(MemberChange, Box<str>),
     /// Log the phase and the ring epoch that this node now applies.
     LogRingPhase(RingPhase, u64),
+    /// Log the cluster's settings, which are new to this node.
+    LogSettings(ClusterSettings),
     /// Log why the transfer plan of the ring with this epoch was refused.
     LogRefusedPlan(u64, PlanFlaw),
     /// Log that a phase of a ring change waits too long, and for which nodes.

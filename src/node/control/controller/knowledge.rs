@@ -11,8 +11,8 @@ use super::own_state::OwnState;
 use crate::peer_server::executor::SyncedBy;
 use crate::shared::Shared;
 use ringcached_cluster::{
-    AppliedRings, Capability, ClusterId, ClusterView, Member, Members, NodeInfo, NodeState,
-    RingState, RingTables, choose_coordinator,
+    AppliedRings, Capability, ClusterId, ClusterSettings, ClusterView, Member, Members, NodeInfo,
+    NodeState, RingState, RingTables, choose_coordinator,
 };
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::{Layout, NodeId, RingError};
@@ -84,7 +84,11 @@ impl Knowledge {
             Some(applied) => applied,
             None => {
                 let cluster = ClusterId { generation: info.generation, founder: info.node };
-                let rings = RingState::bootstrap(cluster, vec![info.ring_node()]);
+                let rings = RingState::bootstrap(
+                    cluster,
+                    vec![info.ring_node()],
+                    self.shared.settings.for_new_cluster(),
+                );
                 let alone = AppliedRings::after(self.alone.as_ref(), &self.layout, rings)?;
                 self.alone.insert(alone)
             }
@@ -94,7 +98,7 @@ impl Knowledge {
         let ending = self.membership.shutting_down();
         let is_linked = |node| self.shared.cluster.peers.is_linked(node) && !ending.contains(&node);
         let view = ClusterView::of_rings(rings, info, members, is_linked, &mut self.tables)?;
-        if self.shared.settings.strict_quorum {
+        if view.settings().strict_quorum {
             return Ok(view);
         }
         Ok(view.with_fallback(info, members))
@@ -127,6 +131,12 @@ impl Knowledge {
     /// The ring that this node applies.
     pub(super) fn rings(&self) -> Option<&RingState> {
         self.applied.as_ref().map(AppliedRings::rings)
+    }
+
+    /// The latest settings that a live node has been asked for.
+    pub(super) fn requested_settings(&self) -> Option<ClusterSettings> {
+        let infos = self.membership.live_infos().chain([self.info()]);
+        infos.filter_map(|info| info.requested_settings).max()
     }
 
     /// The ring of the view, whose tables the next ring can reuse.

@@ -68,8 +68,8 @@ use reachability::UnlinkedPeers;
 use reconciler::Reconciler;
 use ring_follower::RingFollower;
 use ringcached_cluster::{
-    BuiltRings, Incompatibility, MemberChange, MemberChangeKind, MemberEvent, Members, NodeInfo,
-    NodeState, RingBuild, Seeds,
+    BuiltRings, HeldSecrets, Incompatibility, MemberChange, MemberChangeKind, MemberEvent, Members,
+    NodeInfo, NodeState, RingBuild, SecretId, Seeds,
 };
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::{Layout, NodeId, RingError};
@@ -118,6 +118,8 @@ pub struct Controller {
     exits: ExitProbes,
     announces: PendingAnnounces,
     clocks: ClockWatch,
+    /// The secrets that this node has, and is going to announce.
+    secrets: HeldSecrets<SecretId>,
     /// Whether the last tick reported so many reads to other owners that a long one would lose some.
     has_many_reads: bool,
     out: EffectQueue,
@@ -145,6 +147,7 @@ impl Controller {
             // No waker is needed: the controller polls on every tick and after every batch of frames.
             executor: PeerExecutor::new(Rc::clone(&router), || {}),
             clocks: ClockWatch::new(info.node, started),
+            secrets: info.secrets,
             reconciler: Reconciler::new(&config, info, shared, &router, started),
             follower,
             coordinator: Coordinator::new(started + config.grace),
@@ -249,6 +252,11 @@ impl Controller {
     /// Sets the reasons why seeds cannot be joined, which `status` shows.
     pub fn set_join_troubles(&mut self, troubles: Vec<Box<str>>) {
         self.reconciler.set_join_troubles(troubles);
+    }
+
+    /// Sets the secrets that this node uses and accepts, which the other nodes hear of.
+    pub fn set_secrets(&mut self, secrets: HeldSecrets<SecretId>) {
+        self.secrets = secrets;
     }
 
     /// Handles an event from gossip.
@@ -506,6 +514,7 @@ impl Controller {
         self.reconciler.advance_syncs(input, now, &mut self.out);
         self.reconciler.greet_lost_nodes(others.len(), now, &mut self.out);
         self.reconciler.announce_flush_floor(now, &mut self.out);
+        self.reconciler.announce_orders(self.secrets, &mut self.out);
     }
 
     /// Advances the changes that this node drives: its join, its stop or drain, and the ring change

@@ -13,7 +13,7 @@ use super::effects::{ControlEffect, EffectQueue};
 use super::lifecycle::{Join, Lifecycle, LifecycleEffect, LifecycleInput};
 use super::transmit::{Answers, ControlCall};
 use crate::peers::overview::InfoVersion;
-use ringcached_cluster::{Fitness, NodeInfo, NodeState};
+use ringcached_cluster::{ClusterSettings, Fitness, HeldSecrets, NodeInfo, NodeState, SecretId};
 use ringcached_protocol::item::{Timestamp, Version};
 use ringcached_ring::NodeId;
 use ringcached_store::Store;
@@ -96,14 +96,34 @@ impl OwnState {
     /// Puts a flush into the node info, so that nodes that were down learn of it. Returns whether the
     /// info has changed.
     pub(super) fn gossip_flush_floor(&mut self, floor: Version, out: &mut EffectQueue) -> bool {
-        // Newer gossip would replace a state that was announced by calls.
-        let has_called = matches!(self.lifecycle, Lifecycle::Announcing(..) | Lifecycle::Ended);
-        if floor <= self.info.flush_floor || has_called {
+        if floor <= self.info.flush_floor || self.has_called() {
             return false;
         }
         self.info.flush_floor = floor;
         self.gossip(out);
         true
+    }
+
+    /// Puts what operators have told this node into its info. Returns whether the info has changed.
+    pub(super) fn gossip_orders(
+        &mut self,
+        secrets: HeldSecrets<SecretId>,
+        settings: Option<ClusterSettings>,
+        out: &mut EffectQueue,
+    ) -> bool {
+        let is_known = secrets == self.info.secrets && settings == self.info.requested_settings;
+        if is_known || self.has_called() {
+            return false;
+        }
+        self.info.secrets = secrets;
+        self.info.requested_settings = settings;
+        self.gossip(out);
+        true
+    }
+
+    /// Whether a state was announced by calls, which newer gossip would replace.
+    fn has_called(&self) -> bool {
+        matches!(self.lifecycle, Lifecycle::Announcing(..) | Lifecycle::Ended)
     }
 
     /// Announces again that this node joins, if that is due.

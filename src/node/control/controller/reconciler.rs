@@ -24,11 +24,12 @@ use crate::peers::overview::InfoVersion;
 use crate::router::Router;
 use crate::shared::Shared;
 use ringcached_cluster::{
-    AppliedRings, Fitness, Incompatibility, Member, MemberChange, MemberChangeKind, MemberEvent,
-    NodeInfo, RingPhase,
+    AppliedRings, Fitness, HeldSecrets, Incompatibility, Member, MemberChange, MemberChangeKind,
+    MemberEvent, NodeInfo, RingPhase, RingState, SecretId,
 };
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::{NodeId, RingError};
+use ringcached_sync::Locked;
 use ringcached_wire::NodeGeneration;
 use ringcached_wire::gossip::Identity;
 use std::fmt;
@@ -249,6 +250,18 @@ impl Reconciler {
         self.publish_overview();
     }
 
+    /// Tells the other nodes which secrets this one has, and which settings it has been asked for.
+    pub(super) fn announce_orders(
+        &mut self,
+        secrets: HeldSecrets<SecretId>,
+        out: &mut EffectQueue,
+    ) {
+        let settings = *self.shared.cluster.requested_settings.locked();
+        if self.known.own_mut().gossip_orders(secrets, settings, out) {
+            self.publish_overview();
+        }
+    }
+
     /// Tells the other nodes of the latest flush.
     pub(super) fn announce_flush_floor(&mut self, now: Timestamp, out: &mut EffectQueue) {
         let floor = self.shared.store.flush_floor(now);
@@ -398,6 +411,12 @@ impl Reconciler {
     ) -> Result<(), RingError> {
         let is_first = self.known.ring_fingerprint() == 0;
         let phase = applied.rings().phase;
+        let settings = applied.rings().settings();
+        let before =
+            self.known.rings().map_or(self.shared.settings.for_new_cluster(), RingState::settings);
+        if !settings.is_like(before) {
+            out.push(ControlEffect::LogSettings(settings));
+        }
         self.known.set_rings(applied);
         self.status.set_overdue_nodes(Vec::new());
         let is_owner = self.known.owns(self.known.me());

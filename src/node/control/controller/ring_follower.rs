@@ -131,7 +131,7 @@ impl RingFollower {
     /// Bootstraps a cluster with these nodes, which include this one.
     pub(super) fn bootstrap(&mut self, me: &NodeInfo, nodes: Vec<Node>) {
         let cluster = ClusterId { generation: me.generation, founder: me.node };
-        self.follow(RingState::bootstrap(cluster, nodes));
+        self.follow(RingState::bootstrap(cluster, nodes, self.shared.settings.for_new_cluster()));
     }
 
     /// Keeps a ring to apply as soon as that is safe.

@@ -48,6 +48,11 @@ impl StatusBoard {
             members: known.members().clone(),
             phase: known.rings().map(|rings| rings.phase),
             epoch: known.rings().map(|rings| rings.ring_epoch),
+            latest_settings: known.rings().map(|rings| {
+                known
+                    .requested_settings()
+                    .map_or(rings.new_settings, |it| it.max(rings.new_settings))
+            }),
             waits_for: waits_for(known),
             join_troubles: join_troubles(known),
             end_reason: self.end_reason.clone(),

@@ -2,10 +2,7 @@
 
 use crate::control::config::ClusterConfig;
 use crate::settings::Settings;
-use ringcached_transport::TlsError;
-use ringcached_transport::peers::{
-    Lane, LaneConfig, LaneLinks, NodeCertificate, WIDE_WINDOW_BYTES,
-};
+use ringcached_transport::peers::{Lane, LaneConfig, LaneLinks, WIDE_WINDOW_BYTES};
 use ringcached_wire::{BULK_LANE, FRAME_HEADROOM_BYTES, Hello, LANES_MAX};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -31,13 +28,7 @@ pub(super) fn bind_lanes(
     gossip: SocketAddr,
     settings: &Settings,
 ) -> io::Result<BoundLanes> {
-    let tls = |why: TlsError| io::Error::other(why.to_string());
-    let identity = match &config.certificates {
-        Some(certificates) => certificates.certificate(),
-        None => {
-            NodeCertificate::from_secret(&config.secret, &config.name, hello.node).map_err(tls)?
-        }
-    };
+    let identity = config.certificate(hello.node).map_err(io::Error::other)?;
     let frame_bytes = settings.item_bytes_max + FRAME_HEADROOM_BYTES;
     let after_gossip = |offset| gossip.port().checked_add(offset);
     // Binds the wanted port, or any free one.

@@ -1,8 +1,11 @@
 //! Log lines about this and other nodes, one for each event.
 
 use crate::control::controller::coordinator::PhaseWait;
+use crate::settings::Settings;
+use crate::statistics::node_report;
 use ringcached_cluster::{
-    Cause, Fitness, MemberChange, MemberChangeKind, Members, NodeInfo, NodeState, RingPhase,
+    Cause, ClusterSettings, Fitness, MemberChange, MemberChangeKind, Members, NodeInfo, NodeState,
+    RingPhase,
 };
 use ringcached_ring::NodeId;
 use std::collections::BTreeMap;
@@ -195,6 +198,21 @@ pub(super) fn log_unconfirmed(percent: usize) {
          overwritten while it was away, and all their other owners are down or have restarted. \
          Those keys will miss"
     );
+}
+
+pub(super) fn log_settings(in_force: ClusterSettings, own: &Settings) {
+    let own = own.for_new_cluster();
+    let described = |settings: ClusterSettings| node_report::settings(settings).to_string();
+    if in_force.is_like(own) {
+        info!("the cluster now has {}", described(in_force));
+    } else {
+        warn!(
+            "the cluster has {}, but this node was started with {}. It follows the cluster: correct \
+             its options, or change the cluster with `ringcached config set`",
+            described(in_force),
+            described(own)
+        );
+    }
 }
 
 pub(super) fn log_fitness(fitness: Fitness) {

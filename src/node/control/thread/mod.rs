@@ -17,11 +17,13 @@ use crate::settings::{BUILD, random_id};
 use crate::shared::{Shared, ShutdownMode, StopOnPanic};
 use lanes::{BoundLanes, bind_lanes};
 use log_lines::{
-    NodeLog, log_clock, log_fitness, log_lost_keys, log_unconfirmed, log_unlinked, waits_line,
+    NodeLog, log_clock, log_fitness, log_lost_keys, log_settings, log_unconfirmed, log_unlinked,
+    waits_line,
 };
-use ringcached_cluster::{Fitness, Incompatibility, NodeInfo, NodeState};
+use ringcached_cluster::{Fitness, HeldSecrets, Incompatibility, NodeInfo, NodeState};
 use ringcached_protocol::item::Version;
 use ringcached_ring::Node;
+use ringcached_transport::Secret;
 use ringcached_transport::gossip::{
     ClusterTime, Gossip, GossipReport, GossipStart, Seal, SeedsFound,
 };
@@ -38,7 +40,7 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 use std::{fmt, io};
 use tokio::runtime::{Builder, LocalOptions};
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::{Notify, oneshot, watch};
 use tokio::task::{JoinError, spawn_local};
 use tokio::time::{Instant, sleep_until, timeout};
 use tracing::{error, info, warn};
@@ -187,6 +189,8 @@ impl NodeStart {
             flush_floor: Version::ZERO,
             build: BUILD.into(),
             fitness: Fitness::Fit,
+            secrets: config.keyring.secret_ids(),
+            requested_settings: None,
             newer_fields: Box::default(),
         }
     }
@@ -252,7 +256,9 @@ pub(crate) struct ControlLoop {
     rest_until: Instant,
     /// How many peers this node has asked for the list of dead nodes since it started.
     peers_asked: usize,
-    certificates: Option<Arc<PeerCertificates>>,
+    config: ClusterConfig,
+    /// Wakes when the secrets are replaced.
+    secrets: watch::Receiver<HeldSecrets<Secret>>,
     log: NodeLog,
 }
 
@@ -268,6 +274,7 @@ impl ControlLoop {
         // Copies that missed a delete need its tombstone.
         shared.store.keep_tombstones();
         shared.cluster.drain.set_joined();
+        let secrets = config.keyring.replacements();
         let layout = config.layout();
         let address = config.address(&socket)?;
         let seed_search = SeedSearch::new(&config);
@@ -285,6 +292,7 @@ impl ControlLoop {
             lanes: Box::default(),
             bulk: 0,
             dialled: None,
+            confirms: None,
         };
         let BoundLanes { control_links, control_lane, watch_listener, bulk, lanes, workers } =
             bind_lanes(&config, hello, socket.local_addr()?, &shared.settings)?;
@@ -303,13 +311,13 @@ impl ControlLoop {
         let events = Arc::clone(&inbox);
         let on_end = move |ended| events.put(ControlEvent::Ended(ended));
         let process_watch =
-            ProcessWatch::start(me, watch_listener, &config.secret, &config.name, on_end);
+            ProcessWatch::start(me, watch_listener, &config.keyring, &config.name, on_end);
         let controller = controller_config(&config, &seed_search);
         let start = GossipStart {
-            config: config.gossip,
+            config: config.gossip.clone(),
             seal,
             me: info.clone(),
-            seeds: config.join,
+            seeds: config.join.clone(),
             random: random_id().0,
             time: Arc::clone(shared) as Arc<dyn ClusterTime>,
         };
@@ -332,7 +340,8 @@ impl ControlLoop {
             check_seeds_at: Instant::now(),
             rest_until: Instant::now(),
             peers_asked: 0,
-            certificates: config.certificates,
+            config,
+            secrets,
             log,
         })
     }
@@ -368,9 +377,10 @@ impl ControlLoop {
                     self.tick();
                     tick_at = Instant::now() + TICK_IDLE;
                 }
-                identity = PeerCertificates::renewed(self.certificates.as_deref()) => {
-                    self.all_lanes().for_each(|lane| lane.renew(&identity));
+                () = PeerCertificates::renewed(self.config.certificates.as_deref()) => {
+                    self.renew_certificate();
                 }
+                Ok(()) = self.secrets.changed() => self.renew_certificate(),
                 () = stop.notified() => break,
             }
             self.run_effects();
@@ -396,6 +406,18 @@ impl ControlLoop {
         }
         // The transfer thread ends with its lane.
         let _ = transfer_thread.join();
+    }
+
+    /// Puts new secrets or certificates into use on all lanes. Only then may other nodes hear of them.
+    fn renew_certificate(&mut self) {
+        let secrets = self.config.keyring.secret_ids();
+        match self.config.certificate(self.controller.info().node) {
+            Ok(certificate) => {
+                self.all_lanes().for_each(|lane| lane.renew(&certificate));
+                self.controller.set_secrets(secrets);
+            }
+            Err(why) => error!("links to other nodes keep using the old certificate: {why}"),
+        }
     }
 
     /// Stops executing, so that other nodes can take over as soon as they learn that this one
@@ -589,6 +611,9 @@ impl ControlLoop {
                     self.log.log_member(&change, &name, self.controller.members());
                 }
                 ControlEffect::LogRingPhase(phase, epoch) => self.log.log_ring_phase(phase, epoch),
+                ControlEffect::LogSettings(settings) => {
+                    log_settings(settings, &self.inbox.shared.settings);
+                }
                 ControlEffect::LogWritesAccepted(true, seen) => {
                     info!("writes are accepted: {seen} nodes are serving");
                 }

@@ -1,12 +1,14 @@
 //! Certificates signed by an operator's own certificate authority.
 
+use crate::node::NodeSpec;
 use quinn::ClientConfig;
 use quinn::crypto::rustls::QuicClientConfig;
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, ExtendedKeyUsagePurpose, IsCa, KeyPair,
     date_time_ymd,
 };
-use ringcached_transport::peers::{NodeCertificate, PeerFiles};
+use ringcached_ring::NodeId;
+use ringcached_transport::peers::{CaMode, IssuedCertificate, NodeCertificate, PeerFiles};
 use std::path::PathBuf;
 use std::sync::Arc;
 use tokio_rustls::rustls::crypto::ring::default_provider;
@@ -41,14 +43,18 @@ impl Authority {
     }
 
     pub(crate) fn identity(&self) -> NodeCertificate {
-        self.identity_until(4000)
+        self.identity_in(CaMode::Require)
+    }
+
+    pub(crate) fn identity_in(&self, mode: CaMode) -> NodeCertificate {
+        self.identity_until(4000, mode)
     }
 
     pub(crate) fn expired_identity(&self) -> NodeCertificate {
-        self.identity_until(2001)
+        self.identity_until(2001, CaMode::Require)
     }
 
-    fn identity_until(&self, last_year: i32) -> NodeCertificate {
+    fn identity_until(&self, last_year: i32, mode: CaMode) -> NodeCertificate {
         let (_, leaf, key) = self.leaf(last_year);
         let write_file = |name: &str, text: String| {
             let path = self.folder.join(name);
@@ -59,8 +65,11 @@ impl Authority {
             ca: write_file("ca.pem", self.issuer.pem()),
             chain: write_file("chain.pem", leaf),
             key: write_file("key.pem", key.serialize_pem()),
+            mode,
         };
-        NodeCertificate::from_files(&files).unwrap()
+        let issued = IssuedCertificate::read(&files).unwrap();
+        let NodeSpec { secret, cluster, id, .. } = NodeSpec::of(1);
+        NodeCertificate::new(&secret.parse().unwrap(), Some(&issued), cluster, NodeId(id)).unwrap()
     }
 
     /// A client that other nodes accept as a node until it sends something.

@@ -4,6 +4,7 @@ use crate::certificates::Authority;
 use crate::node::{Node, NodeSpec, pair};
 use quinn::{ClientConfig, Connection, Endpoint, RecvStream, SendStream};
 use ringcached_ring::NodeId;
+use ringcached_transport::peers::{CaMode, NodeCertificate};
 use ringcached_wire::{PROTOCOL_VERSION, Versions, append_frame};
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -112,23 +113,53 @@ fn an_expired_certificate_is_refused() {
 }
 
 #[test]
-fn certificate_renewal_keeps_links_open() {
-    let old = Authority::new("old");
-    let new = Authority::new("new");
-    let with = |id, authority: &Authority| NodeSpec {
-        identity: Some(authority.identity()),
+fn nodes_link_at_each_step_towards_an_own_authority() {
+    let authority = Authority::new("steps");
+    let modes = [None, Some(CaMode::Allow), Some(CaMode::Prefer), Some(CaMode::Require)];
+    let with = |id, step: usize| NodeSpec {
+        identity: modes[step].map(|mode| authority.identity_in(mode)),
         ..NodeSpec::of(id)
     };
-    let one = with(1, &old).start();
-    let two = with(2, &old).start();
-    one.meet(&two);
-    one.talk_to(&two, b"before");
-    two.peers.renew(&new.identity());
-    one.talk_to(&two, b"after");
-    assert_eq!(one.log(), ["linked 2.1"]);
-    let three = with(3, &new).start();
-    two.meet(&three);
-    two.talk_to(&three, b"new");
+    for step in 0..3 {
+        let one = with(1, step).start();
+        let two = with(2, step + 1).start();
+        one.meet(&two);
+        one.talk_to(&two, b"hello");
+    }
+    let differs = "the certificate authority differs";
+    assert_both_refuse(&with(1, 1), &with(2, 3), differs, differs);
+}
+
+const NEW_SECRET: &str = "the secret of tomorrow";
+
+/// The keyring of a node at each of the three steps of a rotation.
+fn rotation(node: &Node) -> [NodeCertificate; 3] {
+    let old = node.spec.secret;
+    let accepts_new = format!("secret = {old}\nnext = {NEW_SECRET}");
+    let accepts_old = format!("secret = {NEW_SECRET}\nprevious = {old}");
+    [&accepts_new, &accepts_old, NEW_SECRET].map(|keyring| node.spec.certificate(keyring))
+}
+
+#[test]
+fn a_rotation_ends_only_the_links_of_nodes_with_the_old_secret() {
+    let [one, two, left_behind] = [1, 2, 3].map(|id| NodeSpec::of(id).start());
+    for (dialling, other) in [(&one, &two), (&one, &left_behind), (&two, &left_behind)] {
+        dialling.meet(other);
+        dialling.talk_to(other, b"before");
+    }
+    for step in 0..3 {
+        for node in [&one, &two] {
+            node.peers.renew(&rotation(node)[step]);
+        }
+    }
+    left_behind.events.wait_until("a link is left", |seen| seen.links.is_empty());
+    let newcomer = NodeSpec { secret: NEW_SECRET, ..NodeSpec::of(4) }.start();
+    for (node, other) in [(&one, &two), (&two, &one)] {
+        node.meet(&newcomer);
+        node.talk_to(&newcomer, b"hello");
+        node.talk_to(other, b"after");
+        assert!(!node.log().contains(&format!("unlinked {}.1", other.spec.id)));
+    }
 }
 
 /// A client with a valid certificate that sends whatever it likes.

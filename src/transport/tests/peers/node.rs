@@ -2,7 +2,6 @@
 
 use ringcached_cluster::NODE_NAME_BYTES_MAX;
 use ringcached_ring::{Layout, NodeId};
-use ringcached_transport::Secret;
 use ringcached_transport::peers::{
     Lane, LaneConfig, LaneLinks, Link, LinkRefusal, NodeCertificate, PeerHandler,
 };
@@ -152,15 +151,18 @@ impl NodeSpec {
             lanes: self.lanes.into(),
             bulk: 0,
             dialled: None,
+            confirms: None,
         }
     }
 
+    /// The node's certificate for this text of a keyring.
+    pub(crate) fn certificate(&self, keyring: &str) -> NodeCertificate {
+        NodeCertificate::new(&keyring.parse().unwrap(), None, self.cluster, NodeId(self.id))
+            .unwrap()
+    }
+
     fn config(&self) -> LaneConfig {
-        let from_secret = || {
-            let secret = Secret::new(self.secret).unwrap();
-            NodeCertificate::from_secret(&secret, self.cluster, NodeId(self.id)).unwrap()
-        };
-        let identity = self.identity.clone().unwrap_or_else(from_secret);
+        let identity = self.identity.clone().unwrap_or_else(|| self.certificate(self.secret));
         let mut config = LaneConfig::new(identity, self.hello(), self.listen);
         config.idle_timeout = self.idle_timeout;
         config.keep_alive = Duration::from_secs(1);

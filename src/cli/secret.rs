@@ -1,0 +1,82 @@
+//! `secret`: makes the secret of a new cluster, and takes a file through the steps of a rotation.
+
+use clap::Subcommand;
+use ringcached_cluster::HeldSecrets;
+use ringcached_terminal::{CliError, Exit, output};
+use ringcached_transport::KeyringText;
+use std::fs::{self, OpenOptions};
+use std::io::{self, Write};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
+use std::path::{Path, PathBuf};
+
+/// What to do with a cluster's secret.
+#[derive(Debug, Subcommand)]
+pub(super) enum SecretCommand {
+    /// Print a random secret and seed for a new cluster
+    New,
+    /// Take the next of the three steps that replace the secret in a file
+    ///
+    /// Give the file to all nodes, and reload or restart them, before you take another step.
+    Rotate {
+        /// File with the cluster's secret
+        file: PathBuf,
+    },
+}
+
+pub(super) fn run(command: &SecretCommand) -> Result<Exit, CliError> {
+    match command {
+        SecretCommand::New => {
+            let text = KeyringText::random().map_err(CliError::failed)?;
+            output::print(|out| write!(out, "{text}"))?;
+        }
+        SecretCommand::Rotate { file } => rotate(file)?,
+    }
+    Ok(Exit::Ok)
+}
+
+fn rotate(file: &Path) -> Result<(), CliError> {
+    let text = KeyringText::read(file).map_err(CliError::usage)?;
+    let text = text.after_step().map_err(CliError::failed)?;
+    let shown = file.display();
+    replace(file, &text).map_err(|why| CliError::failed(format!("cannot write {shown}: {why}")))?;
+    let (step, then) = match text.secrets() {
+        HeldSecrets::AcceptsNew { .. } => {
+            (1, "When `ringcached status` says that this step is done, take the next.")
+        }
+        HeldSecrets::AcceptsOld { .. } => {
+            (2, "When `ringcached status` says that this step is done, take the last.")
+        }
+        HeldSecrets::One(_) => (3, "That completes the rotation."),
+    };
+    output::note(format_args!(
+        "Step {step} of 3: a node with this file {}.\n\
+         Give it to all nodes, and reload or restart them. {then}",
+        describe(text.secrets())
+    ));
+    Ok(())
+}
+
+/// What a node with these secrets does, as the end of a sentence.
+pub(crate) fn describe<S>(secrets: &HeldSecrets<S>) -> &'static str {
+    match secrets {
+        HeldSecrets::AcceptsNew { .. } => "uses the old secret, and accepts the new one as well",
+        HeldSecrets::AcceptsOld { .. } => "uses the new secret, and still accepts the old one",
+        HeldSecrets::One(_) => "uses and accepts only one secret",
+    }
+}
+
+/// Replaces a file at once, so that a node never reads half of it. Its owner and mode stay.
+fn replace(file: &Path, text: &KeyringText) -> io::Result<()> {
+    let file = fs::canonicalize(file)?;
+    let old = fs::metadata(&file)?;
+    let draft = file.with_extension(format!("{}.new", std::process::id()));
+    let mut new = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&draft)?;
+    let mut finish = || {
+        write!(new, "{text}")?;
+        fchown(&new, Some(old.uid()), Some(old.gid()))?;
+        new.set_permissions(old.permissions())?;
+        new.sync_all()?;
+        fs::rename(&draft, &file)
+    };
+    finish().inspect_err(|_| drop(fs::remove_file(&draft)))
+}

@@ -1,0 +1,109 @@
+//! The secrets that a node holds, and the three steps by which a cluster replaces one.
+//!
+//! A node speaks with one secret, and accepts up to two. Nodes that are one step apart can talk to each
+//! other, so each step has to be finished on all nodes before the next one begins.
+
+/// One secret, or two while it is being replaced. `S` is the secret itself, or stands for it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum HeldSecrets<S> {
+    /// No rotation is under way.
+    One(S),
+    /// The node uses the old secret, and accepts the new one as well.
+    AcceptsNew {
+        /// The secret that is being replaced.
+        old: S,
+        /// The secret that replaces it.
+        new: S,
+    },
+    /// The node uses the new secret, and still accepts the old one.
+    AcceptsOld {
+        /// The secret that is being replaced.
+        old: S,
+        /// The secret that replaces it.
+        new: S,
+    },
+}
+
+/// Tells secrets apart. It must not be shown outside the cluster, where it would let anyone check
+/// guesses of a weak secret.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct SecretId(pub u32);
+
+impl<S> HeldSecrets<S> {
+    /// The secret that the node speaks with.
+    pub fn used(&self) -> &S {
+        match self {
+            Self::One(used)
+            | Self::AcceptsNew { old: used, .. }
+            | Self::AcceptsOld { new: used, .. } => used,
+        }
+    }
+
+    /// The secrets that the node accepts, beginning with the one that it uses.
+    pub fn accepted(&self) -> impl Iterator<Item = &S> {
+        let other = match self {
+            Self::One(_) => None,
+            Self::AcceptsNew { new: other, .. } | Self::AcceptsOld { old: other, .. } => {
+                Some(other)
+            }
+        };
+        std::iter::once(self.used()).chain(other)
+    }
+
+    /// The secrets after the next step. `draw` makes the new secret if a rotation begins.
+    #[must_use]
+    pub fn after_step(self, draw: impl FnOnce() -> S) -> Self {
+        match self {
+            Self::One(old) => Self::AcceptsNew { old, new: draw() },
+            Self::AcceptsNew { old, new } => Self::AcceptsOld { old, new },
+            Self::AcceptsOld { new, .. } => Self::One(new),
+        }
+    }
+
+    /// Converts each secret.
+    pub fn map<T>(&self, convert: impl Fn(&S) -> T) -> HeldSecrets<T> {
+        match self {
+            Self::One(secret) => HeldSecrets::One(convert(secret)),
+            Self::AcceptsNew { old, new } => {
+                HeldSecrets::AcceptsNew { old: convert(old), new: convert(new) }
+            }
+            Self::AcceptsOld { old, new } => {
+                HeldSecrets::AcceptsOld { old: convert(old), new: convert(new) }
+            }
+        }
+    }
+}
+
+impl HeldSecrets<SecretId> {
+    /// Whether this node accepts what the other one says.
+    #[must_use]
+    pub fn understands(&self, other: &Self) -> bool {
+        self.accepted().any(|secret| secret == other.used())
+    }
+}
+
+impl Default for HeldSecrets<SecretId> {
+    fn default() -> Self {
+        Self::One(SecretId::default())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nodes_can_talk_if_they_are_at_most_one_step_apart() {
+        let steps = std::iter::successors(Some(HeldSecrets::One(SecretId(1))), |held| {
+            Some(held.after_step(|| SecretId(2)))
+        });
+        let steps: Vec<_> = steps.take(4).enumerate().collect();
+        assert_eq!(steps[3].1, HeldSecrets::One(SecretId(2)));
+        for (step, one) in &steps {
+            for (other_step, other) in &steps {
+                let can_talk = one.understands(other) && other.understands(one);
+                assert_eq!(can_talk, step.abs_diff(*other_step) <= 1, "{one:?} and {other:?}");
+            }
+        }
+    }
+}

@@ -1,0 +1,81 @@
+//! Who may use the admin port: read-only tokens, TLS and client certificates, and the log of changes.
+
+use crate::support::certificates::self_signed;
+use crate::support::http::{address, ask, bearer, get, token_of_file};
+use crate::support::node::{Node, assert_prints, path, program, secret_file};
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt;
+
+#[test]
+fn the_read_only_token_reads_everything_and_changes_nothing() {
+    let file = secret_file("read-only");
+    // With users, even local programs need a token to see keys.
+    let users = path("read-only-users");
+    fs::write(&users, "ann:word\n").unwrap();
+    fs::set_permissions(&users, Permissions::from_mode(0o600)).unwrap();
+    let secret = format!("--secret-file {}", file.display());
+    let node = Node::start("read-only", &format!("{secret} -Y {}", users.display()));
+    let token = assert_prints(&format!("admin-token --read-only {secret}"), 0, "");
+    let token = format!("Authorization: Bearer {}\r\n", token.trim_end());
+    assert_eq!(get(&node, "/v1/keys/k").status, 401);
+    assert_eq!(ask(address(&node), "GET", "/v1/keys/k", &token).status, 200);
+    let description = get(&node, "/v1/openapi.json").body;
+    let paths = description["paths"].as_object().unwrap();
+    let changes: Vec<&String> =
+        paths.keys().filter(|&path| paths[path]["post"].is_object()).collect();
+    assert!(changes.len() >= 6, "{changes:?}");
+    for path in changes {
+        let reply = ask(address(&node), "POST", &path.replace(['{', '}'], ""), &token);
+        assert_eq!((reply.status, &reply.body["error"]), (403, &"this token is read-only".into()));
+    }
+    let full = bearer(&token_of_file(&file));
+    assert_eq!(ask(address(&node), "POST", "/v1/reload", &full).status, 200);
+}
+
+#[test]
+fn a_change_is_logged_with_the_name_of_the_user() {
+    let node = Node::start("admin-user", "");
+    let mut reload = program(&format!("reload --admin {}", address(&node)));
+    assert!(reload.env("USER", "root").env("SUDO_USER", "ann").output().unwrap().status.success());
+    node.wait_for_log(r#"reload by an operator at 127.0.0.1 (user "ann")"#);
+}
+
+#[test]
+fn commands_use_https_and_the_certificate_can_be_renewed() {
+    let (cert, key) = self_signed("admin-https", "127.0.0.1");
+    let node =
+        Node::start("admin-https", &format!("--admin-tls-cert {cert} --admin-tls-key {key}"));
+    let admin = format!("--admin {}", address(&node));
+    assert_prints(&format!("status {admin} --admin-ca {cert}"), 0, "HEALTHY");
+    // Probes and commands on this machine need no certificates.
+    assert_eq!(get(&node, "/readyz").status, 200);
+
+    self_signed("admin-https", "127.0.0.1");
+    assert_prints(&format!("status {admin} --admin-ca {cert}"), 1, "--admin-ca has to match");
+    assert_prints(&format!("reload {admin}"), 0, "the admin port will use the new certificates");
+    assert_prints(&format!("status {admin} --admin-ca {cert}"), 0, "HEALTHY");
+
+    let plain = Node::start("admin-plain", "");
+    let line = format!("status --admin {} --admin-ca {cert}", address(&plain));
+    assert_prints(&line, 1, "--admin-tls-cert");
+}
+
+#[test]
+fn changes_can_require_a_client_certificate_whose_name_is_logged() {
+    let (cert, key) = self_signed("admin-mutual", "127.0.0.1");
+    let (anns, anns_key) = self_signed("admin-ann", "ann");
+    let (eves, eves_key) = self_signed("admin-eve", "eve");
+    let flags = format!("--admin-tls-cert {cert} --admin-tls-key {key} --admin-tls-ca {anns}");
+    let node = Node::start("admin-mutual", &flags);
+    let plain = format!("--admin {}", address(&node));
+    let https = format!("{plain} --admin-ca {cert}");
+    for access in [&plain, &https] {
+        assert_prints(&format!("status {access}"), 0, "HEALTHY");
+        assert_prints(&format!("reload {access}"), 1, "changes need a client certificate");
+    }
+    let reload = |cert, key| format!("reload {https} --admin-cert {cert} --admin-key {key}");
+    assert_prints(&reload(eves, eves_key), 1, "error: ");
+    assert_prints(&reload(anns, anns_key), 0, "");
+    let log = node.wait_for_log(r#"reload by an operator at 127.0.0.1 (certificate "ann")"#);
+    assert_eq!(log.matches("reload by").count(), 1, "{log}");
+}
