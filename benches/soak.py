@@ -24,6 +24,9 @@ replace     A node is drained, and a new one joins.
 partition   Fewer nodes than there are copies are cut off from the rest, in one or both directions. Clients move
             off them first, because writes on both sides of a partition have different guarantees.
 clock       The wall clock of one node, or of all, is set forward or back by up to an hour.
+rotate      The secret is replaced, in three steps. No request may fail.
+copies      The copies go up by one, down to one, and back. No request may fail.
+interrupt   The copies go up by one, and a node is killed while they are being made. Then they go back.
 
 With --locks, writes need a majority of the nodes, and the programs use any node, even one that is cut off. Each
 holder of the lock must get a higher fencing token than all earlier holders. Locks can be evicted, so --locks implies
@@ -37,6 +40,7 @@ import argparse
 import contextlib
 import glob
 import itertools
+import json
 import math
 import os
 import random
@@ -65,6 +69,7 @@ POLL_INTERVAL_S = 0.2
 OUTAGES_S = (0.1, 0.6, 2, 5, 12)
 GRACE_S = 10
 QUIET_S = 2
+COPIES_MAX = 4
 CLOCK_STEPS_S = (1, 15, 70, 3600)
 AMPLE_MEMORY_MIB = (256,)
 # Full nodes differ in size, so that one owner often has an item that another has evicted.
@@ -101,7 +106,7 @@ class Member:
             self.soak.options.ringcached, "-l", self.host, "-p", str(CLIENT_PORT), "-t", "2", *memory, *warm,
             "--peer-listen", self.peer, "--admin-listen", self.admin, "--node-id", self.name,
             "--copies", str(self.soak.options.copies), "--profile", self.soak.options.profile, "--grace", f"{GRACE_S}s",
-            "--ready-file", str(self.ready), *join, *self.soak.options.flags,
+            "--secret-file", str(self.soak.secret_file), "--ready-file", str(self.ready), *join, *self.soak.options.flags,
         ]
         with open(self.log, "ab") as log:
             self.process = subprocess.Popen(command, stdout=log, stderr=log, env={**os.environ, **self.soak.clock_env(self)})
@@ -201,6 +206,9 @@ class Soak:
         # The last counts of reads of each process.
         self.reads = {}
         self.next_number = 0
+        self.secret_file = folder / "secret"
+        self.secret_file.touch(0o600)
+        self.secret_file.write_text(f"seed = {options.seed}\nsecret = {os.urandom(16).hex()}\n")
         for _ in range(options.nodes):
             self.add()
         for member in self.members:
@@ -213,6 +221,21 @@ class Soak:
         self.members.append(member)
         member.start(self.members)
         return member
+
+    def command(self, *words, at=None):
+        """Runs a `ringcached` command, optionally against a member, and returns its output."""
+        admin = ["--admin", at.admin, "--secret-file", self.secret_file] if at else []
+        result = subprocess.run([self.options.ringcached, *words, *admin], capture_output=True, text=True, check=False, timeout=SETTLE_TIMEOUT_S)
+        if result.returncode:
+            raise Failed(f"`{' '.join(map(str, words))}` failed: {result.stderr}")
+        return result.stdout
+
+    def await_all(self, what, holds):
+        deadline = time.monotonic() + SETTLE_TIMEOUT_S
+        while not all(map(holds, self.members)):
+            if time.monotonic() > deadline:
+                raise Failed(f"not all nodes say after {SETTLE_TIMEOUT_S} s that {what}")
+            time.sleep(POLL_INTERVAL_S)
 
     def clock_env(self, member):
         """The environment in which a process reads its wall clock from a file."""
@@ -304,7 +327,7 @@ class Soak:
         return reads[name] / max(reads["cmd_get"], 1)
 
     def possible_faults(self):
-        faults = [self.kill, self.freeze, self.stop, self.warm, self.replace]
+        faults = [self.kill, self.freeze, self.stop, self.warm, self.replace, self.rotate, self.copies, self.interrupt]
         if IN_NAMESPACE in os.environ:
             faults.append(self.partition)
         else:
@@ -355,15 +378,64 @@ class Soak:
 
     def replace(self, member=None):
         member = member or self.random.choice(self.members)
-        drain = [self.options.ringcached, "drain", "--admin", member.admin, "--wait", "--timeout", f"{STOP_TIMEOUT_S}s"]
-        drain = subprocess.run(drain, capture_output=True, text=True, check=False)
-        if drain.returncode:
-            raise Failed(f"{member.name} failed to drain: {drain.stderr}")
+        self.command("drain", "--wait", "--timeout", f"{STOP_TIMEOUT_S}s", at=member)
         self.await_exit(member)
         self.members.remove(member)
         new = self.add()
         new.await_serving()
         return f"{member.name} by {new.name}"
+
+    @contextlib.contextmanager
+    def unnoticed(self, what):
+        before = self.history.errors.copy()
+        yield
+        if errors := self.history.errors - before:
+            self.history.fault("failed requests", f"during {what}: {dict(errors)}")
+
+    def rotate(self):
+        with self.unnoticed("a rotation"):
+            for step in ("accepts_new", "accepts_old", None):
+                self.command("secret", "rotate", self.secret_file)
+                for member in self.random.sample(self.members, len(self.members)):
+                    self.command("reload", at=member)
+                    time.sleep(self.random.uniform(0, QUIET_S / len(self.members)))
+                self.await_all("the step is done", lambda member, step=step: self.rotation_steps(member) == {step})
+        return "three steps"
+
+    def rotation_steps(self, member):
+        """The steps at which this member sees the live nodes."""
+        members = json.loads(self.command("members", "-o", "json", at=member))["members"]
+        return {(other["rotation"] or {}).get("step") for other in members if other["health"] != "down"}
+
+    def copies(self):
+        counts = (min(self.options.copies + 1, COPIES_MAX), 1, self.options.copies)
+        with self.unnoticed("a change of copies"):
+            for count in counts:
+                self.set_copies(count)
+                time.sleep(self.random.uniform(0, QUIET_S))
+        return " to ".join(map(str, (self.options.copies, *counts)))
+
+    def set_copies(self, count):
+        self.command("config", "set", "copies", str(count), at=self.random.choice(self.members))
+        self.await_all(f"they have {count} copies", lambda member: member.cluster_stats()["copies"] == str(count))
+
+    def interrupt(self):
+        if self.options.copies == COPIES_MAX:
+            return "there is no room for another copy"
+        member = self.random.choice(self.members)
+        outage_s = self.random.choice(OUTAGES_S)
+        # The data is so small that the change would otherwise be over before the kill.
+        self.command("rebalance", "pause", at=member)
+        self.command("config", "set", "copies", str(self.options.copies + 1), "--no-wait", at=member)
+        self.await_all("copies are due", lambda member: member.cluster_stats()["ring_phase"] == "fill")
+        self.command("rebalance", "resume", at=member)
+        member.kill()
+        time.sleep(outage_s)
+        member.start(self.members)
+        member.await_serving()
+        self.await_settled()
+        self.set_copies(self.options.copies)
+        return f"{member.name} for {outage_s} s"
 
     def await_exit(self, member):
         try:
