@@ -1,5 +1,5 @@
 # A cluster of three nodes for `kubectl apply -f`. Point `image` at your registry, and create the secret first:
-#   kubectl create secret generic ringcached --from-literal=secret="$(openssl rand -base64 32)"
+#   ringcached secret new | kubectl create secret generic ringcached --from-file=secret=/dev/stdin
 # This file is generated from the Helm chart:
 #   helm template ringcached docs/deploy/helm --namespace default --set existingSecret=ringcached
 ---

@@ -29,7 +29,7 @@ keys check 127.0.0.1:11211
 docker rm --force ringcached >/dev/null
 
 scenario "Compose starts three nodes"
-echo "RINGCACHED_SECRET=$(openssl rand -base64 32)" > .env
+(umask 077; echo "RINGCACHED_SECRET='$(docker run --rm ringcached:0.1.0 secret new)'" > .env)
 docker compose --env-file .env -f docs/deploy/compose.yaml up -d --wait
 eventually compose exec cache-1 /ringcached status
 

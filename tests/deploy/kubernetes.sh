@@ -4,6 +4,7 @@
 
 readonly REGISTRY=localhost:5000 POD_HISTORY=/tmp/pod-history
 readonly REBALANCING_EXIT_CODE=5
+PATH=$PWD/target/package:$PATH
 
 diagnose() {
     local pod
@@ -48,6 +49,37 @@ settle() {
     assert_no_crash
 }
 
+rotate_secret() {
+    for _ in 1 2 3; do
+        (umask 077; kubectl get secret ringcached -o 'jsonpath={.data.secret}' | base64 -d > secret)
+        ringcached secret rotate secret
+        printf '{"data":{"secret":"%s"}}' "$(base64 -w0 secret)" | kubectl patch secret ringcached --patch-file /dev/stdin
+        rm secret
+        kubectl rollout restart statefulset/ringcached
+        kubectl rollout status statefulset/ringcached >/dev/null
+    done
+    settle 3
+    eventually status
+    if status | grep rotation; then fail "the rotation is not over"; fi
+}
+
+# Starts a node with the first secret next to the pods, which has to be turned away.
+assert_old_secret_is_refused() {
+    local pod intruder
+    pod=$(kubectl get pod ringcached-0 --output 'jsonpath={.status.podIP}')
+    RINGCACHED_SECRET=$1 ringcached -p 0 --admin-listen off --cluster ringcached.default --join "$pod:7946" \
+        --peer-listen "$(ip -o route get "$pod" | grep -oP 'src \K\S+'):0" &>/tmp/intruder.log &
+    intruder=$!
+    eventually grep "has a different secret" /tmp/intruder.log
+    kill "$intruder"
+    if RINGCACHED_SECRET=$1 ringcached status --admin "$pod:12211" 2>/dev/null; then fail "the old token works"; fi
+    RINGCACHED_SECRET=$(present_secret) eventually ringcached status --admin "$pod:12211"
+}
+
+present_secret() {
+    kubectl get secret ringcached --output 'jsonpath={.data.secret}' | base64 -d
+}
+
 grow() {
     helm upgrade ringcached docs/deploy/helm --reuse-values --set replicas=4 >/dev/null
     settle 4
@@ -90,6 +122,15 @@ finds_its_name_in_use() {
     kubectl logs "$1" | grep -E "still using this node's ID|is already in use"
 }
 
+add_a_copy() {
+    helm upgrade ringcached docs/deploy/helm --reuse-values --set options.copies=3 >/dev/null
+    kubectl rollout status statefulset/ringcached >/dev/null
+    kubectl exec ringcached-0 -- /ringcached config set copies 3
+    settle 4
+    eventually status
+    if status | grep "other options"; then fail "the cluster and its pods disagree"; fi
+}
+
 shrink() {
     helm upgrade ringcached docs/deploy/helm --reuse-values --set replicas=2 >/dev/null
     settle 2
@@ -111,7 +152,7 @@ add_libraries_to_image
 record_pod_history
 docker tag ringcached:0.1.0 $REGISTRY/ringcached:0.1.0
 docker push $REGISTRY/ringcached:0.1.0 >/dev/null
-kubectl create secret generic ringcached --from-literal=secret="$(openssl rand -base64 32)"
+ringcached secret new | kubectl create secret generic ringcached --from-file=secret=/dev/stdin
 helm install ringcached docs/deploy/helm --set existingSecret=ringcached,image=$REGISTRY/ringcached:0.1.0
 settle 3
 eventually status
@@ -120,8 +161,13 @@ eventually keys fill "$service"
 
 scenario "a forwarded port reaches the cluster"
 kubectl port-forward svc/ringcached 11211 >/dev/null &
-eventually target/package/ringcached set greeting hello --server 127.0.0.1:11211
+eventually ringcached set greeting hello --server 127.0.0.1:11211
 kill $!
+
+scenario "the secret is rotated, and the old one is refused"
+old_secret=$(present_secret)
+under_load "$service" rotate_secret
+assert_old_secret_is_refused "$old_secret"
 
 scenario "the cluster grows from three pods to four"
 under_load "$service" grow
@@ -134,6 +180,10 @@ under_load "$service" force_delete
 
 scenario "a pod is deleted by force, and its replacement starts before it has stopped"
 under_load "$service" force_delete_with_overlap
+
+scenario "the cluster gets a third copy, and gives it up again"
+under_load "$service" add_a_copy
+under_load "$service" kubectl exec ringcached-0 -- /ringcached config set copies 2
 
 scenario "the cluster shrinks from four pods to two"
 under_load "$service" shrink

@@ -1,5 +1,6 @@
 # shellcheck shell=bash
-# The systemd section of docs/deploy.md, and the HAProxy commands of docs/guides/load-balancer.md.
+# The systemd section of docs/deploy.md, the HAProxy commands of docs/guides/load-balancer.md, and the
+# rotation of the secret in docs/operations.md.
 
 readonly LOCAL=127.0.0.1:11211 CONFIG=/etc/ringcached/ringcached.toml
 
@@ -43,6 +44,24 @@ has_replaced() {
     [[ $(main_pid) != "$1" ]] && systemctl is-active ringcached
 }
 
+# All three nodes read the same file.
+rotate_secret() {
+    local step n
+    for step in 1 2 3; do
+        sudo ringcached secret rotate /etc/ringcached/secret
+        sudo ringcached reload --secret-file /etc/ringcached/secret
+        for n in 2 3; do ip netns exec "cache-$n" ringcached reload --secret-file /etc/ringcached/secret; done
+        for n in 1 2 3; do eventually has_finished_step "10.0.0.$n" "$step"; done
+    done
+}
+
+# has_finished_step ADDRESS STEP: whether that node knows that all nodes have taken the step.
+has_finished_step() {
+    local status
+    status=$(ringcached status --admin "$1:12211" --secret-file /etc/ringcached/secret) || return
+    if (($2 < 3)); then [[ $status == *"step $2 of 3 of the secret rotation is done"* ]]; else [[ $status != *rotation* ]]; fi
+}
+
 scenario "the unit runs without the package"
 install -D target/package/ringcached ~/.cargo/bin/ringcached
 sudo install ~/.cargo/bin/ringcached /usr/bin/
@@ -64,7 +83,7 @@ sudo systemctl restart ringcached
 keys check "$LOCAL"
 
 scenario "three machines form a cluster"
-(umask 077; openssl rand -base64 32 > secret)
+(umask 077; ringcached secret new > secret)
 sudo install -m 640 -g ringcached secret /etc/ringcached/secret
 # HAProxy is about to take 127.0.0.1:11211.
 sed -i -E 's/^#([a-z])/\1/; s/, "127.0.0.1"//' "$CONFIG"
@@ -72,6 +91,11 @@ start_other_machines
 sudo systemctl restart --no-block ringcached
 eventually keys fill 10.0.0.{1,2,3}:11211
 eventually ringcached status
+
+scenario "the secret is rotated, and the old one is refused"
+under_load "$(echo 10.0.0.{1,2,3}:11211)" rotate_secret
+if ringcached status --admin 10.0.0.2:12211 --secret-file secret 2>/dev/null; then fail "the old token works"; fi
+keys fill 10.0.0.1:11211
 
 scenario "HAProxy hides a restart"
 sudo apt install haproxy &>/tmp/apt.log || fail "$(</tmp/apt.log)"

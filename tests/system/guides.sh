@@ -42,7 +42,7 @@ start_node() {
     for other in 1 2 3; do
         ((other == $1)) || joins+=(--join "10.0.0.$other:7946")
     done
-    [[ -e /etc/ringcached/secret ]] || (umask 077 && command openssl rand -base64 32 >/etc/ringcached/secret)
+    [[ -e /etc/ringcached/secret ]] || (umask 077 && command ringcached secret new >/etc/ringcached/secret)
     ringcached --node-id "cache-$1" -p 11211 -l "$current_machine,127.0.0.1" --peer-listen "$current_machine:7946" \
         "${joins[@]}" --secret-file /etc/ringcached/secret --admin-listen 0.0.0.0:12211 "${@:2}"
 }
@@ -53,6 +53,13 @@ start_cluster() {
     start_node 2 "$@"
     start_node 3 "$@"
     wait_for_nodes
+}
+
+# reload_cluster PATTERN: reloads the three nodes, and waits until the status of each one matches.
+reload_cluster() {
+    local current_machine
+    for current_machine in 10.0.0.{1..3}; do ringcached reload --secret-file /etc/ringcached/secret; done
+    for current_machine in 10.0.0.{1..3}; do eventually prints "$1" ringcached status; done
 }
 
 # kill_node ADDRESS

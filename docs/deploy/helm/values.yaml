@@ -10,14 +10,15 @@ memory: 1024
 # The CPU request of each pod. There is no CPU limit.
 cpu: 500m
 
-# The secret that the pods share. Either name a Secret that has the key `secret`, or give the text itself.
-# It must be at least 16 bytes long, and cannot change while the cluster is running. Any other keys of the
-# Secret appear as files in /etc/ringcached, where the `auth-file`, `tls-cert` and `tls-key` options can use them.
+# The secret that the pods share, as `ringcached secret new` prints it. Either name a Secret that has the key
+# `secret`, or give the text itself. To replace it, follow "Rotating the secret" in docs/deploy.md. Any other keys
+# of the Secret appear as files in /etc/ringcached, where options such as `auth-file` and `tls-cert` can use them.
 existingSecret: ""
 secret: ""
 
-# Options for the nodes, named as in `ringcached --help`, for example `connections: 4096`. You can only set
-# `copies` when you first install the chart. Set `memory` above, because the container's limit depends on it.
+# Options for the nodes, named as in `ringcached --help`, for example `connections: 4096`. A running cluster
+# keeps its `copies` and `strict-quorum` until you also run `ringcached config set` in one of the pods.
+# Set `memory` above, because the container's limit depends on it.
 options:
   # How long the cluster waits for a pod to come back before it moves that pod's keys to the others.
   grace: 1m
