@@ -124,3 +124,11 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "the certificate that {{ $labels.instance }} presents to {{ $labels.use }} expires within two weeks"
+
+      - alert: RingcachedRemoteBehind
+        expr: >
+          max by (remote) (ringcached_remote_lag_seconds > 60 or ringcached_remote_inbound_lag_seconds > 60)
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "invalidations to or from {{ $labels.remote }} are behind, so stale values may be served"

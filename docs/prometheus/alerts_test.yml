@@ -129,3 +129,18 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, instance: a, use: nodes }
             exp_annotations: { summary: "the certificate that a presents to nodes expires within two weeks" }
+
+  - name: a remote falls behind
+    interval: 1m
+    input_series:
+      - series: 'ringcached_remote_lag_seconds{instance="a",remote="eu"}'
+        values: "0+60x20"
+      - series: 'ringcached_remote_inbound_lag_seconds{instance="a",remote="eu"}'
+        values: "1x20"
+    alert_rule_test:
+      - { eval_time: 5m, alertname: RingcachedRemoteBehind, exp_alerts: [] }
+      - eval_time: 10m
+        alertname: RingcachedRemoteBehind
+        exp_alerts:
+          - exp_labels: { severity: warning, remote: eu }
+            exp_annotations: { summary: "invalidations to or from eu are behind, so stale values may be served" }

@@ -45,6 +45,7 @@ const FILES: &[(&str, &str, &str)] = files![
     "metrics.js" SCRIPT,
     "nodes.js" SCRIPT,
     "pages.js" SCRIPT,
+    "remotes.js" SCRIPT,
     "ring.js" SCRIPT,
     "slow.js" SCRIPT,
     "table.js" SCRIPT,

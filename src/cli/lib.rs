@@ -79,6 +79,8 @@ enum CliCommand {
     Delete(operator::DeleteArgs),
     /// Delete every item in the cluster
     Flush(operator::FlushArgs),
+    /// Copy all items from running memcached servers, or from another cluster
+    Import(Box<operator::ImportArgs>),
     /// Print memcached's statistics for one node
     Stats(operator::StatsArgs),
     /// See how keys are spread over the nodes, and what a change would move
@@ -180,6 +182,7 @@ impl CliCommand {
             Self::Set(args) => operator::set(args),
             Self::Delete(args) => operator::delete(args),
             Self::Flush(args) => operator::flush(args),
+            Self::Import(args) => operator::import(args),
             Self::Stats(args) => operator::stats(args),
             Self::Lock(args) => operator::lock(args),
             Self::Lead(args) => operator::lead(args),

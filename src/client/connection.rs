@@ -4,7 +4,7 @@
 use super::ClientError;
 use super::near::NearCache;
 use super::reply::{MetaReply, invalid};
-use bytes::{Buf, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 use ringcached_protocol::memcache::ChangeNotice;
 use ringcached_sync::Locked;
 use std::collections::VecDeque;
@@ -70,6 +70,9 @@ struct Waiting {
     since: Instant,
     count: u32,
     replies: Vec<MetaReply>,
+    /// The bytes that one reply may have, and those that are left for all values.
+    reply_bytes_max: usize,
+    room_bytes: usize,
     answer: oneshot::Sender<Vec<MetaReply>>,
 }
 
@@ -115,6 +118,17 @@ impl PipelinedConnection {
         count: u32,
         write: impl FnOnce(&mut Vec<u8>),
     ) -> Result<Vec<MetaReply>, ClientError> {
+        self.request_within(count, usize::MAX, write).await
+    }
+
+    /// Does what [`Self::request`] does, for a server that is not trusted with more than `room_bytes`.
+    /// Values beyond them are left out, and a single larger reply ends the connection.
+    pub(super) async fn request_within(
+        &self,
+        count: u32,
+        room_bytes: usize,
+        write: impl FnOnce(&mut Vec<u8>),
+    ) -> Result<Vec<MetaReply>, ClientError> {
         let queue = &self.queue;
         let Ok(room) = queue.room.acquire_many(count.min(REQUESTS_MAX)).await else {
             return Err(self.end_or("it is closed"));
@@ -129,7 +143,15 @@ impl PipelinedConnection {
             write(&mut state.output);
             let since = Instant::now();
             let replies = Vec::with_capacity(count as usize);
-            state.waiting.push_back(Waiting { since, count, replies, answer });
+            let reply_bytes_max = room_bytes.saturating_add(READ_BYTES);
+            state.waiting.push_back(Waiting {
+                since,
+                count,
+                replies,
+                reply_bytes_max,
+                room_bytes,
+                answer,
+            });
             // There is room again when the replies are here, even if nobody waits for them any more.
             room.forget();
             if is_first {
@@ -204,11 +226,15 @@ impl RequestQueue {
             if let Some(near) = &self.near {
                 self.take_notices(near, input);
             }
-            let Some(reply) = MetaReply::take(input)? else { return Ok(()) };
+            let Some(mut reply) = MetaReply::take(input)? else {
+                return self.check_incomplete(input);
+            };
             let mut state = self.state.locked();
             let Some(first) = state.waiting.front_mut() else {
                 return Err(ClientError::UnmatchedReply);
             };
+            reply.value.take_if(|value| value.len() > first.room_bytes);
+            first.room_bytes -= reply.value.as_ref().map_or(0, Bytes::len);
             first.replies.push(reply);
             if first.replies.len() == first.count as usize
                 && let Some(Waiting { count, replies, answer, .. }) = state.waiting.pop_front()
@@ -219,6 +245,15 @@ impl RequestQueue {
                 let _ = answer.send(replies);
             }
         }
+    }
+
+    /// Refuses the start of a reply that is too long for its request.
+    fn check_incomplete(&self, input: &[u8]) -> Result<(), ClientError> {
+        let bytes_max = || self.state.locked().waiting.front().map_or(0, |it| it.reply_bytes_max);
+        if input.len() > READ_BYTES && input.len() > bytes_max() {
+            return Err(invalid(&input[..100]));
+        }
+        Ok(())
     }
 
     /// Takes the notices of changes, which no request has asked for one by one.

@@ -45,9 +45,11 @@ mod error;
 mod fetch;
 #[cfg(feature = "json")]
 mod json;
+mod key_dump;
 mod lock;
 mod near;
 mod node;
+mod remote;
 mod reply;
 mod request;
 mod ring;
@@ -65,7 +67,9 @@ pub use tokio_rustls::rustls;
 #[doc(hidden)]
 pub mod internal {
     pub use crate::embedded::{EmbeddedNode, embedded_client};
+    pub use crate::key_dump::{DumpedKey, KeyDump};
     pub use crate::node::Redacted;
+    pub use crate::remote::{ImportOutcome, RemoteItem, RemoteServer, ServerSoftware};
     pub use crate::ring::{ClusterRing, RingMember, RingStatistics};
     pub use crate::topology::send_command;
 }

@@ -3,12 +3,14 @@
 use super::ClientError;
 use super::connection::PipelinedConnection;
 use super::near::NearCache;
-use super::reply::{MetaReply, ReplyStatus};
+use super::reply::{MetaReply, ReplyStatus, invalid};
+use bytes::BytesMut;
 use ringcached_protocol::memcache::ChangeNotice;
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::{Duration, Instant};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
@@ -18,6 +20,9 @@ use tokio_rustls::rustls::pki_types::ServerName;
 
 /// How long a node that could not be reached is left alone.
 const REST: Duration = Duration::from_millis(100);
+
+/// The reply to a login is one short line.
+const LOGIN_REPLY_BYTES_MAX: u64 = 256;
 
 /// A node and the connections that all requests to it share.
 #[derive(Debug)]
@@ -55,10 +60,8 @@ impl ServerNode {
         tls_name: Option<&str>,
         options: &Arc<Options>,
     ) -> Arc<Self> {
-        let host = address.rsplit_once(':').map_or(&*address, |(host, _)| host);
-        let host = host.trim_start_matches('[').trim_end_matches(']');
         Arc::new(Self {
-            tls_name: tls_name.unwrap_or(host).to_owned(),
+            tls_name: tls_name.unwrap_or(host_of(&address)).to_owned(),
             address,
             options: Arc::clone(options),
             connections: (0..options.connections + 2)
@@ -153,30 +156,8 @@ impl ServerNode {
 
     async fn connect(&self, number: usize) -> Result<PipelinedConnection, ClientError> {
         let near = self.options.near.clone().filter(|_| number > self.options.connections);
-        let failed = |why: io::Error| ClientError::Unreachable {
-            address: self.address.clone(),
-            cause: why.into(),
-        };
-        let stream = TcpStream::connect(&self.address).await.map_err(failed)?;
-        stream.set_nodelay(true).map_err(failed)?;
-        let reply_timeout = self.options.timeout;
-        let connection = match &self.options.tls {
-            None => PipelinedConnection::start(stream, reply_timeout, near.clone()),
-            Some(tls) => {
-                let stream = tls.connect(&self.tls_name, stream).await;
-                let stream = stream.map_err(|why| ClientError::Tls(why.into()))?;
-                PipelinedConnection::start(stream, reply_timeout, near.clone())
-            }
-        };
-        if let Some((name, Redacted(password))) = &self.options.user {
-            let pair = format!("{name} {password}");
-            // A node without users stores this as an item, which has expired already.
-            let login = format!("set auth 0 -1 {}\r\n{pair}\r\n", pair.len());
-            let replies = connection.request(1, |out| out.extend_from_slice(login.as_bytes()));
-            if let Some(ReplyStatus::Refused(why)) = replies.await?.pop().map(|it| it.status) {
-                return Err(ClientError::refused(why));
-            }
-        }
+        let stream = self.options.open_stream(&self.address, &self.tls_name).await?;
+        let connection = PipelinedConnection::start(stream, self.options.timeout, near.clone());
         if let Some(near) = near {
             let replies = connection.request(1, |out| out.extend_from_slice(b"watch changes\r\n"));
             if let Some(ReplyStatus::Refused(why)) = replies.await?.pop().map(|it| it.status) {
@@ -199,6 +180,65 @@ pub(super) struct Options {
     pub(super) user: Option<(String, Redacted)>,
     pub(super) tls: Option<ClientTls>,
     pub(super) near: Option<Arc<NearCache>>,
+}
+
+/// A connection with or without TLS.
+pub(super) trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<S: AsyncRead + AsyncWrite + Send + Unpin> ByteStream for S {}
+
+impl Options {
+    /// Connects to a server, and logs in. The caller limits the time.
+    pub(super) async fn open_stream(
+        &self,
+        address: &str,
+        tls_name: &str,
+    ) -> Result<Box<dyn ByteStream>, ClientError> {
+        let failed = |why: io::Error| ClientError::Unreachable {
+            address: address.to_owned(),
+            cause: why.into(),
+        };
+        let stream = TcpStream::connect(address).await.map_err(failed)?;
+        stream.set_nodelay(true).map_err(failed)?;
+        let mut stream: Box<dyn ByteStream> = match &self.tls {
+            None => Box::new(stream),
+            Some(tls) => {
+                let stream = tls.connect(tls_name, stream).await;
+                Box::new(stream.map_err(|why| ClientError::Tls(why.into()))?)
+            }
+        };
+        if let Some((name, Redacted(password))) = &self.user {
+            log_in(&mut stream, &format!("{name} {password}")).await?;
+        }
+        Ok(stream)
+    }
+}
+
+async fn log_in(stream: &mut impl ByteStream, credentials: &str) -> Result<(), ClientError> {
+    // A node without users stores this as an item, which has expired already.
+    let login = format!("set auth 0 -1 {}\r\n{credentials}\r\n", credentials.len());
+    stream.write_all(login.as_bytes()).await.map_err(ClientError::disconnected)?;
+    stream.flush().await.map_err(ClientError::disconnected)?;
+    let mut input = BytesMut::new();
+    let mut stream = stream.take(LOGIN_REPLY_BYTES_MAX);
+    loop {
+        if let Some(reply) = MetaReply::take(&mut input)? {
+            return reply.accepted().map(drop);
+        }
+        match stream.read_buf(&mut input).await.map_err(ClientError::disconnected)? {
+            0 if input.is_empty() => {
+                return Err(ClientError::disconnected(io::ErrorKind::UnexpectedEof.into()));
+            }
+            0 => return Err(invalid(&input)),
+            _ => {}
+        }
+    }
+}
+
+/// The host of a `host:port`.
+pub(super) fn host_of(address: &str) -> &str {
+    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+    host.trim_start_matches('[').trim_end_matches(']')
 }
 
 /// A password or secret, which debug output does not show.

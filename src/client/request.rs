@@ -1,7 +1,7 @@
 //! Writes meta commands.
 
 use super::ClientError;
-use ringcached_protocol::item::Key;
+use ringcached_protocol::item::{KEY_BYTES_MAX, Key};
 use ringcached_protocol::memcache::KeyText;
 use ringcached_protocol::memcache::text::reply::CRLF;
 use std::collections::hash_map::RandomState;
@@ -25,6 +25,14 @@ impl<'a> WireKey<'a> {
     pub(super) fn new(key: &'a [u8]) -> Result<Self, ClientError> {
         Key::new(key).map_err(|_| ClientError::InvalidKey)?;
         Ok(Self { key, is_plain: KeyText::is_plain(key) })
+    }
+
+    /// A key that another cache or its clients have chosen. None if no line can name it: servers limit
+    /// the length of base64 as they do that of a key.
+    pub(super) fn of_any_client(key: &'a [u8]) -> Option<Self> {
+        Key::new(key).ok()?;
+        let is_plain = !key.iter().any(|byte| b" \r\n\0".contains(byte));
+        (is_plain || key.len().div_ceil(3) * 4 <= KEY_BYTES_MAX).then_some(Self { key, is_plain })
     }
 
     /// Writes a command without a value. The flags begin with a space.

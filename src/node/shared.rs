@@ -17,12 +17,13 @@ use crate::observe::watch::Watchers;
 use crate::peers::ClusterPeers;
 use crate::peers::transfers::Transfers;
 use crate::rate_limit::RateLimits;
+use crate::remotes::Remotes;
 use crate::settings::Settings;
 use crate::settings::write_ack::WriteAck;
 use crate::shared_view::SharedView;
 use ringcached_cluster::{ClusterSettings, Member, NodeState, ReadFrom};
 use ringcached_net::Budget;
-use ringcached_protocol::item::{Timestamp, VERSION_UNIX_MS_MAX, Version};
+use ringcached_protocol::item::{KEY_BYTES_MAX, Timestamp, VERSION_UNIX_MS_MAX, Version};
 use ringcached_report::LargeKey;
 use ringcached_ring::NodeId;
 use ringcached_store::Store;
@@ -82,6 +83,8 @@ pub struct Shared {
     pub store: Store,
     /// Copies of other nodes' hot items.
     pub(crate) mirrors: Mirrors,
+    /// The other caches that are told of changes.
+    pub(crate) remotes: Remotes,
     /// The current owners of every key.
     pub view: SharedView,
     /// The other nodes.
@@ -170,6 +173,7 @@ impl Shared {
         Self {
             store,
             mirrors: Mirrors::default(),
+            remotes: Remotes::new(ticks()),
             view,
             cluster,
             is_joinable: false,
@@ -270,6 +274,16 @@ impl Shared {
         (self.ticks)()
     }
 
+    /// The current time by the clock of versions, which all nodes share.
+    pub(crate) fn cluster_time(&self) -> Timestamp {
+        self.store.version_time(self.now())
+    }
+
+    /// The generation under which the other nodes know this one.
+    pub(crate) fn generation(&self) -> u64 {
+        self.cluster.overview().info.as_ref().map_or(self.started.unix_ms(), |info| info.generation)
+    }
+
     /// The clocks that other nodes are told.
     pub(crate) fn clocks(&self) -> Clocks {
         Clocks { wall_ms: (self.wall_ms)(), version_ms: self.unix_ms() }
@@ -367,11 +381,18 @@ impl Shared {
     /// Applies a flush that another node announced. Returns false if no valid clock can have made
     /// its version.
     pub(crate) fn apply_flush(&self, floor: Version) -> bool {
-        if floor.unix_ms() > VERSION_UNIX_MS_MAX {
+        self.apply_prefix_flush(b"", floor)
+    }
+
+    /// Does what [`Self::apply_flush`] does, for the keys with a prefix.
+    pub(crate) fn apply_prefix_flush(&self, prefix: &[u8], floor: Version) -> bool {
+        if floor.unix_ms() > VERSION_UNIX_MS_MAX || prefix.len() > KEY_BYTES_MAX {
             return false;
         }
-        self.cluster.note_flush_announced(floor);
-        self.store.raise_floor(floor);
+        if prefix.is_empty() {
+            self.cluster.note_flush_announced(floor);
+        }
+        self.store.raise_prefix_floor(prefix, floor);
         true
     }
 
@@ -425,7 +446,7 @@ impl Shared {
 
 impl ClusterTime for Shared {
     fn unix_ms(&self) -> u64 {
-        self.store.version_time(self.now()).unix_ms()
+        self.cluster_time().unix_ms()
     }
 
     fn observe_time(&self, unix_ms: u64) {

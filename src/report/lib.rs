@@ -12,6 +12,7 @@ mod latency;
 mod node;
 mod problem;
 mod reload;
+mod remote;
 mod seen;
 mod settings;
 mod summary;
@@ -32,6 +33,7 @@ pub use node::{
 };
 pub use problem::{Health, Problem, Severity};
 pub use reload::ReloadReport;
+pub use remote::RemoteReport;
 pub use seen::SeenEvents;
 pub use settings::SettingsReport;
 pub use versioned::Versioned;

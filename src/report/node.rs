@@ -1,6 +1,6 @@
 //! The report of one node.
 
-use super::{Delay, Departure, SettingsReport, TransferReport};
+use super::{Delay, Departure, RemoteReport, SettingsReport, TransferReport};
 use serde::{Deserialize, Serialize};
 
 /// The report of one node. Rates and latencies are those of the last ten seconds.
@@ -48,6 +48,8 @@ pub struct NodeReport {
     pub nearest_round_trip_s: Option<f64>,
     /// The last `flush_all` that a client sent to this node. Null if there was none.
     pub last_flush: Option<FlushReport>,
+    /// How far the node has got with passing changes on.
+    pub remotes: Vec<RemoteReport>,
     /// Machines that keep trying to talk to this node as a peer, and are turned away.
     pub rejected_peers: Vec<RejectedPeer>,
     /// When the TLS certificate for clients expires, in seconds since 1970.

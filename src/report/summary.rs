@@ -21,6 +21,7 @@ impl ClusterReport {
         self.traffic = traffic(reports().map(|report| &report.traffic), &self.latencies);
         self.failures = failures(reports().map(|report| &report.failures));
         self.misses = misses(reports().map(|report| &report.misses), &self.traffic);
+        self.remotes = self.sum_of_remotes();
         self.lists = merge(lists);
     }
 }

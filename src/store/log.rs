@@ -252,7 +252,7 @@ impl RecordLog {
         if record.is_tombstone() || shared.is_retired(record) {
             return self.remove(shared, hash, place);
         }
-        let is_flushed = shared.is_flushed(record.version());
+        let is_flushed = shared.is_flushed(record);
         let reason = if is_flushed { MissReason::Flushed } else { MissReason::Expired };
         shared.misses.note_removal(hash, reason);
         self.counts.expired += 1;

@@ -11,10 +11,13 @@ use super::memory::Memory;
 use super::merge::IN_FLIGHT_MS;
 use super::misses::MissTracker;
 use super::pool::Pool;
+use super::prefix_floors::PrefixFloors;
 use super::recent_reads::ReadLog;
 use super::record::{KeyRoom, Record};
 use super::retired::Retired;
-use ringcached_protocol::item::{COUNTS_GRANTED, HashedKey, Timestamp, VERSION_AHEAD_MS, Version};
+use ringcached_protocol::item::{
+    COUNTS_GRANTED, HashedKey, Key, Outcome, Timestamp, VERSION_AHEAD_MS, Version,
+};
 use ringcached_ring::KeyHash;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -29,6 +32,7 @@ pub(super) struct StoreShared {
     pub(super) digests: Digests,
     pub(super) forgotten: Forgotten,
     pub(super) retired: Retired,
+    pub(super) prefix_floors: PrefixFloors,
     pub(super) evictions: Evictions,
     pub(super) recent_reads: ReadLog,
     pub(super) misses: MissTracker,
@@ -63,6 +67,7 @@ impl StoreShared {
             digests: Digests::new(slot_bits),
             forgotten: Forgotten::new(slot_bits, memory),
             retired: Retired::new(slot_bits),
+            prefix_floors: PrefixFloors::default(),
             evictions: Evictions::default(),
             recent_reads: ReadLog::default(),
             misses,
@@ -158,8 +163,43 @@ impl StoreShared {
     }
 
     #[inline]
-    pub(super) fn is_flushed(&self, version: Version) -> bool {
-        version.0 <= self.floor.load(Ordering::Acquire)
+    pub(super) fn is_version_flushed(&self, key: Key<'_>, version: Version) -> bool {
+        version <= self.floor()
+            || self.prefix_floors.may_cover(version) && version <= self.floor_of(key.bytes())
+    }
+
+    #[inline]
+    pub(super) fn is_flushed(&self, record: Record<'_>) -> bool {
+        record.version() <= self.floor()
+            || self.prefix_floors.may_cover(record.version()) && self.has_flushed_prefix(record)
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn has_flushed_prefix(&self, record: Record<'_>) -> bool {
+        record.version() <= self.prefix_floors.of(record.key(&mut KeyRoom::new()).bytes())
+    }
+
+    /// The version up to which all keys that begin with these bytes are flushed.
+    pub(super) fn floor_of(&self, key: &[u8]) -> Version {
+        self.floor().max(self.prefix_floors.of(key))
+    }
+
+    pub(super) fn raise_prefix_floor(&self, prefix: &[u8], floor: Version) {
+        let common = self.prefix_floors.raise(prefix, floor, self.floor());
+        self.raise_floor(common.unwrap_or_default());
+    }
+
+    /// Why a value from another cache may not be stored under a key, if it may not:
+    /// see [`StoreMode::Import`](ringcached_protocol::item::StoreMode::Import).
+    #[cold]
+    pub(super) fn import_refusal(&self, key: HashedKey<'_>, since: Version) -> Option<Outcome> {
+        let floor = self.floor_of(key.bytes());
+        if self.version_of(key).0 > floor {
+            return Some(Outcome::NotStored);
+        }
+        let forgotten = self.forgotten.highest(self.digests.slot(key.hash) as u32);
+        (forgotten.max(floor) >= since).then_some(Outcome::Exists)
     }
 
     /// Whether the record only waits for a purge.
@@ -177,7 +217,7 @@ impl StoreShared {
     /// Whether the record was flushed or retired, together with all older ones of its slot.
     #[inline]
     fn is_dropped(&self, record: Record<'_>) -> bool {
-        self.is_flushed(record.version()) || self.is_retired(record)
+        self.is_flushed(record) || self.is_retired(record)
     }
 
     /// Whether the item has expired, or was flushed or retired.
@@ -234,6 +274,7 @@ impl StoreShared {
         before.unwrap_or_else(|free| free).max(least)
     }
 
+    #[inline]
     pub(super) fn floor(&self) -> Version {
         Version(self.floor.load(Ordering::Acquire))
     }

@@ -20,7 +20,8 @@ use super::record::{INLINE_VALUE_BYTES_MAX, NewRecord, Payload, Record};
 use super::shared::StoreShared;
 use ringcached_protocol::item::{
     Effect, ExistingItem, Expiry, HashedKey, ItemDraft, Meta, NewValue, Op, Outcome, RecacheState,
-    ReplicatedBody, ReplicatedItem, Timestamp, VERSION_UNIX_MS_MAX, Version, VersionClock, decide,
+    ReplicatedBody, ReplicatedItem, StoreMode, StoreOp, Timestamp, VERSION_UNIX_MS_MAX, Version,
+    VersionClock, decide,
 };
 use std::cmp::Ordering;
 
@@ -73,6 +74,12 @@ impl Stripe {
         visit: impl FnOnce(Outcome, Option<&StoredItem<'_>>) -> R,
     ) -> R {
         let present = self.find(shared, request, matches!(op, Op::Arithmetic(_)));
+        if let Op::Store(StoreOp { mode: StoreMode::Import, compare, .. }) = *op
+            && let Some(refusal) =
+                shared.import_refusal(request.key, Version(compare.unwrap_or_default()))
+        {
+            return visit(refusal, None);
+        }
         let ruling = decide(op, present.as_ref().map(|present| &present.old), request.now);
         match ruling.effect {
             Effect::Leave | Effect::Remove
@@ -389,7 +396,7 @@ impl Stripe {
         let slot = shared.digests.slot(request.key.hash) as u32;
         let is_retired =
             shared.retired.may_cover(version) && shared.retired.covers(slot as usize, version);
-        if shared.is_flushed(version) || is_retired {
+        if shared.is_version_flushed(request.key.key, version) || is_retired {
             return MergeOutcome::Outdated;
         }
         // No clock produces such a version, and accepting it would leave no versions for later

@@ -3,6 +3,7 @@
 
 use super::frame::{FRAME_PREFIX_BYTES, append_frame};
 use super::message::{Execute, Executed, Message, ReplicaBody, ReplicaItem, Replicate};
+use super::outbox::{OUTBOX_TARGETS_MAX, OutboxReport};
 use crate::frame::FRAME_BYTES_MAX;
 use bincode::config::{Configuration, Limit, LittleEndian, Varint};
 use bincode::de::BorrowDecoder;
@@ -160,6 +161,16 @@ fn key<'de, D: BorrowDecoder<'de>>(decoder: &mut D) -> Result<&'de [u8], Bincode
     if key.len() > KEY_BYTES_MAX { Err(BincodeError::LimitExceeded) } else { Ok(key) }
 }
 
+impl<'de, C> BorrowDecode<'de, C> for OutboxReport {
+    fn borrow_decode<D: BorrowDecoder<'de, Context = C>>(d: &mut D) -> Result<Self, BincodeError> {
+        Ok(Self {
+            started_ms: BorrowDecode::borrow_decode(d)?,
+            is_closed: BorrowDecode::borrow_decode(d)?,
+            targets: list(d, OUTBOX_TARGETS_MAX)?,
+        })
+    }
+}
+
 impl<'de, C> BorrowDecode<'de, C> for Execute<'de> {
     fn borrow_decode<D: BorrowDecoder<'de, Context = C>>(d: &mut D) -> Result<Self, BincodeError> {
         Ok(Self {
@@ -201,6 +212,7 @@ impl<'de, C> BorrowDecode<'de, C> for ReplicaItem<'de> {
             version: BorrowDecode::borrow_decode(d)?,
             left_s: BorrowDecode::borrow_decode(d)?,
             body: Option::<ReplicaBody<'de>>::borrow_decode(d)?,
+            queued: BorrowDecode::borrow_decode(d)?,
         })
     }
 }

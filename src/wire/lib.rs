@@ -10,6 +10,7 @@ pub mod gossip;
 mod hello;
 mod info;
 mod message;
+mod outbox;
 mod request;
 mod rings;
 mod settings;
@@ -33,7 +34,8 @@ pub use message::{
     PhaseApplied, ReadLease, RecentReads, ReplicaBody, ReplicaItem, Replicate, Role, SyncAnswer,
     SyncDone,
 };
+pub use outbox::{KeyChange, OUTBOX_TARGETS_MAX, OutboxReport, QueuedChange, TargetProgress};
 pub use request::{ForwardedRequest, MirrorRequest, MirrorTerms, Reply};
 pub use rings::{RingDecodeError, decode_rings, encode_rings};
-pub use sync::{ForgottenSlot, ListedItem, SYNC_ENTRIES_MAX, Verdict};
+pub use sync::{ForgottenSlot, ListedItem, PrefixFlush, SYNC_ENTRIES_MAX, Verdict};
 pub use version::{MESSAGES, PROTOCOL_VERSION, Versions, knows_message};

@@ -1,5 +1,6 @@
 //! Messages between nodes. Values are borrowed from the frame that they arrived in.
 
+use super::outbox::{OutboxReport, QueuedChange};
 use super::request::{ForwardedRequest, Reply};
 use bincode::{BorrowDecode, Encode};
 
@@ -21,7 +22,7 @@ pub enum Message<'a> {
     /// The receiver has been sent all data that the sender had for it.
     SyncDone(SyncDone<'a>),
     /// Flush all items up to a version.
-    Flush(Flush),
+    Flush(Flush<'a>),
     /// Follow these rings.
     ApplyPhase(ApplyPhase<'a>),
     /// The sender follows the rings, and has not finished what their phase asks for. A refusing
@@ -53,6 +54,8 @@ pub enum Message<'a> {
     RevokeReadLease(ReadLease),
     /// These items have changed.
     Invalidate(Invalidate<'a>),
+    /// How far the sender has got with passing changes on to remote caches.
+    OutboxReport(OutboxReport),
 }
 
 /// Client requests to be executed in order.
@@ -125,6 +128,9 @@ pub struct ReplicaItem<'a> {
     pub left_s: u32,
     /// Flags, token and value. `None` for a tombstone.
     pub body: Option<ReplicaBody<'a>>,
+    /// The entry that the write has made in the sender's outbox. The receiver keeps it, in case the
+    /// sender fails.
+    pub queued: Option<QueuedChange>,
 }
 
 /// The parts of an item that a tombstone lacks.
@@ -214,6 +220,8 @@ pub struct SyncDone<'a> {
     /// The ids of all other nodes that are live in the sender's view, eight bytes each. The
     /// receiver may not know them yet, and they may have data for it.
     pub live: &'a [u8],
+    /// The flushes of prefixes, as [`PrefixFlush`](crate::PrefixFlush) encodes them.
+    pub prefix_flushes: &'a [u8],
 }
 
 /// The rings that the sender follows.
@@ -339,9 +347,11 @@ pub struct NeverServed {
 /// Removes all items up to a version. The answer is an [`Ack`], once the receiver has applied the
 /// flush. It refuses as long as a node that it considers down has a read lease from it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
-pub struct Flush {
+pub struct Flush<'a> {
     /// The call number.
     pub call: u32,
     /// The version.
     pub floor: u64,
+    /// What the keys begin with; empty for all items.
+    pub prefix: &'a [u8],
 }

@@ -80,8 +80,14 @@ impl<V> Reply<V> {
 }
 
 /// Enums without fields are encoded as their position in these lists.
-const STORE_MODES: [StoreMode; 5] =
-    [StoreMode::Set, StoreMode::Add, StoreMode::Replace, StoreMode::Append, StoreMode::Prepend];
+const STORE_MODES: [StoreMode; 6] = [
+    StoreMode::Set,
+    StoreMode::Add,
+    StoreMode::Replace,
+    StoreMode::Append,
+    StoreMode::Prepend,
+    StoreMode::Import,
+];
 
 const COUNT_KINDS: [CountKind; 2] = [CountKind::Increment, CountKind::Decrement];
 
@@ -149,6 +155,7 @@ enum WireOp<'a> {
         drop_value: bool,
         flags: u32,
         expiry: Option<u32>,
+        is_from_remote: bool,
     },
     Count {
         kind: u8,
@@ -184,9 +191,15 @@ impl<'a> WireOp<'a> {
                 let vivify = word(vivify);
                 Self::Store { mode, flags, expiry, compare, cas, invalidate, vivify, value }
             }
-            Op::Delete(Delete { compare, cas, invalidate, drop_value, flags, expiry }) => {
-                Self::Delete { compare, cas, invalidate, drop_value, flags, expiry: word(expiry) }
-            }
+            Op::Delete(delete) => Self::Delete {
+                compare: delete.compare,
+                cas: delete.cas,
+                invalidate: delete.invalidate,
+                drop_value: delete.drop_value,
+                flags: delete.flags,
+                expiry: word(delete.expiry),
+                is_from_remote: delete.is_from_remote,
+            },
             Op::Arithmetic(Count { kind, delta, compare, cas, vivify, touch }) => {
                 let kind = position(&COUNT_KINDS, kind);
                 let vivify = vivify.map(|(number, expiry)| (number, expiry.to_word()));
@@ -211,9 +224,25 @@ impl<'a> WireOp<'a> {
                 let vivify = time(vivify);
                 Op::Store(StoreOp { mode, flags, expiry, value, compare, cas, invalidate, vivify })
             }
-            Self::Delete { compare, cas, invalidate, drop_value, flags, expiry } => {
+            Self::Delete {
+                compare,
+                cas,
+                invalidate,
+                drop_value,
+                flags,
+                expiry,
+                is_from_remote,
+            } => {
                 let expiry = time(expiry);
-                Op::Delete(Delete { compare, cas, invalidate, drop_value, flags, expiry })
+                Op::Delete(Delete {
+                    compare,
+                    cas,
+                    invalidate,
+                    drop_value,
+                    flags,
+                    expiry,
+                    is_from_remote,
+                })
             }
             Self::Count { kind, delta, compare, cas, vivify, touch } => {
                 let kind = variant(&COUNT_KINDS, kind)?;

@@ -1,5 +1,4 @@
-//! The lists in the messages of a slot sync. Their entries have a fixed length, so a list is read in
-//! place and needs no memory.
+//! The lists in the messages of a slot sync. A list is read in place, and needs no memory.
 
 use crate::DecodeError;
 use ringcached_protocol::item::Version;
@@ -51,6 +50,36 @@ impl ListedItem {
             is_tombstone: entry[20] & Self::TOMBSTONE != 0,
             is_won: entry[20] & Self::WON != 0,
         }))
+    }
+}
+
+/// A flush of the keys with one prefix, in a [`SyncDone`](crate::SyncDone).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PrefixFlush<'a> {
+    /// What the keys begin with. It is no longer than a key.
+    pub prefix: &'a [u8],
+    /// Their items up to this version are gone.
+    pub floor: Version,
+}
+
+impl<'a> PrefixFlush<'a> {
+    /// Appends the entry to a list.
+    pub fn append_to(self, list: &mut Vec<u8>) {
+        list.extend(self.floor.0.to_le_bytes());
+        list.push(self.prefix.len() as u8);
+        list.extend(self.prefix);
+    }
+
+    /// Reads the entries of a list, as far as they are complete.
+    pub fn read_list(mut list: &'a [u8]) -> impl Iterator<Item = Self> {
+        let next = move || {
+            let (floor, rest) = list.split_first_chunk()?;
+            let (&len, rest) = rest.split_first()?;
+            let (prefix, rest) = rest.split_at_checked(len.into())?;
+            list = rest;
+            Some(Self { prefix, floor: Version(u64::from_le_bytes(*floor)) })
+        };
+        std::iter::from_fn(next).take(SYNC_ENTRIES_MAX)
     }
 }
 

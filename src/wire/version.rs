@@ -28,7 +28,7 @@ pub const PROTOCOL_VERSION: u16 = 9;
 const PROTOCOL_VERSION_MIN: u16 = 9;
 
 /// Versions that added messages, each with the number of all its messages.
-pub const MESSAGES: [(u16, u8); 1] = [(9, 23)];
+pub const MESSAGES: [(u16, u8); 1] = [(9, 24)];
 
 /// A range of protocol versions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -24,6 +24,7 @@ mod partitions;
 mod privileges;
 mod prometheus;
 mod promtool;
+mod remotes;
 #[path = "../support/mod.rs"]
 mod support;
 mod tools;

@@ -126,8 +126,10 @@ fn every_panel_and_every_rule_has_data() {
     assert!(rules.len() > 10);
     for (name, query) in &rules {
         for metric in metrics_in(query) {
-            // Only nodes with TLS export this metric.
-            if metric != "ringcached_certificate_expiry_timestamp_seconds" {
+            // Only nodes with TLS or with remotes export these metrics.
+            if metric != "ringcached_certificate_expiry_timestamp_seconds"
+                && !metric.starts_with("ringcached_remote_")
+            {
                 wait_until(&format!("{name}: {metric}"), || !prometheus.series(metric).is_empty());
             }
         }

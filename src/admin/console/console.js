@@ -11,6 +11,7 @@ import { Members } from "./members.js";
 import { Metrics } from "./metrics.js";
 import { byName, consoleLink } from "./nodes.js";
 import { startNavigation } from "./pages.js";
+import { Remotes } from "./remotes.js";
 import { Ring } from "./ring.js";
 import { SlowRequests } from "./slow.js";
 import { Totals } from "./totals.js";
@@ -33,6 +34,7 @@ const panels = [
     ring,
     metrics,
     new Transfers(),
+    new Remotes(),
     new MissReasons(),
     new Lists(),
     new SlowRequests(),

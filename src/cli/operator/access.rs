@@ -50,6 +50,47 @@ pub(super) struct Access {
     password_file: Option<PathBuf>,
 }
 
+/// TLS and login options for the servers that an import reads from.
+#[derive(Clone, Debug, Args)]
+#[expect(clippy::struct_field_names, reason = "they are the names of the flags")]
+pub(super) struct SourceAccess {
+    /// Connect to the old servers with TLS, and trust these CA certificates
+    #[arg(long, value_name = "FILE")]
+    from_ca: Option<PathBuf>,
+
+    /// Client certificate for the old servers
+    #[arg(long, value_name = "FILE", requires_all = ["from_key", "from_ca"])]
+    from_cert: Option<PathBuf>,
+
+    /// Private key for --from-cert
+    #[arg(long, value_name = "FILE", requires = "from_cert")]
+    from_key: Option<PathBuf>,
+
+    /// User to log in as on the old servers
+    #[arg(long, value_name = "NAME", requires = "from_password_file")]
+    from_user: Option<String>,
+
+    /// File with the password for --from-user
+    #[arg(long, value_name = "PATH", requires = "from_user")]
+    from_password_file: Option<PathBuf>,
+}
+
+impl SourceAccess {
+    /// A client with these options.
+    pub(super) fn builder(&self) -> Result<ClientBuilder, CliError> {
+        let Self {
+            from_ca: ca,
+            from_cert: cert,
+            from_key: key,
+            from_user: user,
+            from_password_file,
+        } = self.clone();
+        let access = Access { tls: false, ca, cert, key, user, password_file: from_password_file };
+        let reword = |why: CliError| why.reworded(why.to_string().replacen("--", "--from-", 1));
+        access.builder().map_err(reword)
+    }
+}
+
 impl Access {
     /// A client with these options.
     pub(super) fn builder(&self) -> Result<ClientBuilder, CliError> {

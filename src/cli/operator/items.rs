@@ -175,6 +175,10 @@ impl ClientPort {
         &self.address
     }
 
+    pub(super) fn builder(&self) -> &ClientBuilder {
+        &self.builder
+    }
+
     /// Sends a command that replies with statistics or with `OK`, and returns the statistics.
     pub(crate) fn ask(&self, command: &str) -> Result<String, CliError> {
         block_on(&self.address, send_command(&self.builder, &self.address, command))
@@ -190,7 +194,7 @@ fn block_on<T>(
 }
 
 /// The error of a command, with advice.
-fn explained(address: &str, why: ClientError) -> CliError {
+pub(super) fn explained(address: &str, why: ClientError) -> CliError {
     match why {
         ClientError::InvalidKey => CliError::usage(why),
         ClientError::TimedOut => CliError::timed_out(format!("{address} did not answer in time")),

@@ -7,6 +7,7 @@ mod dismiss;
 mod drain;
 mod flush;
 mod http;
+mod import;
 mod items;
 mod key_copies;
 mod lock;
@@ -25,6 +26,7 @@ pub(super) use activity::{HotKeysArgs, SlowLogArgs, hotkeys, slowlog};
 pub(super) use dismiss::{DismissArgs, dismiss};
 pub(super) use drain::{DrainArgs, drain};
 pub(super) use flush::{FlushArgs, flush};
+pub(super) use import::{ImportArgs, import};
 pub(super) use items::{ClientArgs, DeleteArgs, GetArgs, SetArgs, delete, get, set};
 pub(super) use key_copies::show_copies;
 pub(super) use lock::{LockArgs, RunLockedArgs, lead, lock, run_locked};
@@ -130,17 +132,27 @@ impl AdminArgs {
     }
 }
 
-/// Checks that a text can be an address: a host name or IP address, and a port.
-fn address(source: &str, text: &str) -> Result<String, CliError> {
-    let is_valid = text.rsplit_once(':').is_some_and(|(host, port)| {
+/// Whether a text can be an address: a host name or IP address, and a port.
+fn is_address(text: &str) -> bool {
+    text.rsplit_once(':').is_some_and(|(host, port)| {
         let unbracketed = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
         let is_host = match unbracketed {
             Some(unbracketed) => unbracketed.parse::<Ipv6Addr>().is_ok(),
             None => !host.is_empty() && !host.contains(|c: char| "/:[]@".contains(c) || c <= ' '),
         };
         is_host && port.parse::<NonZeroU16>().is_ok()
-    });
-    if is_valid {
+    })
+}
+
+/// Checks the address of a server for clients.
+pub(super) fn server_address(text: &str) -> Result<String, String> {
+    let wrong = || format!("`{text}`: expected HOST:PORT, such as cache-1:11211");
+    is_address(text).then(|| text.to_owned()).ok_or_else(wrong)
+}
+
+/// Checks the address of a node.
+fn address(source: &str, text: &str) -> Result<String, CliError> {
+    if is_address(text) {
         return Ok(text.to_owned());
     }
     Err(CliError::usage(format!(

@@ -54,7 +54,12 @@ pub(crate) fn write_status(
     for problem in &report.problems {
         writeln!(out, "  {}", describe(problem))?;
     }
-    tables::members(report).write_aligned(out, format)
+    tables::members(report).write_aligned(out, format)?;
+    if !report.remotes.is_empty() {
+        writeln!(out)?;
+        tables::remotes(&report.remotes).write_aligned(out, format)?;
+    }
+    Ok(())
 }
 
 /// The health in capitals.

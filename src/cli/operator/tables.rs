@@ -3,7 +3,7 @@
 use super::name;
 use ringcached_report::{
     ClusterReport, Event, EventLevel, HotKey, KeyPrefix, LargeKey, MemberReport, Misses,
-    SlowRequest, Traffic,
+    RemoteReport, SlowRequest, Traffic,
 };
 use ringcached_terminal::numbers::{
     binary_bytes, date_and_time, latency, part_of_bytes, percent, rounded, seconds, thousands,
@@ -62,6 +62,25 @@ fn memory(member: &MemberReport) -> Cell {
         Some(memory) => cell.shown_as(part_of_bytes(memory.used_bytes, memory.limit_bytes)),
         None => cell,
     }
+}
+
+/// The other regions and the servers of the old fleet, with what they have yet to be told.
+pub(super) fn remotes(remotes: &[RemoteReport]) -> TextTable {
+    let state = |it: &RemoteReport| if it.error.is_some() { "down" } else { "up" }.to_owned();
+    let mut table = TableBuilder::new(remotes);
+    table.words("remote", |it| it.name.clone());
+    if remotes.iter().any(|it| it.server.is_some()) {
+        table.words("server", |it| it.server.clone());
+    }
+    table.words("state", state);
+    table.numbers("backlog", |it| it.backlog, thousands);
+    table.numbers("lag_s", |it| it.lag_s, latency).headed("LAG");
+    table.numbers("delivered", |it| it.delivered, thousands);
+    table.numbers("flushes", |it| it.flushes, thousands);
+    if remotes.iter().any(|it| it.server.is_none()) {
+        table.numbers("inbound_lag_s", |it| it.inbound_lag_s, latency).headed("INBOUND LAG");
+    }
+    table.finish()
 }
 
 /// The part of the reads that found an item. None without reads.

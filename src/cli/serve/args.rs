@@ -278,6 +278,11 @@ pub(crate) struct ClusterArgs {
     #[arg(long, value_name = "MODE", default_value = "require")]
     pub(super) peer_ca_mode: CaModeName,
 
+    /// TOML file with the other caches to pass invalidations on to: the clusters of other regions, and
+    /// the memcached servers that this cluster replaces. Should be the same on all nodes
+    #[arg(long, value_name = "FILE")]
+    pub(super) remotes: Option<PathBuf>,
+
     /// Number of copies of each key, from 1 to 4, in a new cluster; change it in a running one with
     /// `ringcached config set`
     #[arg(long, value_name = "COUNT", default_value_t = 2)]

@@ -98,6 +98,7 @@ impl ServePlan {
             buffers_bytes: extended.buffers_mb.filter(|&mb| mb > 0).map(|mb| mb << 20),
             grace: GRACE,
             cluster,
+            remotes: super::remotes_file::read(args.cluster.remotes.as_deref())?,
             warm_file: warm_file(args, node),
             log: None,
         };

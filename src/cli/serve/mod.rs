@@ -10,6 +10,7 @@ mod extended;
 mod notify;
 mod process;
 mod reload;
+mod remotes_file;
 mod secret_file;
 mod secrets;
 mod signals;
@@ -36,7 +37,7 @@ use signals::{HandingOver, Signals};
 use std::env;
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 use tracing::info;
 
@@ -110,9 +111,7 @@ pub(crate) fn run(
         grace: args.cluster.grace,
         keeps_memory: args.warm_file.is_some(),
     });
-    let options = Mutex::new(options);
-    let command_line = command_line.arguments.clone();
-    let reloader = Arc::new(Reloader { command_line, options, secrets, node: panel.clone() });
+    let reloader = Arc::new(Reloader::new(command_line, options, secrets, &running));
     let reload = Arc::clone(&reloader);
     let admin = door.map(|(door, access)| {
         let reload = move || reload.reload().map_err(|why| why.to_string());

@@ -1,33 +1,50 @@
 //! Reads the options and secrets of a running node again, on SIGHUP or for `ringcached reload`.
 
 use super::args::ServeArgs;
-use super::config;
 use super::secrets::Secrets;
+use super::{config, remotes_file};
+use crate::getopt::CommandLine;
 use crate::node_options;
 use crate::options::{self, OptionValues};
-use ringcached_node::NodeStatus;
+use ringcached_node::{NodeStatus, Relay, Running};
 use ringcached_report::ReloadReport;
 use ringcached_sync::Locked;
-use ringcached_terminal::CliError;
+use ringcached_terminal::{CliError, numbers};
 use std::ffi::OsString;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 
 /// The options that can change while a node runs. The others need a restart.
-const CHANGEABLE: [&str; 5] =
-    ["client-rate-limit", "memory", "rate-limit", "slow-request", "verbose"];
+const CHANGEABLE: [&str; 6] =
+    ["client-rate-limit", "memory", "rate-limit", "remotes", "slow-request", "verbose"];
 
 /// Applies changed options to a node, and reads its secrets again.
 #[derive(Debug)]
 pub(super) struct Reloader {
     /// The one that the node was started with.
-    pub(super) command_line: Vec<OsString>,
+    command_line: Vec<OsString>,
     /// The options when they were last read.
-    pub(super) options: Mutex<OptionValues>,
-    pub(super) secrets: Secrets,
-    pub(super) node: NodeStatus,
+    options: Mutex<OptionValues>,
+    secrets: Secrets,
+    node: NodeStatus,
+    relay: Arc<Relay>,
 }
 
 impl Reloader {
+    pub(super) fn new(
+        command_line: &CommandLine,
+        options: OptionValues,
+        secrets: Secrets,
+        running: &Running,
+    ) -> Self {
+        Self {
+            command_line: command_line.arguments.clone(),
+            options: Mutex::new(options),
+            secrets,
+            node: running.panel(None),
+            relay: running.relay(),
+        }
+    }
+
     /// Reads everything again. If anything is wrong, nothing changes.
     pub(super) fn reload(&self) -> Result<ReloadReport, CliError> {
         let mut options = self.options.locked();
@@ -40,7 +57,12 @@ impl Reloader {
             )));
         }
         let renew = self.secrets.renewal(&self.node).map_err(locate)?;
+        let remotes = remotes_file::read(args.cluster.remotes.as_deref()).map_err(locate)?;
+        self.relay.configure(&remotes).map_err(CliError::failed)?;
         let mut report = ReloadReport { renewed: renew(), ..ReloadReport::default() };
+        if args.cluster.remotes.is_some() {
+            report.renewed.push(numbers::counted(remotes.remotes.len(), "remote"));
+        }
         for (name, values) in options::changes(&options, &new_options) {
             if CHANGEABLE.contains(&name) {
                 self.change(name, &args);
@@ -60,6 +82,8 @@ impl Reloader {
             "memory" => self.node.limit_memory(args.memory),
             "client-rate-limit" | "rate-limit" => self.node.set_rate_limits(args.rate_limits()),
             "slow-request" => self.node.set_slow_request_ms(args.slow_request_ms()),
+            // The file is read at every reload.
+            "remotes" => {}
             _ => self.node.set_verbosity(args.verbose),
         }
     }

@@ -61,7 +61,7 @@ fn read(path: &Path) -> Result<Vec<User>, CliError> {
 }
 
 /// Reads a file, up to a maximum size.
-fn bytes(path: &Path) -> Result<Vec<u8>, String> {
+pub(super) fn bytes(path: &Path) -> Result<Vec<u8>, String> {
     let mut text = Vec::new();
     let file = File::open(path).map_err(|why| why.to_string())?;
     let read = file.take(SECRETS_FILE_BYTES_MAX).read_to_end(&mut text);

@@ -97,7 +97,7 @@ impl<'a> Accounting<'a> {
         match &request.op {
             _ if dialect == Dialect::Internal => {}
             Op::Store(store) => {
-                self.count_write(store.compare.is_some(), outcome);
+                self.count_write(store.compare.is_some() && !request.op.is_import(), outcome);
                 self.count_prefix_write(key, dialect);
                 if self.is_watched(Topic::Mutations) {
                     self.report_write(key, store, response);

@@ -2,18 +2,20 @@
 //! knows a connection or waits, and only the statistics know a protocol.
 
 pub(crate) mod accounting;
+mod change;
 pub(crate) mod execution;
 
 use crate::observe::hot_keys::SampledOp;
 use crate::observe::watch::Topic;
 use crate::router::Router;
+use change::{Replaced, change_of};
 use ringcached_cluster::ClusterView;
 use ringcached_protocol::item::{
     Delete, Get, HashedKey, ItemFacts, Meta, Op, Outcome, RecacheState, Request, Response,
     Timestamp, reads_only,
 };
 use ringcached_store::{ReadMode, SharedValue, Store, StoredItem};
-use ringcached_wire::Role;
+use ringcached_wire::{QueuedChange, Role};
 
 /// Seconds by which the expiries of two copies may differ although no `touch` was missed. Each node
 /// rounds the remaining time to its own seconds, and a message takes time.
@@ -171,8 +173,8 @@ impl<'a> Executor<'a> {
         }
     }
 
-    /// Applies an operation, copies a change to the other owners, and announces it to mirrors and
-    /// clients.
+    /// Applies an operation, copies a change to the other owners, and announces it to mirrors, clients
+    /// and remotes.
     #[inline]
     fn apply<R>(
         self,
@@ -185,10 +187,12 @@ impl<'a> Executor<'a> {
         self.router.sample(key, || SampledOp::of(op));
         let mut has_changed = false;
         let mut is_missing = false;
+        let replaced = self.router.shared().remotes.has_targets().then(|| self.replaced(key, op));
         let result = self.store().apply_with_large_value(key, now, op, shared, |outcome, item| {
             has_changed = op.has_changed(outcome);
             if let Some(item) = item.filter(|item| has_changed || item.is_tombstone()) {
-                self.replicate(key, op, item);
+                let queued = replaced.and_then(|it| self.queue_for_remotes(key, op, outcome, it));
+                self.replicate(key, op, item, queued);
             }
             // A tombstone is for the other owners. The client sees that there is no item.
             let item = item.filter(|item| !item.is_tombstone());
@@ -205,12 +209,46 @@ impl<'a> Executor<'a> {
         result
     }
 
+    /// What a write is about to replace, if any remote cares.
+    #[inline(never)]
+    fn replaced(self, key: HashedKey<'_>, op: &Op<'_>) -> Replaced {
+        match op {
+            Op::Store(write) if self.router.shared().remotes.tells_writes_apart() => {
+                let replaced = self.store().peek(key, self.now(), |item| Replaced::of(item, write));
+                replaced.unwrap_or(Replaced::NoOtherValue)
+            }
+            _ => Replaced::NoOtherValue,
+        }
+    }
+
+    #[inline(never)]
+    fn queue_for_remotes(
+        self,
+        key: HashedKey<'_>,
+        op: &Op<'_>,
+        outcome: Outcome,
+        replaced: Replaced,
+    ) -> Option<QueuedChange> {
+        let change = change_of(op, outcome, replaced, self.now())?;
+        self.router.shared().remotes.queue(
+            key.bytes(),
+            change,
+            self.store().version_time(self.now()),
+        )
+    }
+
     #[inline]
-    fn replicate(self, key: HashedKey<'_>, op: &Op<'_>, item: &StoredItem<'_>) {
+    fn replicate(
+        self,
+        key: HashedKey<'_>,
+        op: &Op<'_>,
+        item: &StoredItem<'_>,
+        queued: Option<QueuedChange>,
+    ) {
         let router = self.router;
         router.view(|view| {
             if !view.is_alone() {
-                router.cluster().replicate(&mut router.copies(), view, key, op, item);
+                router.cluster().replicate(&mut router.copies(), view, key, op, item, queued);
             }
         });
     }

@@ -1,19 +1,27 @@
-//! Takes a `flush_all` to the other nodes. Those that are down learn of it when they return.
+//! Takes a flush to the other nodes. Those that are down learn of it when they return.
 
 use super::dispatcher::Dispatcher;
 use super::retry::wait_until;
 use ringcached_protocol::item::Version;
 use ringcached_ring::NodeId;
 
-/// Returns once all live nodes have flushed their items up to `floor`, and no other node has a read
-/// lease.
-pub(super) async fn flush_others(dispatcher: &Dispatcher, floor: Version) {
+/// A flush that this node has applied.
+#[derive(Debug)]
+pub(crate) struct FlushOrder {
+    /// What the keys begin with; empty for all items.
+    pub(crate) prefix: Vec<u8>,
+    pub(crate) floor: Version,
+}
+
+/// Returns once all live nodes have applied a flush, and no other node has a read lease.
+pub(super) async fn flush_others(dispatcher: &Dispatcher, order: &FlushOrder) {
     let router = dispatcher.router();
     let mut nodes: Vec<NodeId> = router.view(|view| view.nodes().to_vec());
     nodes.retain(|&node| node != dispatcher.me());
     loop {
         nodes.retain(|&node| router.replica().is_live(node));
-        let calls = router.cluster().announce_flush(floor, &nodes, router.now());
+        let calls =
+            router.cluster().announce_flush(&order.prefix, order.floor, &nodes, router.now());
         wait_until(|waker| calls.is_over(waker)).await;
         let missed = (0..).zip(nodes).filter(|&(call, _)| !calls.succeeded(call));
         nodes =

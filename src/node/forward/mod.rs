@@ -12,6 +12,7 @@
 //! | retries | `retry` |
 //! | hedged reads | `hedge` |
 //! | values that there was no room for | `postponed` |
+//! | items that only the old fleet has | `read_through` |
 //! | results, and the mirrors that they fill | `answer` |
 
 mod answer;
@@ -21,11 +22,14 @@ mod dispatcher;
 mod flush;
 mod hedge;
 mod postponed;
+mod read_through;
 mod requests;
 mod retry;
 
 pub(crate) use answer::Answer;
 pub(crate) use dispatcher::Holdup;
+pub(crate) use flush::FlushOrder;
+pub(crate) use read_through::depends_on_old_item;
 pub(crate) use requests::DeferredRequests;
 
 use crate::peers::completion::CallSet;
@@ -36,7 +40,7 @@ use dispatcher::{Calls, Dispatcher};
 use requests::State;
 use retry::Round;
 use ringcached_net::Reserved;
-use ringcached_protocol::item::{Failure, Version};
+use ringcached_protocol::item::Failure;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
@@ -59,6 +63,8 @@ pub(crate) struct Forwarding {
 }
 
 enum Path {
+    /// Nothing has been sent, because items are being brought over from the old fleet.
+    Filling(Pin<Box<dyn Future<Output = ()>>>),
     /// The first round, with those of its calls that have not ended.
     Fast(Round, Calls),
     Slow(Pin<Box<dyn Future<Output = Option<Reserved>>>>),
@@ -67,8 +73,22 @@ enum Path {
 }
 
 impl Forwarding {
-    /// Sends these requests, and the copies of the router's current batch.
+    /// Has these requests executed, and sends the copies of the router's current batch.
     pub(crate) fn start(router: &Rc<Router>, requests: DeferredRequests) -> Self {
+        let needs_old_items =
+            || (0..requests.len()).any(|it| depends_on_old_item(&requests.get(it)));
+        if !router.shared().remotes.reads_through() || !needs_old_items() {
+            return Self::send(router, requests);
+        }
+        let dispatcher = Rc::new(Dispatcher::new(router, requests));
+        let owned = Rc::clone(&dispatcher);
+        Self::new(
+            dispatcher,
+            Path::Filling(Box::pin(async move { read_through::fill(&owned).await })),
+        )
+    }
+
+    fn send(router: &Rc<Router>, requests: DeferredRequests) -> Self {
         let dispatcher = Rc::new(Dispatcher::new(router, requests));
         let round = retry::begin_round(&dispatcher);
         let calls = dispatcher.send();
@@ -83,12 +103,12 @@ impl Forwarding {
         Self::new(dispatcher, path)
     }
 
-    /// Has all other nodes flush their items up to `floor`.
-    pub(crate) fn flush(router: &Rc<Router>, floor: Version) -> Self {
+    /// Has all other nodes flush their items.
+    pub(crate) fn flush(router: &Rc<Router>, order: FlushOrder) -> Self {
         let dispatcher = Rc::new(Dispatcher::new(router, DeferredRequests::new(router.now())));
         let owned = Rc::clone(&dispatcher);
         let path = Path::Slow(Box::pin(async move {
-            flush::flush_others(&owned, floor).await;
+            flush::flush_others(&owned, &order).await;
             None
         }));
         Self::new(dispatcher, path)
@@ -121,6 +141,7 @@ impl Forwarding {
         if !are_copies_answered {
             dispatcher.note_waiting_for_copies();
         }
+        self.poll_filling(waker);
         self.poll_fast_path(waker);
         self.poll_slow_path(waker);
         if matches!(self.path, Path::Done) && are_copies_answered {
@@ -132,6 +153,18 @@ impl Forwarding {
         }
         clock.end_poll(waker);
         Poll::Pending
+    }
+
+    fn poll_filling(&mut self, waker: &Waker) {
+        if let Path::Filling(future) = &mut self.path
+            && future.as_mut().poll(&mut Context::from_waker(waker)).is_ready()
+        {
+            let dispatcher = Rc::clone(&self.dispatcher);
+            self.path = Path::Slow(Box::pin(async move {
+                retry::finish_round(&dispatcher, retry::begin_round(&dispatcher)).await;
+                None
+            }));
+        }
     }
 
     fn poll_fast_path(&mut self, waker: &Waker) {

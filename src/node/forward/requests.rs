@@ -91,6 +91,11 @@ pub(super) struct KeyRequests {
 }
 
 impl KeyRequests {
+    /// The number of the first one.
+    pub(super) fn first(self) -> usize {
+        self.first
+    }
+
     pub(super) fn hash(self) -> KeyHash {
         self.hash
     }

@@ -80,7 +80,7 @@ impl Mirrors {
             Some(mirror)
                 if has_read_lease
                     && mirror.is_current(primary, stamp, now)
-                    && mirror.version() > store.flush_floor(now) =>
+                    && !store.is_flushed(key.key, mirror.version(), now) =>
             {
                 if mirror.note_read(now) {
                     store.report_read(key.hash);

@@ -139,6 +139,10 @@ counters! {
     reads_past_primary,
     /// Invalidations sent to the mirrors on other nodes.
     mirror_invalidations,
+    /// Keys without an item that were looked up in the old fleet.
+    lookups,
+    /// Those of them that now have its item.
+    lookups_imported,
     /// Reads sent to other owners because the primary did not answer in time.
     reads_hedged,
     /// Client requests forwarded to other nodes.

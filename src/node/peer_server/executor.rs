@@ -25,8 +25,8 @@ use ringcached_transport::gossip::ClusterTime;
 use ringcached_transport::peers::{CALL_MS, Link, PEER_IDLE_MS};
 use ringcached_wire::{
     Ack, Announce, ApplyPhase, CompareDigests, CompareItems, Confirm, Execute, Inspect, Inspected,
-    Invalidate, LeaseRequest, Message, NeverServed, PhaseApplied, REPLICATE_ITEMS_MAX, ReadLease,
-    RecentReads, Replicate, Reply, SYNC_ENTRIES_MAX, SyncAnswer, SyncDone,
+    Invalidate, LeaseRequest, Message, NeverServed, PhaseApplied, PrefixFlush, REPLICATE_ITEMS_MAX,
+    ReadLease, RecentReads, Replicate, Reply, SYNC_ENTRIES_MAX, SyncAnswer, SyncDone,
 };
 use smallvec::SmallVec;
 use std::collections::BTreeMap;
@@ -170,7 +170,8 @@ impl PeerExecutor {
                 self.router.rpc().answered(link, call, CallOutcome::ReadLeaseGranted, now);
             }
             Message::Flush(flush) => {
-                let is_valid = self.router.shared().apply_flush(Version(flush.floor));
+                let is_valid =
+                    self.router.shared().apply_prefix_flush(flush.prefix, Version(flush.floor));
                 acknowledge(link, flush.call, is_valid && !self.router.has_absent_reader());
             }
             Message::Clocks(clocks) => {
@@ -181,6 +182,10 @@ impl PeerExecutor {
             Message::RecentReads(RecentReads { hashes }) => {
                 let hashes = words(hashes, RECENT_READS_MAX)?.into_iter().map(KeyHash);
                 self.router.shared().store.mark_recently_read(&hashes.collect::<Vec<_>>(), now);
+            }
+            Message::OutboxReport(report) => {
+                let shared = self.router.shared();
+                shared.remotes.note_report(link.node(), &report, shared.store.version_time(now));
             }
             Message::PathProbe(probe) => acknowledge(link, probe.call, true),
             Message::Inspect(inspect) => self.inspect(link, &inspect, now),
@@ -205,6 +210,9 @@ impl PeerExecutor {
             }
             Message::SyncDone(done) => {
                 self.router.shared().apply_flush(Version(done.floor));
+                for PrefixFlush { prefix, floor } in PrefixFlush::read_list(done.prefix_flushes) {
+                    self.router.shared().apply_prefix_flush(prefix, floor);
+                }
                 Some(decode_sync_done(&done)?)
             }
             Message::ApplyPhase(ApplyPhase { call, rings }) => {
@@ -442,6 +450,10 @@ impl PeerExecutor {
     ) -> bool {
         let Ok(key) = Key::new(item.key) else { return false };
         let key = HashedKey { key, hash };
+        if let Some(queued) = item.queued {
+            let shared = self.router.shared();
+            shared.remotes.keep(from, key.bytes(), queued, shared.store.version_time(now));
+        }
         let is_first = item.body.is_some_and(|body| body.is_first);
         let source =
             CopySource { has_current_expiry: source.has_current_expiry && !is_first, ..source };

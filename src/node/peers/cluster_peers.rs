@@ -33,7 +33,7 @@ use ringcached_ring::{KeyHash, NodeId};
 use ringcached_store::StoredItem;
 use ringcached_sync::Locked;
 use ringcached_transport::peers::Link;
-use ringcached_wire::{BULK_LANE, Flush, Message};
+use ringcached_wire::{BULK_LANE, Flush, Message, QueuedChange};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use tracing::{info, warn};
@@ -102,10 +102,12 @@ impl ClusterPeers {
         HashedKey { key, hash }: HashedKey<'_>,
         op: &Op<'_>,
         item: &StoredItem<'_>,
+        queued: Option<QueuedChange>,
     ) {
         let key = key.bytes();
         let slot = view.slot(hash);
-        let write = CopiedWrite { slot, makes_version: !matches!(op, Op::Get(_) | Op::Touch(_)) };
+        let makes_version = !matches!(op, Op::Get(_) | Op::Touch(_));
+        let write = CopiedWrite { slot, makes_version, queued };
         let needs_all = view.needs_all(hash);
         let needs_owners = needs_all || self.write_ack == WriteAck::All;
         let (owners, write_only) = view.owners_for_write(hash);
@@ -225,16 +227,20 @@ impl ClusterPeers {
         }
     }
 
-    /// Announces a flush to the given nodes. The completion ends when all of them have applied it.
+    /// Announces a flush of the keys with a prefix, which may be empty, to the given nodes. The
+    /// completion ends when all of them have applied it.
     pub(crate) fn announce_flush(
         &self,
+        prefix: &[u8],
         floor: Version,
         to: &[NodeId],
         now: Timestamp,
     ) -> Arc<Completion> {
-        self.note_flush_announced(floor);
+        if prefix.is_empty() {
+            self.note_flush_announced(floor);
+        }
         let floor = floor.0;
-        self.call_all(to, now, |call| Message::Flush(Flush { call, floor }))
+        self.call_all(to, now, |call| Message::Flush(Flush { call, floor, prefix }))
     }
 
     /// Notes that a flush up to this version was announced to all other nodes, or is being

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use ringcached_protocol::item::{Meta, Timestamp};
 use ringcached_ring::NodeId;
 use ringcached_store::StoredItem;
-use ringcached_wire::{REPLICATE_ITEMS_MAX, ReplicaBody, ReplicaItem};
+use ringcached_wire::{QueuedChange, REPLICATE_ITEMS_MAX, ReplicaBody, ReplicaItem};
 use smallvec::SmallVec;
 use std::sync::Arc;
 
@@ -162,6 +162,8 @@ pub(crate) struct CopiedWrite {
     pub(crate) slot: u32,
     /// False if the write has only changed the item's expiry, or who may recache it.
     pub(crate) makes_version: bool,
+    /// Its entry in the outbox, if remotes are told of it.
+    pub(crate) queued: Option<QueuedChange>,
 }
 
 /// What a call takes to its node.
@@ -260,7 +262,8 @@ impl CopyCall {
                 let is_first = item.write.is_some_and(|write| write.makes_version);
                 ReplicaBody { cas, flags, stale: recache.stale, won: recache.won, is_first, value }
             });
-            ReplicaItem { key, version: version.0, left_s: expiry.to_left(now), body }
+            let queued = item.write.and_then(|write| write.queued);
+            ReplicaItem { key, version: version.0, left_s: expiry.to_left(now), body, queued }
         });
         let large_values = self.items.iter().filter_map(|item| item.large_value.clone());
         (items.collect(), large_values.filter(|_| !self.has_unconfirmed).collect())

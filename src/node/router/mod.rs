@@ -144,10 +144,12 @@ impl Router {
         HashedKey::new(self.seed(), key)
     }
 
-    /// Whether the cluster has other nodes, or is to have them.
+    /// Whether a request may have to wait: the cluster has other nodes, or is to have them, or looks
+    /// up its misses elsewhere.
     #[inline]
     pub(crate) fn is_clustered(&self) -> bool {
         !self.view(ClusterView::is_alone)
+            || self.shared.remotes.reads_through()
             || self.authority(|it| it.write_refusal(RequestAge::Fresh)).is_some()
     }
 

@@ -2,7 +2,7 @@
 
 use crate::shared::Shared;
 use crate::statistics::node_report::{find_large_keys, sample_counters};
-use ringcached_protocol::item::{Timestamp, Version};
+use ringcached_protocol::item::Timestamp;
 use ringcached_protocol::memcache::ChangeNotice;
 use ringcached_store::Store;
 use std::io;
@@ -39,7 +39,7 @@ impl CrawlerThread {
         let run = move || {
             let pause = Duration::from_secs(1) / ROUNDS_PER_S;
             let mut rounds = 0;
-            let mut announced = Version::default();
+            let mut announced = 0;
             let mut due = shared.now() + pause;
             while let Err(RecvTimeoutError::Timeout) = stop_signal.recv_timeout(pause) {
                 let now = shared.now();
@@ -69,13 +69,13 @@ impl CrawlerThread {
     }
 }
 
-/// Tells clients that keep copies of items if all were flushed since the `announced` flush. If
+/// Tells clients that keep copies of items if there are more flushes than were `announced`. If
 /// not, `says_alive` tells them that this node still watches over their copies.
-fn announce_flush(shared: &Shared, announced: &mut Version, says_alive: bool, now: Timestamp) {
-    let floor = shared.store.flush_floor(now);
-    if floor > *announced {
+fn announce_flush(shared: &Shared, announced: &mut u64, says_alive: bool, now: Timestamp) {
+    let flushes = shared.store.flushes(now);
+    if flushes > *announced {
         shared.watch.announce(ChangeNotice::All, now);
-        *announced = floor;
+        *announced = flushes;
     } else if says_alive {
         shared.watch.announce(ChangeNotice::None, now);
     }

@@ -13,6 +13,8 @@ use crate::control::thread::ControlThread;
 use crate::local_reads::LocalReads;
 use crate::observe::log::Log;
 use crate::peers::draining::DrainHandle;
+use crate::relay::Relay;
+use crate::remotes::config::RemotesConfig;
 use crate::settings::{Settings, random_id};
 use crate::shared::BUFFERS_BYTES_MIN;
 use crate::shared::Shared;
@@ -67,6 +69,8 @@ pub struct ServerConfig {
     pub grace: Duration,
     /// The cluster to take part in.
     pub cluster: Option<ClusterConfig>,
+    /// The other caches that are told of changes.
+    pub remotes: RemotesConfig,
     /// The file that keeps the memory over a restart.
     pub warm_file: Option<WarmFile>,
     /// The log of the process, whose verbosity clients may change.
@@ -120,6 +124,7 @@ impl Default for ServerConfig {
             buffers_bytes: None,
             grace: GRACE,
             cluster: None,
+            remotes: RemotesConfig::default(),
             warm_file: None,
             log: None,
         }
@@ -211,6 +216,7 @@ pub struct Running {
     tls: Option<Arc<Tls>>,
     clients: Clients,
     crawler: CrawlerThread,
+    relay: RelayGuard,
     control: Option<ControlThread>,
     shared: Arc<Shared>,
     warm: Option<WarmRestart>,
@@ -263,6 +269,8 @@ impl Running {
             config.log,
         );
         let crawler = CrawlerThread::start(Arc::clone(&shared)).map_err(StartError::Thread)?;
+        let relay = RelayGuard(Arc::new(Relay::new(&shared)));
+        relay.0.configure(&config.remotes).map_err(StartError::Thread)?;
         let (mut control, lanes) = match config.cluster.zip(peers) {
             None => (None, Vec::new()),
             Some((cluster, socket)) => {
@@ -291,7 +299,7 @@ impl Running {
         let warm = read.map(|read| discard_warm_file(read, &server.stopper)).transpose()?;
         control.iter_mut().for_each(ControlThread::start_search);
         drop(start_guard);
-        Ok(Self { bound, server, tls, clients, crawler, control, shared, warm })
+        Ok(Self { bound, server, tls, clients, crawler, relay, control, shared, warm })
     }
 
     /// The node's ID.
@@ -387,6 +395,12 @@ impl Running {
         NodeStatus::new(&self.shared, self.stopper(), draining)
     }
 
+    /// The part of the node that talks to its remotes.
+    #[must_use]
+    pub fn relay(&self) -> Arc<Relay> {
+        Arc::clone(&self.relay.0)
+    }
+
     /// Reads items of this node without a connection.
     #[must_use]
     pub fn local_reads(&self) -> LocalReads {
@@ -411,6 +425,7 @@ impl Running {
     /// If a worker failed.
     pub fn wait(self) -> io::Result<()> {
         self.clients.wait_for_connections();
+        drop(self.relay);
         let warm_stop = WarmStop::of(&self.shared);
         // The node leaves the cluster while the workers' lanes still answer other nodes.
         drop(self.control);
@@ -424,6 +439,16 @@ impl Running {
             info!("{}", warm.write(&self.shared.store, warm_stop, &self.server.stopper));
         }
         ended
+    }
+}
+
+/// Ends the relay with its node, whoever else still has it.
+#[derive(Debug)]
+struct RelayGuard(Arc<Relay>);
+
+impl Drop for RelayGuard {
+    fn drop(&mut self) {
+        self.0.finish();
     }
 }
 

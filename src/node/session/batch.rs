@@ -6,14 +6,14 @@ use super::gaps::{Awaited, Gaps, render};
 use crate::authority::Primary;
 use crate::command::accounting::{Accounting, Dialect};
 use crate::command::{Executor, NotPrimary};
-use crate::forward::{DeferredRequests, Forwarding};
+use crate::forward::{DeferredRequests, FlushOrder, Forwarding, depends_on_old_item};
 use crate::mirrors::{CopyAccess, MirrorLookup};
 use crate::observe::hot_keys::SampledOp;
 use crate::peers::copies::BATCH_BYTES_HIGH;
 use crate::router::Router;
 use crate::shared::Shared;
 use ringcached_net::Output;
-use ringcached_protocol::item::{Get, HashedKey, Meta, Op, Request, Version, Wanted, WantedValue};
+use ringcached_protocol::item::{Get, HashedKey, Meta, Op, Request, Wanted, WantedValue};
 use ringcached_protocol::memcache::{ReplyFormat, ValueFormat};
 use ringcached_ring::{KeyHash, NodeId};
 use ringcached_store::{PREFETCH_MAX, SharedValue};
@@ -38,7 +38,7 @@ pub(super) struct RequestBatch<'a> {
 struct PendingWork {
     requests: DeferredRequests,
     gaps: Gaps,
-    flush: Option<Version>,
+    flush: Option<FlushOrder>,
 }
 
 impl<'a> RequestBatch<'a> {
@@ -74,6 +74,7 @@ impl<'a> RequestBatch<'a> {
     pub(super) fn serve_get(&mut self, key: HashedKey<'_>, format: ValueFormat, out: &mut Output) {
         if self.is_clustered
             && (self.has_deferred(key.hash)
+                || self.router.shared().remotes.reads_through()
                 || self.router.primary_for_read(key.hash) != Primary::Me)
         {
             let request = Request { key, op: Op::Get(Get::default()), wanted: Wanted::VALUE };
@@ -112,6 +113,9 @@ impl<'a> RequestBatch<'a> {
             router.primary(hash)
         };
         match primary {
+            Primary::Me if router.shared().remotes.reads_through() && self.lacks_item(request) => {
+                self.defer(request, format, shared, out);
+            }
             Primary::Me if request.reads() || router.write_refusal().is_none() => {
                 let from = out.bytes().len();
                 let executed = self.execute(Role::Primary, request, format, shared, out);
@@ -128,6 +132,13 @@ impl<'a> RequestBatch<'a> {
             }
             _ => self.defer(request, format, shared, out),
         }
+    }
+
+    /// Whether a request finds nothing here, and might find something in the old fleet.
+    #[inline(never)]
+    fn lacks_item(&self, request: &Request<'_>) -> bool {
+        let store = &self.router.shared().store;
+        depends_on_old_item(request) && store.peek(request.key, self.router.now(), |_| ()).is_none()
     }
 
     /// Answers a read from this node's replica or mirror, if that is known to be current.
@@ -231,12 +242,12 @@ impl<'a> RequestBatch<'a> {
     /// nothing else to wait for, and has to end here.
     pub(super) fn await_flush(
         &mut self,
-        floor: Version,
+        order: FlushOrder,
         format: &ReplyFormat<'_>,
         reply: Range<usize>,
     ) {
         let unfinished = self.unfinished();
-        unfinished.flush = Some(floor);
+        unfinished.flush = Some(order);
         unfinished.gaps.push(reply, format, Awaited::Flush);
     }
 
@@ -280,7 +291,7 @@ impl<'a> RequestBatch<'a> {
         };
         let PendingWork { requests, gaps, flush } = *unfinished;
         let forwarding = match flush {
-            Some(floor) => Forwarding::flush(self.router, floor),
+            Some(order) => Forwarding::flush(self.router, order),
             None => Forwarding::start(self.router, requests),
         };
         Some((gaps, forwarding))

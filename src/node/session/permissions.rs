@@ -1,11 +1,11 @@
 //! Which rights a request needs.
 
 use crate::users::{CommandGroup, CommandGroups, Rights};
-use ringcached_protocol::item::Key;
+use ringcached_protocol::item::{Key, uri_decoded};
 use ringcached_protocol::memcache::Tokens;
 use ringcached_protocol::memcache::binary::{BinaryRequest, Verb};
 use ringcached_protocol::memcache::meta::MetaCommand;
-use ringcached_protocol::memcache::text::{AdminCommand, Command};
+use ringcached_protocol::memcache::text::{AdminCommand, Command, RemoteCommand};
 use std::fmt;
 
 const NONE: CommandGroups = CommandGroups::of(&[]);
@@ -14,6 +14,7 @@ const WRITE: CommandGroups = CommandGroups::of(&[CommandGroup::Write]);
 const READ_AND_WRITE: CommandGroups = CommandGroups::of(&[CommandGroup::Read, CommandGroup::Write]);
 const STATS: CommandGroups = CommandGroups::of(&[CommandGroup::Stats]);
 const ADMIN: CommandGroups = CommandGroups::of(&[CommandGroup::Admin]);
+const REMOTE: CommandGroups = CommandGroups::of(&[CommandGroup::Remote]);
 
 /// The topics of `stats` that list keys or change something.
 const ADMIN_TOPICS: [&[u8]; 4] = [b"cachedump", b"detail", b"hotkeys", b"reset"];
@@ -52,6 +53,10 @@ pub(super) fn denial(
     let may_use_keys = match command {
         _ if rights.keys.are_all() => true,
         Command::Read(read) => read.keys.into_iter().all(|key| rights.keys.cover(key)),
+        Command::Admin(AdminCommand::Remote(RemoteCommand::Flush(prefix))) => {
+            let prefix = str::from_utf8(prefix).ok().and_then(uri_decoded);
+            prefix.is_some_and(|prefix| rights.keys.cover(&prefix))
+        }
         // Without a valid key, the command gets its usual error.
         _ => key.is_none_or(|key| rights.keys.cover(key.bytes())),
     };
@@ -95,6 +100,8 @@ fn groups_of(command: &Command<'_>) -> CommandGroups {
         Command::Admin(admin) => match admin {
             AdminCommand::Version | AdminCommand::Quit | AdminCommand::ConfigCluster => NONE,
             AdminCommand::Stats(args) => groups_of_stats(*args),
+            AdminCommand::Remote(RemoteCommand::Import) => WRITE,
+            AdminCommand::Remote(_) => REMOTE,
             // These lines name no keys.
             AdminCommand::Watch(args) if (*args).eq([&b"changes"[..]]) => READ,
             AdminCommand::FlushAll { .. }

@@ -7,6 +7,7 @@ pub(crate) mod cluster_metrics;
 pub(crate) mod general;
 pub(crate) mod metrics;
 pub(crate) mod node_report;
+mod remote_metrics;
 pub(crate) mod report;
 pub(crate) mod ring;
 pub(crate) mod settings;

@@ -79,6 +79,7 @@ pub(crate) fn of_node(shared: &Shared, now: Timestamp) -> NodeAnswer {
         executed_hit_ratio: recent.executed_hit_ratio(),
         stalled_share: shared.delays.stalled_share(now),
         last_flush: last_flush(shared, now),
+        remotes: shared.remotes.reports(shared.store.version_time(now)),
         rejected_peers: shared.refusals.rejected_peers(now),
         certificate_expires_s: connections.tls.and_then(|tls| tls.certificate_expires_s),
         peer_certificate_expires_s: connections.peer_certificate_expires_s,

@@ -11,11 +11,13 @@ pub enum CommandGroup {
     Stats,
     /// Commands that concern the whole node, such as `flush_all`, `watch` and dumps.
     Admin,
+    /// What another cluster sends apart from deletes: its heartbeats, and its requests to drop items.
+    Remote,
 }
 
 impl CommandGroup {
     /// All groups.
-    pub const ALL: [Self; 4] = [Self::Read, Self::Write, Self::Stats, Self::Admin];
+    pub const ALL: [Self; 5] = [Self::Read, Self::Write, Self::Stats, Self::Admin, Self::Remote];
 
     /// The name of the group, as operators write it.
     #[must_use]
@@ -25,6 +27,7 @@ impl CommandGroup {
             Self::Write => "write",
             Self::Stats => "stats",
             Self::Admin => "admin",
+            Self::Remote => "remote",
         }
     }
 }
@@ -103,6 +106,12 @@ impl KeyPrefixes {
     #[must_use]
     pub fn are_all(&self) -> bool {
         self.0.is_none()
+    }
+
+    /// The prefixes. That of all keys is empty.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &[u8]> {
+        let of_all = self.are_all().then_some(&b""[..]);
+        self.0.iter().flatten().map(|prefix| &**prefix).chain(of_all)
     }
 
     /// Whether a key is one of these.

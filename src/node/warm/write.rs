@@ -57,7 +57,8 @@ pub(super) fn write(
     // Only a node of a cluster meets other copies. The walk has forgotten the expired items.
     let mut slots = Vec::new();
     for slot in (0..store.slots()).filter(|&slot| header.origin.cluster.is_some() && keeps(slot)) {
-        let version = store.forgotten().highest(slot);
+        // The file has no flushes of prefixes, so their items count as forgotten.
+        let version = store.forgotten().highest(slot).max(store.highest_prefix_floor());
         if version > Version::ZERO {
             append_forgotten(slot, version, &mut slots);
         }

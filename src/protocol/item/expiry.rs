@@ -1,6 +1,6 @@
 //! Time for items: seconds for expiry, milliseconds for versions.
 
-use std::ops::Add;
+use std::ops::{Add, Sub};
 use std::time::Duration;
 
 /// Milliseconds since 1970, by the node clock or the clock of versions, and never by the machine's
@@ -41,6 +41,16 @@ impl Timestamp {
     #[must_use]
     pub const fn unix_s(self) -> u32 {
         (self.unix_ms / 1000) as u32
+    }
+}
+
+impl Sub<Duration> for Timestamp {
+    type Output = Self;
+
+    /// Goes back no further than 1970.
+    fn sub(self, duration: Duration) -> Self {
+        let ms = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
+        Self::from_unix_ms(self.unix_ms().saturating_sub(ms))
     }
 }
 

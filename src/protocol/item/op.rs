@@ -68,6 +68,13 @@ impl<'a> Op<'a> {
         !matches!(self, Op::Get(Get { touch: None, .. }))
     }
 
+    /// Whether the operation [imports](StoreMode::Import) a value.
+    #[inline]
+    #[must_use]
+    pub fn is_import(&self) -> bool {
+        matches!(self, Op::Store(StoreOp { mode: StoreMode::Import, .. }))
+    }
+
     /// Whether an operation with this outcome has changed its item.
     #[must_use]
     pub fn has_changed(&self, outcome: Outcome) -> bool {
@@ -158,6 +165,12 @@ pub enum StoreMode {
     Append,
     /// Prepend to the existing value.
     Prepend,
+    /// Write a value from another cache, unless a client may have changed the key here. The compared
+    /// token is a version, below which the other cache has been told of all changes.
+    ///
+    /// The outcome is [`Outcome::NotStored`] if the key has an item or a tombstone, and
+    /// [`Outcome::Exists`] if a change from that version on cannot be ruled out.
+    Import,
 }
 
 /// A delete, or a request to mark an item stale.
@@ -175,6 +188,8 @@ pub struct Delete {
     pub flags: u32,
     /// The new expiry of an item that is kept.
     pub expiry: Option<Expiry>,
+    /// Another cluster has passed this on, so it must not be sent back.
+    pub is_from_remote: bool,
 }
 
 /// An increment or a decrement.

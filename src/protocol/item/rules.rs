@@ -222,7 +222,7 @@ fn write<'a>(store: &StoreOp<'a>, old: Option<&ExistingItem>) -> Ruling<'a> {
 fn write_new<'a>(store: &StoreOp<'a>) -> Ruling<'a> {
     let draft = fresh(store);
     match store.mode {
-        StoreMode::Add => Ruling::write(draft, Outcome::Stored),
+        StoreMode::Add | StoreMode::Import => Ruling::write(draft, Outcome::Stored),
         StoreMode::Set if store.compare.is_none() => Ruling::write(draft, Outcome::Stored),
         StoreMode::Set => Ruling::leave(Outcome::NotFound),
         StoreMode::Replace if store.compare.is_some() => Ruling::leave(Outcome::NotFound),
@@ -247,7 +247,7 @@ fn fresh<'a>(store: &StoreOp<'a>) -> ItemDraft<'a> {
 fn write_over<'a>(store: &StoreOp<'a>, old: &ExistingItem) -> Ruling<'a> {
     let compared = compare(store.compare, &old.meta);
     match store.mode {
-        StoreMode::Add => Ruling::leave(Outcome::NotStored),
+        StoreMode::Add | StoreMode::Import => Ruling::leave(Outcome::NotStored),
         StoreMode::Set | StoreMode::Replace => match compared {
             TokenMatch::Free | TokenMatch::Same => Ruling::write(fresh(store), Outcome::Stored),
             TokenMatch::Older if store.invalidate => {

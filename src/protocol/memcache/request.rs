@@ -154,7 +154,10 @@ impl<'a> ItemRequest<'a> {
             ItemCommand::Text(Command::Store(head)) => {
                 head.mode == StoreMode::Set && head.compare.is_none()
             }
-            ItemCommand::Text(command) => matches!(command, Command::Meta(MetaCommand::Set(_))),
+            ItemCommand::Text(Command::Meta(MetaCommand::Set(head))) => {
+                head.mode != StoreMode::Import
+            }
+            ItemCommand::Text(_) => false,
             ItemCommand::Binary(request) => request.verb == Verb::Store(StoreMode::Set),
         }
     }

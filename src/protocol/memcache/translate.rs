@@ -103,6 +103,7 @@ fn other_meta<'a>(
                 drop_value: flags.has(b'x'),
                 flags: flags.client_flags,
                 expiry: flags.ttl.map(expiry),
+                is_from_remote: flags.has(b'G'),
             };
             (request, Op::Delete(delete), Wanted::NOTHING)
         }

@@ -5,6 +5,7 @@
 
 mod members;
 mod phrases;
+mod remotes;
 mod rotation;
 #[cfg(test)]
 mod tests;
@@ -38,6 +39,7 @@ impl ClusterReport {
         problems.extend(self.refusals_to_serve());
         problems.extend(self.ring.iter().flat_map(|ring| self.ring_problems(ring)));
         problems.extend(self.traffic_problems());
+        problems.extend(self.remote_problems());
         problems.extend(self.rejected_peers());
         problems.extend(self.logged_errors(now_ms));
         problems.extend(self.paused_transfers());

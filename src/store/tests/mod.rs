@@ -2,6 +2,7 @@
 
 mod expiry;
 mod full_walk;
+mod import;
 mod largest;
 mod memory_limit;
 mod misses;

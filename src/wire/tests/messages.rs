@@ -3,9 +3,10 @@
 use crate::{
     Ack, Announce, ApplyPhase, Clocks, CompareDigests, CompareItems, Confirm, DecodeError,
     EXECUTE_REQUESTS_MAX, Execute, Executed, FRAME_BYTES_MAX, Flush, ForwardedRequest, Frames,
-    Hello, Inspect, Inspected, Invalidate, LeaseRequest, Message, MirrorRequest, MirrorTerms,
-    NeverServed, PathProbe, PhaseApplied, REPLICATE_ITEMS_MAX, ReadLease, RecentReads, ReplicaBody,
-    ReplicaItem, Replicate, Reply, Role, SyncAnswer, SyncDone, append_frame,
+    Hello, Inspect, Inspected, Invalidate, KeyChange, LeaseRequest, Message, MirrorRequest,
+    MirrorTerms, NeverServed, OutboxReport, PathProbe, PhaseApplied, QueuedChange,
+    REPLICATE_ITEMS_MAX, ReadLease, RecentReads, ReplicaBody, ReplicaItem, Replicate, Reply, Role,
+    SyncAnswer, SyncDone, TargetProgress, append_frame,
 };
 use bytes::Bytes;
 use proptest::prelude::*;
@@ -38,9 +39,11 @@ const ITEM: ReplicaItem<'_> = ReplicaItem {
         is_first: true,
         value: b"v\r\n",
     }),
+    queued: Some(QueuedChange { number: 4, change: KeyChange::Write }),
 };
 
-const TOMBSTONE: ReplicaItem<'_> = ReplicaItem { key: b"k", version: 5, left_s: 0, body: None };
+const TOMBSTONE: ReplicaItem<'_> =
+    ReplicaItem { key: b"k", version: 5, left_s: 0, body: None, queued: None };
 
 fn execute(role: Role, requests: Vec<ForwardedRequest<'_>>) -> Message<'_> {
     Message::Execute(Execute {
@@ -70,8 +73,15 @@ fn requests() -> Vec<ForwardedRequest<'static>> {
     let store = StoreOp { flags: 2, compare: Some(3), cas: Some(4), vivify: at(5), ..append };
     let compare = Some(1);
     let cas = Some(2);
-    let delete =
-        Delete { compare, cas, invalidate: true, drop_value: false, flags: 3, expiry: at(4) };
+    let delete = Delete {
+        compare,
+        cas,
+        invalidate: true,
+        drop_value: false,
+        flags: 3,
+        expiry: at(4),
+        is_from_remote: true,
+    };
     let vivify = Some((4, Expiry::Never));
     let count = Count { kind: CountKind::Decrement, delta: 3, compare, cas, vivify, touch: at(5) };
     vec![
@@ -115,7 +125,7 @@ fn golden() -> Vec<(Message<'static>, &'static str)> {
     vec![
         (
             execute(Role::Primary, requests()),
-            r"a\x00\x00\x00\x00\x07\t\x00\x08\xfb,\x01\x05\x01k\x00\x01\x01\x01\x01\x02\x01\x06\x01\x04\x01\x00\x02\x05\x00\x00\x00\x01k\x01\x03\x02\x01\x01\x03\x01\x04\x00\x01\x05\x05value\x00\x00\x00\x00\x00\x01k\x02\x01\x01\x01\x02\x01\x00\x03\x01\x04\x01\x01\x00\x01\x00\x01k\x03\x01\x03\x01\x01\x01\x02\x01\x04\x00\x01\x05\x00\x00\x01\x00\x00\x01k\x04\x01\x00\x00\x00\x00\x00",
+            r"b\x00\x00\x00\x00\x07\t\x00\x08\xfb,\x01\x05\x01k\x00\x01\x01\x01\x01\x02\x01\x06\x01\x04\x01\x00\x02\x05\x00\x00\x00\x01k\x01\x03\x02\x01\x01\x03\x01\x04\x00\x01\x05\x05value\x00\x00\x00\x00\x00\x01k\x02\x01\x01\x01\x02\x01\x00\x03\x01\x04\x01\x01\x01\x00\x01\x00\x01k\x03\x01\x03\x01\x01\x01\x02\x01\x04\x00\x01\x05\x00\x00\x01\x00\x00\x01k\x04\x01\x00\x00\x00\x00\x00",
         ),
         (execute(Role::HedgedRead, vec![]), r"\t\x00\x00\x00\x00\x07\t\x01\x08\xfb,\x01\x00"),
         (execute(Role::ReplicaRead, vec![]), r"\t\x00\x00\x00\x00\x07\t\x02\x08\xfb,\x01\x00"),
@@ -130,7 +140,7 @@ fn golden() -> Vec<(Message<'static>, &'static str)> {
                 current_until: 8,
                 items: vec![ITEM, TOMBSTONE],
             }),
-            r"3\x00\x00\x00\x02\xfcp\x11\x01\x00\t\x08\x02\x06user:1\xfd\x08\x07\x06\x05\x04\x03\x02\x01\xfc\x00\xd2Ik\x01\xfb,\x01\xfcp\x11\x01\x00\x01\x00\x01\x03v\r\n\x01k\x05\x00\x00",
+            r"7\x00\x00\x00\x02\xfcp\x11\x01\x00\t\x08\x02\x06user:1\xfd\x08\x07\x06\x05\x04\x03\x02\x01\xfc\x00\xd2Ik\x01\xfb,\x01\xfcp\x11\x01\x00\x01\x00\x01\x03v\r\n\x01\x04\x02\x01k\x05\x00\x00\x00",
         ),
         (Message::Ack(Ack { call: 1, accepted: true }), r"\x03\x00\x00\x00\x03\x01\x01"),
         (
@@ -149,10 +159,14 @@ fn golden() -> Vec<(Message<'static>, &'static str)> {
                 ring: 8,
                 own_sequence: 5,
                 live: b"nodes",
+                prefix_flushes: b"p",
             }),
-            r"\x0e\x00\x00\x00\x06\t\xfb,\x01\x07\x08\x05\x05nodes",
+            r"\x10\x00\x00\x00\x06\t\xfb,\x01\x07\x08\x05\x05nodes\x01p",
         ),
-        (Message::Flush(Flush { call: 3, floor: 300 }), r"\x05\x00\x00\x00\x07\x03\xfb,\x01"),
+        (
+            Message::Flush(Flush { call: 3, floor: 300, prefix: b"p" }),
+            r"\x07\x00\x00\x00\x07\x03\xfb,\x01\x01p",
+        ),
         (
             Message::ApplyPhase(ApplyPhase { call: Some(7), rings: b"rings" }),
             r"\t\x00\x00\x00\x08\x01\x07\x05rings",
@@ -231,6 +245,21 @@ fn golden_sync_and_reports() -> Vec<(Message<'static>, &'static str)> {
         (
             Message::PathProbe(PathProbe { call: 7, padding: b"pad" }),
             r"\x06\x00\x00\x00\x12\x07\x03pad",
+        ),
+        (
+            Message::OutboxReport(OutboxReport {
+                started_ms: 7,
+                is_closed: false,
+                targets: vec![TargetProgress {
+                    target: 2,
+                    settled: 3,
+                    owes_flush: true,
+                    current_until_ms: 4,
+                    heard_until_ms: 5,
+                    dropped_at_ms: 6,
+                }],
+            }),
+            r"\n\x00\x00\x00\x17\x07\x00\x01\x02\x03\x01\x04\x05\x06",
         ),
         (Message::NeverServed(NeverServed { receiver_generation: 7 }), r"\x02\x00\x00\x00\x13\x07"),
     ]
@@ -343,7 +372,13 @@ fn frames_hold_the_largest_item() {
         is_first: true,
         value: b"",
     };
-    let item = ReplicaItem { key: &key, version: u64::MAX, left_s: u32::MAX, body: Some(body) };
+    let item = ReplicaItem {
+        key: &key,
+        version: u64::MAX,
+        left_s: u32::MAX,
+        body: Some(body),
+        queued: Some(QueuedChange { number: u64::MAX, change: KeyChange::Other }),
+    };
     let message = Message::Replicate(Replicate {
         call: u32::MAX,
         floor: u64::MAX,
@@ -376,6 +411,7 @@ fn heap_bytes(message: &Message<'_>) -> usize {
         | Message::RecentReads(_)
         | Message::PathProbe(_)
         | Message::NeverServed(_)
+        | Message::OutboxReport(_)
         | Message::Inspect(_)
         | Message::ReadLease(_)
         | Message::RevokeReadLease(_)
@@ -475,7 +511,7 @@ impl Parts {
         let body =
             (*tag & 1 > 0).then_some(ReplicaBody { cas, flags, stale, won, is_first: won, value });
         let key = &text[..text.len().min(KEY_BYTES_MAX)];
-        ReplicaItem { key, version: *number, left_s: (*number >> 7) as u32, body }
+        ReplicaItem { key, version: *number, left_s: (*number >> 7) as u32, body, queued: None }
     }
 
     fn request((text, tag, number): &Text) -> ForwardedRequest<'_> {

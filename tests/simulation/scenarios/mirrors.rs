@@ -304,7 +304,7 @@ fn a_newer_copy_that_reaches_the_primary_invalidates_its_mirrors() {
     let now = world.now_at(primary);
     let up = world.nodes[primary].up.as_mut().unwrap();
     let version = Version::end_of(now).0;
-    let items = vec![ReplicaItem { key: b"hot", version, left_s: 0, body: None }];
+    let items = vec![ReplicaItem { key: b"hot", version, left_s: 0, body: None, queued: None }];
     let mut frame = Vec::new();
     Message::Replicate(Replicate { call: 1 << 15, floor: 0, current_until: 0, items })
         .encode(&mut frame);

@@ -25,6 +25,7 @@ import stack
 
 MEDIAWIKI = "/usr/share/mediawiki"
 GUIDE = "docs/guides/mediawiki.md"
+MOVE_GUIDE = "docs/guides/move-from-memcached.md"
 PASSWORD = "correct horse battery staple"
 PAGE_TEXT = "A page that the parser cache keeps."
 BROWSERS = 2
@@ -192,6 +193,44 @@ def run(arguments):
     return harm
 
 
+def move_in(arguments):
+    """Moves the wiki from memcached to a cluster, as the guide says. Returns the failed pages and logouts."""
+    [settings] = stack.code_blocks(GUIDE, "php")
+    settings = assign(settings, "$cacheClient", f"'{arguments.client}'")
+    [new_servers] = re.findall(r"(?m)^\$wgMemCachedServers = (.*?);", settings)
+    hosts = [f"10.0.0.{number}" for number in (11, 12, 13)]
+    old_fleet = [stack.spawn("old", "memcached", "-u", "nobody", "-l", host) for host in hosts]
+    old_servers = str([f"{host}:{stack.CACHE_PORT}" for host in hosts])
+    install_wiki(assign(settings, "$wgMemCachedServers", f"is_file( __DIR__ . '/moved' ) ? {new_servers} : {old_servers}"))
+    users = create_users(arguments.users)
+    assert all(user.log_in() for user in users)
+
+    def start_cluster():
+        [remotes] = stack.code_blocks(MOVE_GUIDE, "toml")
+        # A busy test machine needs more time than a real fleet.
+        Path("remotes.toml").write_text(remotes + 'read-through-timeout = "1s"\n')
+        os.environ["RINGCACHED_REMOTES"] = "remotes.toml"
+        stack.Cluster(arguments.ringcached)
+
+    def copy_the_rest():
+        [line] = [block for block in stack.code_blocks(MOVE_GUIDE, "sh") if "import" in block]
+        words = line.replace("\\\n", "").split()[1:]
+        assert stack.spawn("import", arguments.ringcached, *words).wait(stack.PATIENCE_S) == 0, "the import failed"
+
+    def stop_old_fleet():
+        for server in old_fleet:
+            server.kill()
+            server.wait()
+
+    # Half of the users stay away until the old fleet is gone, so only the import has their sessions.
+    active = users[::2]
+    steps = [(start_cluster, active), (Path("moved").touch, active), (copy_the_rest, active), (stop_old_fleet, active)]
+    pages = [page for step, browsing in [*steps, (lambda: None, users)] for page in browse_during(step, browsing)]
+    logged_out = sum(not user.is_logged_in for user in users)
+    print(f"{len(pages)} pages, {pages.count(False)} failed, {logged_out} of {len(users)} users logged out")
+    return pages.count(False) + logged_out
+
+
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     server = parser.add_mutually_exclusive_group(required=True)
@@ -199,10 +238,11 @@ def main():
     server.add_argument("--memcached", action="store_true", help="give the wiki a list of memcached servers instead")
     parser.add_argument("--client", choices=["memcached-php", "memcached-pecl"], default="memcached-php")
     parser.add_argument("--users", type=int, default=30, metavar="COUNT")
+    parser.add_argument("--move-in", action="store_true", help="move from memcached to ringcached instead")
     arguments = parser.parse_args()
     stack.isolate()
     try:
-        harm = run(arguments)
+        harm = move_in(arguments) if arguments.move_in else run(arguments)
     except Exception:
         stack.print_logs()
         raise

@@ -13,6 +13,8 @@ use crate::router::Router;
 use ringcached_cluster::Members;
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::NodeId;
+use ringcached_store::Store;
+use ringcached_wire::PrefixFlush;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::rc::Rc;
@@ -213,12 +215,26 @@ impl SlotSync {
                 let overview = cluster.overview();
                 let own_sequence = overview.info.as_ref().map_or(0, |info| info.sequence);
                 let live = encode_live_nodes(&overview.members, node);
-                let done = ControlNotice::SyncDone { announced, ring, floor, own_sequence, live };
+                let prefix_flushes = encode_prefix_flushes(&router.shared().store);
+                let done = ControlNotice::SyncDone {
+                    announced,
+                    ring,
+                    floor,
+                    own_sequence,
+                    live,
+                    prefix_flushes,
+                };
                 out.tell(vec![node], done);
             }
             !is_due
         });
     }
+}
+
+fn encode_prefix_flushes(store: &Store) -> Vec<u8> {
+    let mut list = Vec::new();
+    store.for_each_prefix_floor(|prefix, floor| PrefixFlush { prefix, floor }.append_to(&mut list));
+    list
 }
 
 fn encode_live_nodes(members: &Members, except: NodeId) -> Vec<u8> {

@@ -321,7 +321,7 @@ fn accepts_copy(controller: &mut Controller, link: &Arc<Link>) -> bool {
     let body =
         ReplicaBody { cas: 9, flags: 0, stale: false, won: false, is_first: true, value: b"v" };
     let version = START_MS << 21;
-    let item = ReplicaItem { key: b"k", version, left_s: 0, body: Some(body) };
+    let item = ReplicaItem { key: b"k", version, left_s: 0, body: Some(body), queued: None };
     let copy = message(&Message::Replicate(Replicate {
         call: 7,
         floor: 0,

@@ -77,6 +77,7 @@ pub(super) enum ControlNotice {
         floor: Version,
         own_sequence: u64,
         live: Vec<u8>,
+        prefix_flushes: Vec<u8>,
     },
 }
 
@@ -149,7 +150,7 @@ impl ControlCall {
         match self {
             Self::Announce(info) => Message::Announce(Announce { call, info }),
             Self::ApplyPhase(rings) => Message::ApplyPhase(ApplyPhase { call: Some(call), rings }),
-            Self::Flush(floor) => Message::Flush(Flush { call, floor: floor.0 }),
+            Self::Flush(floor) => Message::Flush(Flush { call, floor: floor.0, prefix: b"" }),
             Self::PathProbe(padding) => Message::PathProbe(PathProbe { call, padding }),
             &Self::LeaseRequest { term_ms, wants_reads } => {
                 Message::LeaseRequest(LeaseRequest { call, term_ms, wants_reads })
@@ -167,10 +168,24 @@ impl ControlNotice {
             Self::RecentReads(ref hashes) => {
                 cluster.tell(to, &Message::RecentReads(RecentReads { hashes }));
             }
-            Self::SyncDone { announced, ring, floor, own_sequence, ref live } => {
+            Self::SyncDone {
+                announced,
+                ring,
+                floor,
+                own_sequence,
+                ref live,
+                ref prefix_flushes,
+            } => {
                 let InfoVersion { generation, sequence } = announced;
-                let done =
-                    SyncDone { floor: floor.0, generation, sequence, ring, own_sequence, live };
+                let done = SyncDone {
+                    floor: floor.0,
+                    generation,
+                    sequence,
+                    ring,
+                    own_sequence,
+                    live,
+                    prefix_flushes,
+                };
                 cluster.tell(to, &Message::SyncDone(done));
             }
         }

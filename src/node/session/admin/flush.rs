@@ -4,6 +4,7 @@
 //! have applied it. Nodes that are down learn the version from the node infos when they return.
 
 use super::Sequel;
+use crate::forward::FlushOrder;
 use crate::session::batch::RequestBatch;
 use crate::session::client::{ClientContext, answer};
 use ringcached_net::Output;
@@ -76,7 +77,7 @@ fn flush_everywhere(
     let Some(floor) = flush(client, delay).filter(|_| client.router().is_clustered()) else {
         return Sequel::Continue;
     };
-    batch.await_flush(floor, format, from..out.bytes().len());
+    batch.await_flush(FlushOrder { prefix: Vec::new(), floor }, format, from..out.bytes().len());
     Sequel::EndBatch
 }
 
@@ -98,5 +99,7 @@ fn flush(client: ClientContext<'_>, delay: i32) -> Option<Version> {
         }
     }
     *client.shared().last_flush.locked() = Some((at.max(now), client.address()));
-    client.shared().store.flush(at.max(now), now)
+    let store = &client.shared().store;
+    client.shared().remotes.queue_flush(store.version_time(at), store.version_time(now));
+    store.flush(at.max(now), now)
 }

@@ -6,6 +6,7 @@ mod event_log;
 mod flush;
 pub(super) mod item_dump;
 mod lru_crawler;
+mod remote;
 mod stats;
 mod tuning;
 mod watching;
@@ -70,6 +71,7 @@ pub(super) fn text(
         AdminCommand::Crawler(args) => return lru_crawler::text(client, args, out),
         AdminCommand::Watch(args) => return watching::text(client, args, out),
         AdminCommand::RefreshCertificates => answer(false, refresh_certificates(client), out),
+        AdminCommand::Remote(command) => return remote::text(batch, command, out),
         AdminCommand::ConfigCluster => cluster::config(client, out),
     }
     Sequel::Continue

@@ -72,6 +72,7 @@ pub(in crate::memcache) fn parse_set(mut words: Tokens<'_>) -> Result<MetaComman
         Some(b'A') => StoreMode::Append,
         Some(b'P') => StoreMode::Prepend,
         Some(b'R') => StoreMode::Replace,
+        Some(b'I') if flags.compare.is_some() => StoreMode::Import,
         Some(_) => return Err(Refusal::StoreMode),
     };
     Ok(MetaCommand::Set(SetHead { request: MetaRequest { key, flags }, mode, len }))
@@ -131,6 +132,7 @@ mod tests {
         assert_eq!(set(b"ms k 5 MA").mode, StoreMode::Append);
         assert_eq!(set(b"ms k 5 MP").mode, StoreMode::Prepend);
         assert_eq!(set(b"ms k 5 MR").mode, StoreMode::Replace);
+        assert_eq!(set(b"ms k 5 MI C7").mode, StoreMode::Import);
         assert_eq!(set(b"ms k 5 MReplace").mode, StoreMode::Replace);
         let head = set(b"ms k 5 MS T30");
         assert_eq!((head.mode, head.len, head.request.key), (StoreMode::Set, 5, &b"k"[..]));

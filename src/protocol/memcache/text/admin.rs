@@ -49,6 +49,64 @@ pub enum AdminCommand<'a> {
     RefreshCertificates,
     /// `config get cluster`: ask for the cluster's nodes.
     ConfigCluster,
+    /// `remote`: a command of another cluster, or of an import.
+    Remote(RemoteCommand<'a>),
+}
+
+/// What another cluster or an import asks for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RemoteCommand<'a> {
+    /// `remote hello NODE GENERATION [REGION LAG_MS UPTIME_MS]`: a node of another cluster says who it
+    /// is.
+    Hello {
+        /// The ID of that node.
+        node: u64,
+        /// The generation of that node.
+        generation: u64,
+        /// How its region stands, if it knows.
+        region: Option<RegionHeartbeat<'a>>,
+    },
+    /// `remote flush [PREFIX]`: drop the items with this prefix, which is encoded as in a URI, and tell
+    /// no other cluster.
+    Flush(&'a [u8]),
+    /// `remote import`: ask for the versions that imports are compared with.
+    Import,
+}
+
+/// How far a region has got with passing on its invalidations.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RegionHeartbeat<'a> {
+    /// The name of the region.
+    pub name: &'a [u8],
+    /// The age of the oldest invalidation that one of its nodes may still have.
+    pub lag_ms: u64,
+    /// For how long the oldest of its nodes has run. It knows nothing of the time before.
+    pub uptime_ms: u64,
+}
+
+impl<'a> RemoteCommand<'a> {
+    fn parse(mut words: Tokens<'a>) -> Option<Self> {
+        let command = match words.next()? {
+            b"hello" => {
+                let node = unsigned(words.next()?)?;
+                let generation = unsigned(words.next()?)?;
+                let region = match words.next() {
+                    Some(name) => Some(RegionHeartbeat {
+                        name,
+                        lag_ms: unsigned(words.next()?)?,
+                        uptime_ms: unsigned(words.next()?)?,
+                    }),
+                    None => None,
+                };
+                // Later releases may say more.
+                return Some(Self::Hello { node, generation, region });
+            }
+            b"flush" => Self::Flush(words.next().unwrap_or_default()),
+            b"import" => Self::Import,
+            _ => return None,
+        };
+        words.next().is_none().then_some(command)
+    }
 }
 
 impl<'a> AdminCommand<'a> {
@@ -67,6 +125,7 @@ impl<'a> AdminCommand<'a> {
             b"lru_crawler" => Ok(Self::Crawler(words)),
             b"watch" => Ok(Self::Watch(words)),
             b"refresh_certs" => Ok(Self::RefreshCertificates),
+            b"remote" => RemoteCommand::parse(words).map(Self::Remote).ok_or(Refusal::BadLine),
             b"config" if words.by_ref().eq([&b"get"[..], b"cluster"]) => Ok(Self::ConfigCluster),
             _ => Err(Refusal::Unknown),
         }
@@ -124,7 +183,10 @@ mod tests {
 
     #[test]
     fn what_no_server_knows_is_refused() {
-        let cases: [(&[u8], Refusal); 7] = [
+        let cases: [(&[u8], Refusal); 10] = [
+            (b"remote hello 1", Refusal::BadLine),
+            (b"remote hello 1 2 eu 3", Refusal::BadLine),
+            (b"remote flush a b", Refusal::BadLine),
             (b"verbosity", Refusal::BadLine),
             (b"verbosity x", Refusal::BadLine),
             (b"cache_memlimit", Refusal::Unknown),

@@ -154,6 +154,7 @@ pub fn store_name(mode: StoreMode, compare: Option<u64>) -> &'static str {
         StoreMode::Set if compare.is_some() => "cas",
         StoreMode::Set => "set",
         StoreMode::Add => "add",
+        StoreMode::Import => "import",
         StoreMode::Replace => "replace",
         StoreMode::Append => "append",
         StoreMode::Prepend => "prepend",

@@ -1,0 +1,204 @@
+//! Copies the items of one server.
+
+use super::destination::Destination;
+use super::key_spool::{KeySpool, SpoolWriter, SpooledKey};
+use super::source::ImportSource;
+use super::tally::ImportTally;
+use super::throttle::ImportThrottle;
+use futures_util::{StreamExt, stream};
+use ringcached_client::internal::{ImportOutcome, RemoteServer};
+use ringcached_client::{ClientError, ErrorReplyKind};
+use ringcached_terminal::CliError;
+use std::cell::RefCell;
+use std::iter;
+use std::time::Duration;
+use tokio::time::sleep;
+
+/// While one batch is read, others are offered.
+const BATCHES_IN_FLIGHT: usize = 4;
+
+/// Items may have grown since they were listed.
+const ROOM_SLACK_BYTES: u64 = 16 << 20;
+
+/// The most that one server is trusted with: the largest item that memcached allows, and a batch.
+const ROOM_BYTES_MAX: u64 = (1 << 30) + ROOM_SLACK_BYTES;
+
+/// How often keys are tried again without any progress, and the pause before each try. A failover, or a
+/// doubt about a recent write, is over within that time.
+const RETRIES_MAX: u32 = 4;
+const RETRY_PAUSE: Duration = Duration::from_secs(2);
+
+/// Copies one server.
+pub(super) struct Copier<'a> {
+    source: &'a ImportSource,
+    destination: &'a Destination,
+    throttle: &'a ImportThrottle,
+    /// The version for a server that is not told of the cluster's changes.
+    since: u64,
+    tally: &'a RefCell<ImportTally>,
+}
+
+/// A connection to each side.
+struct Connections {
+    source: RemoteServer,
+    destination: RemoteServer,
+}
+
+/// The side that has failed.
+enum CopyError {
+    Source(ClientError),
+    Destination(ClientError),
+}
+
+impl<'a> Copier<'a> {
+    pub(super) fn new(
+        source: &'a ImportSource,
+        destination: &'a Destination,
+        throttle: &'a ImportThrottle,
+        since: u64,
+        tally: &'a RefCell<ImportTally>,
+    ) -> Self {
+        Self { source, destination, throttle, since, tally }
+    }
+
+    /// Makes passes over the keys, each over those that the last one has left.
+    pub(super) async fn copy_all(&self, max_idle: Option<Duration>) -> Result<(), CliError> {
+        let (mut keys, idle) = self.source.list_keys(max_idle).await?;
+        self.tally.borrow_mut().keys = keys.len() + idle;
+        self.tally.borrow_mut().idle = idle;
+        let mut retries = 0;
+        loop {
+            let before = keys.len();
+            let error;
+            (keys, error) = self.pass(keys).await?;
+            retries = if keys.len() < before / 2 { 1 } else { retries + 1 };
+            // Without a link, the cluster is asked the same question each time.
+            let may_clear_up = keys.len() > 0 && self.source.fleet_server().is_some();
+            match error {
+                Some(error)
+                    if retries > RETRIES_MAX && keys.len() == before || error.is_lasting() =>
+                {
+                    return Err(self.explain(error));
+                }
+                None if retries > RETRIES_MAX || !may_clear_up => {
+                    self.tally.borrow_mut().doubted = keys.len();
+                    return Ok(());
+                }
+                _ => sleep(RETRY_PAUSE).await,
+            }
+        }
+    }
+
+    /// Offers each key once, until a side fails. Returns the keys that are left, and that failure.
+    async fn pass(&self, mut keys: KeySpool) -> Result<(KeySpool, Option<CopyError>), CliError> {
+        let connections = match self.connect().await {
+            Ok(connections) => connections,
+            Err(error) => return Ok((keys, Some(error))),
+        };
+        let failure = RefCell::new(None);
+        let copy = async |batch: Result<Vec<SpooledKey>, CliError>| {
+            let mut batch = batch?;
+            if failure.borrow().is_none()
+                && let Err(error) = self.copy(&connections, &mut batch).await
+            {
+                failure.borrow_mut().get_or_insert(error);
+            }
+            Ok::<_, CliError>(batch)
+        };
+        let mut left = SpoolWriter::create()?;
+        let batches = stream::iter(iter::from_fn(|| keys.next_batch().transpose()));
+        let mut batches = batches.map(&copy).buffer_unordered(BATCHES_IN_FLIGHT);
+        while let Some(batch) = batches.next().await {
+            batch?.iter().try_for_each(|it| left.push(&it.key, it.bytes))?;
+        }
+        Ok((left.finish()?, failure.take()))
+    }
+
+    async fn connect(&self) -> Result<Connections, CopyError> {
+        Ok(Connections {
+            source: self.source.connect().await.map_err(CopyError::Source)?,
+            destination: self.destination.connect().await.map_err(CopyError::Destination)?,
+        })
+    }
+
+    /// Copies the items of a batch, and leaves those keys in it that have to be tried again.
+    async fn copy(
+        &self,
+        connections: &Connections,
+        batch: &mut Vec<SpooledKey>,
+    ) -> Result<(), CopyError> {
+        let Connections { source, destination } = connections;
+        self.tally.borrow_mut().unfit += remove(batch, |it| !RemoteServer::can_name(&it.key));
+        let present =
+            destination.contains(&keys_of(batch)).await.map_err(CopyError::Destination)?;
+        let mut present = present.into_iter();
+        self.tally.borrow_mut().superseded += remove(batch, |_| present.next() == Some(true));
+
+        let bytes = batch.iter().map(|it| u64::from(it.bytes)).sum();
+        self.throttle.admit(batch.len(), bytes).await;
+        let since = match self.source.fleet_server() {
+            Some(server) => self.destination.version_for(server, destination).await,
+            None => Ok(None),
+        };
+        let since = since.map_err(CopyError::Destination)?.unwrap_or(self.since);
+        let keys = keys_of(batch);
+        let room_bytes = ROOM_BYTES_MAX.min(bytes + ROOM_SLACK_BYTES) as usize;
+        let items = source.fetch(&keys, room_bytes).await.map_err(CopyError::Source)?;
+
+        let sizes: Vec<_> =
+            items.iter().map(|item| Some(item.as_ref()?.value.len() as u64)).collect();
+        let found: Vec<_> =
+            keys.into_iter().zip(items).filter_map(|(key, it)| Some((key, it?))).collect();
+        let outcomes = destination.import(&found, since).await.map_err(CopyError::Destination)?;
+        let mut outcomes = outcomes.into_iter();
+        let mut results = sizes.into_iter().map(|size| Some((size?, outcomes.next()?)));
+        batch.retain(|_| !self.count(results.next().flatten()));
+        Ok(())
+    }
+
+    /// Counts what has become of a key, given the size of its value. Returns whether that is final.
+    fn count(&self, result: Option<(u64, ImportOutcome)>) -> bool {
+        let mut tally = self.tally.borrow_mut();
+        match result {
+            None => tally.gone += 1,
+            Some((bytes, ImportOutcome::Stored)) => {
+                tally.imported += 1;
+                tally.imported_bytes += bytes;
+            }
+            Some((_, ImportOutcome::Superseded)) => tally.superseded += 1,
+            Some((_, ImportOutcome::TooLarge)) => tally.unfit += 1,
+            Some((_, ImportOutcome::Doubted)) => return false,
+        }
+        true
+    }
+
+    fn explain(&self, error: CopyError) -> CliError {
+        match error {
+            CopyError::Source(why) => self.source.explain(why),
+            CopyError::Destination(why) => self.destination.explain(why),
+        }
+    }
+}
+
+impl CopyError {
+    /// Whether another try would fail too.
+    fn is_lasting(&self) -> bool {
+        use ErrorReplyKind::{InvalidRequest, OutOfMemory, Unauthenticated};
+        let (Self::Source(why) | Self::Destination(why)) = self;
+        match why {
+            ClientError::Refused(reply) => {
+                matches!(reply.kind(), InvalidRequest | OutOfMemory | Unauthenticated)
+            }
+            why => matches!(why, ClientError::InvalidReply(_) | ClientError::UnmatchedReply),
+        }
+    }
+}
+
+fn keys_of(batch: &[SpooledKey]) -> Vec<&[u8]> {
+    batch.iter().map(|it| &*it.key).collect()
+}
+
+/// Removes the keys that match, in order, and counts them.
+fn remove(batch: &mut Vec<SpooledKey>, mut matches: impl FnMut(&SpooledKey) -> bool) -> u64 {
+    batch.extract_if(.., |key| matches(key)).count() as u64
+}

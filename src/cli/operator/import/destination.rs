@@ -1,0 +1,99 @@
+//! The cluster that an import writes to, and the versions by which it protects its clients' changes.
+
+use super::PATIENCE;
+use super::source::statistics;
+use crate::operator::items::{ClientPort, explained};
+use ringcached_client::internal::RemoteServer;
+use ringcached_client::{ClientBuilder, ClientError};
+use ringcached_terminal::CliError;
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::net::{SocketAddr, ToSocketAddrs};
+use std::time::{Duration, Instant};
+
+/// An older version is safe, but makes the cluster doubt more items.
+const VERSIONS_AGE_MAX: Duration = Duration::from_millis(500);
+
+/// One node of the cluster. It forwards what it does not own.
+pub(super) struct Destination {
+    address: String,
+    access: ClientBuilder,
+    version_at_start: u64,
+    versions: RefCell<FleetVersions>,
+}
+
+/// For each server that the cluster passes its changes on to, the version up to which it has.
+struct FleetVersions {
+    by_server: BTreeMap<String, u64>,
+    asked_at: Instant,
+}
+
+impl Destination {
+    pub(super) async fn open(node: ClientPort) -> Result<Self, CliError> {
+        let address = node.address().to_owned();
+        let access = node.builder().clone().timeout(PATIENCE);
+        let versions =
+            async { FleetVersions::ask(&RemoteServer::open(&access, &address).await?).await };
+        let mut versions = versions.await.map_err(|why| match why {
+            ClientError::Refused(reply) if reply.line() == "ERROR" => {
+                CliError::failed(format!("{address} is not a ringcached node"))
+            }
+            why => explained(&address, why),
+        })?;
+        let version_at_start = versions.by_server.remove("now").unwrap_or_default();
+        Ok(Self { address, access, version_at_start, versions: RefCell::new(versions) })
+    }
+
+    pub(super) async fn connect(&self) -> Result<RemoteServer, ClientError> {
+        RemoteServer::open(&self.access, &self.address).await
+    }
+
+    pub(super) fn explain(&self, why: ClientError) -> CliError {
+        explained(&self.address, why)
+    }
+
+    pub(super) fn version_at_start(&self) -> u64 {
+        self.version_at_start
+    }
+
+    /// The name under which the cluster passes its changes on to a server, if it does.
+    pub(super) fn fleet_server(&self, address: &str) -> Option<String> {
+        let resolved = |name: &str| -> Vec<SocketAddr> {
+            name.to_socket_addrs().map(Iterator::collect).unwrap_or_default()
+        };
+        let versions = self.versions.borrow();
+        if versions.by_server.contains_key(address) {
+            return Some(address.to_owned());
+        }
+        let wanted = resolved(address);
+        // A name that means this machine means another one to a node elsewhere.
+        let is_local = resolved(&self.address).iter().any(|it| it.ip().is_loopback());
+        let is_wanted =
+            |it: &SocketAddr| wanted.contains(it) && (is_local || !it.ip().is_loopback());
+        versions.by_server.keys().find(|name| resolved(name).iter().any(is_wanted)).cloned()
+    }
+
+    /// The version for items that are read from a server of the fleet after this call. None if the
+    /// cluster has stopped passing changes on to it.
+    pub(super) async fn version_for(
+        &self,
+        server: &str,
+        connection: &RemoteServer,
+    ) -> Result<Option<u64>, ClientError> {
+        if self.versions.borrow().asked_at.elapsed() > VERSIONS_AGE_MAX {
+            self.versions.borrow_mut().asked_at = Instant::now();
+            self.versions.replace(FleetVersions::ask(connection).await?);
+        }
+        Ok(self.versions.borrow().by_server.get(server).copied())
+    }
+}
+
+impl FleetVersions {
+    async fn ask(connection: &RemoteServer) -> Result<Self, ClientError> {
+        let asked_at = Instant::now();
+        let answer = connection.command("remote import").await?;
+        let by_server =
+            statistics(&answer).map(|(name, version)| (name.to_owned(), version)).collect();
+        Ok(Self { by_server, asked_at })
+    }
+}

@@ -1,0 +1,149 @@
+//! `import`: copies the items of running servers into a cluster.
+//!
+//! Each server lists its keys, and its items are then read and offered in batches. The cluster decides
+//! what it takes, so an import can run beside clients, and can be repeated.
+
+mod checkpoint;
+mod copier;
+mod destination;
+mod key_spool;
+mod source;
+mod tally;
+mod throttle;
+
+use super::access::SourceAccess;
+use super::items::ClientArgs;
+use super::server_address;
+use checkpoint::Checkpoint;
+use clap::Args;
+use copier::Copier;
+use destination::Destination;
+use futures_util::future::{join_all, try_join_all};
+use ringcached_terminal::output::{self, Format};
+use ringcached_terminal::progress::ProgressDisplay;
+use ringcached_terminal::{CliError, Exit, units};
+use source::ImportSource;
+use std::cell::RefCell;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+use tally::{ImportSummary, ImportTally};
+use throttle::ImportThrottle;
+use tokio::runtime::Builder;
+use tokio::time::sleep;
+
+/// How long a server may take to answer. A cluster needs up to five seconds when a node stalls.
+const PATIENCE: Duration = Duration::from_secs(10);
+
+const PROGRESS_PERIOD: Duration = Duration::from_millis(200);
+
+/// The options of `import`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct ImportArgs {
+    /// The servers to copy from, separated by commas. For a ringcached cluster, one node is enough
+    #[arg(long, value_name = "HOST:PORT", required = true, value_delimiter = ',',
+          value_parser = server_address)]
+    from: Vec<String>,
+
+    /// Maximum bytes per second to read from all servers together, or `none`
+    #[arg(long, value_name = "BYTES", default_value = "64m", value_parser = byte_rate)]
+    limit: u64,
+
+    /// Maximum items per second to read from all servers together [default: no limit]
+    #[arg(long, value_name = "ITEMS", value_parser = units::within(1..=usize::MAX))]
+    rate: Option<usize>,
+
+    /// Leave out items that have not been read or written for this long, such as 24h
+    #[arg(long, value_name = "TIME", value_parser = units::time)]
+    max_idle: Option<Duration>,
+
+    /// File that records the progress, so that the same command resumes an interrupted import
+    #[arg(long, value_name = "FILE")]
+    checkpoint: Option<PathBuf>,
+
+    /// Output format
+    #[arg(short, long, value_name = "FORMAT", default_value = "table")]
+    output: Format,
+
+    #[command(flatten)]
+    client: ClientArgs,
+
+    #[command(flatten)]
+    source: SourceAccess,
+}
+
+fn byte_rate(text: &str) -> Result<u64, String> {
+    match text {
+        "none" => Ok(u64::MAX),
+        _ => units::bytes(text).and_then(|bytes| {
+            (bytes > 0).then_some(bytes).ok_or_else(|| "use `none` for no limit".to_owned())
+        }),
+    }
+}
+
+/// Imports, and prints a summary. It fails unless all servers were copied.
+pub(crate) fn import(args: &ImportArgs) -> Result<Exit, CliError> {
+    let runtime = Builder::new_current_thread().enable_all().build().map_err(CliError::failed)?;
+    let (summary, failures) = runtime.block_on(run(args))?;
+    output::print_table(&summary.table(), &summary, args.output)?;
+    summary.remarks().into_iter().for_each(output::note);
+    let exits: Vec<Exit> = failures.iter().map(CliError::report).collect();
+    if !exits.is_empty() {
+        output::note("Run the command again to continue. It skips what the cluster already has.");
+    }
+    Ok(exits.first().copied().unwrap_or(Exit::Ok))
+}
+
+/// A server that fails does not stop the others.
+async fn run(args: &ImportArgs) -> Result<(ImportSummary, Vec<CliError>), CliError> {
+    let began = Instant::now();
+    let access = args.source.builder()?.timeout(PATIENCE);
+    let destination = Destination::open(args.client.node()?).await?;
+    let found = args.from.iter().map(|address| ImportSource::find(address, &access, &destination));
+    let mut sources: Vec<ImportSource> = try_join_all(found).await?.into_iter().flatten().collect();
+    sources.sort_by(|one, other| one.address().cmp(other.address()));
+    sources.dedup_by(|one, other| one.address() == other.address());
+    let checkpoint = Checkpoint::open(args.checkpoint.clone(), destination.version_at_start())?;
+    warn_of_unlinked(&sources);
+    let throttle = ImportThrottle::new(args.limit, args.rate);
+    let tallies: Vec<_> = sources.iter().map(|it| RefCell::new(ImportTally::new(it))).collect();
+    let copies = sources.iter().zip(&tallies).map(async |(source, tally)| {
+        if checkpoint.is_done(source.address()) {
+            tally.borrow_mut().skip();
+            return Ok(());
+        }
+        let copier = Copier::new(source, &destination, &throttle, checkpoint.since(), tally);
+        copier.copy_all(args.max_idle).await?;
+        checkpoint.note_done(source.address())
+    });
+    let results = tokio::select! {
+        results = join_all(copies) => results,
+        never = show_progress(&tallies, began) => never,
+    };
+    let failures: Vec<CliError> = results.into_iter().filter_map(Result::err).collect();
+    if failures.is_empty() {
+        checkpoint.remove();
+    }
+    let tallies = tallies.into_iter().map(RefCell::into_inner).collect();
+    Ok((ImportSummary::new(tallies, began.elapsed()), failures))
+}
+
+fn warn_of_unlinked(sources: &[ImportSource]) {
+    if let Some(source) = sources.iter().find(|source| source.fleet_server().is_none()) {
+        output::note(format!(
+            "note: the cluster does not pass its changes on to {}. If clients already use the cluster, \
+             list the old servers in --remotes first",
+            source.address()
+        ));
+    }
+}
+
+async fn show_progress<T>(tallies: &[RefCell<ImportTally>], began: Instant) -> T {
+    let mut display = ProgressDisplay::new(None);
+    loop {
+        sleep(PROGRESS_PERIOD).await;
+        let sum = ImportTally::sum(tallies.iter().map(|tally| tally.borrow().clone()));
+        let (percent, words) = sum.progress(began.elapsed());
+        display.start_step(words);
+        display.set_done(percent);
+    }
+}

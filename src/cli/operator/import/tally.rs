@@ -1,0 +1,133 @@
+//! Counts what an import has done with each key, and puts that into words.
+
+use super::source::ImportSource;
+use ringcached_terminal::numbers::{binary_bytes, rounded, seconds, thousands};
+use ringcached_terminal::output::{TableBuilder, TextTable};
+use serde::Serialize;
+use std::time::Duration;
+
+/// The keys of one server, or of all.
+#[derive(Clone, Debug, Default, Serialize)]
+pub(super) struct ImportTally {
+    server: String,
+    /// The keys that it has listed. Before that, the items that it says it has.
+    pub(super) keys: u64,
+    pub(super) imported: u64,
+    pub(super) imported_bytes: u64,
+    /// The cluster has an item, or a client has just deleted it there.
+    pub(super) superseded: u64,
+    /// Deleted, expired or evicted on the server since it was listed.
+    pub(super) gone: u64,
+    pub(super) idle: u64,
+    /// Too large for the cluster, or with a key that no text command can name.
+    pub(super) unfit: u64,
+    /// The cluster could not rule out that a client has changed them.
+    pub(super) doubted: u64,
+    #[serde(skip)]
+    is_linked: bool,
+}
+
+impl ImportTally {
+    pub(super) fn new(source: &ImportSource) -> Self {
+        Self {
+            server: source.address().to_owned(),
+            keys: source.items(),
+            is_linked: source.fleet_server().is_some(),
+            ..Self::default()
+        }
+    }
+
+    /// Notes that an earlier run has copied the server.
+    pub(super) fn skip(&mut self) {
+        self.keys = 0;
+    }
+
+    pub(super) fn sum(tallies: impl Iterator<Item = Self>) -> Self {
+        let all = Self { server: "all".to_owned(), is_linked: true, ..Self::default() };
+        tallies.fold(all, |sum, it| Self {
+            server: sum.server,
+            keys: sum.keys.saturating_add(it.keys),
+            imported: sum.imported + it.imported,
+            imported_bytes: sum.imported_bytes + it.imported_bytes,
+            superseded: sum.superseded + it.superseded,
+            gone: sum.gone + it.gone,
+            idle: sum.idle + it.idle,
+            unfit: sum.unfit + it.unfit,
+            doubted: sum.doubted + it.doubted,
+            is_linked: sum.is_linked && it.is_linked,
+        })
+    }
+
+    /// The percentage that is done, and the words beside the bar.
+    pub(super) fn progress(&self, elapsed: Duration) -> (u64, String) {
+        let done =
+            self.imported + self.superseded + self.gone + self.idle + self.unfit + self.doubted;
+        if done == 0 {
+            return (0, format!("listing {} keys", thousands(self.keys)));
+        }
+        let per_s = done as f64 / elapsed.as_secs_f64();
+        let left = seconds(self.keys.saturating_sub(done) as f64 / per_s);
+        let [keys, all] = [done, self.keys].map(thousands);
+        (
+            100 * done / self.keys.max(done),
+            format!("{keys} of {all} keys, {}/s, {left} left", rounded(per_s)),
+        )
+    }
+}
+
+/// The outcome of an import.
+#[derive(Debug, Serialize)]
+pub(super) struct ImportSummary {
+    servers: Vec<ImportTally>,
+    total: ImportTally,
+    elapsed_s: f64,
+}
+
+impl ImportSummary {
+    pub(super) fn new(servers: Vec<ImportTally>, elapsed: Duration) -> Self {
+        let total = ImportTally::sum(servers.iter().cloned());
+        Self { servers, total, elapsed_s: elapsed.as_secs_f64() }
+    }
+
+    pub(super) fn table(&self) -> TextTable {
+        let total = Some(&self.total).filter(|_| self.servers.len() > 1);
+        let rows: Vec<&ImportTally> = self.servers.iter().chain(total).collect();
+        let mut table = TableBuilder::new(&rows);
+        table.words("server", |it| it.server.clone());
+        table.numbers("keys", |it| it.keys, thousands);
+        table.numbers("imported", |it| it.imported, thousands);
+        table.numbers("imported_bytes", |it| it.imported_bytes, binary_bytes).headed("SIZE");
+        table.numbers("superseded", |it| it.superseded, thousands).headed("ALREADY THERE");
+        table.numbers("gone", |it| it.gone, thousands);
+        table.numbers("left_out", |it| it.idle + it.unfit + it.doubted, thousands);
+        table.finish()
+    }
+
+    /// The result in a sentence, and one for each reason why items were left out.
+    pub(super) fn remarks(&self) -> Vec<String> {
+        let ImportTally { imported, idle, unfit, doubted, is_linked, .. } = self.total;
+        let doubt_advice = if is_linked {
+            "Check `ringcached status` for lag and for full memory, then run the command again"
+        } else {
+            "List the old servers in --remotes, then run the command again"
+        };
+        let left_out = [
+            (idle, "they were idle for longer than --max-idle".to_owned()),
+            (
+                unfit,
+                "they exceed the cluster's -I, or only the binary protocol can name their keys"
+                    .into(),
+            ),
+            (doubted, format!("clients may have changed them in the cluster. {doubt_advice}")),
+        ];
+        let left_out = left_out.into_iter().filter(|&(count, _)| count > 0);
+        let left_out =
+            left_out.map(|(count, why)| format!("Left out {}, because {why}.", items(count)));
+        let result = format!("Imported {} in {}.", items(imported), seconds(self.elapsed_s));
+        [result].into_iter().chain(left_out).collect()
+    }
+}
+
+fn items(count: u64) -> String {
+    ringcached_terminal::numbers::counted(count as usize, "item")
+}

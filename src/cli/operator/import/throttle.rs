@@ -1,0 +1,33 @@
+//! Paces an import, so that the old servers and the cluster stay fast for their clients.
+
+use std::cell::Cell;
+use std::time::Duration;
+use tokio::time::{Instant, sleep_until};
+
+/// A limit of bytes and of items per second, which all servers share. Idle time earns no burst.
+pub(super) struct ImportThrottle {
+    bytes_per_s: f64,
+    items_per_s: f64,
+    free_at: Cell<Instant>,
+}
+
+impl ImportThrottle {
+    pub(super) fn new(bytes_per_s: u64, items_per_s: Option<usize>) -> Self {
+        Self {
+            bytes_per_s: bytes_per_s as f64,
+            items_per_s: items_per_s.map_or(f64::INFINITY, |items| items as f64),
+            free_at: Cell::new(Instant::now()),
+        }
+    }
+
+    /// Waits until these items may be read.
+    pub(super) async fn admit(&self, items: usize, bytes: u64) {
+        let seconds = (bytes as f64 / self.bytes_per_s).max(items as f64 / self.items_per_s);
+        let now = Instant::now();
+        let at = self.free_at.get().max(now);
+        self.free_at.set(at + Duration::from_secs_f64(seconds));
+        if at > now {
+            sleep_until(at).await;
+        }
+    }
+}

@@ -1,0 +1,193 @@
+//! One server of another cache: for passing invalidations on to it, and for moving items from it.
+//! Nothing here chooses a server or tries again, and no server is trusted with unlimited memory.
+
+use super::connection::PipelinedConnection;
+use super::node::host_of;
+use super::reply::{MetaReply, ReplyStatus};
+use super::request::{WireKey, ttl_s};
+use super::{ClientBuilder, ClientError, ErrorReplyKind};
+use bytes::Bytes;
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// The longest reply with statistics. That of `stats ring` grows with the nodes.
+const STATISTICS_BYTES_MAX: usize = 4 << 20;
+
+/// A connection to a memcached or a ringcached node, which several tasks may use at once.
+#[derive(Debug)]
+pub struct RemoteServer {
+    connection: PipelinedConnection,
+}
+
+/// What a server runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ServerSoftware {
+    /// A memcached, which passes nothing on.
+    Memcached,
+    /// A node of a cluster, which may have remotes of its own.
+    Ringcached,
+}
+
+/// An item of another cache.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RemoteItem {
+    /// The client's flags.
+    pub flags: u32,
+    /// The time that it has left; none if it does not expire.
+    pub ttl: Option<Duration>,
+    /// The value.
+    pub value: Bytes,
+}
+
+/// What a cluster has done with an imported item.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ImportOutcome {
+    /// It has the item now.
+    Stored,
+    /// It has an item for the key, or a client has just deleted one.
+    Superseded,
+    /// It cannot rule out that a client has changed the key.
+    Doubted,
+    /// The item exceeds its size limit.
+    TooLarge,
+}
+
+impl RemoteServer {
+    /// Connects with the builder's TLS settings, login and timeout.
+    ///
+    /// # Errors
+    /// If the server cannot be reached, or refuses the login.
+    pub async fn open(builder: &ClientBuilder, address: &str) -> Result<Self, ClientError> {
+        let options = &builder.options;
+        let stream = timeout(options.timeout, options.open_stream(address, host_of(address))).await;
+        let stream = stream.map_err(|_| ClientError::TimedOut)??;
+        Ok(Self { connection: PipelinedConnection::start(stream, options.timeout, None) })
+    }
+
+    /// Whether the methods of this type can name a key. They cannot if it has more than 186 bytes and a
+    /// space, a line end or a zero among them, which only the binary protocol allows.
+    #[must_use]
+    pub fn can_name(key: &[u8]) -> bool {
+        WireKey::of_any_client(key).is_some()
+    }
+
+    /// Sends a command, and returns the statistics of its reply, if it has any.
+    ///
+    /// # Errors
+    /// If the server refuses it or does not answer, as for all other methods.
+    pub async fn command(&self, line: &str) -> Result<String, ClientError> {
+        let write = |out: &mut Vec<u8>| out.extend([line.as_bytes(), b"\r\n"].concat());
+        let mut replies = self.connection.request_within(1, STATISTICS_BYTES_MAX, write).await?;
+        let reply = replies.pop().unwrap_or_default().accepted()?;
+        Ok(String::from_utf8_lossy(&reply.value.unwrap_or_default()).into_owned())
+    }
+
+    /// Whether the server has the meta commands of memcached 1.6.10, which all methods below use.
+    #[expect(clippy::missing_errors_doc, reason = "see `command`")]
+    pub async fn has_meta_commands(&self) -> Result<bool, ClientError> {
+        match self.command("mg cmluZ2NhY2hlZA== b u").await {
+            Err(ClientError::Refused(reply))
+                if reply.line() == "ERROR" || reply.line().contains("invalid flag") =>
+            {
+                Ok(false)
+            }
+            reply => reply.map(|_| true),
+        }
+    }
+
+    /// Deletes keys. A cluster is told not to pass these deletes on.
+    #[expect(clippy::missing_errors_doc, reason = "see `command`")]
+    pub async fn delete(
+        &self,
+        keys: &[&[u8]],
+        software: ServerSoftware,
+    ) -> Result<(), ClientError> {
+        let flags = if software == ServerSoftware::Ringcached { " G" } else { "" };
+        self.ask_each("md", flags, keys, 0).await.map(drop)
+    }
+
+    /// Whether each key has an item. This counts as no read, and a cluster asks no other cache.
+    #[expect(clippy::missing_errors_doc, reason = "see `command`")]
+    pub async fn contains(&self, keys: &[&[u8]]) -> Result<Vec<bool>, ClientError> {
+        let replies = self.ask_each("mg", " u Y", keys, 0).await?;
+        Ok(replies.iter().map(|reply| reply.status == ReplyStatus::Done).collect())
+    }
+
+    /// Reads the item of each key, without counting that as a read. Items are left out if they are about
+    /// to expire, are being recached, or exceed `room_bytes` together.
+    #[expect(clippy::missing_errors_doc, reason = "see `command`")]
+    pub async fn fetch(
+        &self,
+        keys: &[&[u8]],
+        room_bytes: usize,
+    ) -> Result<Vec<Option<RemoteItem>>, ClientError> {
+        let item = |reply: MetaReply| {
+            let is_usable = !reply.won && !reply.is_pending && reply.left_s != Some(0);
+            let value = reply.value.filter(|_| is_usable)?;
+            Some(RemoteItem {
+                flags: reply.flags,
+                ttl: reply.left_s.map(Duration::from_secs),
+                value,
+            })
+        };
+        let replies = self.ask_each("mg", " u f t v", keys, room_bytes).await?;
+        Ok(replies.into_iter().map(item).collect())
+    }
+
+    /// Offers items to a cluster. `since` is a version that `remote import` has named before they were
+    /// read.
+    #[expect(clippy::missing_errors_doc, reason = "see `command`")]
+    pub async fn import(
+        &self,
+        items: &[(&[u8], RemoteItem)],
+        since: u64,
+    ) -> Result<Vec<ImportOutcome>, ClientError> {
+        let keys = wire_keys(items.iter().map(|&(key, _)| key))?;
+        let write = |out: &mut Vec<u8>| {
+            for (key, (_, item)) in keys.iter().zip(items) {
+                let flags = format!(" MI C{since} F{} T{}", item.flags, ttl_s(item.ttl));
+                key.store(&flags, &item.value, out);
+            }
+        };
+        let outcome = |reply: MetaReply| match reply.accepted().map(|reply| reply.status) {
+            Ok(ReplyStatus::Done) => Ok(ImportOutcome::Stored),
+            Ok(ReplyStatus::Changed) => Ok(ImportOutcome::Doubted),
+            Ok(_) => Ok(ImportOutcome::Superseded),
+            Err(ClientError::Refused(reply)) if reply.kind() == ErrorReplyKind::TooLarge => {
+                Ok(ImportOutcome::TooLarge)
+            }
+            Err(why) => Err(why),
+        };
+        self.send(keys.len(), 0, write).await?.into_iter().map(outcome).collect()
+    }
+
+    async fn ask_each(
+        &self,
+        command: &str,
+        flags: &str,
+        keys: &[&[u8]],
+        room_bytes: usize,
+    ) -> Result<Vec<MetaReply>, ClientError> {
+        let keys = wire_keys(keys.iter().copied())?;
+        let write =
+            |out: &mut Vec<u8>| keys.iter().for_each(|key| key.command(command, flags, out));
+        let replies = self.send(keys.len(), room_bytes, write).await?;
+        replies.into_iter().map(MetaReply::accepted).collect()
+    }
+
+    async fn send(
+        &self,
+        count: usize,
+        room_bytes: usize,
+        write: impl FnOnce(&mut Vec<u8>),
+    ) -> Result<Vec<MetaReply>, ClientError> {
+        if count == 0 {
+            return Ok(Vec::new());
+        }
+        self.connection.request_within(count as u32, room_bytes, write).await
+    }
+}
+
+fn wire_keys<'a>(keys: impl Iterator<Item = &'a [u8]>) -> Result<Vec<WireKey<'a>>, ClientError> {
+    keys.map(|key| WireKey::of_any_client(key).ok_or(ClientError::InvalidKey)).collect()
+}

@@ -1,0 +1,60 @@
+//! Tells what a request has done to its key, which decides the remotes that hear of it.
+
+use ringcached_protocol::item::{Get, Op, Outcome, RecacheState, StoreMode, StoreOp, Timestamp};
+use ringcached_store::StoredItem;
+use ringcached_wire::KeyChange;
+
+/// What a write has found under its key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Replaced {
+    /// Nothing, or the value that it writes.
+    NoOtherValue,
+    OtherValue,
+    /// An item that a client was asked to recache.
+    Placeholder,
+}
+
+impl Replaced {
+    pub(super) fn of(item: &StoredItem<'_>, write: &StoreOp<'_>) -> Self {
+        let has_value = || {
+            let mut value = Vec::new();
+            item.append_value(&mut value);
+            value == write.value
+        };
+        let extends = matches!(write.mode, StoreMode::Append | StoreMode::Prepend);
+        if item.meta().recache != RecacheState::default() {
+            Self::Placeholder
+        } else if !extends && item.value_len() == write.value.len() && has_value() {
+            Self::NoOtherValue
+        } else {
+            Self::OtherValue
+        }
+    }
+}
+
+/// The change of a request that has written an item or a tombstone. An import is none, because its
+/// source has that value.
+pub(super) fn change_of(
+    op: &Op<'_>,
+    outcome: Outcome,
+    replaced: Replaced,
+    now: Timestamp,
+) -> Option<KeyChange> {
+    Some(match (op, outcome) {
+        _ if op.is_import() => return None,
+        (Op::Delete(delete), _) if delete.is_from_remote => KeyChange::FromRemote,
+        (Op::Delete(_), _) => KeyChange::Delete,
+        (Op::Touch(expiry) | Op::Get(Get { touch: Some(expiry), .. }), _)
+            if expiry.has_passed(now) =>
+        {
+            KeyChange::Delete
+        }
+        (Op::Store(write), Outcome::Stored) if write.mode != StoreMode::Add => match replaced {
+            Replaced::OtherValue => KeyChange::Overwrite,
+            Replaced::NoOtherValue => KeyChange::Write,
+            Replaced::Placeholder => KeyChange::Other,
+        },
+        (_, Outcome::Counted { created: false, .. }) => KeyChange::Overwrite,
+        _ => KeyChange::Other,
+    })
+}

@@ -1,0 +1,258 @@
+//! Delivers the backlog of one target, and connects again whenever that fails.
+
+use crate::remotes::config::RemoteTarget;
+use crate::remotes::lookup::LookupSource;
+use crate::remotes::{ClusterProgress, Invalidation};
+use crate::shared::Shared;
+use futures_util::future::LocalBoxFuture;
+use futures_util::stream::FuturesOrdered;
+use futures_util::{FutureExt, StreamExt};
+use ringcached_client::internal::{RemoteServer, ServerSoftware};
+use ringcached_client::{ClientError, ErrorReplyKind};
+use ringcached_protocol::item::UriEncoded;
+use ringcached_wire::KeyChange;
+use std::convert::Infallible;
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep, sleep_until};
+use tracing::{info, warn};
+
+/// How long a target may take to answer. It is longer than a cluster waits for a stalled node.
+const TIMEOUT: Duration = Duration::from_secs(6);
+
+/// The pauses between two connections.
+const RETRY_PAUSE_MIN: Duration = Duration::from_millis(50);
+const RETRY_PAUSE_MAX: Duration = Duration::from_secs(2);
+
+const HEARTBEAT_PERIOD: Duration = Duration::from_secs(1);
+
+/// The pause after a batch that was not full. It is all the delay that this node adds, and saves both
+/// sides a system call for each key.
+const BATCH_PAUSE: Duration = Duration::from_millis(5);
+
+const BATCH_KEYS_MAX: usize = 256;
+
+/// Enough to keep sending through the round trip to another continent.
+const BATCHES_IN_FLIGHT_MAX: usize = 64;
+
+/// Runs until it is dropped.
+pub(super) async fn deliver(shared: Arc<Shared>, target: RemoteTarget) {
+    let mut pause = RETRY_PAUSE_MIN;
+    // The nodes of a cluster begin with different servers of a region.
+    let first = shared.cluster.me.0 as usize % target.servers().len().max(1);
+    for address in target.servers().iter().cycle().skip(first) {
+        let began = Instant::now();
+        let Err(why) = RemoteConnection::run(&shared, &target, address).await;
+        let error = format!("{address} {why}");
+        if shared.remotes.set_error(target.id(), Some(error.clone())).is_none() {
+            let name = &target.remote().name;
+            warn!(
+                "cannot pass invalidations on to {name}: {error}. They are queued until it is back"
+            );
+        }
+        pause = if began.elapsed() > TIMEOUT {
+            RETRY_PAUSE_MIN
+        } else {
+            RETRY_PAUSE_MAX.min(2 * pause)
+        };
+        sleep(pause).await;
+    }
+}
+
+/// A connection to a server that has answered the greeting.
+struct RemoteConnection<'a> {
+    shared: &'a Shared,
+    target: &'a RemoteTarget,
+    server: Arc<RemoteServer>,
+    software: ServerSoftware,
+}
+
+/// What a server has answered.
+enum Answered {
+    /// A batch, which ends with this entry.
+    Batch(Invalidation),
+    Heartbeat {
+        sent: Instant,
+    },
+}
+
+/// Why a connection is of no use.
+#[derive(Debug)]
+enum RemoteError {
+    Client(ClientError),
+    NoCluster,
+    TooOld,
+}
+
+impl<'a> RemoteConnection<'a> {
+    async fn run(
+        shared: &'a Shared,
+        target: &'a RemoteTarget,
+        address: &str,
+    ) -> Result<Infallible, RemoteError> {
+        let access = target.remote().access.clone().timeout(TIMEOUT);
+        let server = Arc::new(RemoteServer::open(&access, address).await?);
+        let software = match server.command(&hello(shared, target)).await {
+            Ok(_) => ServerSoftware::Ringcached,
+            Err(ClientError::Refused(reply)) if reply.line() == "ERROR" => {
+                ServerSoftware::Memcached
+            }
+            Err(why) => return Err(why.into()),
+        };
+        if software == ServerSoftware::Memcached {
+            target.fleet_server().ok_or(RemoteError::NoCluster)?;
+            server.has_meta_commands().await?.then_some(()).ok_or(RemoteError::TooOld)?;
+        }
+        Ok(Self { shared, target, server, software }.send_for_ever().await?)
+    }
+
+    async fn send_for_ever(&self) -> Result<Infallible, ClientError> {
+        let remotes = &self.shared.remotes;
+        let id = self.target.id();
+        let source = |timeout| Arc::new(LookupSource::new(id, Arc::clone(&self.server), timeout));
+        let source = self.target.read_through().map(source);
+        let _lookups = source.as_ref().map(|source| remotes.add_source(source));
+        let mut in_flight: FuturesOrdered<LocalBoxFuture<'_, _>> = FuturesOrdered::new();
+        let mut sent = 0;
+        let mut batch_at = Instant::now();
+        let mut heartbeat_at = Instant::now();
+        let mut has_recovered = false;
+        loop {
+            let has_room = in_flight.len() < BATCHES_IN_FLIGHT_MAX;
+            let next_batch = async move {
+                if batch_at > Instant::now() {
+                    sleep_until(batch_at).await;
+                }
+                remotes.next_batch(id, sent, BATCH_KEYS_MAX).await
+            };
+            tokio::select! {
+                biased;
+                Some(answered) = in_flight.next() => {
+                    match answered? {
+                        Answered::Batch(last) => remotes.acknowledge(id, &last),
+                        Answered::Heartbeat { sent } => {
+                            if let Some(source) = &source {
+                                source.note_round_trip(sent.elapsed());
+                            }
+                        }
+                    }
+                    if !std::mem::replace(&mut has_recovered, true) {
+                        self.note_recovery();
+                    }
+                }
+                batch = next_batch, if has_room => {
+                    if batch.len() < BATCH_KEYS_MAX {
+                        batch_at = Instant::now() + BATCH_PAUSE;
+                    }
+                    if let Some(last) = batch.last().cloned() {
+                        sent = last.number;
+                        let answer = async { self.send(batch).await.map(|()| Answered::Batch(last)) };
+                        in_flight.push_back(answer.boxed_local());
+                    }
+                }
+                () = sleep_until(heartbeat_at), if has_room => {
+                    heartbeat_at = Instant::now() + HEARTBEAT_PERIOD;
+                    in_flight.push_back(self.send_heartbeat().boxed_local());
+                }
+            }
+        }
+    }
+
+    fn note_recovery(&self) {
+        if self.shared.remotes.set_error(self.target.id(), None).is_some() {
+            let name = &self.target.remote().name;
+            let server =
+                self.target.fleet_server().map(|it| format!(" at {it}")).unwrap_or_default();
+            info!("passing invalidations on to {name}{server} again");
+        }
+    }
+
+    async fn send(&self, mut batch: Vec<Invalidation>) -> Result<(), ClientError> {
+        // Only a memcached is sure not to have sent them itself.
+        if self.software == ServerSoftware::Ringcached {
+            batch.retain(|entry| entry.change != KeyChange::FromRemote);
+        }
+        if batch.iter().any(|entry| entry.key.is_none()) {
+            return self.flush().await;
+        }
+        let mut keys: Vec<&[u8]> = batch.iter().filter_map(|entry| entry.key.as_deref()).collect();
+        keys.retain(|key| RemoteServer::can_name(key));
+        keys.sort_unstable();
+        keys.dedup();
+        self.server.delete(&keys, self.software).await
+    }
+
+    async fn flush(&self) -> Result<(), ClientError> {
+        for prefix in self.target.prefixes().iter() {
+            let command = match self.software {
+                ServerSoftware::Memcached => "flush_all".to_owned(),
+                ServerSoftware::Ringcached => format!("remote flush {}", UriEncoded(prefix)),
+            };
+            self.server.command(command.trim_end()).await?;
+        }
+        Ok(())
+    }
+
+    async fn send_heartbeat(&self) -> Result<Answered, ClientError> {
+        let sent = Instant::now();
+        let command = match self.software {
+            ServerSoftware::Memcached => "mn".to_owned(),
+            ServerSoftware::Ringcached => hello(self.shared, self.target),
+        };
+        self.server.command(&command).await.map(|_| Answered::Heartbeat { sent })
+    }
+}
+
+/// Says who this node is, and tells a region how far this cluster has got.
+fn hello(shared: &Shared, target: &RemoteTarget) -> String {
+    let hello = format!("remote hello {} {}", shared.cluster.me.0, shared.generation());
+    let now = shared.cluster_time();
+    let region = shared.remotes.region().filter(|_| target.fleet_server().is_none());
+    match region.zip(shared.remotes.progress(target.id(), now)) {
+        Some((region, ClusterProgress { current_until, oldest_start: Some(start) })) => {
+            let [lag_ms, uptime_ms] =
+                [current_until, start].map(|time| now.since(time).as_millis());
+            format!("{hello} {region} {lag_ms} {uptime_ms}")
+        }
+        _ => hello,
+    }
+}
+
+impl From<ClientError> for RemoteError {
+    fn from(why: ClientError) -> Self {
+        Self::Client(why)
+    }
+}
+
+/// The rest of a sentence about the server.
+impl fmt::Display for RemoteError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let why = match self {
+            Self::NoCluster => {
+                return f.write_str("is not a ringcached node, so it cannot be a region");
+            }
+            Self::TooOld => return f.write_str("lacks the meta commands of memcached 1.6.10"),
+            Self::Client(why) => why,
+        };
+        match why {
+            ClientError::TimedOut => f.write_str("does not answer"),
+            ClientError::Unreachable { cause, .. } => write!(f, "cannot be reached: {cause}"),
+            ClientError::TlsRequired => f.write_str("accepts only TLS; set `ca`"),
+            ClientError::Refused(reply) if reply.kind() == ErrorReplyKind::Unauthenticated => {
+                f.write_str("requires a login; set `user` and `password`")
+            }
+            ClientError::Refused(reply) => {
+                write!(f, "refuses: {:.200}", reply.line().escape_debug().to_string())
+            }
+            ClientError::InvalidReply(bytes) => {
+                write!(
+                    f,
+                    "does not speak memcached's protocol: {:.60}",
+                    bytes.escape_ascii().to_string()
+                )
+            }
+            why => write!(f, "failed: {why}"),
+        }
+    }
+}

@@ -1,0 +1,126 @@
+//! `remote`: the commands of other clusters and of imports. Their deletes and writes are ordinary
+//! requests.
+
+use super::Sequel;
+use crate::forward::FlushOrder;
+use crate::remotes::first_version_after;
+use crate::session::batch::RequestBatch;
+use crate::session::client::{ClientContext, answer};
+use ringcached_net::Output;
+use ringcached_protocol::item::{KEY_BYTES_MAX, uri_decoded};
+use ringcached_protocol::memcache::ReplyFormat;
+use ringcached_protocol::memcache::text::{Refusal, RegionHeartbeat, RemoteCommand, reply};
+use ringcached_ring::NodeId;
+use std::io::Write;
+use tracing::warn;
+
+const NEEDS_LOGIN: &[u8] = b"CLIENT_ERROR with -F, other clusters need a user in --auth-file\r\n";
+
+pub(super) fn text(
+    batch: &mut RequestBatch<'_>,
+    command: RemoteCommand<'_>,
+    out: &mut Output,
+) -> Sequel {
+    let client = batch.client();
+    match command {
+        RemoteCommand::Hello { node, generation, region } => {
+            answer(false, hello(client, NodeId(node), generation, region), out);
+        }
+        RemoteCommand::Flush(prefix) => return flush(batch, prefix, out),
+        RemoteCommand::Import => import_versions(client, out),
+    }
+    Sequel::Continue
+}
+
+/// A cluster that passed its changes on to itself would delete whatever is written.
+fn hello(
+    client: ClientContext<'_>,
+    node: NodeId,
+    generation: u64,
+    region: Option<RegionHeartbeat<'_>>,
+) -> &'static [u8] {
+    let shared = client.shared();
+    let known_generation = if node == shared.cluster.me {
+        Some(shared.generation())
+    } else {
+        shared.cluster.overview().members.find(node).map(|member| member.generation)
+    };
+    if known_generation == Some(generation) {
+        return b"CLIENT_ERROR a cluster cannot be its own remote\r\n";
+    }
+    let Some(heartbeat) = region else { return reply::OK };
+    if shared.remotes.region().is_some_and(|own| own.as_bytes() == heartbeat.name) {
+        return b"CLIENT_ERROR both regions have the same name\r\n";
+    }
+    // A heartbeat can cause a flush.
+    if !may_flush(client) {
+        return NEEDS_LOGIN;
+    }
+    shared.remotes.note_heartbeat(heartbeat, shared.cluster_time());
+    reply::OK
+}
+
+/// Without users, nothing tells another cluster from any client.
+fn may_flush(client: ClientContext<'_>) -> bool {
+    let settings = &client.shared().settings;
+    settings.flush_enabled || settings.users.is_some()
+}
+
+fn flush(batch: &mut RequestBatch<'_>, encoded: &[u8], out: &mut Output) -> Sequel {
+    if batch.has_work_for_others() {
+        return Sequel::RepeatInNextBatch;
+    }
+    let client = batch.client();
+    let shared = client.shared();
+    let format = ReplyFormat::Line { noreply: false };
+    let prefix = str::from_utf8(encoded).ok().and_then(uri_decoded);
+    let Some(prefix) = prefix.filter(|prefix| prefix.len() <= KEY_BYTES_MAX) else {
+        answer(false, Refusal::BadLine.reply(), out);
+        return Sequel::Continue;
+    };
+    if !may_flush(client) {
+        answer(false, NEEDS_LOGIN, out);
+        return Sequel::Continue;
+    }
+    if let Some(failure) = client.router().write_refusal() {
+        format.render_failure(failure, out.bytes());
+        return Sequel::Continue;
+    }
+    if let Some(requester) = client.requester("remote flush") {
+        let keys = match prefix.escape_ascii().to_string() {
+            prefix if prefix.is_empty() => "all keys".to_owned(),
+            prefix => format!("the keys that begin with `{prefix}`"),
+        };
+        warn!(
+            "dropping {keys}, because the cluster of {requester} was flushed or has lost invalidations"
+        );
+    }
+    let floor = shared.store.flush_prefix(&prefix, client.now());
+    shared.remotes.queue_drop(shared.cluster_time());
+    let from = out.bytes().len();
+    answer(false, reply::OK, out);
+    if !client.router().is_clustered() {
+        return Sequel::Continue;
+    }
+    batch.await_flush(FlushOrder { prefix, floor }, &format, from..out.bytes().len());
+    Sequel::EndBatch
+}
+
+/// Lists the version for imports from each server of a fleet, and as `now` the one that keeps an import
+/// from any other server from undoing later changes.
+fn import_versions(client: ClientContext<'_>, out: &mut Output) {
+    let shared = client.shared();
+    // A node that is alone would otherwise not remember its deletes.
+    shared.store.keep_tombstones();
+    let now = shared.cluster_time();
+    let floor = shared.store.flush_floor(client.now()).max(shared.store.highest_prefix_floor());
+    let mut stat =
+        |name: &str, version: u64| drop(write!(out.bytes(), "STAT {name} {version}\r\n"));
+    stat("now", first_version_after(now).max(floor.successor()).0);
+    for target in shared.remotes.targets() {
+        if let Some(server) = target.fleet_server() {
+            stat(server, shared.remotes.import_version(target.id(), now).0);
+        }
+    }
+    out.bytes().extend_from_slice(reply::END);
+}

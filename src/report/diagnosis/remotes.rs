@@ -1,0 +1,60 @@
+//! Problems with other regions, and with the fleet that a cluster replaces.
+
+use super::phrases::{agreeing, listed, span};
+use crate::{ClusterReport, Problem, RemoteReport};
+
+/// A remote that keeps up is a round trip behind, or a few seconds while a node fails over.
+const LAG_S_HIGH: f64 = 10.0;
+
+impl ClusterReport {
+    /// One problem for each remote and direction, however many servers it has.
+    pub(super) fn remote_problems(&self) -> Vec<Problem> {
+        let mut problems = Vec::new();
+        for servers in self.remotes.chunk_by(|one, other| one.name == other.name) {
+            problems.extend(servers.iter().find_map(|remote| self.missing_remote(remote)));
+            problems.extend(servers.iter().find_map(undelivered));
+            problems.extend(servers.iter().find_map(unheard));
+        }
+        problems
+    }
+
+    fn missing_remote(&self, remote: &RemoteReport) -> Option<Problem> {
+        let lacking =
+            self.names_reporting(|report| !report.remotes.iter().any(|it| it.is_about(remote)));
+        let message = format!(
+            "{} {} not pass changes on to {}: give all nodes the same --remotes, and reload them",
+            listed(&lacking),
+            agreeing(&lacking, "does", "do"),
+            remote.name
+        );
+        (!lacking.is_empty()).then(|| Problem::warning(message).about(&lacking))
+    }
+}
+
+fn undelivered(remote: &RemoteReport) -> Option<Problem> {
+    let RemoteReport { name, error, lag_s, .. } = remote;
+    let lag = span(*lag_s);
+    let flush = if remote.owes_flush { ". It will be flushed when it is back" } else { "" };
+    let message = match error {
+        Some(error) if remote.backlog == 0 => format!("{name} cannot be told of changes: {error}"),
+        Some(error) => {
+            format!("{name} is {lag} behind, and may serve stale values: {error}{flush}")
+        }
+        None if *lag_s >= LAG_S_HIGH => format!(
+            "{name} is {lag} behind, and may serve stale values: it takes invalidations more slowly \
+             than they are made"
+        ),
+        None => return None,
+    };
+    Some(Problem::warning(message))
+}
+
+fn unheard(remote: &RemoteReport) -> Option<Problem> {
+    let lag_s = remote.inbound_lag_s.filter(|&lag_s| lag_s >= LAG_S_HIGH)?;
+    Some(Problem::warning(format!(
+        "invalidations from {} are {} behind, so values here may be stale: check its status, or remove \
+         it from --remotes if it is gone",
+        remote.name,
+        span(lag_s)
+    )))
+}

@@ -1,0 +1,65 @@
+//! The reports on remotes: the other regions, and the fleet that a cluster replaces.
+
+use super::ClusterReport;
+use serde::{Deserialize, Serialize};
+
+/// How far a node or a cluster has got with a region, or with one server of a fleet.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(default)]
+pub struct RemoteReport {
+    /// The name of the remote.
+    pub name: String,
+    /// The address of the server. Null for a region.
+    pub server: Option<String>,
+    /// Why invalidations cannot be delivered. Null if they can.
+    pub error: Option<String>,
+    /// The invalidations that have yet to be delivered.
+    pub backlog: u64,
+    /// The age of the oldest of them.
+    pub lag_s: f64,
+    /// Whether the remote is going to be flushed.
+    pub owes_flush: bool,
+    /// Invalidations that were delivered.
+    pub delivered: u64,
+    /// Flushes that were delivered.
+    pub flushes: u64,
+    /// How far behind the invalidations from the region may be. Null if it has never sent a heartbeat.
+    pub inbound_lag_s: Option<f64>,
+    /// How often the region's keys were dropped here, because its invalidations were overdue.
+    pub drops: u64,
+}
+
+impl RemoteReport {
+    /// Whether both reports are about one region or server.
+    pub(crate) fn is_about(&self, other: &Self) -> bool {
+        self.name == other.name && self.server == other.server
+    }
+
+    fn add(&mut self, other: &Self) {
+        self.error = self.error.take().or_else(|| other.error.clone());
+        self.backlog += other.backlog;
+        self.lag_s = self.lag_s.max(other.lag_s);
+        self.owes_flush |= other.owes_flush;
+        self.delivered += other.delivered;
+        self.flushes += other.flushes;
+        let inbound_lags_s = self.inbound_lag_s.into_iter().chain(other.inbound_lag_s);
+        self.inbound_lag_s = inbound_lags_s.reduce(f64::min);
+        self.drops += other.drops;
+    }
+}
+
+impl ClusterReport {
+    /// The remotes of all members, added up.
+    pub(crate) fn sum_of_remotes(&self) -> Vec<RemoteReport> {
+        let mut sums: Vec<RemoteReport> = Vec::new();
+        let reports = self.members.iter().filter_map(|member| member.report.as_ref());
+        for remote in reports.flat_map(|report| &report.remotes) {
+            match sums.iter_mut().find(|sum| sum.is_about(remote)) {
+                Some(sum) => sum.add(remote),
+                None => sums.push(remote.clone()),
+            }
+        }
+        sums
+    }
+}
