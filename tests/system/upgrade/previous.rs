@@ -6,7 +6,7 @@ use std::process::Command;
 use std::{env, fs};
 
 /// The commit of the previous release.
-const PREVIOUS: &str = "ed7e634dbadee4d4fd203e6c959957c52211b045";
+const PREVIOUS: &str = "b35823b1ffa5f7b1cb4332d3b8ba25ec2b0eea6e";
 
 /// This variable names a program to use instead.
 const READY_PROGRAM: &str = "PREVIOUS_RINGCACHED";
