@@ -217,6 +217,17 @@ impl StoreShared {
     /// Whether the record was flushed or retired, together with all older ones of its slot.
     #[inline]
     fn is_dropped(&self, record: Record<'_>) -> bool {
+        let version = record.version();
+        let may_be_dropped = version <= self.floor()
+            || self.retired.may_cover(version)
+            || self.prefix_floors.may_cover(version);
+        may_be_dropped && self.is_flushed_or_retired(record)
+    }
+
+    /// Kept apart, so that the check before it is small enough to be inlined into every read.
+    #[cold]
+    #[inline(never)]
+    fn is_flushed_or_retired(&self, record: Record<'_>) -> bool {
         self.is_flushed(record) || self.is_retired(record)
     }
 
