@@ -7,6 +7,7 @@ Needs root, memcached and openssl. Each scenario runs in a network of its own.
 import argparse
 import asyncio
 import json
+import multiprocessing
 import os
 import random
 import shlex
@@ -447,20 +448,38 @@ def percentile_99(samples):
     return 1000 * sorted(samples)[len(samples) * 99 // 100]
 
 
-def scenario_latency():
-    """Prints figures, and checks nothing."""
-    us, _, ocean = start_regions(us_more='invalidate-on = "writes"\n')
+def invalidation_times_s():
     here = Client(1)
     there = Client(21)
-    delays_s = []
-    for number in range(100):
+    times_s = []
+    for number in range(250):
         there.set_all([(f"user:{number}", "old")])
         began = time.perf_counter()
         here.ask(f"md user:{number}")
         while there.values([f"user:{number}"])[0]:
             time.sleep(0.0005)
-        delays_s.append(time.perf_counter() - began - ocean.delay_s)
-    print(f"p99 of an invalidation, beyond the one-way delay: {percentile_99(delays_s):.1f} ms")
+        times_s.append(time.perf_counter() - began)
+    return times_s
+
+
+def request_times_s():
+    client = Client(1)
+    times_s = []
+    for number in range(12_000):
+        began = time.perf_counter()
+        client.ask(f"mg user:{number % 997} v" if number % 10 else write(f"user:{number % 997}", "new"))
+        times_s.append(time.perf_counter() - began)
+    return times_s
+
+
+def scenario_latency():
+    """Prints figures, and checks nothing. The clients have a process of their own, so that the proxy can't delay them."""
+    clients = multiprocessing.get_context("fork").Pool(1)
+    us, _, ocean = start_regions(us_more='invalidate-on = "writes"\n')
+    us.wait_until_delivered()
+    delays_s = sorted(time_s - ocean.delay_s for time_s in clients.apply(invalidation_times_s))
+    median_ms = 1000 * delays_s[len(delays_s) // 2]
+    print(f"an invalidation, beyond the one-way delay: median {median_ms:.1f} ms, p99 {percentile_99(delays_s):.1f} ms")
     linked = region_file("us", "eu", EU, 'invalidate-on = "writes"\n')
     p99_ms = {"none": [], "up": [], "down": []}
     for _ in range(5):
@@ -468,13 +487,9 @@ def scenario_latency():
             ocean.is_cut = link == "down"
             us.reload("" if link == "none" else linked)
             if link == "up":
+                Client(1).ask_all([f"md user:{number}" for number in range(30)])
                 us.wait_until_delivered()
-            times_s = []
-            for number in range(12_000):
-                began = time.perf_counter()
-                here.ask(f"mg user:{number % 997} v" if number % 10 else write(f"user:{number % 997}", "new"))
-                times_s.append(time.perf_counter() - began)
-            figures.append(percentile_99(times_s))
+            figures.append(percentile_99(clients.apply(request_times_s)))
     for link in "up", "down":
         ratios = sorted(with_link / without for with_link, without in zip(p99_ms[link], p99_ms["none"]))
         print(f"p99 with a link that is {link}, over none: {ratios[2]:.2f} ({ratios[0]:.2f} to {ratios[-1]:.2f})")
