@@ -475,14 +475,18 @@ def request_times_s():
 def scenario_latency():
     """Prints figures, and checks nothing. The clients have a process of their own, so that the proxy can't delay them."""
     clients = multiprocessing.get_context("fork").Pool(1)
-    us, _, ocean = start_regions(us_more='invalidate-on = "writes"\n')
+    us, eu, ocean = start_regions(us_more='invalidate-on = "writes"\n')
     us.wait_until_delivered()
     delays_s = sorted(time_s - ocean.delay_s for time_s in clients.apply(invalidation_times_s))
     median_ms = 1000 * delays_s[len(delays_s) // 2]
     print(f"an invalidation, beyond the one-way delay: median {median_ms:.1f} ms, p99 {percentile_99(delays_s):.1f} ms")
+    # The proxy and the other region stand for other machines, so they only get the time that is left.
+    for pid in [os.getpid(), *(process.pid for process in eu.processes.values())]:
+        for thread in Path(f"/proc/{pid}/task").iterdir():
+            os.sched_setscheduler(int(thread.name), os.SCHED_IDLE, os.sched_param(0))
     linked = region_file("us", "eu", EU, 'invalidate-on = "writes"\n')
     p99_ms = {"none": [], "up": [], "down": []}
-    for _ in range(5):
+    for _ in range(9):
         for link, figures in p99_ms.items():
             ocean.is_cut = link == "down"
             us.reload("" if link == "none" else linked)
@@ -492,7 +496,7 @@ def scenario_latency():
             figures.append(percentile_99(clients.apply(request_times_s)))
     for link in "up", "down":
         ratios = sorted(with_link / without for with_link, without in zip(p99_ms[link], p99_ms["none"]))
-        print(f"p99 with a link that is {link}, over none: {ratios[2]:.2f} ({ratios[0]:.2f} to {ratios[-1]:.2f})")
+        print(f"p99 with a link that is {link}, over none: {ratios[4]:.2f} ({ratios[0]:.2f} to {ratios[-1]:.2f})")
 
 
 def scenario_speed():
