@@ -12,7 +12,8 @@ cpu: 500m
 
 # The secret that the pods share, as `ringcached secret new` prints it. Either name a Secret that has the key
 # `secret`, or give the text itself. To replace it, follow "Rotating the secret" in docs/deploy.md. Any other keys
-# of the Secret appear as files in /etc/ringcached, where options such as `auth-file` and `tls-cert` can use them.
+# of the Secret appear as files in /etc/ringcached, where options such as `auth-file`, `tls-cert` and `remotes`
+# can use them.
 existingSecret: ""
 secret: ""
 
