@@ -1,6 +1,6 @@
 //! Lists the keys of one server by `lru_crawler metadump`, as a stream.
 
-use super::node::{ByteStream, host_of};
+use super::node::ByteStream;
 use super::reply::invalid;
 use super::{ClientBuilder, ClientError};
 use ringcached_protocol::item::{Key, uri_decoded};
@@ -41,9 +41,7 @@ impl KeyDump {
     /// If the server cannot be reached, forbids dumps, or is busy with another one.
     pub async fn open(builder: &ClientBuilder, address: &str) -> Result<Self, ClientError> {
         let options = &builder.options;
-        let stream = timeout(options.timeout, options.open_stream(address, host_of(address))).await;
-        let stream =
-            BufReader::with_capacity(BUFFER_BYTES, stream.map_err(|_| ClientError::TimedOut)??);
+        let stream = BufReader::with_capacity(BUFFER_BYTES, options.open_in_time(address).await?);
         let mut dump = Self { stream, timeout: options.timeout, line: Vec::new() };
         // A walk through the LRU lists misses the items that are read meanwhile, but older servers
         // cannot walk their hash table.

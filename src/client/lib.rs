@@ -68,7 +68,7 @@ pub use tokio_rustls::rustls;
 pub mod internal {
     pub use crate::embedded::{EmbeddedNode, embedded_client};
     pub use crate::key_dump::{DumpedKey, KeyDump};
-    pub use crate::node::Redacted;
+    pub use crate::node::{Redacted, host_of};
     pub use crate::remote::{ImportOutcome, RemoteItem, RemoteServer, ServerSoftware};
     pub use crate::ring::{ClusterRing, RingMember, RingStatistics};
     pub use crate::topology::send_command;

@@ -212,6 +212,15 @@ impl Options {
         }
         Ok(stream)
     }
+
+    /// Connects to a server whose certificate has the host of its address, within the timeout.
+    pub(super) async fn open_in_time(
+        &self,
+        address: &str,
+    ) -> Result<Box<dyn ByteStream>, ClientError> {
+        let stream = self.open_stream(address, host_of(address));
+        timeout(self.timeout, stream).await.map_err(|_| ClientError::TimedOut)?
+    }
 }
 
 async fn log_in(stream: &mut impl ByteStream, credentials: &str) -> Result<(), ClientError> {
@@ -236,7 +245,8 @@ async fn log_in(stream: &mut impl ByteStream, credentials: &str) -> Result<(), C
 }
 
 /// The host of a `host:port`.
-pub(super) fn host_of(address: &str) -> &str {
+#[must_use]
+pub fn host_of(address: &str) -> &str {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     host.trim_start_matches('[').trim_end_matches(']')
 }

@@ -2,13 +2,11 @@
 //! Nothing here chooses a server or tries again, and no server is trusted with unlimited memory.
 
 use super::connection::PipelinedConnection;
-use super::node::host_of;
 use super::reply::{MetaReply, ReplyStatus};
 use super::request::{WireKey, ttl_s};
 use super::{ClientBuilder, ClientError, ErrorReplyKind};
 use bytes::Bytes;
 use std::time::Duration;
-use tokio::time::timeout;
 
 /// The longest reply with statistics. That of `stats ring` grows with the nodes.
 const STATISTICS_BYTES_MAX: usize = 4 << 20;
@@ -59,8 +57,7 @@ impl RemoteServer {
     /// If the server cannot be reached, or refuses the login.
     pub async fn open(builder: &ClientBuilder, address: &str) -> Result<Self, ClientError> {
         let options = &builder.options;
-        let stream = timeout(options.timeout, options.open_stream(address, host_of(address))).await;
-        let stream = stream.map_err(|_| ClientError::TimedOut)??;
+        let stream = options.open_in_time(address).await?;
         Ok(Self { connection: PipelinedConnection::start(stream, options.timeout, None) })
     }
 

@@ -412,8 +412,7 @@ impl Shared {
     ) -> Option<ClusterSettings> {
         let mut requested = self.cluster.requested_settings.locked();
         let mut settings = self.cluster.overview().latest_settings.max(*requested)?;
-        settings.version =
-            self.store.version_time(self.now()).unix_ms().max(settings.version.saturating_add(1));
+        settings.version = self.cluster_time().unix_ms().max(settings.version.saturating_add(1));
         change(&mut settings);
         *requested = Some(settings);
         *requested

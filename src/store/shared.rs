@@ -168,16 +168,8 @@ impl StoreShared {
             || self.prefix_floors.may_cover(version) && version <= self.floor_of(key.bytes())
     }
 
-    #[inline]
     pub(super) fn is_flushed(&self, record: Record<'_>) -> bool {
-        record.version() <= self.floor()
-            || self.prefix_floors.may_cover(record.version()) && self.has_flushed_prefix(record)
-    }
-
-    #[cold]
-    #[inline(never)]
-    fn has_flushed_prefix(&self, record: Record<'_>) -> bool {
-        record.version() <= self.prefix_floors.of(record.key(&mut KeyRoom::new()).bytes())
+        self.is_version_flushed(record.key(&mut KeyRoom::new()), record.version())
     }
 
     /// The version up to which all keys that begin with these bytes are flushed.

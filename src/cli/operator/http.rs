@@ -4,6 +4,7 @@
 use crate::reach;
 use axum::http::Method;
 use ringcached_admin::{ADMIN_REQUEST_MS, CHALLENGE_HEADER, Token, USER_HEADER};
+use ringcached_client::internal::host_of;
 use ringcached_terminal::{CliError, Exit};
 use std::env;
 use std::io::{self, BufRead, BufReader, Read, Write};
@@ -76,9 +77,8 @@ fn start_tls(
     address: &str,
     config: &Arc<ClientConfig>,
 ) -> Result<StreamOwned<ClientConnection, TcpStream>, CliError> {
-    let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
     let mut handshake = || {
-        let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
+        let name = ServerName::try_from(host_of(address).to_owned()).map_err(io::Error::other)?;
         let mut tls = ClientConnection::new(Arc::clone(config), name).map_err(io::Error::other)?;
         tls.complete_io(&mut stream).map(|_| tls)
     };
