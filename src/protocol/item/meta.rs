@@ -2,6 +2,10 @@
 
 use super::{Expiry, Timestamp, Version};
 
+/// The client flags that mark an item as a lock, which is never evicted. Client libraries use only a
+/// few bits of the flags, so none of them writes this by chance.
+pub const LOCK_FLAGS: u32 = u32::from_be_bytes(*b"LOCK");
+
 /// Everything about an item except its key and value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Meta {

@@ -14,7 +14,7 @@ mod version;
 
 pub use expiry::{Expiry, Timestamp, Ttl};
 pub use key::{HashedKey, KEY_BYTES_MAX, Key, KeyError};
-pub use meta::{Meta, RecacheState};
+pub use meta::{LOCK_FLAGS, Meta, RecacheState};
 pub use number::parse_number;
 pub use op::{
     Count, CountKind, Delete, Get, Op, RecacheTerms, ReplicatedBody, ReplicatedItem, StoreMode,

@@ -43,6 +43,12 @@ impl Version {
         Self(((now.unix_ms() + 1) << (COUNTER_BITS + NODE_BITS)) - 1)
     }
 
+    /// The greatest version below this one.
+    #[must_use]
+    pub fn predecessor(self) -> Self {
+        Self(self.0.saturating_sub(1))
+    }
+
     /// The least version above this one.
     #[must_use]
     pub fn successor(self) -> Self {

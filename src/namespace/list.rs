@@ -1,0 +1,136 @@
+//! All namespaces of a cluster, and the rules that hold between them.
+
+use crate::error::NamespaceError;
+use crate::namespace::{DEFAULT_NAMESPACE, LOCKS_NAMESPACE, Namespace};
+use std::fmt;
+use std::str::FromStr;
+
+/// The most namespaces beside the built-in ones. Each has its own segments in every stripe of a store,
+/// and its own series in the metrics.
+pub const NAMESPACES_MAX: usize = 64;
+
+/// The part of a node's memory that namespaces can reserve. The rest covers dead records, tombstones
+/// and mirrors, and leaves other keys some room.
+pub const RESERVED_PERCENT_MAX: u64 = 70;
+
+/// Namespaces whose prefixes do not overlap: the two built-in ones, and then the others by name.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NamespaceList(Vec<Namespace>);
+
+impl NamespaceList {
+    /// All namespaces.
+    pub fn iter(&self) -> impl Iterator<Item = &Namespace> {
+        self.0.iter()
+    }
+
+    /// The namespace with this name.
+    #[must_use]
+    pub fn find(&self, name: &str) -> Option<&Namespace> {
+        self.iter().find(|namespace| namespace.name() == name)
+    }
+
+    /// Adds or changes a namespace. The settings that `definition` leaves out stay as they are.
+    ///
+    /// # Errors
+    /// If the definition is invalid, or does not go with the other namespaces.
+    pub fn set(&mut self, definition: &str) -> Result<(), NamespaceError> {
+        let mut parts = definition.split(',').map(str::trim);
+        let name = parts.next().unwrap_or_default();
+        let before = self.find(name).cloned();
+        if before.is_none() && self.iter().filter(|it| !it.is_built_in()).count() == NAMESPACES_MAX
+        {
+            return Err(NamespaceError::TooMany(NAMESPACES_MAX));
+        }
+        let new = before.unwrap_or_else(|| Namespace::named(name)).with(parts)?;
+        if let Some(error) =
+            self.iter().filter(|it| it.name() != name).find_map(|it| overlap(&new, it))
+        {
+            return Err(error);
+        }
+        self.0.retain(|other| other.name() != name);
+        let at = self
+            .0
+            .partition_point(|it| (!it.is_built_in(), it.name()) < (!new.is_built_in(), name));
+        self.0.insert(at, new);
+        Ok(())
+    }
+
+    /// Removes a namespace, so that its keys are in the default one again.
+    ///
+    /// # Errors
+    /// If there is no such namespace, or it is built in.
+    pub fn remove(&mut self, name: &str) -> Result<(), NamespaceError> {
+        if self.find(name).ok_or_else(|| NamespaceError::Unknown(name.to_owned()))?.is_built_in() {
+            let why = "is built in, and cannot be removed";
+            return Err(NamespaceError::Inconsistent { name: name.to_owned(), why });
+        }
+        self.0.retain(|other| other.name() != name);
+        Ok(())
+    }
+
+    /// Checks that a node of this size can keep all promises.
+    ///
+    /// # Errors
+    /// If the minimums exceed the memory, or one of them its maximum.
+    pub fn check_fit(&self, memory_bytes: u64) -> Result<(), NamespaceError> {
+        for namespace in self.iter() {
+            let bounds = namespace.policy().min.zip(namespace.policy().max);
+            if bounds.is_some_and(|(min, max)| min.of(memory_bytes) > max.of(memory_bytes)) {
+                let name = namespace.name().to_owned();
+                return Err(NamespaceError::Inconsistent { name, why: "has a min above its max" });
+            }
+        }
+        let reserved_bytes = self.reserved_bytes(memory_bytes);
+        if reserved_bytes > reservable_bytes(memory_bytes) {
+            let percent_max = RESERVED_PERCENT_MAX;
+            return Err(NamespaceError::BeyondMemory { reserved_bytes, memory_bytes, percent_max });
+        }
+        Ok(())
+    }
+
+    /// What all namespaces together reserve on a node of this size.
+    #[must_use]
+    pub fn reserved_bytes(&self, memory_bytes: u64) -> u64 {
+        self.iter().map(|namespace| namespace.policy().reserved_bytes(memory_bytes)).sum()
+    }
+
+    /// The definitions that lead to this list.
+    pub fn definitions(&self) -> impl Iterator<Item = String> {
+        self.iter().filter(|&it| *it != Namespace::named(it.name())).map(Namespace::to_string)
+    }
+}
+
+impl Default for NamespaceList {
+    fn default() -> Self {
+        Self([DEFAULT_NAMESPACE, LOCKS_NAMESPACE].map(Namespace::named).into())
+    }
+}
+
+/// The definitions, with spaces between them.
+impl fmt::Display for NamespaceList {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.definitions().collect::<Vec<_>>().join(" "))
+    }
+}
+
+impl FromStr for NamespaceList {
+    type Err = NamespaceError;
+
+    fn from_str(text: &str) -> Result<Self, NamespaceError> {
+        let mut list = Self::default();
+        text.split_whitespace().try_for_each(|definition| list.set(definition))?;
+        Ok(list)
+    }
+}
+
+pub(crate) fn reservable_bytes(memory_bytes: u64) -> u64 {
+    memory_bytes.saturating_mul(RESERVED_PERCENT_MAX) / 100
+}
+
+fn overlap(one: &Namespace, other: &Namespace) -> Option<NamespaceError> {
+    let prefixes @ [ones, others] = [one.prefix()?, other.prefix()?];
+    (ones.starts_with(others) || others.starts_with(ones)).then(|| NamespaceError::Overlap {
+        names: [one.name(), other.name()].map(str::to_owned),
+        prefixes: prefixes.map(str::to_owned),
+    })
+}

@@ -1,0 +1,63 @@
+//! Finds which of some prefixes a key has, on the path of every request.
+//!
+//! This is a PATRICIA trie over bytes. It looks only at the positions where the prefixes differ, and
+//! then compares the one candidate that is left. So long prefixes cost hardly more than short ones.
+
+/// Maps prefixes to values. No prefix may begin with another one, and there are at most 128.
+#[derive(Clone, Debug)]
+pub(crate) struct PrefixTrie<V> {
+    root: u8,
+    /// The links from 0 up.
+    branches: Vec<TrieBranch>,
+    /// The links from [`FIRST_LEAF`] up, sorted by prefix.
+    leaves: Vec<(Box<[u8]>, V)>,
+}
+
+const FIRST_LEAF: u8 = 127;
+const NO_LINK: u8 = u8::MAX;
+
+#[derive(Clone, Debug)]
+struct TrieBranch {
+    position: usize,
+    /// A link for each byte that a key may have at the position.
+    links: [u8; 256],
+}
+
+impl<V: Copy> PrefixTrie<V> {
+    pub(crate) fn new(mut leaves: Vec<(Box<[u8]>, V)>) -> Self {
+        leaves.sort_by(|one, other| one.0.cmp(&other.0));
+        let linked: Vec<_> = leaves.iter().map(|leaf| &*leaf.0).zip(FIRST_LEAF..).collect();
+        let mut branches = Vec::new();
+        let root = link_to(&linked, &mut branches);
+        Self { root, branches, leaves }
+    }
+
+    #[inline]
+    pub(crate) fn is_empty(&self) -> bool {
+        self.root == NO_LINK
+    }
+
+    #[inline]
+    pub(crate) fn find(&self, key: &[u8]) -> Option<V> {
+        let mut link = self.root;
+        while let Some(branch) = self.branches.get(usize::from(link)) {
+            link = branch.links[usize::from(*key.get(branch.position)?)];
+        }
+        let (prefix, value) = self.leaves.get(usize::from(link - FIRST_LEAF))?;
+        key.starts_with(prefix).then_some(*value)
+    }
+}
+
+/// Adds the branches that tell these sorted leaves apart, and returns the link to them.
+fn link_to(leaves: &[(&[u8], u8)], branches: &mut Vec<TrieBranch>) -> u8 {
+    let [(first, _), .., (last, _)] = leaves else {
+        return leaves.first().map_or(NO_LINK, |&(_, link)| link);
+    };
+    let position = first.iter().zip(*last).take_while(|(one, other)| one == other).count();
+    let mut links = [NO_LINK; 256];
+    for group in leaves.chunk_by(|one, next| one.0[position] == next.0[position]) {
+        links[usize::from(group[0].0[position])] = link_to(group, branches);
+    }
+    branches.push(TrieBranch { position, links });
+    (branches.len() - 1) as u8
+}

@@ -1,0 +1,166 @@
+//! The namespaces as one node uses them: numbered, and quick to find by key.
+
+use crate::list::{NAMESPACES_MAX, NamespaceList, reservable_bytes};
+use crate::namespace::Namespace;
+use crate::policy::{Copies, Policy, WhenFull};
+use crate::prefix_trie::PrefixTrie;
+use ringcached_protocol::item::LOCK_FLAGS;
+
+/// The length of an array that is indexed by [`NamespaceId`].
+pub const NAMESPACE_IDS: usize = NAMESPACES_MAX + 2;
+
+/// The number of a namespace on one node. It stays the same as long as the namespace exists, and may
+/// then go to another one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct NamespaceId(u8);
+
+impl NamespaceId {
+    /// The namespace of all keys that are in no other.
+    pub const DEFAULT: Self = Self(0);
+    /// The namespace of all locks.
+    pub const LOCKS: Self = Self(1);
+
+    /// A number below [`NAMESPACE_IDS`].
+    #[inline]
+    #[must_use]
+    pub fn index(self) -> usize {
+        self.0.into()
+    }
+
+    /// All numbers, whether they are in use or not.
+    pub fn all() -> impl Iterator<Item = Self> {
+        (0..NAMESPACE_IDS as u8).map(Self)
+    }
+}
+
+/// What a namespace may take of one node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct MemoryBounds {
+    /// The bytes that are guaranteed.
+    pub min: u64,
+    /// The bytes that it may not exceed.
+    pub max: Option<u64>,
+}
+
+/// Finds the namespace of a key, and its policy.
+#[derive(Clone, Debug)]
+pub struct NamespaceTable {
+    list: NamespaceList,
+    /// The number of each namespace in the list.
+    ids: Vec<NamespaceId>,
+    policies: [Policy; NAMESPACE_IDS],
+    prefixes: PrefixTrie<NamespaceId>,
+    /// For each kind of [`Copies`], whether a namespace has it.
+    has_copies: [bool; 3],
+}
+
+impl NamespaceTable {
+    /// The table for another list. The namespaces that are in both keep their numbers.
+    #[must_use]
+    pub fn changed_to(&self, list: NamespaceList) -> Self {
+        let kept: Vec<_> = list.iter().map(|namespace| self.id_of(namespace.name())).collect();
+        let mut free = NamespaceId::all().filter(|&id| !kept.contains(&Some(id)));
+        let ids = kept.iter().filter_map(|id| id.or_else(|| free.next())).collect();
+        Self::numbered(list, ids)
+    }
+
+    fn numbered(list: NamespaceList, ids: Vec<NamespaceId>) -> Self {
+        let mut policies = [Policy::default(); NAMESPACE_IDS];
+        let mut prefixes = Vec::new();
+        let mut has_copies = [false; 3];
+        for (namespace, &id) in list.iter().zip(&ids) {
+            policies[id.index()] = *namespace.policy();
+            prefixes.extend(namespace.prefix().map(|prefix| (prefix.as_bytes().into(), id)));
+            has_copies[namespace.policy().copies as usize] = true;
+        }
+        Self { list, ids, policies, prefixes: PrefixTrie::new(prefixes), has_copies }
+    }
+
+    /// The list that the table was made from.
+    #[must_use]
+    pub fn list(&self) -> &NamespaceList {
+        &self.list
+    }
+
+    /// All namespaces, in the order of the list.
+    pub fn iter(&self) -> impl Iterator<Item = (NamespaceId, &Namespace)> {
+        self.ids.iter().copied().zip(self.list.iter())
+    }
+
+    /// The number of the namespace with this name.
+    #[must_use]
+    pub fn id_of(&self, name: &str) -> Option<NamespaceId> {
+        self.iter().find(|(_, namespace)| namespace.name() == name).map(|(id, _)| id)
+    }
+
+    /// Whether there are other namespaces than the built-in ones.
+    #[inline]
+    #[must_use]
+    pub fn has_prefixes(&self) -> bool {
+        !self.prefixes.is_empty()
+    }
+
+    /// Whether any namespace keeps its items in this way.
+    #[inline]
+    #[must_use]
+    pub fn has_copies(&self, copies: Copies) -> bool {
+        self.has_copies[copies as usize]
+    }
+
+    /// Whether all owners are meant to keep all items.
+    #[inline]
+    #[must_use]
+    pub fn is_fully_replicated(&self) -> bool {
+        !self.has_copies(Copies::One) && !self.has_copies(Copies::Hot)
+    }
+
+    /// The namespace of a key.
+    #[inline]
+    #[must_use]
+    pub fn of_key(&self, key: &[u8]) -> NamespaceId {
+        self.prefixes.find(key).unwrap_or_default()
+    }
+
+    /// The namespace of an item with these client flags: that of its key, unless it is a lock.
+    #[inline]
+    #[must_use]
+    pub fn of_item(&self, key: &[u8], flags: u32) -> NamespaceId {
+        if flags == LOCK_FLAGS { NamespaceId::LOCKS } else { self.of_key(key) }
+    }
+
+    /// The policy of a namespace. A number that is not in use has the default one.
+    #[inline]
+    #[must_use]
+    pub fn policy(&self, id: NamespaceId) -> &Policy {
+        &self.policies[id.index()]
+    }
+
+    /// What a namespace may take of a node of this size. If the node is too small for all that is
+    /// reserved, each namespace gets the same fraction of its part.
+    #[must_use]
+    pub fn bounds(&self, id: NamespaceId, memory_bytes: u64) -> MemoryBounds {
+        let policy = self.policy(id);
+        let wanted = self.list.reserved_bytes(memory_bytes).max(1);
+        let granted = wanted.min(reservable_bytes(memory_bytes));
+        let part = u128::from(policy.reserved_bytes(memory_bytes));
+        let min = (part * u128::from(granted) / u128::from(wanted)) as u64;
+        let max = match policy.when_full {
+            WhenFull::Evict => policy.max.map(|max| max.of(memory_bytes).max(min)),
+            WhenFull::Refuse => Some(min),
+        };
+        MemoryBounds { min, max }
+    }
+}
+
+impl From<NamespaceList> for NamespaceTable {
+    fn from(list: NamespaceList) -> Self {
+        let ids = NamespaceId::all().take(list.iter().count()).collect();
+        Self::numbered(list, ids)
+    }
+}
+
+impl Default for NamespaceTable {
+    fn default() -> Self {
+        NamespaceList::default().into()
+    }
+}
