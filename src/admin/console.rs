@@ -43,6 +43,7 @@ const FILES: &[(&str, &str, &str)] = files![
     "keys.js" SCRIPT,
     "members.js" SCRIPT,
     "metrics.js" SCRIPT,
+    "namespaces.js" SCRIPT,
     "nodes.js" SCRIPT,
     "pages.js" SCRIPT,
     "remotes.js" SCRIPT,

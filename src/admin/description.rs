@@ -17,7 +17,8 @@ pub(super) async fn openapi() -> Response {
 mod tests {
     use super::OPENAPI;
     use crate::{
-        cluster, dismiss, drain, events, health, history, metrics, rebalance, reload, settings,
+        cluster, dismiss, drain, events, health, history, metrics, namespaces, rebalance, reload,
+        settings,
     };
     use utoipa::OpenApi;
 
@@ -44,6 +45,8 @@ mod tests {
             dismiss::dismiss,
             reload::reload,
             settings::change,
+            namespaces::set,
+            namespaces::remove,
         )
     )]
     struct AdminApi;

@@ -42,10 +42,13 @@ pub(super) struct NotReadyReason {
 #[derive(Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(super) struct SafeToStop {
-    /// Whether no key would lose its last copy.
+    /// Whether no key would lose its last copy, in the namespaces that ask for all copies.
     safe: bool,
     /// The reasons if one would: `owners_change`, `no_other_owner` or `other_owners_behind`.
     reasons: Vec<&'static str>,
+    /// What the other namespaces would lose, one sentence each.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    accepted_losses: Vec<String>,
     /// Items on this node.
     items: u64,
     /// Slots that this node owns.
@@ -112,6 +115,7 @@ pub(super) async fn safe_to_stop(State(state): State<AdminState>) -> Response {
     let body = SafeToStop {
         safe,
         reasons: reasons.map(|(_, reason)| reason).collect(),
+        accepted_losses: state.status.accepted_losses(),
         items,
         slots: parting.slots,
         slots_without_another_owner: parting.alone,

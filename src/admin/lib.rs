@@ -16,6 +16,7 @@ mod health;
 mod history;
 mod listener;
 mod metrics;
+mod namespaces;
 mod rebalance;
 mod reload;
 mod serve;
@@ -154,6 +155,8 @@ fn routes(state: AdminState) -> Router {
         .route("/v1/rebalance/resume", post(rebalance::resume))
         .route("/v1/members/{name}/dismiss", post(dismiss::dismiss))
         .route("/v1/settings/{name}/{value}", post(settings::change))
+        .route("/v1/namespaces/{name}/set/{settings}", post(namespaces::set))
+        .route("/v1/namespaces/{name}/remove", post(namespaces::remove))
         .route("/v1/drain", post(drain::begin).get(drain::state))
         .merge(console::routes())
         .fallback(answer::not_found)

@@ -5,6 +5,7 @@ use super::operator::{self, AdminArgs};
 use super::options::{self, NodeOption, OptionOrigin};
 use super::{Arguments, help, node_options, serve};
 use clap::{Arg, ArgAction, Command, CommandFactory, Subcommand};
+use ringcached_namespace::DEFAULT_NAMESPACE;
 use ringcached_terminal::output::{self, Format, TableBuilder};
 use ringcached_terminal::{CliError, Exit};
 use std::ffi::OsString;
@@ -88,13 +89,17 @@ fn take_cluster_settings(options: &mut [NodeOption<'_>]) -> Result<(), CliError>
         value("secret-file").map(PathBuf::from),
     );
     let settings = operator::cluster_settings(&node)?;
+    let namespaces = operator::cluster_namespaces(&node)?;
+    let replicate =
+        namespaces.find(DEFAULT_NAMESPACE).map(|it| it.policy().copies).unwrap_or_default();
     for option in options {
-        let value = match option.arg.get_long() {
-            Some("copies") => settings.copies.to_string(),
-            Some("strict-quorum") => settings.strict_quorum.to_string(),
+        option.values = match option.arg.get_long() {
+            Some("copies") => vec![settings.copies.to_string()],
+            Some("strict-quorum") => vec![settings.strict_quorum.to_string()],
+            Some("replicate") => vec![replicate.to_string()],
+            Some("namespace") => namespaces.definitions().collect(),
             _ => continue,
         };
-        option.values = vec![value];
         option.origin = OptionOrigin::Cluster;
     }
     Ok(())

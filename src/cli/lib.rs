@@ -88,6 +88,9 @@ enum CliCommand {
     /// Show or check a node's options, or change a setting of the whole cluster
     #[command(subcommand)]
     Config(config::ConfigCommand),
+    /// Give a key prefix its own memory, copies or longest TTL
+    #[command(subcommand)]
+    Namespace(operator::NamespaceCommand),
     /// Run a command while holding a lock, so that it runs on one machine at a time
     Lock(operator::LockArgs),
     /// Keep a command running on one machine, and fail over to another if that one dies
@@ -166,6 +169,7 @@ impl CliCommand {
             Self::Ring(args) => ring::run(args),
             Self::Bench(_) => Err(moved::to_bench_program("load")),
             Self::Config(command) => config::run(command),
+            Self::Namespace(command) => operator::namespace(command),
             Self::Demo(args) => demo::run(args),
             Self::Status(args) => operator::status(args),
             Self::Members(args) => operator::members(args),

@@ -5,6 +5,7 @@ use super::reply::{MetaReply, ReplyStatus};
 use super::request::{RELATIVE_S_MAX, WireKey, random, whole_s};
 use super::{Client, ClientError};
 use futures_util::future::try_join_all;
+use ringcached_protocol::item::LOCK_FLAGS;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
@@ -12,8 +13,8 @@ use tokio::sync::watch;
 use tokio::task::AbortHandle;
 use tokio::time::{sleep, sleep_until, timeout_at};
 
-/// A lock is renewed this many times before it would expire, and at least this often: a full cache
-/// evicts items that are not used.
+/// A lock is renewed this many times before it would expire, and at least this often: unlike ringcached, a
+/// full memcached evicts locks that are not used.
 const RENEWALS: u32 = 3;
 const RENEWAL_PAUSE_MAX: Duration = Duration::from_secs(5);
 
@@ -145,7 +146,7 @@ impl Client {
         let holder = format!("{:016x}", random());
         let key = WireKey::new(name.as_bytes())?;
         let began = Instant::now();
-        let flags = format!(" ME c T{ttl_s}");
+        let flags = format!(" ME c T{ttl_s} F{LOCK_FLAGS}");
         let write = |out: &mut Vec<u8>| key.store(&flags, holder.as_bytes(), out);
         let token = match self.send(key, Repeat::IfNotSent, write).await {
             Ok(MetaReply { status: ReplyStatus::Done, version, .. }) => version,
@@ -159,7 +160,7 @@ impl Client {
             Err(why) => return Err(why),
         };
         let held = HeldLock { key: name.as_str().into(), holder: holder.into(), token, ttl_s };
-        // An item that was read once is not evicted soon. If the read fails, the lock is still taken.
+        // memcached keeps an item longer once it was read. If the read fails, the lock is still taken.
         let is_here = !matches!(self.get_versioned(&name).await, Ok(None));
         let until = began + held.safe();
         if !is_here || Instant::now() >= until {
@@ -267,7 +268,7 @@ impl HeldLock {
         let key = WireKey::new(self.key.as_bytes())?;
         let Self { token, ttl_s, .. } = self;
         // The item keeps its token.
-        let flags = format!(" C{token} E{token} T{ttl_s}");
+        let flags = format!(" C{token} E{token} T{ttl_s} F{LOCK_FLAGS}");
         let write = |out: &mut Vec<u8>| key.store(&flags, self.holder.as_bytes(), out);
         let reply = client.send(key, Repeat::Always, write).await?;
         Ok(reply.status == ReplyStatus::Done)

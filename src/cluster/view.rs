@@ -347,6 +347,12 @@ impl ClusterView {
         (self.fallback.effective_owners(owners), write_only)
     }
 
+    /// What [`ClusterView::owners_for_write`] returns, for each slot.
+    pub(super) fn slot_owners_for_write(&self) -> impl Iterator<Item = [Owners; 2]> {
+        let both = self.read.slots().zip(self.write_only.as_ref().unwrap_or(&self.read).slots());
+        both.map(|(owners, write_only)| [self.fallback.effective_owners(owners), write_only])
+    }
+
     /// The nodes that may become the primary of a key if `me` is down. A primary lease needs the
     /// consent of all of them.
     #[must_use]

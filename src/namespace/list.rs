@@ -55,6 +55,20 @@ impl NamespaceList {
         Ok(())
     }
 
+    /// Sets several namespaces. Spaces and commas both separate words, and each word that is no setting
+    /// begins a definition.
+    ///
+    /// # Errors
+    /// That of the first definition that is refused. Those before it are set.
+    pub fn set_all(&mut self, text: &str) -> Result<(), NamespaceError> {
+        let words = text.split(|it: char| it == ',' || it.is_whitespace());
+        let words: Vec<&str> = words.filter(|word| !word.is_empty()).collect();
+        for definition in words.chunk_by(|_, next| next.contains('=')) {
+            self.set(&definition.join(","))?;
+        }
+        Ok(())
+    }
+
     /// Removes a namespace, so that its keys are in the default one again.
     ///
     /// # Errors
@@ -94,6 +108,18 @@ impl NamespaceList {
         self.iter().map(|namespace| namespace.policy().reserved_bytes(memory_bytes)).sum()
     }
 
+    /// Says what differs from an earlier list, for a log.
+    #[must_use]
+    pub fn changes_since(&self, earlier: &Self) -> String {
+        let set = self.iter().filter(|&it| earlier.find(it.name()) != Some(it));
+        let removed = earlier.iter().filter(|it| self.find(it.name()).is_none());
+        let changes: Vec<String> = set
+            .map(|it| format!("set {it}"))
+            .chain(removed.map(|it| format!("removed {}", it.name())))
+            .collect();
+        if changes.is_empty() { "all as before".to_owned() } else { changes.join("; ") }
+    }
+
     /// The definitions that lead to this list.
     pub fn definitions(&self) -> impl Iterator<Item = String> {
         self.iter().filter(|&it| *it != Namespace::named(it.name())).map(Namespace::to_string)
@@ -118,7 +144,7 @@ impl FromStr for NamespaceList {
 
     fn from_str(text: &str) -> Result<Self, NamespaceError> {
         let mut list = Self::default();
-        text.split_whitespace().try_for_each(|definition| list.set(definition))?;
+        list.set_all(text)?;
         Ok(list)
     }
 }

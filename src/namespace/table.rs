@@ -114,6 +114,16 @@ impl NamespaceTable {
         !self.has_copies(Copies::One) && !self.has_copies(Copies::Hot)
     }
 
+    /// Whether some keys have more copies than by an earlier table.
+    #[must_use]
+    pub fn adds_copies_to(&self, earlier: &Self) -> bool {
+        let copies = |table: &Self, key: &str| table.policy(table.of_key(key.as_bytes())).copies;
+        // Each key is in the same two namespaces as one of these.
+        let mut keys =
+            earlier.list.iter().chain(self.list.iter()).map(|it| it.prefix().unwrap_or_default());
+        keys.any(|key| copies(self, key) > copies(earlier, key))
+    }
+
     /// The namespace of a key.
     #[inline]
     #[must_use]

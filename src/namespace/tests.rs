@@ -11,6 +11,7 @@ fn a_list_reads_back_as_it_is_written() {
     let text = "default,copies=hot locks,max=2.5%,when-full=refuse a,prefix=a=b:,min=1536k,max=2g \
                 b,prefix=ü,max=10%,when-full=refuse,max-ttl=90m,copies=1";
     assert_eq!(list(text).to_string(), text);
+    assert_eq!(list(&text.replace(' ', ",")), list(text), "as in an environment variable");
     assert_eq!(NamespaceList::default().to_string(), "");
 }
 

@@ -11,6 +11,7 @@ mod forward;
 mod heartbeats;
 mod local_reads;
 mod mirrors;
+mod namespaces;
 mod observe;
 mod peer_server;
 mod peers;
@@ -45,6 +46,7 @@ pub use crate::relay::Relay;
 pub use crate::remotes::config::{InvalidateOn, QUEUE_BYTES, Remote, RemoteKind, RemotesConfig};
 pub use crate::server::bind::PORTS_TRIED;
 pub use crate::server::hand_over::RunningHandOver;
+pub use crate::server::namespaces::{NamespaceChange, NamespacesUnchanged};
 pub use crate::server::panel::{NodeStatus, NotReady, SettingsChange};
 pub use crate::server::{
     GRACE, ListenAt, ListenerTls, Running, ServerConfig, Serving, StartError, TakenPort,

@@ -1,6 +1,7 @@
 //! Reads the items of a node from other threads of its process, without a connection.
 
 use crate::authority::{Authority, Primary};
+use crate::observe::namespace_counters::Counted;
 use crate::shared::Shared;
 use crate::shared_view::ViewReader;
 use bytes::Bytes;
@@ -69,6 +70,7 @@ impl LocalReads {
         let outcome = if found.is_some() { &counters.get_hits } else { &counters.get_misses };
         counters.cmd_get.add_from_any_thread(1);
         outcome.add_from_any_thread(1);
+        shared.namespaces.count_local_read(key.bytes(), Counted::read(found.is_some()));
         ControlFlow::Break(found)
     }
 

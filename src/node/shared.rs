@@ -3,6 +3,7 @@
 use super::clock;
 use crate::heartbeats::{HEARTBEAT_PERIOD, Heartbeats};
 use crate::mirrors::{HOLDERS_PART, Mirrors};
+use crate::namespaces::Namespaces;
 use crate::observe::connections::{ConnectionCount, ConnectionLines};
 use crate::observe::counters::{Counters, Sums};
 use crate::observe::delays::Delays;
@@ -22,6 +23,7 @@ use crate::settings::Settings;
 use crate::settings::write_ack::WriteAck;
 use crate::shared_view::SharedView;
 use ringcached_cluster::{ClusterSettings, Member, NodeState, ReadFrom};
+use ringcached_namespace::{NamespaceError, NamespaceList};
 use ringcached_net::Budget;
 use ringcached_protocol::item::{KEY_BYTES_MAX, Timestamp, VERSION_UNIX_MS_MAX, Version};
 use ringcached_report::LargeKey;
@@ -81,6 +83,8 @@ impl Drop for StopOnPanic {
 pub struct Shared {
     /// The items of this node.
     pub store: Store,
+    /// The policies for its items.
+    pub(crate) namespaces: Namespaces,
     /// Copies of other nodes' hot items.
     pub(crate) mirrors: Mirrors,
     /// The other caches that are told of changes.
@@ -171,6 +175,7 @@ impl Shared {
         let me = view.reader().view().nodes().first().copied().unwrap_or(NodeId(0));
         let cluster = Arc::new(ClusterPeers::new(me, WriteAck::default(), threads, store.slots()));
         Self {
+            namespaces: Namespaces::new(settings.namespaces.clone(), &store, threads),
             store,
             mirrors: Mirrors::default(),
             remotes: Remotes::new(ticks()),
@@ -416,6 +421,23 @@ impl Shared {
         change(&mut settings);
         *requested = Some(settings);
         *requested
+    }
+
+    /// The namespaces that this node follows.
+    #[must_use]
+    pub fn namespace_list(&self) -> NamespaceList {
+        self.namespaces.table().list().clone()
+    }
+
+    /// Changes the namespaces of the cluster, and returns the new ones.
+    ///
+    /// # Errors
+    /// That of `change`, in which case they stay as they were.
+    pub fn change_namespaces(
+        &self,
+        change: impl FnOnce(&mut NamespaceList) -> Result<(), NamespaceError>,
+    ) -> Result<NamespaceList, NamespaceError> {
+        self.namespaces.change(&self.store, self.cluster.me, self.cluster_time(), change)
     }
 
     /// Changes the memory limit.

@@ -1,8 +1,8 @@
 //! The report of a whole cluster.
 
 use super::{
-    ActivityLists, Failures, Health, Latency, Misses, NodeReport, Problem, RemoteReport,
-    SettingsReport, Traffic,
+    ActivityLists, Failures, Health, Latency, Misses, NamespaceReport, NodeReport, Problem,
+    RemoteReport, SettingsReport, Traffic,
 };
 use serde::{Deserialize, Serialize};
 
@@ -33,6 +33,8 @@ pub struct ClusterReport {
     pub ring: Option<RingReport>,
     /// All members, by name. A node that died is listed until it returns, is replaced or is dismissed.
     pub members: Vec<MemberReport>,
+    /// The namespaces, summed over all members that have answered.
+    pub namespaces: Vec<NamespaceReport>,
     /// The other regions, and the servers of the fleet that the cluster replaces.
     pub remotes: Vec<RemoteReport>,
     /// The requests of all clients.

@@ -9,6 +9,7 @@ mod departure;
 mod diagnosis;
 mod key;
 mod latency;
+mod namespace;
 mod node;
 mod problem;
 mod reload;
@@ -27,6 +28,7 @@ pub use departure::{Departure, Fate};
 pub use diagnosis::CLOCK_OFF_MS;
 pub use key::{CopyReport, ItemReport, KeyReport, RingMap};
 pub use latency::{LATENCY_BOUNDS_US, latency_quantile};
+pub use namespace::{ChangedNamespaces, NamespaceReport};
 pub use node::{
     ActivityLists, Event, EventLevel, Failures, FlushReport, HotKey, KeyPrefix, LargeKey, Latency,
     MemoryReport, Misses, NodeAnswer, NodeReport, RejectedPeer, SlowRequest, Traffic,

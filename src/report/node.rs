@@ -1,12 +1,13 @@
 //! The report of one node.
 
-use super::{Delay, Departure, RemoteReport, SettingsReport, TransferReport};
+use super::{Delay, Departure, NamespaceReport, RemoteReport, SettingsReport, TransferReport};
 use serde::{Deserialize, Serialize};
 
 /// The report of one node. Rates and latencies are those of the last ten seconds.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(default)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent facts, and JSON fields")]
 pub struct NodeReport {
     /// Seconds since the start.
     pub uptime_s: u64,
@@ -48,6 +49,12 @@ pub struct NodeReport {
     pub nearest_round_trip_s: Option<f64>,
     /// The last `flush_all` that a client sent to this node. Null if there was none.
     pub last_flush: Option<FlushReport>,
+    /// The namespaces that the node follows.
+    pub namespaces: Vec<NamespaceReport>,
+    /// When an operator last changed them, in milliseconds since 1970. Zero if none has.
+    pub namespaces_changed_ms: u64,
+    /// Whether the node's options name other namespaces. Those only count for a new cluster.
+    pub started_with_other_namespaces: bool,
     /// How far the node has got with passing changes on.
     pub remotes: Vec<RemoteReport>,
     /// Machines that keep trying to talk to this node as a peer, and are turned away.

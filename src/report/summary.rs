@@ -2,7 +2,8 @@
 
 use super::latency::add_buckets;
 use super::{
-    ActivityLists, ClusterReport, Failures, HotKey, KeyPrefix, Latency, Misses, NodeReport, Traffic,
+    ActivityLists, ClusterReport, Failures, HotKey, KeyPrefix, Latency, Misses, NamespaceReport,
+    NodeReport, Traffic,
 };
 use std::collections::BTreeMap;
 
@@ -21,9 +22,22 @@ impl ClusterReport {
         self.traffic = traffic(reports().map(|report| &report.traffic), &self.latencies);
         self.failures = failures(reports().map(|report| &report.failures));
         self.misses = misses(reports().map(|report| &report.misses), &self.traffic);
+        self.namespaces = namespaces(reports().collect());
         self.remotes = self.sum_of_remotes();
         self.lists = merge(lists);
     }
+}
+
+/// The latest namespaces that any node follows, with the figures of all.
+fn namespaces(mut nodes: Vec<&NodeReport>) -> Vec<NamespaceReport> {
+    nodes.sort_by_key(|node| (node.namespaces_changed_ms, node.uptime_s));
+    let mut sums = nodes.pop().map(|node| node.namespaces.clone()).unwrap_or_default();
+    for namespace in nodes.iter().flat_map(|node| &node.namespaces) {
+        if let Some(sum) = sums.iter_mut().find(|sum| sum.name == namespace.name) {
+            sum.add(namespace);
+        }
+    }
+    sums
 }
 
 fn latencies<'a>(reports: impl Iterator<Item = &'a NodeReport>) -> Vec<Latency> {

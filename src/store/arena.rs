@@ -3,11 +3,12 @@
 //! A segment holds records of any size. Space freed by one workload therefore serves any other, and
 //! value sizes cause no fragmentation.
 
+use super::queue_id::{GroupId, QueueId, QueueKind};
 use prefetch_index::prefetch_index;
 use ringcached_protocol::item::Expiry;
 use ringcached_sync::Locked;
 use std::ops::Deref;
-use std::sync::atomic::{AtomicU8, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU8, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, RwLockReadGuard};
 
 /// Words of the largest segment. With its header a segment is 256 KiB, so the position of a record
@@ -30,6 +31,22 @@ pub(super) const SEGMENT_BYTES: usize = (SEGMENT_WORDS + HEAD_WORDS) * 4;
 pub(super) fn segment_words(record_words: usize) -> usize {
     let filled = SEGMENT_WORDS / record_words * record_words;
     (filled + HEAD_WORDS).next_multiple_of(PAGE_WORDS) - HEAD_WORDS
+}
+
+/// Words of a segment for records of this size, in a group with this many live words. Each queue leaves
+/// about one segment unused at its two ends, and a stripe may have hundreds of queues. So their
+/// segments grow with what they hold.
+pub(super) fn proportional_segment_words(record_words: usize, live_words: usize) -> usize {
+    const WORDS_MIN: usize = 1 << 9;
+    const PART: usize = 32;
+    // The room that a record does not fit into is lost, so a segment should hold several.
+    let for_records = (live_words / 8).clamp(record_words, 8 * record_words);
+    let words = for_records.max(1 << (live_words / PART).max(WORDS_MIN).ilog2());
+    if words >= SEGMENT_WORDS {
+        segment_words(record_words)
+    } else {
+        words / record_words * record_words
+    }
 }
 
 /// The position of a record: the number of its segment, and the record's first word there.
@@ -61,22 +78,6 @@ impl Place {
     }
 }
 
-/// The queues of a stripe.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[repr(u8)]
-pub(super) enum QueueKind {
-    /// New items.
-    Small,
-    /// Items that were read while in the small queue.
-    Main,
-    /// Tombstones. They make room first, so that deletes evict no items.
-    Tombstones,
-}
-
-impl QueueKind {
-    pub(super) const ALL: [Self; 3] = [Self::Small, Self::Main, Self::Tombstones];
-}
-
 /// One segment. Only its owning stripe appends records, while any thread may read them, so each
 /// word is an atomic.
 ///
@@ -98,8 +99,12 @@ pub(super) struct Segment {
     /// No value in the segment is longer than this number of bytes. Expired and flushed values may
     /// be longer.
     pub(super) value_len_max: AtomicU32,
-    /// The [`QueueKind`] of the queue that the segment belongs to.
-    queue: AtomicU8,
+    /// The [`QueueId`] of the queue that the segment belongs to.
+    group: AtomicU8,
+    kind: AtomicU8,
+    /// When its first and its last record were appended, by the clock of its stripe's groups.
+    first_at: AtomicU64,
+    last_at: AtomicU64,
     /// Identifies one use of the segment. It changes when the segment is cleared, and differs for
     /// later segments with its number, so a saved position can be recognized as outdated.
     pub(super) generation: AtomicU32,
@@ -115,7 +120,10 @@ impl Segment {
             live: AtomicU32::new(0),
             expires_from_s: AtomicU32::new(u32::MAX),
             value_len_max: AtomicU32::new(0),
-            queue: AtomicU8::new(QueueKind::Small as u8),
+            group: AtomicU8::new(0),
+            kind: AtomicU8::new(0),
+            first_at: AtomicU64::new(0),
+            last_at: AtomicU64::new(0),
             generation: AtomicU32::new(next_generation()),
         }
     }
@@ -176,12 +184,31 @@ impl Segment {
     }
 
     /// The queue that the segment belongs to.
-    pub(super) fn queue(&self) -> QueueKind {
-        QueueKind::ALL[usize::from(self.queue.load(Ordering::Relaxed))]
+    #[inline]
+    pub(super) fn queue(&self) -> QueueId {
+        let kind = QueueKind::ALL[usize::from(self.kind.load(Ordering::Relaxed))];
+        GroupId::at(self.group.load(Ordering::Relaxed).into()).queue(kind)
     }
 
-    pub(super) fn set_queue(&self, queue: QueueKind) {
-        self.queue.store(queue as u8, Ordering::Relaxed);
+    /// Begins a use of the empty segment.
+    pub(super) fn open(&self, queue: QueueId, clock: u64) {
+        self.group.store(queue.group.index() as u8, Ordering::Relaxed);
+        self.kind.store(queue.kind as u8, Ordering::Relaxed);
+        self.first_at.store(clock, Ordering::Relaxed);
+        self.last_at.store(clock, Ordering::Relaxed);
+    }
+
+    #[inline]
+    pub(super) fn note_appended(&self, words: usize, clock: u64) {
+        self.filled.store(self.filled() + words as u32, Ordering::Relaxed);
+        self.count_live(words as i64);
+        self.last_at.store(clock, Ordering::Relaxed);
+    }
+
+    /// About when the record at this word was appended.
+    pub(super) fn appended_at(&self, word: u32) -> u64 {
+        let [first, last] = [&self.first_at, &self.last_at].map(|at| at.load(Ordering::Relaxed));
+        first + (last - first).saturating_mul(word.into()) / u64::from(self.filled().max(1))
     }
 }
 

@@ -3,7 +3,8 @@
 
 use super::arena::{Place, Segment};
 use super::figures::Crawled;
-use super::log::RecordLog;
+use super::log::{LiveRecord, RecordLog};
+use super::queue_id::QueueId;
 use super::record::Record;
 use super::state::{CrawlPosition, Store, WalkPosition, lock};
 use ringcached_protocol::item::Timestamp;
@@ -26,12 +27,14 @@ impl Store {
         self.shared.pool.free_idle(now.unix_s());
         crawler.table = self.shared.index.rebuild_tables(crawler.table, TABLES_CHECKED);
         let mut step = Crawled { looked_at: self.evict_excess(now, records_max), finished: false };
+        step.looked_at += self.trim_excess(now, records_max / 2);
         while step.looked_at < records_max {
             if crawler.from.segment >= self.shared.arena.numbers() {
                 crawler.from = WalkPosition::default();
                 // Later flushes were only seen by the segments that came after them.
                 crawler.flushes_done = crawler.flushes;
                 crawler.flushes = self.shared.flushes();
+                crawler.regrouping_rounds = crawler.regrouping_rounds.saturating_sub(1);
                 self.free_empty_segments();
                 step.finished = true;
                 break;
@@ -63,7 +66,7 @@ impl Store {
             let from = crawler.from.within(segment);
             if from.word == 0 {
                 let expired = segment.expires_from_s.load(Ordering::Relaxed) <= now.unix_s();
-                if !expired && !flushed {
+                if !expired && !flushed && crawler.regrouping_rounds == 0 {
                     return (0, None);
                 }
                 // Each record that stays sets it again.
@@ -71,11 +74,28 @@ impl Store {
             }
             let place = Place::new(number, from.word);
             let (checked, word) = self.crawl_records(log, segment, place, records_max, now);
+            if crawler.regrouping_rounds > 0 {
+                self.regroup(log, segment, place, word.unwrap_or(segment.filled()));
+            }
             (checked, word.map(|word| WalkPosition { word, ..from }))
         });
         let (checked, from) = outcome.unwrap_or_default();
         crawler.from = from.unwrap_or(crawler.from.next());
         checked
+    }
+
+    /// Moves the items from `place` up to the word `end` into the groups that they belong in.
+    fn regroup(&self, log: &mut RecordLog, segment: &Segment, mut place: Place, end: u32) {
+        let queue = segment.queue();
+        while place.word < end && queue != QueueId::TOMBSTONES {
+            if let Some(live) = LiveRecord::at(&self.shared, place.segment, segment, place.word) {
+                let home = log.home_of(&self.shared, live);
+                if home != queue.group {
+                    log.relocate(&self.shared, live, home.queue(queue.kind), live.record.uses());
+                }
+            }
+            place.word += Record::at(segment, place.word).words() as u32;
+        }
     }
 
     /// Frees empty segments and measures the index.

@@ -52,6 +52,28 @@ pub struct StoreStats {
     pub misses: MissCounts,
 }
 
+/// What a store holds of one namespace, and its counters since the start.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct NamespaceStats {
+    /// Items, including expired ones that are not removed yet.
+    pub items: u64,
+    /// Bytes of these items with their overhead, as they count towards a minimum and a maximum.
+    pub bytes: u64,
+    /// Items evicted to make room.
+    pub evicted: u64,
+    /// Writes and copies that did not fit into the maximum.
+    pub refused: u64,
+}
+
+impl NamespaceStats {
+    pub(super) fn add(&mut self, other: &Self) {
+        self.items += other.items;
+        self.bytes += other.bytes;
+        self.evicted += other.evicted;
+        self.refused += other.refused;
+    }
+}
+
 /// Misses by reason.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MissCounts {

@@ -10,11 +10,13 @@ mod compose;
 mod config;
 mod crawl;
 mod digest;
+mod eviction_order;
 mod evictions;
 mod figures;
 mod forgotten;
 mod found;
 mod ghost;
+mod group;
 mod index;
 mod large_values;
 mod largest;
@@ -23,14 +25,17 @@ mod log;
 mod memory;
 mod merge;
 mod misses;
+mod namespaces;
 mod overwrite;
 mod pool;
 mod prefix_floors;
 mod purge;
 mod queue;
+mod queue_id;
 mod recent_reads;
 mod reclaim;
 mod record;
+mod retention;
 mod retired;
 mod shared;
 mod state;
@@ -41,7 +46,7 @@ mod walk;
 
 pub use config::StoreConfig;
 pub use evictions::Evicted;
-pub use figures::{Crawled, MissCounts, StoreStats};
+pub use figures::{Crawled, MissCounts, NamespaceStats, StoreStats};
 pub use forgotten::Forgotten;
 pub use found::StoredItem;
 pub use large_values::SharedValue;
@@ -54,15 +59,18 @@ pub use state::{Store, WalkPosition, lock_wait};
 pub use walk::FullWalk;
 
 use arena::Place;
+use reclaim::EvictionDebt;
 use record::{KeyRoom, Record};
+use retention::Retention;
+use ringcached_namespace::NamespaceTable;
 use ringcached_protocol::item::{
     FLUSH_AHEAD_MS, HashedKey, Key, Op, Outcome, ReplicatedItem, Timestamp, Version,
 };
 use ringcached_ring::KeyHash;
 use shared::StoreShared;
 use state::{StripeLock, lock};
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 use stripe::{StoreRequest, Stripe};
 
 /// Minimum bytes of a store. A smaller one has too few segments for eviction to choose from.
@@ -105,14 +113,18 @@ impl Store {
         let memory = config.memory.max(STORE_BYTES_MIN);
         let stripes = stripes_for(memory, config.item_bytes_max);
         let shared = StoreShared::new(memory, stripes, config.slot_bits, config.seed, now);
+        let retention = Arc::new(Retention::new(NamespaceTable::default(), Arc::default(), memory));
         let store = Self {
             stripes: (0..stripes)
-                .map(|number| StripeLock(Mutex::new(Stripe::new(number, config))))
+                .map(|number| {
+                    StripeLock(Mutex::new(Stripe::new(number, config, Arc::clone(&retention))))
+                })
                 .collect(),
             shared,
             item_bytes_max: config.item_bytes_max,
             flush_at_ms: AtomicU64::new(0),
             crawler: Mutex::default(),
+            retention: Mutex::new(retention),
         };
         store.limit_memory(memory);
         store
@@ -172,7 +184,7 @@ impl Store {
     /// Removes an item that a read has found expired.
     #[cold]
     fn clear_expired(&self, key: HashedKey<'_>, now: Timestamp) {
-        let request = StoreRequest { key, now, large_value: None };
+        let request = StoreRequest { key, now, large_value: None, is_copy: false };
         self.stripe(key.hash).clear_expired(&self.shared, request);
     }
 
@@ -296,7 +308,7 @@ impl Store {
         visit: impl FnOnce(Outcome, Option<&StoredItem<'_>>) -> R,
     ) -> R {
         self.flush_if_due(now);
-        let request = StoreRequest { key, now, large_value };
+        let request = StoreRequest { key, now, large_value, is_copy: false };
         self.write(request, |stripe| stripe.apply(&self.shared, request, op, visit))
     }
 
@@ -339,7 +351,7 @@ impl Store {
         source: CopySource,
     ) -> MergeOutcome {
         self.flush_if_due(now);
-        let request = StoreRequest { key, now, large_value: None };
+        let request = StoreRequest { key, now, large_value: None, is_copy: true };
         self.write(request, |stripe| stripe.merge(&self.shared, request, copied, source))
     }
 
@@ -351,26 +363,30 @@ impl Store {
         let mut stripe = self.stripe(request.key.hash);
         let result = write(&mut stripe);
         let number = stripe.number();
-        let over_limit_bytes = stripe.take_over_limit_bytes();
+        let debt = stripe.take_debt();
         drop(stripe);
-        if over_limit_bytes > 0 {
-            self.evict_from_others(number, over_limit_bytes, request.now);
+        if let Some(debt) = debt {
+            self.evict_from_others(number, debt, request.now);
         }
         result
     }
 
-    /// Evicts items of the largest other stripes, to free the bytes that `stripe` took although
-    /// memory was full.
+    /// Evicts items of other stripes, the largest first, to free the bytes that `stripe` took although
+    /// its namespace or the memory was full.
     #[cold]
-    fn evict_from_others(&self, stripe: u32, mut over_limit_bytes: usize, now: Timestamp) {
-        for _ in 1..self.stripes.len() {
-            let Some(largest) = self.shared.memory.largest_other(stripe) else { return };
-            let freed =
-                lock(&self.stripes[largest]).evict_for_others(&self.shared, over_limit_bytes, now);
-            over_limit_bytes = over_limit_bytes.saturating_sub(freed);
-            if over_limit_bytes == 0 || !self.shared.memory.is_over(0) {
-                return;
-            }
+    fn evict_from_others(&self, stripe: u32, debt: EvictionDebt, now: Timestamp) {
+        if let Some((group, bytes)) = debt.over_max {
+            self.trim_others(stripe, group, bytes, now);
+        }
+        let mut bytes = debt.over_limit_bytes;
+        let mut asked = 1 << stripe;
+        while bytes > 0
+            && self.shared.memory.is_over(0)
+            && let Some(largest) = self.shared.memory.largest_except(asked)
+        {
+            let freed = lock(&self.stripes[largest]).evict_for_others(&self.shared, bytes, now);
+            bytes = bytes.saturating_sub(freed);
+            asked |= 1 << largest;
         }
     }
 
@@ -409,13 +425,17 @@ impl Store {
     }
 
     /// Counts reads that another owner has served. Without them this node would evict its copies of
-    /// items that are read there.
-    pub fn mark_recently_read(&self, hashes: &[KeyHash], now: Timestamp) {
+    /// items that are read there. Returns the keys whose hot replicas it should fetch again.
+    pub fn mark_recently_read(&self, hashes: &[KeyHash], now: Timestamp) -> Vec<KeyHash> {
+        let mut missing = Vec::new();
         let second = self.shared.second(now);
         for hashes in hashes.chunks(PREFETCH_MAX) {
             self.prefetch(hashes);
             for &hash in hashes {
-                let Some(guard) = self.shared.index.hold(hash) else { continue };
+                let Some(guard) = self.shared.index.hold(hash) else {
+                    missing.push(hash);
+                    continue;
+                };
                 let Some(segment) = self.shared.arena.segment(guard.place().segment) else {
                     continue;
                 };
@@ -423,6 +443,8 @@ impl Store {
                 Record::at(&segment, guard.place().word).note_read(second);
             }
         }
+        self.retain_worth_refilling(&mut missing);
+        missing
     }
 
     /// The hybrid logical clock, from which writes get their versions. It never falls behind that
@@ -447,6 +469,13 @@ impl Store {
     pub fn advance_versions(&self) {
         let next_ms = Timestamp::from_unix_ms(self.last_version().unix_ms() + 1);
         self.advance_clocks(Version::end_of(next_ms));
+    }
+
+    /// Returns a version of about this time. Each write of this store with a lower one is visible already.
+    pub fn fence(&self, now: Timestamp) -> Version {
+        let version = Version::start_of(self.version_time(now));
+        self.advance_clocks(version);
+        version
     }
 
     /// Learns the time that another node uses for its versions. From now on this node's time is
@@ -649,6 +678,7 @@ impl Store {
     pub fn limit_memory(&self, bytes: u64) {
         self.shared.pool.limit(bytes);
         self.shared.memory.set_limit(bytes);
+        self.change_retention(None, None);
     }
 }
 

@@ -5,21 +5,24 @@
 //! records have to make room is up to [`super::reclaim`].
 
 use super::arena::{
-    Place, QueueKind, SEGMENT_BYTES, SEGMENT_WORDS, SMALL_SEGMENT_WORDS, Segment, segment_words,
+    Place, SEGMENT_BYTES, SEGMENT_WORDS, SMALL_SEGMENT_WORDS, Segment, proportional_segment_words,
+    segment_words,
 };
 use super::digest::DigestEntry;
 use super::evictions::Evicted;
 use super::figures::{StoreStats, StripeCounters};
 use super::ghost::GhostKeys;
+use super::group::{Groups, ItemGroup};
 use super::index::{BYTES_PER_ITEM, ENTRY_BYTES};
 use super::large_values::SharedValue;
 use super::misses::MissReason;
-use super::queue::{NumberedSegment, Queue};
+use super::queue::{Front, NumberedSegment, Queue};
+use super::queue_id::{GroupId, QueueId, QueueKind};
 use super::record::{KeyRoom, NewRecord, Record};
+use super::retention::Retention;
 use super::shared::StoreShared;
 use ringcached_ring::KeyHash;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 /// Part of its segments' size that a stripe reserves in addition (1 / 64): from time to time it
 /// takes one more segment for compaction.
@@ -40,24 +43,25 @@ const SPARE_KEPT: usize = 2;
 ///
 /// Every change to a record goes through the log, which keeps the index, the slot digests and the
 /// memory account in step with it.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct RecordLog {
     /// The number of the stripe.
     stripe: u32,
-    /// One queue for each [`QueueKind`].
-    queues: [Queue; QueueKind::ALL.len()],
+    groups: Groups,
+    retention: Arc<Retention>,
     /// Empty segments for later writes.
     spare: Vec<NumberedSegment>,
     /// Bytes of all the stripe's segments.
     segment_bytes: usize,
     ghost: GhostKeys,
+    /// The ghost queue of all spare groups, and the number of their items.
+    spare_ghost: GhostKeys,
+    spare_items: usize,
     /// Bytes of its large values.
     large_bytes: usize,
     items: usize,
     /// Index entries of this stripe: items and tombstones.
     entries: usize,
-    /// Words of live records.
-    live_words: usize,
     counts: StripeCounters,
 }
 
@@ -91,14 +95,73 @@ impl<'a> LiveRecord<'a> {
 }
 
 impl RecordLog {
-    pub(super) fn new(stripe: u32) -> Self {
-        Self { stripe, ..Self::default() }
+    pub(super) fn new(stripe: u32, retention: Arc<Retention>) -> Self {
+        Self {
+            stripe,
+            groups: Groups::default(),
+            retention,
+            spare: Vec::new(),
+            segment_bytes: 0,
+            ghost: GhostKeys::default(),
+            spare_ghost: GhostKeys::default(),
+            spare_items: 0,
+            large_bytes: 0,
+            items: 0,
+            entries: 0,
+            counts: StripeCounters::default(),
+        }
+    }
+
+    pub(super) fn set_retention(&mut self, shared: &StoreShared, retention: Arc<Retention>) {
+        self.retention = retention;
+        for id in self.groups.ids() {
+            self.groups.get_mut(id).publish(id, &shared.usage);
+        }
     }
 
     /// The queue for a key that has no item: the main one if the key was evicted recently.
     #[inline]
-    pub(super) fn queue_for_new(&mut self, hash: KeyHash) -> QueueKind {
-        if self.ghost.recall(hash) { QueueKind::Main } else { QueueKind::Small }
+    pub(super) fn queue_for_new(&mut self, group: GroupId, hash: KeyHash) -> QueueKind {
+        let ghost = if group.is_spare() { &mut self.spare_ghost } else { &mut self.ghost };
+        if ghost.recall(hash) { QueueKind::Main } else { QueueKind::Small }
+    }
+
+    /// Makes a ghost of a replica that is missing here. Returns whether it was one already.
+    pub(super) fn note_missing_replica(&mut self, hash: KeyHash) -> bool {
+        let was_ghost = self.spare_ghost.recall(hash);
+        self.spare_ghost.reach(self.spare_items);
+        self.spare_ghost.remember(hash);
+        was_ghost
+    }
+
+    /// The group that an item belongs in. It may be in another one, if the namespaces or the owners of
+    /// its slot have changed since it was written.
+    #[inline]
+    pub(super) fn home_of(&self, shared: &StoreShared, live: LiveRecord<'_>) -> GroupId {
+        if self.retention.is_plain() && live.segment.queue().group == GroupId::DEFAULT {
+            return GroupId::DEFAULT;
+        }
+        let slot = || shared.digests.slot(live.hash);
+        self.retention.group_of(live.record.key(&mut KeyRoom::new()), live.record.flags(), slot)
+    }
+
+    /// Adds an item of `bytes` to the account of its group if `sign` is 1, and takes it out if it is -1.
+    #[inline]
+    fn count_item(&mut self, shared: &StoreShared, id: GroupId, sign: i64, bytes: usize) {
+        let group = self.groups.get_mut(id);
+        let stats = group.stats_mut();
+        stats.items = stats.items.wrapping_add_signed(sign);
+        stats.bytes = stats.bytes.wrapping_add_signed(sign * bytes as i64);
+        if id.is_spare() {
+            self.spare_items = self.spare_items.wrapping_add_signed(sign as isize);
+        }
+        if self.retention.quota(id).is_bounded {
+            group.publish(id, &shared.usage);
+        }
+    }
+
+    pub(super) fn count_refusal(&mut self, group: GroupId) {
+        self.groups.get_mut(group).stats_mut().refused += 1;
     }
 
     /// Appends an item to a segment that has room for it, in place of whatever the index has for
@@ -133,6 +196,8 @@ impl RecordLog {
                 self.items += 1;
             }
         }
+        // Only now, so that other stripes never see the old and the new item count at once.
+        self.count_item(shared, written.segment.queue().group, 1, new.charge());
         written
     }
 
@@ -167,12 +232,16 @@ impl RecordLog {
         // The search for room may have evicted the item itself.
         shared.index.place(hash)?;
         let number = segment.0;
+        let group = segment.1.queue().group;
         let (Written { word, .. }, old) = self.append(shared, hash, segment, new);
         if let Some((old, segment)) =
             old.and_then(|old| Some((old, shared.arena.segment(old.segment)?)))
         {
-            self.kill(&segment, Record::at(&segment, old.word));
+            let record = Record::at(&segment, old.word);
+            self.kill(&segment, record);
+            self.count_item(shared, segment.queue().group, -1, record.charge());
         }
+        self.count_item(shared, group, 1, new.charge());
         Some(Place::new(number, word))
     }
 
@@ -189,9 +258,7 @@ impl RecordLog {
         let word = segment.filled();
         let words = new.words();
         new.write(&segment.words[word as usize..][..words]);
-        segment.filled.store(word + words as u32, Ordering::Relaxed);
-        segment.count_live(words as i64);
-        self.live_words += words;
+        self.groups.note_appended(&segment, words);
         segment.note_expiry(new.expiry);
         segment.note_value_len(new.value_len());
         let old = shared.index.put(hash, Place::new(number, word));
@@ -205,7 +272,7 @@ impl RecordLog {
         &mut self,
         shared: &StoreShared,
         live: LiveRecord<'_>,
-        queue: QueueKind,
+        queue: QueueId,
         uses: u32,
     ) -> bool {
         let LiveRecord { segment, place, record, hash } = live;
@@ -218,15 +285,17 @@ impl RecordLog {
         let Some((to_number, to)) = self.queue(queue).tail(words).cloned() else { return false };
         let to_word = to.filled();
         record.copy_to(&to.words[to_word as usize..][..words], uses);
-        to.filled.store(to_word + words as u32, Ordering::Relaxed);
-        to.count_live(words as i64);
-        self.live_words += words;
+        self.groups.note_appended(&to, words);
         to.note_expiry(record.expiry());
         to.note_value_len(record.value_len());
         shared.count_moved();
         let old = shared.index.put(hash, Place::new(to_number, to_word));
         debug_assert_eq!(old, Some(place), "a live record is in the index");
         self.kill(segment, record);
+        if segment.queue().group != queue.group {
+            self.count_item(shared, segment.queue().group, -1, record.charge());
+            self.count_item(shared, queue.group, 1, record.charge());
+        }
         true
     }
 
@@ -263,12 +332,15 @@ impl RecordLog {
 
     /// Evicts an item from its queue, and counts it.
     #[inline]
-    pub(super) fn evict(&mut self, shared: &StoreShared, live: LiveRecord<'_>, queue: QueueKind) {
+    pub(super) fn evict(&mut self, shared: &StoreShared, live: LiveRecord<'_>, queue: QueueId) {
         let LiveRecord { place, record, hash, .. } = live;
-        if queue != QueueKind::Main {
+        if queue.kind == QueueKind::Small && queue.group.is_spare() {
+            self.note_missing_replica(hash);
+        } else if queue.kind == QueueKind::Small {
             self.ghost.reach(self.items);
             self.ghost.remember(hash);
         }
+        self.groups.get_mut(queue.group).stats_mut().evicted += 1;
         if shared.evictions.is_recording() {
             let item = shared.stored_item(record);
             let key = record.key(&mut KeyRoom::new()).bytes().into();
@@ -292,14 +364,17 @@ impl RecordLog {
         if let Some(number) = record.large_value() {
             self.free_large_value(shared, number);
         }
-        (!record.is_tombstone()).then(|| DigestEntry::of(record.version(), record.lease()))
+        if record.is_tombstone() {
+            return None;
+        }
+        self.count_item(shared, segment.queue().group, -1, record.charge());
+        Some(DigestEntry::of(record.version(), record.lease()))
     }
 
     /// Marks a record as dead. Its large value stays, because a copy of the record may refer to it.
     fn kill(&mut self, segment: &Segment, record: Record<'_>) {
         record.mark_dead();
-        segment.count_live(-(record.words() as i64));
-        self.live_words -= record.words();
+        self.groups.note_dead(segment, record.words());
     }
 
     /// Keeps a large value outside the segments. Returns the number by which a record refers to it.
@@ -321,13 +396,12 @@ impl RecordLog {
     pub(super) fn extend_queue(
         &mut self,
         shared: &StoreShared,
-        queue: QueueKind,
+        queue: QueueId,
         words: usize,
     ) -> Option<usize> {
         let (number, segment) = self.take_segment(shared, queue, words)?;
         let bytes = segment.bytes();
-        segment.set_queue(queue);
-        self.queue_mut(queue).extend((number, segment));
+        self.groups.extend(queue, (number, segment));
         Some(bytes)
     }
 
@@ -335,33 +409,56 @@ impl RecordLog {
     fn take_segment(
         &mut self,
         shared: &StoreShared,
-        queue: QueueKind,
+        queue: QueueId,
         words: usize,
     ) -> Option<NumberedSegment> {
-        while let Some((_, segment)) = self.spare.last() {
-            if segment.has_room(words) {
-                return self.spare.pop();
-            }
-            self.give_back_spare(shared);
+        if self.keep_fitting_spare(shared, queue, words) {
+            return self.spare.pop();
         }
-        // A segment has to hold several records.
-        let small = self.has_small_segments(queue) && words <= SMALL_SEGMENT_WORDS / 3;
-        let size = if small { SMALL_SEGMENT_WORDS } else { segment_words(words) };
-        let segment = shared.arena.take(self.stripe, size)?;
+        let segment = shared.arena.take(self.stripe, self.next_segment_words(queue, words))?;
         self.segment_bytes += segment.1.bytes();
         shared.memory.set_claimed(self.stripe, self.claimed_bytes());
         Some(segment)
     }
 
-    /// Whether the queue gets small segments. A few tombstones should not take a large one.
-    fn has_small_segments(&self, queue: QueueKind) -> bool {
-        self.is_small()
-            || queue == QueueKind::Tombstones && self.queue(queue).words() < SEGMENT_WORDS
+    /// Frees empty segments until the next one suits a queue and a record of this length. Returns whether
+    /// there is one.
+    pub(super) fn keep_fitting_spare(
+        &mut self,
+        shared: &StoreShared,
+        queue: QueueId,
+        words: usize,
+    ) -> bool {
+        while let Some((_, segment)) = self.spare.last() {
+            let wanted = self.next_segment_words(queue, words);
+            if segment.has_room(words) && segment.words.len().abs_diff(wanted) <= wanted / 3 {
+                return true;
+            }
+            self.give_back_spare(shared);
+        }
+        false
+    }
+
+    /// The size of a queue's next segment, whose first record has this length.
+    fn next_segment_words(&self, queue: QueueId, words: usize) -> usize {
+        let live_words = self.groups.get(queue.group).map_or(0, ItemGroup::live_words);
+        if queue.group != GroupId::DEFAULT {
+            return proportional_segment_words(words, live_words);
+        }
+        // A few tombstones should not take a large segment.
+        let has_little = live_words < SMALL_STRIPE_WORDS
+            || queue == QueueId::TOMBSTONES && self.queue(queue).words() < SEGMENT_WORDS;
+        // A segment has to hold several records.
+        if has_little && words <= SMALL_SEGMENT_WORDS / 3 {
+            SMALL_SEGMENT_WORDS
+        } else {
+            segment_words(words)
+        }
     }
 
     /// Whether the stripe has so few items that it uses small segments.
     pub(super) fn is_small(&self) -> bool {
-        self.live_words < SMALL_STRIPE_WORDS
+        self.live_words() < SMALL_STRIPE_WORDS
     }
 
     /// Keeps an emptied segment for later writes, unless they need segments of the other size.
@@ -391,8 +488,11 @@ impl RecordLog {
 
     /// Frees segments without live records, except for a few that will be needed soon.
     pub(super) fn drop_empty(&mut self, shared: &StoreShared) {
-        for queue in QueueKind::ALL {
-            while let Some(segment) = self.queue_mut(queue).take_emptiest(1) {
+        for queue in self.groups.queue_ids() {
+            let is_unused = self.groups.get_mut(queue.group).live_words() == 0;
+            let take =
+                |it: &mut Queue| if is_unused { it.take_first() } else { it.take_emptiest(1) };
+            while let Some(segment) = self.groups.change(queue, take) {
                 self.emptied(shared, segment);
             }
         }
@@ -415,7 +515,7 @@ impl RecordLog {
 
     /// Bytes of the stripe's segments, large values and remembered keys.
     fn memory(&self) -> usize {
-        self.segment_bytes + self.large_bytes + self.ghost.bytes()
+        self.segment_bytes + self.large_bytes + self.ghost.bytes() + self.spare_ghost.bytes()
     }
 
     /// Bytes of the store's memory that count as this stripe's: its own, its entries in the index,
@@ -433,12 +533,12 @@ impl RecordLog {
     }
 
     pub(super) fn live_words(&self) -> usize {
-        self.live_words
+        self.groups.live_words()
     }
 
     /// Words in all queues that the eviction scan has not reached.
     pub(super) fn queued_words(&self) -> usize {
-        self.queues.iter().map(Queue::words).sum()
+        self.groups.queued_words()
     }
 
     /// Whether an empty segment is ready for use.
@@ -447,13 +547,32 @@ impl RecordLog {
     }
 
     #[inline]
-    pub(super) fn queue(&self, queue: QueueKind) -> &Queue {
-        &self.queues[queue as usize]
+    pub(super) fn queue(&self, queue: QueueId) -> &Queue {
+        self.groups.queue(queue)
+    }
+
+    /// Advances the eviction scan of a queue.
+    #[inline]
+    pub(super) fn scan(&mut self, queue: QueueId) -> Front {
+        self.groups.change(queue, Queue::step)
+    }
+
+    /// Takes the emptiest segment out of its queue, if its live words are fewer than `below`.
+    pub(super) fn take_emptiest(&mut self, below: u32) -> Option<NumberedSegment> {
+        let fewest = |queue| Some((self.queue(queue).fewest_live()?, queue));
+        let (_, queue) =
+            self.groups.queue_ids().filter_map(fewest).min_by_key(|&(live, _)| live)?;
+        self.groups.change(queue, |queue| queue.take_emptiest(below))
     }
 
     #[inline]
-    pub(super) fn queue_mut(&mut self, queue: QueueKind) -> &mut Queue {
-        &mut self.queues[queue as usize]
+    pub(super) fn groups(&self) -> &Groups {
+        &self.groups
+    }
+
+    #[inline]
+    pub(super) fn retention(&self) -> &Retention {
+        &self.retention
     }
 
     #[inline]
@@ -464,8 +583,8 @@ impl RecordLog {
     /// Adds the log's sizes and counters to the statistics of the store.
     pub(super) fn add_to(&self, figures: &mut StoreStats) {
         let counts = &self.counts;
-        let item_bytes = self.live_words * 4 + self.large_bytes + self.items * BYTES_PER_ITEM;
-        let queued: usize = self.queues.iter().map(Queue::len).sum();
+        let item_bytes = self.live_words() * 4 + self.large_bytes + self.items * BYTES_PER_ITEM;
+        let queued: usize = self.groups.queue_ids().map(|id| self.queue(id).len()).sum();
         figures.items += self.items as u64;
         figures.total_items += counts.total;
         figures.bytes += item_bytes as u64;

@@ -12,6 +12,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 /// its bytes: with the margin, 256 values of 512 KiB still fit into 128 MiB.
 const OVER_PART: usize = 128;
 
+/// Stripes that have nothing to evict stop borrowing at this part over the limit (1 / 32), or at two of
+/// the usual largest items in a small store.
+const FAR_OVER_PART: usize = 32;
+const FAR_OVER_BYTES_MIN: usize = 2 << 20;
+
 /// The memory account of a store. Every write reads it, and only a new segment or a large value
 /// changes it, so it has its own cache lines.
 #[derive(Debug)]
@@ -104,13 +109,22 @@ impl Memory {
     /// Bytes that each stripe may keep when memory is full. The number of stripes is a power of
     /// two.
     pub(super) fn share(&self) -> usize {
-        self.limit_with_margin().saturating_sub(self.outside_stripes())
-            >> self.stripes.len().ilog2()
+        self.per_stripe(self.limit_with_margin().saturating_sub(self.outside_stripes()))
     }
 
-    /// The stripe that claims the most memory, except for `stripe`.
-    pub(super) fn largest_other(&self, stripe: u32) -> Option<usize> {
+    /// One stripe's even part of these bytes.
+    pub(super) fn per_stripe(&self, bytes: usize) -> usize {
+        bytes >> self.stripes.len().ilog2()
+    }
+
+    /// Whether the limit is exceeded by more than stripes borrow from each other for a moment.
+    pub(super) fn is_far_over(&self) -> bool {
+        self.taken() > self.limit() + (self.limit() / FAR_OVER_PART).max(FAR_OVER_BYTES_MIN)
+    }
+
+    /// The stripe that claims the most memory, except for those whose bit is set in `skipped`.
+    pub(super) fn largest_except(&self, skipped: u64) -> Option<usize> {
         let bytes = |&other: &usize| self.stripes[other].load(Ordering::Relaxed);
-        (0..self.stripes.len()).filter(|&other| other != stripe as usize).max_by_key(bytes)
+        (0..self.stripes.len()).filter(|&other| skipped >> other & 1 == 0).max_by_key(bytes)
     }
 }

@@ -26,8 +26,6 @@ pub(super) fn overwrite(
 ) -> Option<Written> {
     let ExistingRecord { place, old, .. } = present?;
     let words = new.words();
-    // The search for room for a large value may have evicted or moved the old record, so its
-    // place may not be read any more.
     if new.is_large() || words > WORDS_MAX {
         return None;
     }

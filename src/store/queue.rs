@@ -41,11 +41,13 @@ pub(super) enum Front {
     Record(NumberedSegment, u32),
     /// A segment that was scanned to its end, and is no longer in the queue.
     Empty(NumberedSegment),
-    /// Every record was scanned.
+    /// The queue has no segments.
     Nothing,
 }
 
 impl Queue {
+    pub(super) const EMPTY: Self = Self { segments: VecDeque::new(), size: 0, cursor: 0 };
+
     pub(super) fn len(&self) -> usize {
         self.segments.len()
     }
@@ -79,13 +81,16 @@ impl Queue {
             self.cursor += Record::at(&segment, word).words() as u32;
             return Front::Record((number, segment), word);
         }
-        if self.segments.len() > 1 {
-            self.cursor = 0;
-            self.segments.pop_front();
-            self.size -= segment.words.len();
-            return Front::Empty((number, segment));
-        }
-        Front::Nothing
+        self.take_first().map_or(Front::Nothing, Front::Empty)
+    }
+
+    /// Takes out the first segment, which must have no live records.
+    pub(super) fn take_first(&mut self) -> Option<NumberedSegment> {
+        let first = self.segments.pop_front()?;
+        debug_assert_eq!(first.1.live(), 0, "a live record was passed over");
+        self.cursor = 0;
+        self.size -= first.1.words.len();
+        Some(first)
     }
 
     /// Takes out the segment with the smallest live part, if its live words are fewer than `below`.
@@ -106,28 +111,30 @@ impl Queue {
     }
 
     /// The segment with the smallest live part. The last segment is excluded because it is being
-    /// filled, and the first while it is being scanned.
+    /// filled, and the first while it is being scanned. So is one without dead records: its copy might
+    /// be no fuller, and would be compacted again without end.
     fn emptiest(&self) -> Option<(usize, u32)> {
         let last = self.segments.len().checked_sub(1)?;
         let first = usize::from(self.cursor > 0);
         let middle = self.segments.iter().enumerate().take(last).skip(first);
+        let middle = middle.filter(|(_, (_, it))| it.live() < it.filled().max(1));
         let scaled = |segment: &Segment| {
             (segment.live() as usize * SEGMENT_WORDS / segment.words.len()) as u32
         };
         middle.map(|(at, (_, segment))| (at, scaled(segment))).min_by_key(|&(_, live)| live)
     }
 
-    /// Clears the only segment after all of it was scanned.
-    pub(super) fn start_over(&mut self) {
-        if let [(_, segment)] = self.segments.make_contiguous() {
-            debug_assert_eq!(segment.live(), 0, "a live record was passed over");
-            segment.clear();
-            self.cursor = 0;
-        }
+    /// About when the next record of the scan was appended. A segment that is scanned to its end counts
+    /// as the oldest of all, because it can be freed at no cost.
+    pub(super) fn front_appended_at(&self) -> Option<u64> {
+        let (_, segment) = self.segments.front()?;
+        Some(if self.cursor < segment.filled() { segment.appended_at(self.cursor) } else { 0 })
     }
 
-    /// The first segment.
-    pub(super) fn front(&self) -> Option<&NumberedSegment> {
-        self.segments.front()
+    /// Whether the scan can take a step without coming to a record that `is_needed`.
+    pub(super) fn has_free_step(&self, is_needed: impl FnOnce(Record<'_>) -> bool) -> bool {
+        self.segments.front().is_some_and(|(_, segment)| {
+            self.cursor >= segment.filled() || !is_needed(Record::at(segment, self.cursor))
+        })
     }
 }

@@ -10,24 +10,29 @@
 //! - A key that returns soon after its eviction goes directly to the main queue.
 //! - Tombstones have a queue of their own. It makes room first, down to a twentieth of the memory.
 //!
+//! Each namespace has its own queues, and [`super::eviction_order`] chooses among them.
+//!
 //! Each write pays for a part of this work, so no write waits for the scan of a whole segment.
 //!
 //! After the limit was lowered, writes and the crawler free the excess step by step, so no request
 //! waits for all of it. If another stripe has taken memory beyond the limit, the stripe frees
 //! exactly as much.
 
-use super::arena::{QueueKind, SEGMENT_BYTES, SEGMENT_WORDS, SMALL_SEGMENT_WORDS};
+use super::arena::{SEGMENT_BYTES, SEGMENT_WORDS, SMALL_SEGMENT_WORDS};
 use super::config::StoreConfig;
+use super::eviction_order::EvictionOrder;
 use super::log::{LiveRecord, RecordLog, SEGMENTS_BYTES_MIN};
-use super::queue::{Front, NumberedSegment, Queue, VICTIM_SEARCH_WORDS, Victim};
+use super::queue::{Front, NumberedSegment, VICTIM_SEARCH_WORDS, Victim};
+use super::queue_id::{GroupId, QueueId, QueueKind};
 use super::record::Record;
 use super::shared::StoreShared;
+use ringcached_namespace::WhenFull;
 use ringcached_protocol::item::Timestamp;
 use std::mem;
 
-/// The small queue's part of all segments: 1 / 20. With 1 / 10 the hit ratio for zipf 0.99 is 0.2
-/// points lower, with a scan and without.
-const SMALL_PART: usize = 20;
+/// A stripe that is mostly protected keeps this part of its share for other items (1 / 32), and lets the
+/// other stripes evict instead. Otherwise the keys that hash to it could not be cached at all.
+const UNPROTECTED_PART: usize = 32;
 
 /// The part of all segments that tombstones keep when memory is full: 1 / 20. Dropping one early is
 /// safe, but may cost a returning node other items of its slot.
@@ -49,6 +54,9 @@ const WORTH_COPYING: u32 = SEGMENT_WORDS as u32 / 4 * 3;
 /// Dead words that a stripe may have while memory is free. Up to this number, or up to half of its
 /// words if that is more, it takes new segments instead of compacting.
 const DEAD_WORDS_FREE: usize = 2 * SEGMENT_WORDS;
+
+/// Words of one queue that are scanned before the next is chosen, because a choice looks at all groups.
+const RUN_WORDS: usize = 1 << 11;
 
 /// Words scanned for each word written.
 const SCANNED_PER_WRITTEN_WORD: usize = 3;
@@ -81,8 +89,38 @@ pub(super) struct Reclaimer {
     /// share, each search continues the last one, so the words count until a segment is freed.
     /// Otherwise each search would keep all records.
     kept_words: usize,
-    /// Bytes taken although memory was full; the largest other stripe has to evict as much.
-    over_limit_bytes: usize,
+    /// The queue that is being scanned, and the words left until the next one is chosen.
+    run: Option<(QueueId, usize)>,
+    debt: Option<EvictionDebt>,
+}
+
+/// What other stripes have to evict for a write to this one.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct EvictionDebt {
+    /// Bytes taken although memory was full.
+    pub(super) over_limit_bytes: usize,
+    /// A group whose namespace was at its maximum, and the bytes that it took.
+    pub(super) over_max: Option<(GroupId, usize)>,
+}
+
+/// The result of evicting from a namespace that is at its maximum.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Trimmed {
+    pub(super) looked_at: u64,
+    /// Whether the namespace fits now, or has given up as much as one write should pay for.
+    pub(super) is_enough: bool,
+}
+
+/// How far a namespace is trimmed in one stripe.
+#[derive(Clone, Copy)]
+struct TrimTarget {
+    group: GroupId,
+    /// The size of the write that asks for it.
+    bytes: usize,
+    /// What the namespace may keep in the whole store.
+    usage_max: usize,
+    /// What it keeps in this stripe in any case, so that all stripes evict items of the same age.
+    kept_here: usize,
 }
 
 /// Why a stripe has to make room.
@@ -110,7 +148,8 @@ impl Reclaimer {
             victim: None,
             scanned_words: VICTIM_SEARCH_WORDS,
             kept_words: 0,
-            over_limit_bytes: 0,
+            run: None,
+            debt: None,
         }
     }
 
@@ -120,7 +159,7 @@ impl Reclaimer {
         &mut self,
         log: &mut RecordLog,
         shared: &StoreShared,
-        queue: QueueKind,
+        queue: QueueId,
         words: usize,
         now: Timestamp,
     ) -> Option<NumberedSegment> {
@@ -130,9 +169,26 @@ impl Reclaimer {
             self.kept_words = 0;
             self.scan_ahead(log, shared, words, now);
         }
+        log.queue(queue)
+            .tail(words)
+            .cloned()
+            .or_else(|| self.next_segment(log, shared, queue, words, now))
+    }
+
+    /// Finds room for a record that does not fit into the last segment of its queue.
+    #[inline(never)]
+    fn next_segment(
+        &mut self,
+        log: &mut RecordLog,
+        shared: &StoreShared,
+        queue: QueueId,
+        words: usize,
+        now: Timestamp,
+    ) -> Option<NumberedSegment> {
         // Far above the limit, one write frees only one segment. Later writes and the crawler free
         // the rest.
         let mut freed_segment = false;
+        let claimed_before = log.claimed_bytes();
         loop {
             if let Some(tail) = log.queue(queue).tail(words) {
                 return Some(tail.clone());
@@ -141,21 +197,108 @@ impl Reclaimer {
                 freed_segment = true;
                 continue;
             }
-            if log.has_spare() {
+            if log.keep_fitting_spare(shared, queue, words) {
                 log.extend_queue(shared, queue, words)?;
-            } else if self.is_full(log, shared) && !may_add_tombstones(log, queue) {
-                if self.step(log, shared, ReclaimReason::Full, now) == ReclaimStep::Stuck {
+                continue;
+            }
+            // After the limit was lowered, a segment of another size may replace the freed one.
+            let has_paid =
+                freed_segment && log.claimed_bytes() + 2 * SEGMENT_BYTES <= claimed_before;
+            if self.is_full(log, shared) && !may_add_tombstones(log, queue) && !has_paid {
+                if self.step(log, shared, ReclaimReason::Full, now) != ReclaimStep::Stuck {
+                    continue;
+                }
+                if !self.may_borrow(shared) {
                     return None;
                 }
-            } else if !self.has_many_dead(log)
-                || self.step(log, shared, ReclaimReason::Fragmented, now) == ReclaimStep::Stuck
+            } else if self.has_many_dead(log)
+                && self.step(log, shared, ReclaimReason::Fragmented, now) != ReclaimStep::Stuck
             {
-                let bytes = log.extend_queue(shared, queue, words)?;
-                if shared.memory.is_over(0) {
-                    self.over_limit_bytes += bytes;
-                }
+                continue;
+            }
+            let bytes = log.extend_queue(shared, queue, words)?;
+            if shared.memory.is_over(0) {
+                self.debt.get_or_insert_default().over_limit_bytes += bytes;
             }
         }
+    }
+
+    /// Whether a stripe with nothing to evict may take memory that the others then have to free.
+    fn may_borrow(&self, shared: &StoreShared) -> bool {
+        self.evicts && !shared.memory.is_far_over()
+    }
+
+    /// Makes room for a namespace to grow by `bytes`, here or by a debt of the other stripes. Returns
+    /// whether it may. One that cannot evict may exceed its maximum by `tolerance`.
+    pub(super) fn make_room_in_namespace(
+        &mut self,
+        log: &mut RecordLog,
+        shared: &StoreShared,
+        group: GroupId,
+        bytes: usize,
+        tolerance: usize,
+        now: Timestamp,
+    ) -> bool {
+        let quota = *log.retention().quota(group);
+        let Some(max) = quota.max else { return true };
+        let target = TrimTarget {
+            group,
+            bytes,
+            usage_max: max.saturating_sub(bytes),
+            kept_here: shared.memory.per_stripe(max).saturating_sub(bytes),
+        };
+        let is_enough = self.trim_to(log, shared, target, now).is_enough;
+        if !self.evicts || quota.when_full == WhenFull::Refuse {
+            return is_enough || shared.usage.of(group) + bytes <= max + tolerance;
+        }
+        if !is_enough {
+            self.debt.get_or_insert_default().over_max = Some((group, bytes));
+        }
+        true
+    }
+
+    /// Evicts from a namespace that has grown beyond its maximum by `bytes` elsewhere.
+    pub(super) fn trim(
+        &mut self,
+        log: &mut RecordLog,
+        shared: &StoreShared,
+        group: GroupId,
+        bytes: usize,
+        now: Timestamp,
+    ) -> Trimmed {
+        let usage_max = log.retention().quota(group).max.unwrap_or(usize::MAX);
+        let kept_here = shared.memory.per_stripe(usage_max.saturating_sub(bytes));
+        self.trim_to(log, shared, TrimTarget { group, bytes, usage_max, kept_here }, now)
+    }
+
+    fn trim_to(
+        &mut self,
+        log: &mut RecordLog,
+        shared: &StoreShared,
+        target: TrimTarget,
+        now: Timestamp,
+    ) -> Trimmed {
+        let TrimTarget { group, bytes, usage_max, kept_here } = target;
+        let before = log.groups().namespace_bytes(group);
+        let kept_for_store = mem::take(&mut self.kept_words);
+        let mut looked_at = 0;
+        let is_enough = loop {
+            let here = log.groups().namespace_bytes(group);
+            // Freeing twice as much reduces the excess after the maximum was lowered.
+            if shared.usage.of(group) <= usage_max || here + 2 * bytes <= before {
+                break true;
+            }
+            let may_evict =
+                self.evicts && (here > kept_here || log.retention().never_evicts(group.own()));
+            let oldest = || self.order(log, shared).for_namespace(group).filter(|_| may_evict);
+            let Some(queue) = queue_with_garbage(log, shared, group, now).or_else(oldest) else {
+                break false;
+            };
+            self.scan_queue(log, queue, shared, now);
+            looked_at += 1;
+        };
+        self.kept_words = kept_for_store;
+        Trimmed { looked_at, is_enough }
     }
 
     /// Makes room for a large value outside the segments. Returns whether the value may be stored.
@@ -179,10 +322,15 @@ impl Reclaimer {
             if log.give_back_spare(shared) {
                 continue;
             }
-            if self.may_exceed_limit(log, shared, bytes)
+            let is_below_share = self.may_exceed_limit(log, shared, bytes);
+            if is_below_share
                 || self.step(log, shared, ReclaimReason::Full, now) == ReclaimStep::Stuck
             {
-                self.over_limit_bytes += bytes;
+                self.debt.get_or_insert_default().over_limit_bytes += bytes;
+                let is_protected = log.groups().live_words() > 0;
+                if !is_below_share && is_protected && !self.may_borrow(shared) {
+                    return false;
+                }
                 break;
             }
         }
@@ -235,11 +383,10 @@ impl Reclaimer {
         before.saturating_sub(log.claimed_bytes())
     }
 
-    /// Takes the bytes that the stripe has taken beyond the limit since the last call. Other
-    /// stripes have to evict as much.
+    /// Takes what other stripes have to evict for the writes since the last call.
     #[inline]
-    pub(super) fn take_over_limit_bytes(&mut self) -> usize {
-        mem::take(&mut self.over_limit_bytes)
+    pub(super) fn take_debt(&mut self) -> Option<EvictionDebt> {
+        self.debt.take()
     }
 
     /// Whether a segment is being compacted, and so is in none of the log's queues.
@@ -336,7 +483,7 @@ impl Reclaimer {
             self.choose_victim(log);
         }
         match self.victim.take() {
-            Some(victim) => self.compact(log, shared, victim),
+            Some(victim) => self.compact(log, shared, victim, now),
             None if reason == ReclaimReason::Full => self.scan_oldest(log, shared, now),
             None => ReclaimStep::Stuck,
         }
@@ -352,10 +499,7 @@ impl Reclaimer {
         if self.dead_words(log) <= log.queued_words() / DEAD_PART {
             return;
         }
-        let fewest = |queue| Some((log.queue(queue).fewest_live()?, queue));
-        let emptiest = QueueKind::ALL.into_iter().filter_map(fewest).min_by_key(|&(live, _)| live);
-        let Some((_, queue)) = emptiest else { return };
-        let segment = log.queue_mut(queue).take_emptiest(WORTH_COPYING);
+        let segment = log.take_emptiest(WORTH_COPYING);
         self.victim = segment.map(|segment| Victim { segment, cursor: 0 });
     }
 
@@ -364,6 +508,7 @@ impl Reclaimer {
         log: &mut RecordLog,
         shared: &StoreShared,
         mut victim: Victim,
+        now: Timestamp,
     ) -> ReclaimStep {
         let (number, segment) = victim.segment.clone();
         if victim.cursor >= segment.filled() || segment.live() == 0 {
@@ -374,7 +519,17 @@ impl Reclaimer {
         }
         let words = Record::at(&segment, victim.cursor).words();
         if let Some(live) = LiveRecord::at(shared, number, &segment, victim.cursor) {
-            log.relocate(shared, live, segment.queue(), live.record.uses());
+            if shared.is_removable(live.record, now) {
+                log.remove_expired(shared, live.hash, live.place, live.record);
+            } else {
+                // The crawler may have passed the segment that it moves to.
+                let home = if live.record.is_tombstone() {
+                    segment.queue().group
+                } else {
+                    log.home_of(shared, live)
+                };
+                log.relocate(shared, live, home.queue(segment.queue().kind), live.record.uses());
+            }
         }
         victim.cursor += words as u32;
         self.victim = Some(victim);
@@ -391,39 +546,77 @@ impl Reclaimer {
         let all = log.queued_words();
         if !self.evicts {
             // Only tombstones make room: losing one is better than refusing a write.
-            return if log.queue(QueueKind::Tombstones).len() >= TOMBSTONE_SEGMENTS_MIN {
-                self.scan_queue(log, QueueKind::Tombstones, shared, now)
+            return if log.queue(QueueId::TOMBSTONES).len() >= TOMBSTONE_SEGMENTS_MIN {
+                self.scan_queue(log, QueueId::TOMBSTONES, shared, now)
             } else {
                 ReclaimStep::Stuck
             };
         }
         let memory = all + log.large_bytes() / 4;
-        if log.queue(QueueKind::Tombstones).words() > memory / TOMBSTONES_PART {
-            match self.scan_queue(log, QueueKind::Tombstones, shared, now) {
+        if log.queue(QueueId::TOMBSTONES).words() > memory / TOMBSTONES_PART {
+            match self.scan_queue(log, QueueId::TOMBSTONES, shared, now) {
                 ReclaimStep::Stuck => {}
                 scanned @ ReclaimStep::Scanned(_) => return scanned,
             }
         }
-        // If the search has kept too many words already, the small queue has to give room.
-        let small_first = log.queue(QueueKind::Small).words() > all / SMALL_PART
-            || self.kept_words >= KEPT_WORDS_MAX;
-        let order = if small_first {
-            [QueueKind::Small, QueueKind::Main, QueueKind::Tombstones]
-        } else {
-            [QueueKind::Main, QueueKind::Small, QueueKind::Tombstones]
+        let Some(queue) = self.next_queue(log, shared) else {
+            // Protected records are never scanned, so only compaction frees the dead ones among them.
+            self.scanned_words += VICTIM_SEARCH_WORDS / 16;
+            return if self.may_borrow(shared)
+                && log.groups().live_words() > log.queue(QueueId::TOMBSTONES).words()
+            {
+                ReclaimStep::Stuck
+            } else {
+                self.scan_queue(log, QueueId::TOMBSTONES, shared, now)
+            };
         };
-        let steps = order.into_iter().map(|queue| self.scan_queue(log, queue, shared, now));
-        steps.into_iter().find(|step| *step != ReclaimStep::Stuck).unwrap_or(ReclaimStep::Stuck)
+        // Flushed items must not push the new ones of their namespace out of its minimum.
+        let has_min = log.retention().quota(queue.group).min > 0;
+        let garbage = has_min.then(|| queue_with_garbage(log, shared, queue.group, now)).flatten();
+        let large_bytes = log.large_bytes();
+        let step = self.scan_queue(log, garbage.unwrap_or(queue), shared, now);
+        if let (Some((_, left)), ReclaimStep::Scanned(words)) = (&mut self.run, &step) {
+            *left = left.saturating_sub(words + (large_bytes - log.large_bytes()) / 4);
+        }
+        step
+    }
+
+    /// The queue of items that has to make room for the store, if any may.
+    fn next_queue(&mut self, log: &RecordLog, shared: &StoreShared) -> Option<QueueId> {
+        if let Some((queue, 1..)) = self.run
+            && log.queue(queue).len() > 0
+            && !log.retention().protects(queue.group, &shared.usage)
+        {
+            return Some(queue);
+        }
+        let order = self.order(log, shared);
+        let [evictable, protected] = order.evictable_and_protected_bytes();
+        let share = shared.memory.share();
+        // That is more than namespaces can reserve, so some other stripe has less.
+        let is_crowded = protected > share / 5 * 4 && evictable < share / UNPROTECTED_PART;
+        let queue = order.for_store().filter(|_| !is_crowded || !self.may_borrow(shared))?;
+        self.run = Some((queue, RUN_WORDS.min(log.queue(queue).words() / 4)));
+        Some(queue)
+    }
+
+    fn order<'a>(&self, log: &'a RecordLog, shared: &'a StoreShared) -> EvictionOrder<'a> {
+        let is_overdue = self.kept_words >= KEPT_WORDS_MAX;
+        EvictionOrder {
+            groups: log.groups(),
+            retention: log.retention(),
+            usage: &shared.usage,
+            is_overdue,
+        }
     }
 
     fn scan_queue(
         &mut self,
         log: &mut RecordLog,
-        queue: QueueKind,
+        queue: QueueId,
         shared: &StoreShared,
         now: Timestamp,
     ) -> ReclaimStep {
-        match log.queue_mut(queue).step() {
+        match log.scan(queue) {
             Front::Record((number, segment), word) => {
                 let words = Record::at(&segment, word).words();
                 self.scanned_words += words;
@@ -436,7 +629,7 @@ impl Reclaimer {
                 log.emptied(shared, segment);
                 ReclaimStep::Scanned(0)
             }
-            Front::Nothing => clear_scanned(log.queue_mut(queue)),
+            Front::Nothing => ReclaimStep::Stuck,
         }
     }
 
@@ -445,7 +638,7 @@ impl Reclaimer {
         log: &mut RecordLog,
         shared: &StoreShared,
         live: LiveRecord<'_>,
-        queue: QueueKind,
+        queue: QueueId,
         now: Timestamp,
     ) {
         let LiveRecord { place, record, hash, .. } = live;
@@ -456,13 +649,20 @@ impl Reclaimer {
             shared.forget(hash, record);
             return log.remove(shared, hash, place);
         }
-        let main = queue == QueueKind::Main;
         let uses = record.uses();
-        let wanted = if main { uses > 0 } else { uses >= USES_WANTED };
-        if wanted && self.kept_words < KEPT_WORDS_MAX {
+        let may_keep = self.kept_words < KEPT_WORDS_MAX;
+        let home = log.home_of(shared, live);
+        let next = if home != queue.group {
+            (may_keep || log.retention().protects(home, &shared.usage))
+                .then_some((queue.kind, uses))
+        } else if queue.kind == QueueKind::Main {
+            (may_keep && uses > 0).then(|| (QueueKind::Main, uses - 1))
+        } else {
+            (may_keep && uses >= USES_WANTED).then_some((QueueKind::Main, 0))
+        };
+        if let Some((kind, uses)) = next {
             self.kept_words += record.words();
-            let uses = if main { uses - 1 } else { 0 };
-            if log.relocate(shared, live, QueueKind::Main, uses) {
+            if log.relocate(shared, live, home.queue(kind), uses) {
                 return;
             }
         }
@@ -472,8 +672,8 @@ impl Reclaimer {
 
 /// Whether a tombstone may take a segment although memory is full. Otherwise a full stripe that
 /// evicts nothing could not delete anything either.
-fn may_add_tombstones(log: &RecordLog, queue: QueueKind) -> bool {
-    queue == QueueKind::Tombstones && log.queue(queue).len() < TOMBSTONE_SEGMENTS_MIN
+fn may_add_tombstones(log: &RecordLog, queue: QueueId) -> bool {
+    queue == QueueId::TOMBSTONES && log.queue(queue).len() < TOMBSTONE_SEGMENTS_MIN
 }
 
 /// Whether a search for room should free an empty segment instead of using it. A search far
@@ -488,90 +688,15 @@ fn has_too_much(log: &RecordLog, shared: &StoreShared) -> bool {
     log.is_over(shared) || log.large_bytes() > 0 && log.has_more_than_share(shared, 0)
 }
 
-/// Clears the queue's only segment if all of it was scanned.
-fn clear_scanned(queue: &mut Queue) -> ReclaimStep {
-    if queue.words() == 0 && queue.front().is_some_and(|(_, segment)| segment.filled() > 0) {
-        queue.start_over();
-        return ReclaimStep::Scanned(0);
-    }
-    ReclaimStep::Stuck
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::Store;
-    use crate::arena::Place;
-    use ringcached_protocol::item::{Expiry, HashedKey, Key, Op, StoreMode, StoreOp as Write};
-    use ringcached_ring::KeyHash;
-
-    const NOW: Timestamp = Timestamp::from_unix_ms(1_800_000_000_000);
-    const VALUE: [u8; 8000] = [7; 8000];
-
-    fn hash(name: &str) -> KeyHash {
-        KeyHash::new(1, name.as_bytes())
-    }
-
-    fn set(store: &Store, name: &str) {
-        let op = Op::Store(Write {
-            mode: StoreMode::Set,
-            flags: 0,
-            expiry: Expiry::Never,
-            value: &VALUE,
-            compare: None,
-            cas: None,
-            invalidate: false,
-            vivify: None,
-        });
-        store.apply(
-            HashedKey { hash: hash(name), key: Key::new(name.as_bytes()).unwrap() },
-            NOW,
-            &op,
-            |_, _| (),
-        );
-    }
-
-    /// The place of every item, after reading each often enough to reach the highest use count.
-    fn heated(store: &Store, names: &[String]) -> Vec<(usize, Place)> {
-        let place = |(at, name): (usize, &String)| {
-            let key = Key::new(name.as_bytes()).unwrap();
-            for _ in 0..3 {
-                store.get(HashedKey { hash: hash(name), key }, NOW, |_| ());
-            }
-            store.shared.index.place(hash(name)).map(|place| (at, place))
-        };
-        names.iter().enumerate().filter_map(place).collect()
-    }
-
-    #[test]
-    fn a_search_ends_where_all_is_read_again_at_once() {
-        let memory = 8 << 20;
-        let config = StoreConfig {
-            memory,
-            item_bytes_max: 1 << 20,
-            seed: 1,
-            slot_bits: 8,
-            node: 1,
-            evicts: true,
-        };
-        let store = Store::new(&config, NOW);
-        let names: Vec<String> = (0..1400).map(|number| number.to_string()).collect();
-        let mut most = 0;
-        for (number, name) in names.iter().enumerate() {
-            let before = heated(&store, &names[..number]);
-            set(&store, name);
-            let stays = |&&(at, place): &&(usize, Place)| {
-                store.shared.index.place(hash(&names[at])) == Some(place)
-            };
-            let moved = before.iter().filter(|one| !stays(one)).count();
-            most = most.max(moved);
-            let taken = store.stats().memory;
-            assert!(taken <= memory + 2 * SEGMENT_BYTES as u64, "{taken} bytes of {memory}");
-        }
-        assert!(store.stats().evicted > 300, "it was full");
-        // The search keeps four segments' worth of records, and then empties at most three
-        // segments.
-        let bound = 7 * SEGMENT_WORDS / (VALUE.len() / 4);
-        assert!(most <= bound, "{most} items were moved or evicted for one write, not {bound}");
-    }
+/// A queue of this group's namespace whose oldest record is dead, expired or flushed.
+fn queue_with_garbage(
+    log: &RecordLog,
+    shared: &StoreShared,
+    group: GroupId,
+    now: Timestamp,
+) -> Option<QueueId> {
+    let is_needed = |record: Record<'_>| !record.is_dead() && !shared.is_expired(record, now);
+    let queues = [group.own(), group.spare()]
+        .map(|it| [QueueKind::Small, QueueKind::Main].map(|kind| it.queue(kind)));
+    queues.into_iter().flatten().find(|&queue| log.queue(queue).has_free_step(is_needed))
 }

@@ -13,6 +13,8 @@
 //! | … | value, padded to a word, unless it is a large one |
 
 use super::arena::Segment;
+use super::index::ENTRY_BYTES;
+use super::pool::memory_of;
 use ringcached_protocol::item::{Expiry, KEY_BYTES_MAX, Key, Meta, RecacheState, Version};
 use std::sync::atomic::{AtomicU32, Ordering};
 
@@ -103,6 +105,12 @@ impl NewRecord<'_> {
             | set(TOMBSTONE, self.tombstone)
     }
 
+    /// The bytes that the item counts towards its namespace.
+    #[inline]
+    pub(super) fn charge(&self) -> usize {
+        charge(self.words(), self.value_len())
+    }
+
     /// Whether the value is a large one, stored outside the segments.
     pub(super) fn is_large(&self) -> bool {
         matches!(self.payload, Payload::Large { .. })
@@ -148,6 +156,12 @@ impl NewRecord<'_> {
             put_bytes(&words[at..], value);
         }
     }
+}
+
+#[inline]
+fn charge(words: usize, value_len: usize) -> usize {
+    let large_value = if value_len > INLINE_VALUE_BYTES_MAX { memory_of(value_len) } else { 0 };
+    4 * words + ENTRY_BYTES + large_value
 }
 
 #[inline]
@@ -210,6 +224,12 @@ impl<'a> Record<'a> {
     #[inline]
     pub(super) fn words(&self) -> usize {
         body_start(self.shape) + self.key_len().div_ceil(4) + self.inline_len().div_ceil(4)
+    }
+
+    /// The bytes that the item counts towards its namespace.
+    #[inline]
+    pub(super) fn charge(&self) -> usize {
+        charge(self.words(), self.value_len())
     }
 
     #[inline]

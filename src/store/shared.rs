@@ -5,6 +5,7 @@ use super::digest::Digests;
 use super::evictions::Evictions;
 use super::forgotten::Forgotten;
 use super::found::StoredItem;
+use super::group::NamespaceUsage;
 use super::index::{ENTRY_BYTES, Index};
 use super::large_values::LargeValues;
 use super::memory::Memory;
@@ -25,6 +26,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 #[derive(Debug)]
 pub(super) struct StoreShared {
     pub(super) memory: Memory,
+    pub(super) usage: NamespaceUsage,
     pub(super) index: Index,
     pub(super) arena: Arena,
     pub(super) large_values: LargeValues,
@@ -60,6 +62,7 @@ impl StoreShared {
         let misses = MissTracker::new(memory);
         Self {
             memory: Memory::new(stripes, misses.bytes(), Arc::clone(&pool)),
+            usage: NamespaceUsage::default(),
             index: Index::new(memory),
             arena: Arena::new(),
             large_values: LargeValues::default(),
@@ -233,8 +236,14 @@ impl StoreShared {
     /// after its write stays for a while, as a tombstone would: an older copy may still be in flight.
     #[inline]
     pub(super) fn is_removable(&self, record: Record<'_>, now: Timestamp) -> bool {
-        let is_young =
-            || record.version().unix_ms() + 2 * IN_FLIGHT_MS > self.version_time(now).unix_ms();
+        let is_young = || {
+            // A touch that shortens a life writes a new record, but with a version as old as the last.
+            let meta = record.meta(self.epoch_s);
+            let has_just_arrived =
+                !meta.fetched && u64::from(meta.idle_s(now)) * 1000 < IN_FLIGHT_MS;
+            has_just_arrived
+                || meta.version.unix_ms() + 2 * IN_FLIGHT_MS > self.version_time(now).unix_ms()
+        };
         record.expiry().has_passed(now) && !(self.keeps_tombstones() && is_young())
             || self.is_dropped(record)
     }

@@ -2,13 +2,14 @@
 
 use super::arena::Segment;
 use super::log::RecordLog;
+use super::retention::Retention;
 use super::shared::StoreShared;
 use super::stripe::Stripe;
 use ringcached_ring::KeyHash;
 use ringcached_sync::Locked;
 use std::cell::Cell;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, TryLockError};
+use std::sync::{Arc, Mutex, MutexGuard, TryLockError};
 use std::time::{Duration, Instant};
 
 /// The items of this node, in memory.
@@ -20,6 +21,8 @@ pub struct Store {
     /// When a scheduled flush is due, in milliseconds since 1970; zero if none is scheduled.
     pub(super) flush_at_ms: AtomicU64,
     pub(super) crawler: Mutex<CrawlPosition>,
+    /// The rules that all stripes have. The lock keeps two changes apart.
+    pub(super) retention: Mutex<Arc<Retention>>,
 }
 
 /// A stripe with its lock. The alignment keeps the locks of two stripes out of one cache line.
@@ -60,6 +63,15 @@ pub(super) struct CrawlPosition {
     pub(super) flushes_done: u64,
     /// The index table to check next.
     pub(super) table: usize,
+    /// The rounds that have to look at every item, to move it into the group of its namespace.
+    pub(super) regrouping_rounds: u8,
+}
+
+impl CrawlPosition {
+    pub(super) fn regroup_all(&mut self) {
+        // The present round has passed some segments already.
+        self.regrouping_rounds = 2;
+    }
 }
 
 impl Store {

@@ -4,7 +4,7 @@
 //! The stripe executes operations and merges copies. Its records are in [`super::log`], and
 //! eviction and compaction are in [`super::reclaim`].
 
-use super::arena::{Place, QueueKind};
+use super::arena::Place;
 use super::compose::{SCRATCH_BYTES_KEPT, compose, number_of};
 use super::config::StoreConfig;
 use super::digest::DigestEntry;
@@ -15,8 +15,10 @@ use super::log::{RecordLog, Written};
 use super::merge::{CopySource, MergeOutcome, TOMBSTONE_S};
 use super::misses::MissReason;
 use super::overwrite::overwrite;
-use super::reclaim::Reclaimer;
+use super::queue_id::{GroupId, QueueId};
+use super::reclaim::{EvictionDebt, Reclaimer, Trimmed};
 use super::record::{INLINE_VALUE_BYTES_MAX, NewRecord, Payload, Record};
+use super::retention::Retention;
 use super::shared::StoreShared;
 use ringcached_protocol::item::{
     Effect, ExistingItem, Expiry, HashedKey, ItemDraft, Meta, NewValue, Op, Outcome, RecacheState,
@@ -24,6 +26,11 @@ use ringcached_protocol::item::{
     VersionClock, decide,
 };
 use std::cmp::Ordering;
+use std::sync::Arc;
+
+/// Copies may exceed the maximum of a namespace that refuses writes by this part (1 / 4). Nodes fill up at
+/// slightly different times, and a write that its primary has accepted should not fail at a replica.
+const COPY_TOLERANCE_PART: usize = 4;
 
 #[derive(Debug)]
 pub(super) struct Stripe {
@@ -40,7 +47,7 @@ pub(super) struct ExistingRecord {
     pub(super) place: Place,
     pub(super) old: ExistingItem,
     uses: u32,
-    queue: QueueKind,
+    queue: QueueId,
 }
 
 /// The key and time of an operation.
@@ -50,16 +57,18 @@ pub(super) struct StoreRequest<'a> {
     pub(super) now: Timestamp,
     /// A large value that may be stored without a copy, if the operation writes exactly this value.
     pub(super) large_value: Option<&'a SharedValue>,
+    /// Whether another node has already accepted the write.
+    pub(super) is_copy: bool,
 }
 
 impl Stripe {
     /// Creates an empty stripe.
-    pub(super) fn new(number: u32, config: &StoreConfig) -> Self {
+    pub(super) fn new(number: u32, config: &StoreConfig, retention: Arc<Retention>) -> Self {
         Self {
             number,
             item_bytes_max: config.item_bytes_max,
             clock: VersionClock::new(config.node),
-            log: RecordLog::new(number),
+            log: RecordLog::new(number, retention),
             reclaimer: Reclaimer::new(config),
             scratch: Vec::new(),
         }
@@ -80,7 +89,10 @@ impl Stripe {
         {
             return visit(refusal, None);
         }
-        let ruling = decide(op, present.as_ref().map(|present| &present.old), request.now);
+        let mut ruling = decide(op, present.as_ref().map(|present| &present.old), request.now);
+        if self.log.retention().limits_ttls() {
+            self.limit_ttl(request, present.as_ref(), &mut ruling.effect);
+        }
         match ruling.effect {
             Effect::Leave | Effect::Remove
                 if shared.keeps_tombstones()
@@ -132,6 +144,27 @@ impl Stripe {
                 }
                 Err(outcome) => visit(outcome, None),
             },
+        }
+    }
+
+    /// Cuts the expiry that an operation gives its item to what the namespace allows.
+    #[inline(never)]
+    fn limit_ttl(
+        &self,
+        request: StoreRequest<'_>,
+        present: Option<&ExistingRecord>,
+        effect: &mut Effect<'_>,
+    ) {
+        let (expiry, flags) = match (effect, present) {
+            (Effect::Write(draft), _) => (&mut draft.expiry, draft.flags),
+            (Effect::Amend { expiry, .. }, Some(present)) if *expiry != present.old.meta.expiry => {
+                (expiry, present.old.meta.flags)
+            }
+            _ => return,
+        };
+        let latest = self.log.retention().latest_expiry(request.key.key, flags, request.now);
+        if latest.is_before(*expiry) {
+            *expiry = latest;
         }
     }
 
@@ -296,39 +329,51 @@ impl Stripe {
         value: &[u8],
         version: Version,
     ) -> Result<Written, Outcome> {
-        let StoreRequest { key: HashedKey { key, hash }, now, large_value: received } = request;
-        let number = if value.len() > INLINE_VALUE_BYTES_MAX {
-            Some(self.keep_large_value(shared, value, received, now).ok_or(Outcome::NoRoom)?)
-        } else {
-            None
-        };
+        let StoreRequest { key: HashedKey { key, hash }, now, large_value: received, .. } = request;
+        let is_large = value.len() > INLINE_VALUE_BYTES_MAX;
         let len = value.len();
         let same = present.filter(|present| is_same_item(present, draft, value));
-        let new = NewRecord {
+        let mut new = NewRecord {
             key,
             version,
             expiry: draft.expiry,
             flags: draft.flags,
             cas: draft.cas,
             recache: draft.lease,
-            payload: number.map_or(Payload::Inline(value), |number| Payload::Large { number, len }),
+            payload: if is_large {
+                Payload::Large { number: 0, len }
+            } else {
+                Payload::Inline(value)
+            },
             tombstone: false,
             second: shared.second(now),
             uses: present.map_or(0, |present| present.uses),
             fetched: same.is_some_and(|present| present.old.meta.fetched),
         };
-        let queue = match present {
-            Some(present) => present.queue,
-            None => self.log.queue_for_new(hash),
-        };
-        if let Some(written) = overwrite(shared, hash, present, &new) {
+        let group = self.log.retention().group_of(key, draft.flags, || shared.digests.slot(hash));
+        if let Some(written) =
+            overwrite(shared, hash, present.filter(|it| it.queue.group == group), &new)
+        {
             self.log.counts_mut().total += u64::from(same.is_none());
             return Ok(written);
         }
+        if present.is_none() && self.collides_with_protected(shared, request.key)
+            || self.log.retention().quota(group).max.is_some()
+                && !self.admit(shared, request, present, group, new.charge())
+        {
+            return Err(Outcome::NoRoom);
+        }
+        if let Payload::Large { number, .. } = &mut new.payload {
+            *number = self.keep_large_value(shared, value, received, now).ok_or(Outcome::NoRoom)?;
+        }
+        let queue = group.queue(match present {
+            Some(present) => present.queue.kind,
+            None => self.log.queue_for_new(group, hash),
+        });
         let Some(segment) =
             self.reclaimer.segment_with_room(&mut self.log, shared, queue, new.words(), now)
         else {
-            if let Some(number) = number {
+            if let Payload::Large { number, .. } = new.payload {
                 self.log.free_large_value(shared, number);
             }
             return Err(Outcome::NoRoom);
@@ -336,6 +381,56 @@ impl Stripe {
         self.log.counts_mut().total += u64::from(same.is_none());
         let present = present.map(|present| present.place);
         Ok(self.log.insert_item(shared, hash, present, segment, &new))
+    }
+
+    /// Makes room for an item of `bytes` within the maximum of its namespace, and returns whether there is
+    /// some. The item that it replaces may be moved or evicted for that.
+    #[inline(never)]
+    fn admit(
+        &mut self,
+        shared: &StoreShared,
+        request: StoreRequest<'_>,
+        present: Option<&ExistingRecord>,
+        group: GroupId,
+        bytes: usize,
+    ) -> bool {
+        let max = self.log.retention().quota(group).max.unwrap_or(usize::MAX);
+        let replaced = present.filter(|it| it.queue.group.own() == group.own()).and_then(|it| {
+            Some(Record::at(&*shared.arena.segment(it.place.segment)?, it.place.word).charge())
+        });
+        let growth = bytes.saturating_sub(replaced.unwrap_or(0));
+        let tolerance = if request.is_copy { max / COPY_TOLERANCE_PART } else { 0 };
+        let has_room = growth == 0
+            || bytes <= max
+                && self.reclaimer.make_room_in_namespace(
+                    &mut self.log,
+                    shared,
+                    group,
+                    growth,
+                    tolerance,
+                    request.now,
+                );
+        if !has_room {
+            self.log.count_refusal(group);
+        }
+        has_room
+    }
+
+    /// Whether a record for this key would take the index entry of another key's protected item.
+    #[inline]
+    fn collides_with_protected(&self, shared: &StoreShared, key: HashedKey<'_>) -> bool {
+        let retention = self.log.retention();
+        let is_protected = |place: Place| {
+            shared.arena.segment(place.segment).is_some_and(|segment| {
+                let record = Record::at(&segment, place.word);
+                !record.is_tombstone()
+                    && !record.has_key(key.key)
+                    && retention.protects(segment.queue().group, &shared.usage)
+            })
+        };
+        let may_protect =
+            self.log.groups().ids().len() > 1 || retention.quota(GroupId::DEFAULT).is_bounded;
+        may_protect && shared.index.place(key.hash).is_some_and(is_protected)
     }
 
     /// Makes room for a large value and keeps it. Returns its number, or none if there is no room.
@@ -360,6 +455,9 @@ impl Stripe {
         request: StoreRequest<'_>,
         version: Version,
     ) -> Option<Written> {
+        if self.collides_with_protected(shared, request.key) {
+            return None;
+        }
         let new = NewRecord {
             key: request.key.key,
             version,
@@ -376,7 +474,7 @@ impl Stripe {
         let segment = self.reclaimer.segment_with_room(
             &mut self.log,
             shared,
-            QueueKind::Tombstones,
+            QueueId::TOMBSTONES,
             new.words(),
             request.now,
         )?;
@@ -571,10 +669,21 @@ impl Stripe {
         self.reclaimer.evict_for_others(&mut self.log, shared, bytes, now)
     }
 
-    /// Takes the bytes that other stripes have to evict for this one.
+    /// Evicts from a namespace that exceeds its maximum: see [`Reclaimer::trim`].
+    pub(super) fn trim(
+        &mut self,
+        shared: &StoreShared,
+        group: GroupId,
+        bytes: usize,
+        now: Timestamp,
+    ) -> Trimmed {
+        self.reclaimer.trim(&mut self.log, shared, group, bytes, now)
+    }
+
+    /// Takes what other stripes have to evict for this one.
     #[inline]
-    pub(super) fn take_over_limit_bytes(&mut self) -> usize {
-        self.reclaimer.take_over_limit_bytes()
+    pub(super) fn take_debt(&mut self) -> Option<EvictionDebt> {
+        self.reclaimer.take_debt()
     }
 
     #[inline]

@@ -106,6 +106,13 @@ impl<V> Subscriber<V> {
         (number == self.number).then_some(&*self.view)
     }
 
+    /// The view that [`Subscriber::view`] returned last.
+    #[inline]
+    #[must_use]
+    pub fn last_view(&self) -> &V {
+        &self.view
+    }
+
     /// Pins the current view: later calls keep returning it.
     #[inline]
     pub fn pin(&mut self) {

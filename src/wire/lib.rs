@@ -10,6 +10,7 @@ pub mod gossip;
 mod hello;
 mod info;
 mod message;
+mod namespaces;
 mod outbox;
 mod request;
 mod rings;
@@ -34,6 +35,7 @@ pub use message::{
     PhaseApplied, ReadLease, RecentReads, ReplicaBody, ReplicaItem, Replicate, Role, SyncAnswer,
     SyncDone,
 };
+pub use namespaces::{NamespacesNotice, NamespacesVersion};
 pub use outbox::{KeyChange, OUTBOX_TARGETS_MAX, OutboxReport, QueuedChange, TargetProgress};
 pub use request::{ForwardedRequest, MirrorRequest, MirrorTerms, Reply};
 pub use rings::{RingDecodeError, decode_rings, encode_rings};

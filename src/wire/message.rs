@@ -1,5 +1,6 @@
 //! Messages between nodes. Values are borrowed from the frame that they arrived in.
 
+use super::namespaces::NamespacesNotice;
 use super::outbox::{OutboxReport, QueuedChange};
 use super::request::{ForwardedRequest, Reply};
 use bincode::{BorrowDecode, Encode};
@@ -56,6 +57,10 @@ pub enum Message<'a> {
     Invalidate(Invalidate<'a>),
     /// How far the sender has got with passing changes on to remote caches.
     OutboxReport(OutboxReport),
+    /// The namespaces that the sender follows.
+    Namespaces(NamespacesNotice<'a>),
+    /// Asks a primary for the hot items that the sender, a replica, lacks. They come in a [`Replicate`].
+    Refill(RecentReads<'a>),
 }
 
 /// Client requests to be executed in order.

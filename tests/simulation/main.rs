@@ -4,7 +4,7 @@
 //! `SIMULATION_SEEDS=17..18` runs one seed again, `SIMULATION_SEEDS=0..1000` runs many;
 //! `SIMULATION_LOG=1` logs what happens, and the history of each key that fails a check. The seeds
 //! take turns with ample memory, short TTLs and full memory, unless `SIMULATION_CONDITIONS` is
-//! `ample`, `expiring` or `full`.
+//! `ample`, `expiring`, `full` or `namespaces`.
 
 mod checkers;
 mod harness;
@@ -25,7 +25,7 @@ fn for_each_seed(test: &str, plan: &Plan, check: impl Fn(History)) {
     let range = std::env::var("SIMULATION_SEEDS").unwrap_or_else(|_| "0..1".to_owned());
     let (from, to) = range.split_once("..").expect("SIMULATION_SEEDS=FROM..TO");
     let seeds = from.parse::<u64>().unwrap()..to.parse().unwrap();
-    let conditions = |seed| conditions_of(test, plan.faults.kind, seed);
+    let conditions = |seed| conditions_of(test, plan, seed);
     let fails = |&seed: &u64| {
         let plan = Plan { conditions: conditions(seed), mix: mix_of(plan), ..*plan };
         catch_unwind(AssertUnwindSafe(|| check(run(seed, &plan)))).is_err()
@@ -50,17 +50,23 @@ fn mix_of(plan: &Plan) -> Mix {
 }
 
 /// The conditions of one run. Seeds 0 to 2 cover all of them, and so does each further three.
-fn conditions_of(test: &str, fault: Kind, seed: u64) -> Conditions {
+fn conditions_of(test: &str, plan: &Plan, seed: u64) -> Conditions {
     if let Ok(name) = std::env::var("SIMULATION_CONDITIONS") {
-        let named = Conditions::ALL.into_iter().find(|conditions| conditions.name() == name);
-        return named.expect("SIMULATION_CONDITIONS is ample, expiring or full");
+        let named = Conditions::IN_TURN
+            .into_iter()
+            .chain([Conditions::Namespaces])
+            .find(|conditions| conditions.name() == name);
+        return named.expect("SIMULATION_CONDITIONS is ample, expiring, full or namespaces");
+    }
+    if plan.conditions == Conditions::Namespaces {
+        return plan.conditions;
     }
     let row = SIMULATIONS.iter().position(|&name| name == test).unwrap();
     // Old copies are most dangerous when nodes forget, so those rows never begin with `Ample`.
-    let first = if fault.leaves_old_copies() { 1 + row % 2 } else { row };
+    let first = if plan.faults.kind.leaves_old_copies() { 1 + row % 2 } else { row };
     // Every third seed has flushes. The shift lets them meet all conditions.
     let turn = (seed + seed / 3) as usize;
-    Conditions::ALL[(first + turn) % Conditions::ALL.len()]
+    Conditions::IN_TURN[(first + turn) % Conditions::IN_TURN.len()]
 }
 
 const THREE: Plan = Plan { nodes: 3, copies: 2, ..Plan::DEFAULT };
@@ -73,6 +79,7 @@ const FIVE_PRIMARY_READS: Plan = Plan { read_from: ReadFrom::Primary, ..FIVE };
 const FIVE_HOT_KEYS: Plan = Plan { mix: Mix::MostlyReads, copies: 2, zones: 3, ..FIVE };
 /// Many writes fail while a node stalls, and none of them may come back later.
 const THREE_IMPATIENT: Plan = Plan { deadline_ms: 100, ..THREE };
+const THREE_WITH_NAMESPACES: Plan = Plan { conditions: Conditions::Namespaces, ..THREE };
 
 macro_rules! simulations {
     ($($(#[$more:meta])* $name:ident: $cluster:expr, $faults:expr, $check:ident;)*) => {
@@ -182,4 +189,7 @@ simulations! {
     a_crash_while_copies_are_added_loses_nothing_with_five_nodes: FIVE, Faults::of(Kind::CopiesAndKill), check_nothing_lost;
     a_restart_while_copies_are_added_loses_nothing: THREE, Faults::of(Kind::CopiesAndRestart), check_nothing_lost;
     a_stall_while_copies_are_given_up_loses_nothing: FIVE, Faults::of(Kind::FewerCopiesAndStall), check_nothing_lost;
+    a_stall_with_namespaces_resurrects_nothing: THREE_WITH_NAMESPACES, Faults::of(Kind::Stall), check_nothing_lost;
+    a_warm_restart_with_namespaces_resurrects_nothing: THREE_WITH_NAMESPACES, Faults::of(Kind::WarmRestart), check_nothing_lost;
+    a_crash_during_a_join_with_namespaces_resurrects_nothing: THREE_WITH_NAMESPACES, Faults::of(Kind::JoinAndKill), check_nothing_lost;
 }

@@ -9,6 +9,7 @@ import { History } from "./history.js";
 import { KeySearch } from "./keys.js";
 import { Members } from "./members.js";
 import { Metrics } from "./metrics.js";
+import { Namespaces } from "./namespaces.js";
 import { byName, consoleLink } from "./nodes.js";
 import { startNavigation } from "./pages.js";
 import { Remotes } from "./remotes.js";
@@ -34,6 +35,7 @@ const panels = [
     ring,
     metrics,
     new Transfers(),
+    new Namespaces(),
     new Remotes(),
     new MissReasons(),
     new Lists(),

@@ -2,6 +2,7 @@
 
 use super::{Operator, ReportArgs, tables};
 use axum::http::Method;
+use ringcached_namespace::Copies;
 use ringcached_report::{ClusterReport, Health, Problem, Severity};
 use ringcached_terminal::output::{self, Format};
 use ringcached_terminal::{CliError, Exit, numbers};
@@ -55,6 +56,18 @@ pub(crate) fn write_status(
         writeln!(out, "  {}", describe(problem))?;
     }
     tables::members(report).write_aligned(out, format)?;
+    for (copies, items) in [(Copies::Hot, "cold items"), (Copies::One, "items")] {
+        let namespaces = report.namespaces.iter().filter(|it| it.copies.parse() == Ok(copies));
+        let names = output::escape_invisible(
+            &namespaces.map(|it| &*it.name).collect::<Vec<_>>().join(", "),
+        );
+        if !names.is_empty() {
+            writeln!(
+                out,
+                "copies={copies} in {names}: {items} are lost if their primary fails or stops"
+            )?;
+        }
+    }
     if !report.remotes.is_empty() {
         writeln!(out)?;
         tables::remotes(&report.remotes).write_aligned(out, format)?;

@@ -3,7 +3,7 @@
 use super::name;
 use ringcached_report::{
     ClusterReport, Event, EventLevel, HotKey, KeyPrefix, LargeKey, MemberReport, Misses,
-    RemoteReport, SlowRequest, Traffic,
+    NamespaceReport, RemoteReport, SlowRequest, Traffic,
 };
 use ringcached_terminal::numbers::{
     binary_bytes, date_and_time, latency, part_of_bytes, percent, rounded, seconds, thousands,
@@ -62,6 +62,34 @@ fn memory(member: &MemberReport) -> Cell {
         Some(memory) => cell.shown_as(part_of_bytes(memory.used_bytes, memory.limit_bytes)),
         None => cell,
     }
+}
+
+/// The namespaces with their policies, memory and traffic.
+pub(crate) fn namespaces(namespaces: &[NamespaceReport]) -> TextTable {
+    let mut table = TableBuilder::new(namespaces);
+    table.words("namespace", |it| it.name.clone());
+    table.words("prefix", |it| it.prefix.clone()).optional(2);
+    table.words("copies", |it| it.copies.clone()).optional(1);
+    table.words("when_full", |it| it.when_full.clone()).only_wide();
+    table
+        .numbers("max_ttl_s", |it| it.max_ttl_s.map(f64::from), seconds)
+        .headed("MAX TTL")
+        .only_wide();
+    table.numbers("items", |it| it.items, thousands).optional(5);
+    table.numbers("used_bytes", |it| it.used_bytes, binary_bytes).headed("MEMORY");
+    table
+        .numbers("min_bytes", |it| Some(it.min_bytes).filter(|&min| min > 0), binary_bytes)
+        .headed("MIN")
+        .optional(3);
+    table.numbers("max_bytes", |it| it.max_bytes, binary_bytes).headed("MAX").optional(4);
+    table.numbers("requests_per_s", |it| it.requests_per_s, rounded).headed("OPS/S");
+    table.numbers("hit_ratio", NamespaceReport::hit_ratio, percent);
+    table.numbers("evictions_per_s", |it| it.evictions_per_s, rounded).headed("EVICTIONS/S");
+    table
+        .numbers("refusals_per_s", |it| it.refusals_per_s, rounded)
+        .headed("REFUSALS/S")
+        .only_wide();
+    table.finish()
 }
 
 /// The other regions and the servers of the old fleet, with what they have yet to be told.

@@ -1,6 +1,7 @@
 //! The command line options of a node: memcached's flags, each with a long name too.
 
 use clap::{ArgAction, Args, ValueEnum};
+use ringcached_namespace::Copies;
 use ringcached_node::{
     Binding, DiscoveryScope, HandOverScope, LogFormat, RequestsPerS, TransferLimit, WriteAck,
 };
@@ -302,6 +303,17 @@ pub(crate) struct ClusterArgs {
     /// in and reads miss. Like --copies, this belongs to the cluster
     #[arg(long)]
     pub(super) strict_quorum: bool,
+
+    /// What the replicas keep of keys that are in no namespace: all; hot, which fits more items, but
+    /// loses cold ones with their primary; or 1 for no replicas. Like --copies, this belongs to the
+    /// cluster
+    #[arg(long, value_name = "WHAT", default_value = "all")]
+    pub(super) replicate: Copies,
+
+    /// A key prefix with a policy, such as `sessions,prefix=sess:,min=20%`; you can repeat this. A
+    /// running cluster keeps its own: see `ringcached namespace set --help`
+    #[arg(long, value_name = "NAME,SETTING=VALUE,...")]
+    pub(super) namespace: Vec<String>,
 
     /// How long a request may wait for other nodes, from 50ms to 1m. After that, a read misses and a
     /// write fails. Set it below your clients' timeout

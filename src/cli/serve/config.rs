@@ -12,6 +12,7 @@ use crate::options::unknown_variables;
 use crate::ring::cluster::NAME_BYTES_MAX;
 use crate::ring::node_id;
 use ringcached_cluster::ReadFrom;
+use ringcached_namespace::{DEFAULT_NAMESPACE, NamespaceList};
 use ringcached_net::ClientTimeouts;
 use ringcached_node::{
     GRACE, ListenerTls, MEMORY_BYTES_MAX, ServerConfig, Settings, TakenPort, Users, WarmFile,
@@ -79,7 +80,7 @@ impl ServePlan {
             PeerPlan::None(why) => (None, Some(why)),
         };
         let has_others = cluster.as_ref().is_some_and(|cluster| !cluster.starts_alone);
-        let mut settings = settings(args, &extended, users.as_ref().map(UsersFile::users));
+        let mut settings = settings(args, &extended, users.as_ref().map(UsersFile::users))?;
         settings.min_nodes_for_writes =
             super::cluster::min_nodes_for_writes(&args.cluster, has_others)?;
         let config = ServerConfig {
@@ -176,9 +177,13 @@ fn warm_file(args: &ServeArgs, node: Node) -> Option<WarmFile> {
     Some(WarmFile { path, node: args.node_name().map(|_| node.id) })
 }
 
-fn settings(args: &ServeArgs, extended: &Extended, users: Option<Users>) -> Settings {
+fn settings(
+    args: &ServeArgs,
+    extended: &Extended,
+    users: Option<Users>,
+) -> Result<Settings, CliError> {
     let shown = |path: &Path| path.display().to_string();
-    Settings {
+    Ok(Settings {
         port: args.port.unwrap_or(PORT),
         listen: args.listen.clone(),
         unix_socket: args.unix_socket.as_deref().map(shown),
@@ -211,8 +216,18 @@ fn settings(args: &ServeArgs, extended: &Extended, users: Option<Users>) -> Sett
         rate_limits: args.rate_limits(),
         slow_request_ms: args.slow_request_ms(),
         idle_timeout_s: args.idle_timeout.or(extended.idle_timeout_s).unwrap_or(0),
+        namespaces: namespaces(args)?,
         ..Settings::default()
-    }
+    })
+}
+
+fn namespaces(args: &ServeArgs) -> Result<NamespaceList, CliError> {
+    let refused = |why| CliError::usage(format!("--namespace: {why}"));
+    let mut list = NamespaceList::default();
+    list.set(&format!("{DEFAULT_NAMESPACE},copies={}", args.cluster.replicate)).map_err(refused)?;
+    list.set_all(&args.cluster.namespace.join(" ")).map_err(refused)?;
+    list.check_fit(args.memory).map_err(refused)?;
+    Ok(list)
 }
 
 fn tls_files(args: &ServeArgs, extended: &Extended) -> Result<Option<TlsFiles>, CliError> {

@@ -116,11 +116,12 @@ const ORDERS: [(&str, &str); 5] = [
 type PanelTable = fn(&ClusterReport) -> output::TextTable;
 
 /// The lower part of the screen shows one of these tables.
-const PANELS: [(&str, PanelTable); 5] = [
+const PANELS: [(&str, PanelTable); 6] = [
     ("Hot keys", |report| tables::hot_keys(&report.lists.hot_keys)),
     ("Slow requests", |report| tables::slow_requests(&report.lists.slow_requests)),
     ("Misses", |report| tables::misses(&report.misses)),
     ("Prefixes", |report| tables::prefixes(&report.lists.prefixes)),
+    ("Namespaces", |report| tables::namespaces(&report.namespaces)),
     ("Events", |report| tables::events(&report.lists.events)),
 ];
 

@@ -1,6 +1,7 @@
 //! Counts requests, and reports them to watchers and prefix counts.
 
 use crate::observe::counters::Counters;
+use crate::observe::namespace_counters::Counted;
 use crate::observe::prefixes::Counts;
 use crate::observe::watch::Topic;
 use crate::router::Router;
@@ -65,6 +66,7 @@ impl<'a> Accounting<'a> {
             Op::Get(get) => {
                 // As in memcached, a new item is a hit, and a miss of `mg` is never a touch.
                 let is_hit = response.found().is_some();
+                self.count_for_namespace(request.key.bytes(), Counted::read(is_hit));
                 self.count_read(
                     is_hit,
                     get.touch.is_some() && (is_hit || dialect != Dialect::Meta),
@@ -85,6 +87,7 @@ impl<'a> Accounting<'a> {
     #[inline]
     pub(crate) fn record_get(&self, key: &[u8], value_len: Option<usize>) {
         self.count_read(value_len.is_some(), false);
+        self.router.namespaces().count(key, Counted::read(value_len.is_some()));
         self.count_prefix_read(key, value_len.is_some());
         if self.is_watched(Topic::Fetchers) {
             self.report_read(key, value_len);
@@ -94,8 +97,11 @@ impl<'a> Accounting<'a> {
     fn record_change(&self, request: &Request<'_>, dialect: Dialect, response: &Response) {
         let key = request.key.bytes();
         let outcome = response.outcome;
+        if dialect == Dialect::Internal {
+            return;
+        }
+        self.count_for_namespace(key, Counted::Write);
         match &request.op {
-            _ if dialect == Dialect::Internal => {}
             Op::Store(store) => {
                 self.count_write(store.compare.is_some() && !request.op.is_import(), outcome);
                 self.count_prefix_write(key, dialect);
@@ -124,6 +130,7 @@ impl<'a> Accounting<'a> {
             self.count_prefix_write(request.key.bytes(), dialect);
         } else if dialect != Dialect::Internal {
             self.count_errors(&request.op, request.wanted, 1);
+            self.count_for_namespace(request.key.bytes(), Counted::Error);
         }
     }
 
@@ -251,6 +258,13 @@ impl<'a> Accounting<'a> {
     fn count_prefix(&self, key: &[u8], count: impl FnOnce(&mut Counts)) {
         if self.connection.is_some() {
             self.router.shared().prefixes.count(key, count);
+        }
+    }
+
+    #[inline]
+    fn count_for_namespace(&self, key: &[u8], counted: Counted) {
+        if self.connection.is_some() {
+            self.router.namespaces().count(key, counted);
         }
     }
 

@@ -7,6 +7,7 @@ use crate::peers::completion::CallSet;
 use crate::peers::copies::SentCopies;
 use crate::peers::replies::Replies;
 use crate::router::Router;
+use ringcached_namespace::Copies;
 use ringcached_protocol::item::{Failure, Request, Response, Version, WantedValue};
 use ringcached_ring::{KeyHash, NodeId};
 use ringcached_store::{INLINE_VALUE_BYTES_MAX, SharedValue, Store, StoredItem};
@@ -124,9 +125,18 @@ impl<'a> CallExecutor<'a> {
                     && self.router.has_read_lease(hash)
             }
             Role::HedgedRead => {
-                request.reads() && self.router.authority(|it| it.may_read_copy(hash))
+                request.reads()
+                    && self.router.authority(|it| it.may_read_copy(hash))
+                    && !self.is_withheld(request)
             }
         }
+    }
+
+    /// Whether this owner is not meant to have the item, so that a miss here would say nothing.
+    fn is_withheld(&self, request: &Request<'_>) -> bool {
+        let copies =
+            self.router.namespaces().table(|it| it.policy(it.of_key(request.key.bytes())).copies);
+        copies == Copies::One && self.executor().peek(request.key).is_none()
     }
 
     /// The length of the value that the reply would have at the moment.

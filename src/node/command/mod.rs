@@ -7,6 +7,7 @@ pub(crate) mod execution;
 
 use crate::observe::hot_keys::SampledOp;
 use crate::observe::watch::Topic;
+use crate::peers::copies::CopiedWrite;
 use crate::router::Router;
 use change::{Replaced, change_of};
 use ringcached_cluster::ClusterView;
@@ -248,7 +249,10 @@ impl<'a> Executor<'a> {
         let router = self.router;
         router.view(|view| {
             if !view.is_alone() {
-                router.cluster().replicate(&mut router.copies(), view, key, op, item, queued);
+                let makes_version = !matches!(op, Op::Get(_) | Op::Touch(_));
+                let write = CopiedWrite { slot: view.slot(key.hash), makes_version, queued };
+                let copies = router.replica().copies_of(key.key, item);
+                router.cluster().replicate(&mut router.copies(), view, key, write, item, copies);
             }
         });
     }

@@ -139,6 +139,8 @@ counters! {
     reads_past_primary,
     /// Invalidations sent to the mirrors on other nodes.
     mirror_invalidations,
+    /// Items sent to a replica again, because they have become hot.
+    replicas_refilled,
     /// Keys without an item that were looked up in the old fleet.
     lookups,
     /// Those of them that now have its item.

@@ -7,6 +7,7 @@ pub(crate) mod histogram;
 pub(crate) mod hot_keys;
 pub(crate) mod latency;
 pub(crate) mod log;
+pub(crate) mod namespace_counters;
 pub(crate) mod prefixes;
 pub(crate) mod recent;
 pub(crate) mod repeated_lines;

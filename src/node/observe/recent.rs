@@ -2,6 +2,7 @@
 
 use super::counters::Sums;
 use super::latency::CommandLatencies;
+use super::namespace_counters::NamespaceTotals;
 use ringcached_store::StoreStats;
 use ringcached_sync::Locked;
 use std::collections::VecDeque;
@@ -29,6 +30,8 @@ pub(crate) struct CounterSample {
     /// Grows while the node sends items to other owners, or deletes those that it no longer owns.
     pub(crate) rebalance_steps: u64,
     pub(crate) store: StoreStats,
+    /// By the index of their numbers.
+    pub(crate) namespaces: Vec<NamespaceTotals>,
     pub(crate) latencies: Vec<CommandLatencies>,
 }
 
@@ -74,6 +77,7 @@ mod tests {
                 peers: Sums::default(),
                 rebalance_steps: 0,
                 store: StoreStats::default(),
+                namespaces: Vec::new(),
                 latencies: Vec::new(),
             });
             assert!(!recent.is_due(at + SAMPLE_INTERVAL / 2));

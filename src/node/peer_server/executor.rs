@@ -1,11 +1,13 @@
 //! Executes the requests of other nodes, and stores the copies that they send.
 
+use super::namespaces;
 use crate::command::accounting::{Accounting, Dialect};
 use crate::command::execution::{CallExecutor, Execution};
 use crate::peers::completion::CallOutcome;
 use crate::peers::copies::SentCopies;
 use crate::peers::overview::InfoVersion;
 use crate::peers::replies::Replies;
+use crate::replication::refill::{Refills, request_refills};
 use crate::replication::verdict::{judge_list, note_forgotten};
 use crate::router::Router;
 use crate::rpc;
@@ -44,6 +46,7 @@ pub(crate) struct PeerExecutor {
     next_job: u64,
     /// Jobs whose wait may have ended.
     ready: Arc<ReadyJobs>,
+    refills: Refills,
 }
 
 /// A message from another node about the cluster, for the controller.
@@ -111,7 +114,14 @@ impl PeerExecutor {
     /// `notify` is called, from any thread, when [`PeerExecutor::finish_jobs`] has work to do.
     pub(crate) fn new(router: Rc<Router>, notify: impl Fn() + Send + Sync + 'static) -> Self {
         let ready = Arc::new(ReadyJobs { jobs: Mutex::default(), notify: Box::new(notify) });
-        Self { router, jobs: BTreeMap::new(), jobs_bytes: 0, next_job: 0, ready }
+        Self {
+            router,
+            jobs: BTreeMap::new(),
+            jobs_bytes: 0,
+            next_job: 0,
+            ready,
+            refills: Refills::default(),
+        }
     }
 
     /// Handles a frame. The caller must close the link if the message is invalid.
@@ -179,9 +189,13 @@ impl PeerExecutor {
                 wall_clocks.record(link.node(), clocks.wall_ms, (self.router.shared().wall_ms)());
                 self.router.shared().observe_time(clocks.version_ms.min(VERSION_UNIX_MS_MAX));
             }
-            Message::RecentReads(RecentReads { hashes }) => {
-                let hashes = words(hashes, RECENT_READS_MAX)?.into_iter().map(KeyHash);
-                self.router.shared().store.mark_recently_read(&hashes.collect::<Vec<_>>(), now);
+            Message::RecentReads(reads) => {
+                let missing =
+                    self.router.shared().store.mark_recently_read(&hashes_of(reads)?, now);
+                request_refills(&self.router, &missing);
+            }
+            Message::Refill(reads) => {
+                self.refills.send(&self.router, link.node(), &hashes_of(reads)?);
             }
             Message::OutboxReport(report) => {
                 let shared = self.router.shared();
@@ -237,6 +251,13 @@ impl PeerExecutor {
             }
             Message::RevokeReadLease(ReadLease { call }) => {
                 Some(ControlMessage::RevokeReadLease(call))
+            }
+            Message::Namespaces(theirs) => {
+                namespaces::compare(self.router.shared(), theirs, |ours| {
+                    respond(link, &Message::Namespaces(ours));
+                })
+                .map_err(|_| InvalidMessage)?;
+                None
             }
             Message::NeverServed(message) => Some(ControlMessage::NeverServed(message)),
             _ => None,
@@ -508,6 +529,10 @@ fn decode_sync_done(message: &SyncDone<'_>) -> Result<ControlMessage, InvalidMes
     let live = words(live, NODES_MAX)?.into_iter().map(NodeId).collect();
     let synced_by = SyncedBy { ring, own_sequence, live };
     Ok(ControlMessage::SyncDone(InfoVersion { generation, sequence }, synced_by))
+}
+
+fn hashes_of(reads: RecentReads<'_>) -> Result<Vec<KeyHash>, InvalidMessage> {
+    Ok(words(reads.hashes, RECENT_READS_MAX)?.into_iter().map(KeyHash).collect())
 }
 
 /// Decodes at most `max` words of eight bytes.

@@ -4,7 +4,7 @@ use super::active_batches::ActiveBatches;
 use super::breaker::Breakers;
 use super::calls::Call;
 use super::completion::{CallOutcome, Completion};
-use super::copies::{CopiedWrite, CopyBatch};
+use super::copies::{CopiedWrite, CopyBatch, CopyContent};
 use super::counters::{FailoverCounters, SyncCounters};
 use super::departures::Departures;
 use super::directory::PeerDirectory;
@@ -28,12 +28,13 @@ use super::wall_clocks::WallClocks;
 use crate::peers::breaker::BREAKER_FAILURES;
 use crate::settings::write_ack::WriteAck;
 use ringcached_cluster::{ClusterSettings, ClusterView, NodeInfo};
-use ringcached_protocol::item::{HashedKey, Op, Timestamp, Version};
+use ringcached_namespace::Copies;
+use ringcached_protocol::item::{HashedKey, Timestamp, Version};
 use ringcached_ring::{KeyHash, NodeId};
 use ringcached_store::StoredItem;
 use ringcached_sync::Locked;
 use ringcached_transport::peers::Link;
-use ringcached_wire::{BULK_LANE, Flush, Message, QueuedChange};
+use ringcached_wire::{BULK_LANE, Flush, Message};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use tracing::{info, warn};
@@ -100,14 +101,11 @@ impl ClusterPeers {
         batch: &mut CopyBatch,
         view: &ClusterView,
         HashedKey { key, hash }: HashedKey<'_>,
-        op: &Op<'_>,
+        write: CopiedWrite,
         item: &StoredItem<'_>,
-        queued: Option<QueuedChange>,
+        copies: Copies,
     ) {
         let key = key.bytes();
-        let slot = view.slot(hash);
-        let makes_version = !matches!(op, Op::Get(_) | Op::Touch(_));
-        let write = CopiedWrite { slot, makes_version, queued };
         let needs_all = view.needs_all(hash);
         let needs_owners = needs_all || self.write_ack == WriteAck::All;
         let (owners, write_only) = view.owners_for_write(hash);
@@ -118,15 +116,16 @@ impl ClusterPeers {
             if node == self.me {
                 continue;
             }
+            let content = CopyContent::for_owner(node, copies, view, hash);
             if !view.roster().keeps_copies(owner) {
-                self.stale.mark_missed(node, [slot]);
+                self.stale.mark_missed(node, [write.slot]);
                 if is_required {
                     batch.leave_out(node);
                 }
             } else if is_required {
-                batch.add_required_copy(node, write, key, item);
+                batch.add_required_copy(node, write, key, item, content);
             } else {
-                batch.add_copy(node, write, key, item);
+                batch.add_copy(node, write, key, item, content);
             }
         }
     }

@@ -4,8 +4,10 @@
 use super::completion::{CallSet, Completion};
 use super::mirror_holders::Holding;
 use bytes::Bytes;
-use ringcached_protocol::item::{Meta, Timestamp};
-use ringcached_ring::NodeId;
+use ringcached_cluster::{ClusterView, Primaries};
+use ringcached_namespace::Copies;
+use ringcached_protocol::item::{Meta, Timestamp, Version};
+use ringcached_ring::{KeyHash, NodeId};
 use ringcached_store::StoredItem;
 use ringcached_wire::{QueuedChange, REPLICATE_ITEMS_MAX, ReplicaBody, ReplicaItem};
 use smallvec::SmallVec;
@@ -33,12 +35,23 @@ pub(crate) struct CopyBatch {
     bytes: usize,
     /// For a batch of a slot sync: the time of versions at which its items were known to be current.
     transfer_as_of: Option<Timestamp>,
+    /// For a refill: the version below which its primary has made no later write.
+    fence: Option<Version>,
 }
 
 impl CopyBatch {
     /// Creates a batch for a slot sync, whose items are current at this time of versions.
     pub(crate) fn for_transfer(as_of: Timestamp) -> Self {
         Self { transfer_as_of: Some(as_of), ..Self::default() }
+    }
+
+    /// Creates a batch for items that their primary reads after it has set this fence.
+    pub(crate) fn for_refill(fence: Version) -> Self {
+        Self { fence: Some(fence), ..Self::default() }
+    }
+
+    pub(crate) fn fence(&self) -> Option<Version> {
+        self.fence
     }
 
     pub(crate) fn transfer_as_of(&self) -> Option<Timestamp> {
@@ -73,8 +86,9 @@ impl CopyBatch {
         write: CopiedWrite,
         key: &[u8],
         item: &StoredItem<'_>,
+        content: CopyContent,
     ) {
-        let call = self.add_item(to, Some(write), key, item);
+        let call = self.add_item(to, Some(write), key, item, content);
         self.require(call);
     }
 
@@ -105,20 +119,27 @@ impl CopyBatch {
         write: CopiedWrite,
         key: &[u8],
         item: &StoredItem<'_>,
+        content: CopyContent,
     ) {
-        self.add_item(to, Some(write), key, item);
+        self.add_item(to, Some(write), key, item, content);
     }
 
     /// Adds an item of a slot sync, which is repeated as a whole if a message fails.
-    pub(crate) fn add_transferred(&mut self, to: NodeId, key: &[u8], item: &StoredItem<'_>) {
-        let call = self.add_item(to, None, key, item);
+    pub(crate) fn add_transferred(
+        &mut self,
+        to: NodeId,
+        key: &[u8],
+        item: &StoredItem<'_>,
+        content: CopyContent,
+    ) {
+        let call = self.add_item(to, None, key, item, content);
         self.calls[call].is_awaited = true;
     }
 
     /// Adds a copy that the receiver keeps only if it can rule out a later write. It is not sent
     /// again if it fails, and no later message overtakes it.
     pub(crate) fn add_unconfirmed(&mut self, to: NodeId, key: &[u8], item: &StoredItem<'_>) {
-        let call = self.add_item(to, None, key, item);
+        let call = self.add_item(to, None, key, item, CopyContent::Whole);
         self.calls[call].has_unconfirmed = true;
     }
 
@@ -135,11 +156,12 @@ impl CopyBatch {
         write: Option<CopiedWrite>,
         key: &[u8],
         item: &StoredItem<'_>,
+        content: CopyContent,
     ) -> usize {
         let number = self.call_to(to, Cargo::Items);
-        self.calls[number].add(write, key, item);
+        self.calls[number].add(write, key, item, content);
         self.items += 1;
-        self.bytes += key.len() + item.value_len();
+        self.bytes += key.len() + if content == CopyContent::Whole { item.value_len() } else { 0 };
         number
     }
 
@@ -164,6 +186,32 @@ pub(crate) struct CopiedWrite {
     pub(crate) makes_version: bool,
     /// Its entry in the outbox, if remotes are told of it.
     pub(crate) queued: Option<QueuedChange>,
+}
+
+/// What an owner gets of an item.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum CopyContent {
+    Whole,
+    /// A tombstone just below the item's version. It removes any older copy and loses to the item itself,
+    /// so the owner ends up as if it had evicted the item, and no other rule has to know the difference.
+    Withheld,
+}
+
+impl CopyContent {
+    /// What a node gets of an item whose namespace asks for these copies.
+    #[inline]
+    pub(crate) fn for_owner(
+        node: NodeId,
+        copies: Copies,
+        view: &ClusterView,
+        hash: KeyHash,
+    ) -> Self {
+        if copies == Copies::One && !Primaries::of(view).includes(hash, node) {
+            Self::Withheld
+        } else {
+            Self::Whole
+        }
+    }
 }
 
 /// What a call takes to its node.
@@ -215,9 +263,15 @@ impl CopyCall {
         }
     }
 
-    fn add(&mut self, write: Option<CopiedWrite>, key: &[u8], item: &StoredItem<'_>) {
-        let is_tombstone = item.is_tombstone();
-        let large_value = item.large_value().map(Bytes::from_owner);
+    fn add(
+        &mut self,
+        write: Option<CopiedWrite>,
+        key: &[u8],
+        item: &StoredItem<'_>,
+        content: CopyContent,
+    ) {
+        let is_tombstone = item.is_tombstone() || content == CopyContent::Withheld;
+        let large_value = item.large_value().filter(|_| !is_tombstone).map(Bytes::from_owner);
         let is_copied = !is_tombstone && large_value.is_none();
         // The store copies whole words.
         let value_room = if is_copied { item.value_len().next_multiple_of(4) } else { 0 };
@@ -228,7 +282,10 @@ impl CopyCall {
             item.append_value(&mut self.bytes);
         }
         let value_end = self.bytes.len();
-        let meta = item.meta();
+        let mut meta = item.meta();
+        if content == CopyContent::Withheld {
+            meta.version = meta.version.predecessor();
+        }
         self.items.push(CopiedItem { write, key_end, value_end, large_value, meta, is_tombstone });
     }
 
@@ -338,7 +395,7 @@ mod tests {
         let set = Op::Store(StoreOp::new(StoreMode::Set, &value, Expiry::Never));
         let key = HashedKey::new(0, Key::new(b"k").unwrap());
         shared.store.apply(key, shared.now(), &set, |_, item| {
-            batch.add_transferred(NodeId(2), b"k", item.unwrap());
+            batch.add_transferred(NodeId(2), b"k", item.unwrap(), CopyContent::Whole);
         });
         batch
     }

@@ -18,6 +18,7 @@ pub(crate) mod failover;
 mod in_flight;
 mod pass;
 pub(crate) mod recent_reads;
+pub(crate) mod refill;
 pub(crate) mod transfer;
 mod transfer_rate;
 pub(crate) mod verdict;

@@ -8,7 +8,7 @@
 use super::in_flight::InFlight;
 use super::verdict::listed;
 use crate::peers::completion::Completion;
-use crate::peers::copies::CopyBatch;
+use crate::peers::copies::{CopyBatch, CopyContent};
 use crate::peers::transfers::{SyncReason, SyncScope, TransferOutcome};
 use crate::peers::unconfirmed::DoubtedVersions;
 use crate::router::Router;
@@ -314,9 +314,13 @@ impl Pass {
                 .entry(current_until)
                 .or_insert_with(|| CopyBatch::for_transfer(store.version_time(current_until)));
             let added = store.find(entry.hash, now, |key, item| {
-                batch.add_transferred(by, key.bytes(), item);
+                let copies = router.replica().copies_of(key, item);
+                let content =
+                    router.view(|view| CopyContent::for_owner(by, copies, view, entry.hash));
+                batch.add_transferred(by, key.bytes(), item, content);
+                content
             });
-            repaired += u64::from(added.is_some() && part.task.is_periodic());
+            repaired += u64::from(added == Some(CopyContent::Whole) && part.task.is_periodic());
             if batch.is_full() {
                 break;
             }

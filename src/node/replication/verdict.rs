@@ -4,6 +4,8 @@
 use crate::command::EXPIRY_SLACK_S;
 use crate::peers::stale_slots::Doubts;
 use crate::router::Router;
+use ringcached_cluster::Primaries;
+use ringcached_namespace::NamespaceTable;
 use ringcached_protocol::item::{Timestamp, VERSION_UNIX_MS_MAX, Version};
 use ringcached_ring::{KeyHash, NodeId};
 use ringcached_store::{PREFETCH_MAX, Store, StoredItem};
@@ -33,7 +35,19 @@ pub(crate) fn judge_list(
 ) -> Result<Vec<u8>, DecodeError> {
     let items: Vec<ListedItem> = ListedItem::read_list(message.items)?.collect();
     let store = &router.shared().store;
+    let me = router.cluster().me;
+    let has_spared_items = !router.namespaces().table(NamespaceTable::is_fully_replicated);
+    let is_taking_over = |hash| {
+        has_spared_items
+            && router.view(|view| {
+                view.is_changing()
+                    && view.primary(hash) != Some(me)
+                    && Primaries::of(view).includes(hash, me)
+            })
+    };
+    let copies_added_at = router.shared().namespaces.copies_added_at();
     let judge = Judge {
+        was_spared: &|item| item.version <= copies_added_at || is_taking_over(item.hash),
         store,
         doubts: router.cluster().stale.doubts(from),
         is_periodic: message.is_periodic,
@@ -88,6 +102,8 @@ struct Judge<'a> {
     doubts: Doubts,
     is_periodic: bool,
     is_nearly_full: bool,
+    /// Whether this node may have done without an item because of its namespace, and needs it now.
+    was_spared: &'a dyn Fn(&ListedItem) -> bool,
     /// Whether the sender has seen all changes of expiry.
     is_sender_current: bool,
     floor: Version,
@@ -132,7 +148,8 @@ impl Judge<'_> {
         let forgotten = self.store.forgotten();
         if self.is_periodic || theirs.is_tombstone && self.doubts.has_served(slot) {
             forgotten.highest(slot)
-        } else if self.is_nearly_full && self.doubts.has_served(slot) {
+        } else if self.is_nearly_full && self.doubts.has_served(slot) && !(self.was_spared)(theirs)
+        {
             // This node has probably evicted the item, and would evict others to take it back.
             forgotten.highest_served(slot)
         } else {

@@ -5,6 +5,7 @@ mod replica;
 mod sampling;
 
 use crate::authority::{Authority, Primary, RequestAge};
+use crate::namespaces::WorkerNamespaces;
 use crate::observe::counters::Counters;
 use crate::observe::hot_keys::SampledOp;
 use crate::observe::latency::BatchMarks;
@@ -30,6 +31,7 @@ pub(crate) struct Router {
     shared: Arc<Shared>,
     worker: usize,
     view: RefCell<ViewReader>,
+    namespaces: WorkerNamespaces,
     rpc: Rpc,
     sampler: Sampler,
     marks: BatchMarks,
@@ -48,6 +50,7 @@ impl Router {
             shared: Arc::clone(shared),
             worker,
             view: RefCell::new(shared.view.reader()),
+            namespaces: shared.namespaces.for_worker(worker),
             rpc: Rpc::new(shared, worker),
             sampler: Sampler::new(worker),
             marks: BatchMarks::new(shared.counters(worker)),
@@ -72,6 +75,7 @@ impl Router {
     #[inline]
     pub(crate) fn begin_client_batch(router: &Rc<Self>) -> BatchGuard {
         let guard = Self::begin_batch(router);
+        router.namespaces.refresh();
         let stuck_at = router.shared.heartbeats.found_stuck_at(router.worker);
         let cluster = router.cluster();
         if cluster.stalls.may_have_old_requests(&cluster.leases, stuck_at, router.now()) {
@@ -94,6 +98,11 @@ impl Router {
     #[inline]
     pub(crate) fn cluster(&self) -> &ClusterPeers {
         &self.shared.cluster
+    }
+
+    #[inline]
+    pub(crate) fn namespaces(&self) -> &WorkerNamespaces {
+        &self.namespaces
     }
 
     pub(crate) fn rpc(&self) -> &Rpc {

@@ -4,9 +4,10 @@ use super::Router;
 use crate::observe::watch::Topic;
 use crate::peers::slots::SlotSet;
 use ringcached_cluster::ClusterView;
-use ringcached_protocol::item::{HashedKey, ReplicatedItem, Timestamp};
+use ringcached_namespace::Copies;
+use ringcached_protocol::item::{HashedKey, Key, ReplicatedItem, Timestamp};
 use ringcached_ring::{KeyHash, NodeId};
-use ringcached_store::{CopySource, MergeOutcome};
+use ringcached_store::{CopySource, MergeOutcome, StoredItem};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// This node as one of the owners of its keys, by the view of a router.
@@ -84,6 +85,17 @@ impl<'a> LocalReplica<'a> {
     /// How many copies of each key the ring asks for.
     pub(crate) fn copies_per_key(self) -> usize {
         self.router.view(|view| view.read_table().owners(KeyHash(0)).len())
+    }
+
+    /// Which owners are meant to keep an item.
+    #[inline]
+    pub(crate) fn copies_of(self, key: Key<'_>, item: &StoredItem<'_>) -> Copies {
+        self.router.namespaces.table(|table| {
+            if table.is_fully_replicated() || item.is_tombstone() {
+                return Copies::All;
+            }
+            table.policy(table.of_item(key.bytes(), item.meta().flags)).copies
+        })
     }
 
     /// Whether a primary sends some writes to more than one node. During a ring change, the future

@@ -4,6 +4,7 @@ pub(crate) mod bind;
 pub(crate) mod cluster_report;
 pub(crate) mod crawler;
 pub(crate) mod hand_over;
+pub(crate) mod namespaces;
 pub(crate) mod panel;
 pub(crate) mod sessions;
 

@@ -8,6 +8,7 @@ use crate::rate_limit::RequestsPerS;
 use crate::users::Users;
 use discovery::DiscoveryScope;
 use ringcached_cluster::{ClusterSettings, ReadFrom};
+use ringcached_namespace::NamespaceList;
 use ringcached_net::OverLimit;
 use ringcached_ring::{Layout, NodeId};
 use ringcached_transport::TlsFiles;
@@ -100,6 +101,8 @@ pub struct Settings {
     /// Whether only the owners of a key serve it. If all of them are down, its requests are
     /// refused.
     pub strict_quorum: bool,
+    /// The namespaces that a cluster gets if this node starts it. Any other cluster has its own.
+    pub namespaces: NamespaceList,
     /// Whether the `flush_all` command is allowed.
     pub flush_enabled: bool,
     /// Whether commands that list all items are allowed, such as `lru_crawler metadump`.
@@ -165,6 +168,7 @@ impl Default for Settings {
             move_limit: TransferLimit::Auto,
             min_nodes_for_writes: 0,
             strict_quorum: false,
+            namespaces: NamespaceList::default(),
             flush_enabled: true,
             dump_enabled: true,
             watch_enabled: true,

@@ -4,7 +4,7 @@
 //! and its view of the cluster, so a node that has left the cluster leaves no series behind.
 
 use super::usage::{Cpu, resident_bytes};
-use super::{cluster_metrics, remote_metrics};
+use super::{cluster_metrics, namespaces, remote_metrics};
 use crate::observe::connections::ConnectionCount;
 use crate::observe::counters::Sums;
 use crate::observe::hot_keys::heaviest;
@@ -33,6 +33,7 @@ pub(crate) fn render(shared: &Shared, now: Timestamp) -> String {
         connections(shared, &open);
         items(&stored);
         memory(shared, &open, &stored);
+        namespaces::record(shared);
         remote_metrics::record(shared);
         if let Some(cluster) = shared.joinable_cluster() {
             cluster_metrics::record(shared, cluster);

@@ -6,6 +6,7 @@ pub(crate) mod cluster;
 pub(crate) mod cluster_metrics;
 pub(crate) mod general;
 pub(crate) mod metrics;
+mod namespaces;
 pub(crate) mod node_report;
 mod remote_metrics;
 pub(crate) mod report;

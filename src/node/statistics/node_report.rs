@@ -1,9 +1,11 @@
 //! Makes the report of this node for operators, and for other nodes on their behalf.
 
+use super::namespaces;
 use super::usage::resident_bytes;
 use crate::observe::counters::Sums;
 use crate::observe::hot_keys::heaviest;
 use crate::observe::latency::CommandLatencies;
+use crate::observe::namespace_counters::NamespaceTotals;
 use crate::observe::recent::CounterSample;
 use crate::peers::ClusterPeers;
 use crate::peers::transfers::TransferProgress;
@@ -43,7 +45,8 @@ fn sample(shared: &Shared, store: StoreStats, at: Duration) -> CounterSample {
     let (items_sent, _) = shared.cluster.transfers.counts();
     let rebalance_steps = items_sent + shared.cluster.purges.steps();
     let latencies = CommandLatencies::all(&shared.latencies).collect();
-    CounterSample { at, clients, peers, rebalance_steps, store, latencies }
+    let namespaces = shared.namespaces.totals_by_number(&shared.store);
+    CounterSample { at, clients, peers, rebalance_steps, store, namespaces, latencies }
 }
 
 /// Finds the largest values again, which may take a while.
@@ -80,6 +83,10 @@ pub(crate) fn of_node(shared: &Shared, now: Timestamp) -> NodeAnswer {
         stalled_share: shared.delays.stalled_share(now),
         last_flush: last_flush(shared, now),
         remotes: shared.remotes.reports(shared.store.version_time(now)),
+        namespaces: namespaces::reports(shared, &recent.namespaces, recent.seconds),
+        namespaces_changed_ms: shared.namespaces.version().changed_ms(),
+        started_with_other_namespaces: *shared.namespaces.table().list()
+            != shared.settings.namespaces,
         rejected_peers: shared.refusals.rejected_peers(now),
         certificate_expires_s: connections.tls.and_then(|tls| tls.certificate_expires_s),
         peer_certificate_expires_s: connections.peer_certificate_expires_s,
@@ -184,6 +191,7 @@ struct Recent {
     rebalance_steps: u64,
     before: StoreStats,
     after: StoreStats,
+    namespaces: Vec<NamespaceTotals>,
     latencies: Vec<CommandLatencies>,
 }
 
@@ -204,6 +212,12 @@ impl Recent {
             rebalance_steps: after.rebalance_steps.saturating_sub(before.rebalance_steps),
             before: before.store,
             after: after.store,
+            namespaces: after
+                .namespaces
+                .iter()
+                .zip(&before.namespaces)
+                .map(|(after, before)| after.since(before))
+                .collect(),
             latencies: latencies.collect(),
         }
     }

@@ -4,6 +4,7 @@
 //! need no action, belong in the events. `docs/troubleshooting.md` explains each message.
 
 mod members;
+mod namespaces;
 mod phrases;
 mod remotes;
 mod rotation;
@@ -38,6 +39,7 @@ impl ClusterReport {
         let mut problems = self.diagnose_members();
         problems.extend(self.refusals_to_serve());
         problems.extend(self.ring.iter().flat_map(|ring| self.ring_problems(ring)));
+        problems.extend(self.namespace_problems());
         problems.extend(self.traffic_problems());
         problems.extend(self.remote_problems());
         problems.extend(self.rejected_peers());

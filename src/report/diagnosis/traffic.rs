@@ -135,7 +135,10 @@ fn failure_causes(failures: &Failures) -> String {
         (failures.too_few_nodes_per_s, "too few nodes are up to accept writes, or a node stalled"),
         (failures.timeout_per_s, "calls to other nodes time out"),
         (failures.unacknowledged_per_s, "replicas do not acknowledge writes"),
-        (failures.no_memory_per_s, "memory is full (add a node, or raise -m)"),
+        (
+            failures.no_memory_per_s,
+            "memory is full (add a node, or raise -m or the namespace's max)",
+        ),
     ];
     causes.sort_by(|one, other| other.0.total_cmp(&one.0));
     let known = causes.iter().filter(|(per_s, _)| *per_s > 0.0);

@@ -7,6 +7,7 @@ mod largest;
 mod memory_limit;
 mod misses;
 mod model;
+mod namespaces;
 mod purge;
 mod replication;
 mod stress;

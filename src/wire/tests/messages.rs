@@ -4,16 +4,17 @@ use crate::{
     Ack, Announce, ApplyPhase, Clocks, CompareDigests, CompareItems, Confirm, DecodeError,
     EXECUTE_REQUESTS_MAX, Execute, Executed, FRAME_BYTES_MAX, Flush, ForwardedRequest, Frames,
     Hello, Inspect, Inspected, Invalidate, KeyChange, LeaseRequest, Message, MirrorRequest,
-    MirrorTerms, NeverServed, OutboxReport, PathProbe, PhaseApplied, QueuedChange,
-    REPLICATE_ITEMS_MAX, ReadLease, RecentReads, ReplicaBody, ReplicaItem, Replicate, Reply, Role,
-    SyncAnswer, SyncDone, TargetProgress, append_frame,
+    MirrorTerms, NamespacesNotice, NamespacesVersion, NeverServed, OutboxReport, PathProbe,
+    PhaseApplied, QueuedChange, REPLICATE_ITEMS_MAX, ReadLease, RecentReads, ReplicaBody,
+    ReplicaItem, Replicate, Reply, Role, SyncAnswer, SyncDone, TargetProgress, append_frame,
 };
 use bytes::Bytes;
 use proptest::prelude::*;
 use ringcached_protocol::item::{
     Count, CountKind, Delete, Expiry, Failure, Get, ItemFacts, KEY_BYTES_MAX, Key, Op, Outcome,
-    RecacheTerms, Response, StoreMode, StoreOp, Ttl, Wanted, WantedValue,
+    RecacheTerms, Response, StoreMode, StoreOp, Timestamp, Ttl, Wanted, WantedValue,
 };
+use ringcached_ring::NodeId;
 use std::time::{Duration, Instant};
 
 fn encoded(message: &Message<'_>) -> Vec<u8> {
@@ -247,6 +248,15 @@ fn golden_sync_and_reports() -> Vec<(Message<'static>, &'static str)> {
             r"\x06\x00\x00\x00\x12\x07\x03pad",
         ),
         (
+            Message::Namespaces(NamespacesNotice {
+                version: NamespacesVersion::default()
+                    .changed_by(NodeId(2), Timestamp::from_unix_ms(7)),
+                definitions: Some("ns"),
+            }),
+            r"\x08\x00\x00\x00\x18\x07\x00\x02\x01\x02ns",
+        ),
+        (Message::Refill(RecentReads { hashes: b"hash" }), r"\x06\x00\x00\x00\x19\x04hash"),
+        (
             Message::OutboxReport(OutboxReport {
                 started_ms: 7,
                 is_closed: false,
@@ -412,6 +422,8 @@ fn heap_bytes(message: &Message<'_>) -> usize {
         | Message::PathProbe(_)
         | Message::NeverServed(_)
         | Message::OutboxReport(_)
+        | Message::Namespaces(_)
+        | Message::Refill(_)
         | Message::Inspect(_)
         | Message::ReadLease(_)
         | Message::RevokeReadLease(_)

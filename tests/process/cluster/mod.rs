@@ -16,6 +16,7 @@ mod joins;
 mod large_values;
 mod membership;
 mod metrics;
+mod namespaces;
 mod near_cache;
 mod old_values;
 mod operator_commands;

@@ -10,10 +10,13 @@ pub(crate) enum Conditions {
     Expiring,
     /// Half of the keys get short TTLs, and any item or tombstone may be evicted.
     Full,
+    /// As `Full`, with namespaces of every kind, which change during the run.
+    Namespaces,
 }
 
 impl Conditions {
-    pub(crate) const ALL: [Self; 3] = [Self::Ample, Self::Expiring, Self::Full];
+    /// Those that the seeds of a test take turns with.
+    pub(crate) const IN_TURN: [Self; 3] = [Self::Ample, Self::Expiring, Self::Full];
 
     /// The name in `SIMULATION_CONDITIONS`.
     pub(crate) fn name(self) -> &'static str {
@@ -21,7 +24,12 @@ impl Conditions {
             Self::Ample => "ample",
             Self::Expiring => "expiring",
             Self::Full => "full",
+            Self::Namespaces => "namespaces",
         }
+    }
+
+    pub(crate) fn is_full(self) -> bool {
+        matches!(self, Self::Full | Self::Namespaces)
     }
 
     /// Whether clients give this key short TTLs. They do so if it ends in an odd number.
@@ -31,7 +39,7 @@ impl Conditions {
 
     /// Whether this key may miss although nobody deleted it.
     pub(crate) fn may_forget(self, key: &str) -> bool {
-        self == Self::Full || self.may_expire(key)
+        self.is_full() || self.may_expire(key)
     }
 
     /// The memory of a node, in bytes. Full nodes differ in size, so that one owner often has an
@@ -39,7 +47,7 @@ impl Conditions {
     pub(crate) fn memory_bytes(self, node: usize) -> u64 {
         match self {
             Self::Ample | Self::Expiring => 64 << 20,
-            Self::Full => (4 + node as u64 % 3) << 20,
+            Self::Full | Self::Namespaces => (4 + node as u64 % 3) << 20,
         }
     }
 }

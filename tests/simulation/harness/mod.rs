@@ -6,6 +6,7 @@ pub(crate) mod conditions;
 pub(crate) mod faults;
 pub(crate) mod filler;
 pub(crate) mod incompatible_nodes;
+pub(crate) mod namespaces;
 pub(crate) mod network_faults;
 pub(crate) mod requests;
 pub(crate) mod run;

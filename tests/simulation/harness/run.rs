@@ -89,6 +89,7 @@ pub(crate) fn run_in(world: World, seed: u64, plan: &Plan) -> (History, World) {
     run.work();
     wait_until_settled(&mut run.world, seed, "at the end");
     run.world.minority.clear();
+    wait_until(&mut run.world, "the same namespaces", |world| world.agreed_namespaces().is_some());
     wait_for_convergence(&mut run.world, &mut run.history);
     run.wait_for_delayed_flushes();
     run.read_all_keys();
@@ -130,7 +131,7 @@ impl<'a> Run<'a> {
         for _ in 0..CREATION_ROUNDS {
             let requests = self.cold_keys.create(&mut self.world.random, &mut self.workload);
             self.complete(self.plan.clients, &mut client, requests);
-            if self.plan.conditions == Conditions::Full {
+            if self.plan.conditions.is_full() {
                 ask(&mut self.world, &mut client, &self.filler.write_and_read(FILLER_PER_ROUND));
             }
         }
@@ -157,8 +158,10 @@ impl<'a> Run<'a> {
             let now_ms = self.world.now_ms();
             self.history.complete_due_flushes(now_ms);
             let is_time_up = now_ms >= started + work_ms;
-            if plan.conditions == Conditions::Full && (!is_time_up || self.filler.client.is_busy())
-            {
+            if plan.conditions == Conditions::Namespaces && !is_time_up {
+                self.world.step_namespaces();
+            }
+            if plan.conditions.is_full() && (!is_time_up || self.filler.client.is_busy()) {
                 self.filler.step(&mut self.world);
             }
             for (number, (client, batch)) in clients.iter_mut().enumerate() {
@@ -247,7 +250,7 @@ impl<'a> Run<'a> {
         if conditions != Conditions::Ample && !has_expired {
             self.history.impossible.push("nothing expired".to_owned());
         }
-        if has_grown(|stats| stats.evicted) != (conditions == Conditions::Full) {
+        if has_grown(|stats| stats.evicted) != conditions.is_full() {
             self.history.impossible.push("only full nodes evict, and they must".to_owned());
         }
     }

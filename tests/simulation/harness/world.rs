@@ -3,6 +3,7 @@
 use crate::harness::conditions::Conditions;
 use crate::harness::faults::{GRACE_MS, Kind};
 use crate::harness::incompatible_nodes::Incompatibility;
+use crate::harness::namespaces::every_kind;
 use crate::harness::run::Plan;
 use crate::harness::shutdown::Leaving;
 use crate::harness::snapshot::Snapshot;
@@ -10,6 +11,7 @@ use crate::scenarios::transfer_plan::corrupt_plan;
 use ringcached_cluster::{
     BuiltRings, ClusterView, Fitness, HeldSecrets, NodeInfo, NodeState, ReadFrom, RingPhase, Seeds,
 };
+use ringcached_namespace::NamespaceList;
 use ringcached_node::testing::{
     ControlEffect, Controller, ControllerConfig, Session, Shared, SharedView, SlotTransfer,
 };
@@ -362,6 +364,10 @@ impl World {
             min_nodes_for_writes: self.min_nodes_for_writes,
             strict_quorum: self.strict_quorum,
             deadline_ms: self.deadline_ms,
+            namespaces: match self.conditions {
+                Conditions::Namespaces => every_kind(),
+                _ => NamespaceList::default(),
+            },
             ..Settings::default()
         };
         let mut shared = Shared::new(store, view, settings, ticks);

@@ -13,6 +13,7 @@ pub(crate) mod latency;
 pub(crate) mod link_failure;
 pub(crate) mod minority_partition;
 mod mirrors;
+mod namespaces;
 pub(crate) mod old_values;
 pub(crate) mod owners_down;
 pub(crate) mod periodic_check;

@@ -28,6 +28,7 @@ mod leases;
 mod leaving;
 mod lifecycle;
 mod membership;
+mod namespaces;
 mod own_state;
 mod peer_syncs;
 mod possible_exit;
@@ -62,6 +63,7 @@ use effects::EffectQueue;
 use joining::Joiner;
 use leaving::Leaver;
 use lifecycle::{Lifecycle, LifecycleInput};
+use namespaces::NamespaceWatch;
 use peer_syncs::SyncInput;
 use possible_exit::ExitProbes;
 use reachability::UnlinkedPeers;
@@ -118,6 +120,7 @@ pub struct Controller {
     exits: ExitProbes,
     announces: PendingAnnounces,
     clocks: ClockWatch,
+    namespaces: NamespaceWatch,
     /// The secrets that this node has, and is going to announce.
     secrets: HeldSecrets<SecretId>,
     /// Whether the last tick reported so many reads to other owners that a long one would lose some.
@@ -147,6 +150,7 @@ impl Controller {
             // No waker is needed: the controller polls on every tick and after every batch of frames.
             executor: PeerExecutor::new(Rc::clone(&router), || {}),
             clocks: ClockWatch::new(info.node, started),
+            namespaces: NamespaceWatch::new(shared, started),
             secrets: info.secrets,
             reconciler: Reconciler::new(&config, info, shared, &router, started),
             follower,
@@ -295,6 +299,8 @@ impl Controller {
             // A peer that catches up must know that this node is no witness for it.
             self.out.reply(link, ControlReply::NeverServed);
         }
+        self.out
+            .tell(vec![link.node()], ControlNotice::Namespaces(self.shared.namespaces.version()));
         self.unlinked.check_soon();
         self.check_links()?;
         self.update_link(link.node())?;
@@ -500,6 +506,7 @@ impl Controller {
     fn keep_peers_up_to_date(&mut self, now: Timestamp) {
         let others = self.reconciler.known().membership().live_others();
         self.clocks.advance(&self.shared, &others, now, &mut self.out);
+        self.namespaces.advance(&self.shared, &mut self.reconciler, &others, now, &mut self.out);
         let reads = recent_reads::take_reports(&self.shared);
         self.has_many_reads = reads.are_many;
         for (owner, hashes) in reads.by_owner {

@@ -25,7 +25,7 @@ use crate::router::Router;
 use crate::shared::Shared;
 use ringcached_cluster::{
     AppliedRings, Fitness, HeldSecrets, Incompatibility, Member, MemberChange, MemberChangeKind,
-    MemberEvent, NodeInfo, RingPhase, RingState, SecretId,
+    MemberEvent, NodeInfo, Primaries, RingPhase, RingState, SecretId,
 };
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::{NodeId, RingError};
@@ -444,11 +444,15 @@ impl Reconciler {
         if phase == RingPhase::Fill {
             self.fallback.forget_lost_writes(&self.known);
             transfers.extend(self.fallback.transfers(self.known.me()));
+            if !self.router.shared().namespaces.table().is_fully_replicated() {
+                // The plan takes any owner for as good as another, but some items are only at their primary.
+                transfers.extend(
+                    self.router.view(|view| Primaries::of(view).successors(self.known.me())),
+                );
+            }
         }
         let receivers = transfers.iter().map(|&(node, _)| node).collect();
-        for (node, slots) in transfers {
-            self.syncs.transfer(node, slots);
-        }
+        self.transfer(transfers);
         if fingerprint_before != self.known.ring_fingerprint() {
             self.syncs.restart_catch_ups(&self.known);
         }
@@ -460,6 +464,13 @@ impl Reconciler {
             self.purging.request(Receivers::Live);
         }
         receivers
+    }
+
+    /// Sends each node these slots, as far as they differ.
+    pub(super) fn transfer(&mut self, transfers: impl IntoIterator<Item = (NodeId, Vec<u32>)>) {
+        for (node, slots) in transfers {
+            self.syncs.transfer(node, slots);
+        }
     }
 
     /// Passes on what was written here while this node missed phases, because other nodes own those

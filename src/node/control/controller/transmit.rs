@@ -11,8 +11,8 @@ use ringcached_protocol::item::{Timestamp, Version};
 use ringcached_ring::NodeId;
 use ringcached_transport::peers::Link;
 use ringcached_wire::{
-    Announce, ApplyPhase, Clocks, CompareDigests, Flush, LeaseRequest, Message, NeverServed,
-    PathProbe, PhaseApplied, ReadLease, RecentReads, SyncDone,
+    Announce, ApplyPhase, Clocks, CompareDigests, Flush, LeaseRequest, Message, NamespacesNotice,
+    NamespacesVersion, NeverServed, PathProbe, PhaseApplied, ReadLease, RecentReads, SyncDone,
 };
 use std::rc::Rc;
 use std::sync::Arc;
@@ -67,6 +67,7 @@ pub(crate) enum ControlCall {
 #[derive(Debug)]
 pub(super) enum ControlNotice {
     Clocks(Clocks),
+    Namespaces(NamespacesVersion),
     /// The encoded hashes of keys that were read here.
     RecentReads(Vec<u8>),
     /// This node has sent the receiver everything that it lacked when it announced this info, in the
@@ -165,6 +166,12 @@ impl ControlNotice {
     fn send(&self, cluster: &ClusterPeers, to: NodeId) {
         match *self {
             Self::Clocks(clocks) => cluster.tell(to, &Message::Clocks(clocks)),
+            Self::Namespaces(version) => {
+                cluster.tell(
+                    to,
+                    &Message::Namespaces(NamespacesNotice { version, definitions: None }),
+                );
+            }
             Self::RecentReads(ref hashes) => {
                 cluster.tell(to, &Message::RecentReads(RecentReads { hashes }));
             }

@@ -1,0 +1,31 @@
+// The namespaces, with their memory and traffic summed over all nodes.
+
+import { byId } from "./dom.js";
+import { bytes, count, percent, rate } from "./format.js";
+import { Table, valueColumn } from "./table.js";
+
+const COLUMNS = [
+    valueColumn("Namespace", ({ name }) => name, ""),
+    valueColumn("Prefix", ({ prefix }) => prefix ?? "", ""),
+    valueColumn("Copies", ({ copies }) => copies, ""),
+    valueColumn("Items", ({ items }) => count(items)),
+    valueColumn("Memory", ({ used_bytes }) => bytes(used_bytes)),
+    valueColumn("Min", ({ min_bytes }) => bytes(min_bytes || null)),
+    valueColumn("Max", ({ max_bytes }) => bytes(max_bytes)),
+    valueColumn("Ops/s", ({ requests_per_s }) => rate(requests_per_s)),
+    valueColumn("Hit ratio", (it) => percent(it.reads_per_s > 0 ? it.hits_per_s / it.reads_per_s : null)),
+    valueColumn("Evictions/s", ({ evictions_per_s }) => rate(evictions_per_s)),
+    valueColumn("Refusals/s", ({ refusals_per_s }) => rate(refusals_per_s)),
+];
+
+/** Whether a namespace says anything that the totals of the cluster do not. */
+const isInUse = ({ name, definition, items }) => (name === "locks" ? items > 0 : definition !== "default");
+
+export class Namespaces {
+    #table = new Table(byId("namespaces"), COLUMNS, { keyOf: ({ name }) => name });
+
+    update({ namespaces }) {
+        byId("namespaces-panel").hidden = !namespaces.some(isInUse);
+        this.#table.update(namespaces);
+    }
+}

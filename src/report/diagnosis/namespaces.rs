@@ -1,0 +1,42 @@
+//! Problems with namespaces.
+
+use super::phrases::{agreeing, listed};
+use crate::{ClusterReport, Problem};
+
+impl ClusterReport {
+    pub(super) fn namespace_problems(&self) -> Vec<Problem> {
+        let full = self.namespaces.iter().filter(|namespace| namespace.refusals_per_s > 0.0);
+        let full = full.map(|namespace| {
+            let name = &namespace.name;
+            Problem::warning(format!(
+                "namespace {name} is refusing writes that exceed its maximum: delete some of its items, or \
+                 run `ringcached namespace set {name} max=SIZE`"
+            ))
+        });
+        full.chain(self.too_small_for_minimums()).chain(self.other_namespaces()).collect()
+    }
+
+    fn too_small_for_minimums(&self) -> Option<Problem> {
+        let names =
+            self.names_reporting(|node| node.namespaces.iter().any(|it| it.shortfall_bytes > 0));
+        let message = format!(
+            "{} {} too little memory for the minimums of all namespaces, so each gets less than it asks \
+             for: raise -m, or lower a minimum",
+            listed(&names),
+            agreeing(&names, "has", "have")
+        );
+        (!names.is_empty()).then(|| Problem::warning(message).about(&names))
+    }
+
+    fn other_namespaces(&self) -> Option<Problem> {
+        let names = self.names_reporting(|node| node.started_with_other_namespaces);
+        let message = format!(
+            "{} {} started with other namespaces, which would apply after a stop of all nodes: copy the \
+             output of `ringcached namespace export` into the config file, or change the cluster with \
+             `ringcached namespace set`",
+            listed(&names),
+            agreeing(&names, "was", "were")
+        );
+        (!names.is_empty()).then(|| Problem::notice(message).about(&names))
+    }
+}

@@ -1,0 +1,169 @@
+//! The queues of a stripe, in groups that are evicted apart from each other.
+//!
+//! Each namespace has a group for its items, and another for the replicas that it can spare. A segment
+//! belongs to one group, so a protected namespace costs the eviction of the others nothing.
+
+use super::arena::Segment;
+use super::figures::NamespaceStats;
+use super::queue::{NumberedSegment, Queue};
+use super::queue_id::{GroupId, QueueId, QueueKind};
+use ringcached_namespace::NAMESPACE_IDS;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+/// All groups of a stripe, up to the last one that it has used.
+#[derive(Debug, Default)]
+pub(super) struct Groups {
+    all: Vec<ItemGroup>,
+    /// Words in all queues that the eviction scan has not reached.
+    queued_words: usize,
+    /// Words of all live records.
+    live_words: usize,
+    /// Words appended so far. It is the clock by which records of different queues are compared.
+    clock: u64,
+}
+
+/// The queues of one group, and what they hold.
+#[derive(Debug, Default)]
+pub(super) struct ItemGroup {
+    queues: [Queue; QueueKind::ALL.len()],
+    live_words: usize,
+    stats: NamespaceStats,
+    /// The part of its bytes that is in [`NamespaceUsage`].
+    published_bytes: usize,
+}
+
+/// The bytes of each namespace in all stripes together. Items are not spread evenly, least of all large
+/// ones, so only this sum can be held against a minimum or a maximum. It is current only for the
+/// namespaces that have one: writes to the others share no cache line for it.
+#[derive(Debug)]
+#[repr(align(128))]
+pub(super) struct NamespaceUsage([AtomicUsize; NAMESPACE_IDS]);
+
+impl Groups {
+    #[inline]
+    pub(super) fn get(&self, id: GroupId) -> Option<&ItemGroup> {
+        self.all.get(id.index())
+    }
+
+    #[inline]
+    pub(super) fn get_mut(&mut self, id: GroupId) -> &mut ItemGroup {
+        if id.index() >= self.all.len() {
+            self.all.resize_with(id.index() + 1, ItemGroup::default);
+        }
+        &mut self.all[id.index()]
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = (GroupId, &ItemGroup)> + Clone {
+        self.ids().zip(&self.all)
+    }
+
+    pub(super) fn ids(&self) -> impl ExactSizeIterator<Item = GroupId> + Clone + use<> {
+        (0..self.all.len()).map(GroupId::at)
+    }
+
+    pub(super) fn queue_ids(&self) -> impl Iterator<Item = QueueId> + use<> {
+        self.ids().flat_map(|group| QueueKind::ALL.map(|kind| group.queue(kind)))
+    }
+
+    #[inline]
+    pub(super) fn queue(&self, id: QueueId) -> &Queue {
+        static UNUSED: Queue = Queue::EMPTY;
+        self.get(id.group).map_or(&UNUSED, |group| group.queue(id.kind))
+    }
+
+    /// Changes which segments a queue has, or how far it is scanned.
+    #[inline]
+    pub(super) fn change<R>(&mut self, id: QueueId, change: impl FnOnce(&mut Queue) -> R) -> R {
+        let queue = &mut self.get_mut(id.group).queues[id.kind as usize];
+        let before = queue.words();
+        let result = change(queue);
+        let after = queue.words();
+        self.queued_words = self.queued_words + after - before;
+        result
+    }
+
+    pub(super) fn extend(&mut self, id: QueueId, segment: NumberedSegment) {
+        segment.1.open(id, self.clock);
+        self.change(id, |queue| queue.extend(segment));
+    }
+
+    /// Takes in a record that was just written at the end of a queue's last segment.
+    #[inline]
+    pub(super) fn note_appended(&mut self, segment: &Segment, words: usize) {
+        self.clock += words as u64;
+        segment.note_appended(words, self.clock);
+        self.queued_words += words;
+        self.live_words += words;
+        self.get_mut(segment.queue().group).live_words += words;
+    }
+
+    #[inline]
+    pub(super) fn note_dead(&mut self, segment: &Segment, words: usize) {
+        segment.count_live(-(words as i64));
+        self.live_words -= words;
+        self.get_mut(segment.queue().group).live_words -= words;
+    }
+
+    pub(super) fn queued_words(&self) -> usize {
+        self.queued_words
+    }
+
+    pub(super) fn live_words(&self) -> usize {
+        self.live_words
+    }
+
+    /// The bytes of a group's items.
+    pub(super) fn bytes(&self, id: GroupId) -> usize {
+        self.get(id).map_or(0, ItemGroup::bytes)
+    }
+
+    /// The bytes of both groups of a namespace.
+    pub(super) fn namespace_bytes(&self, id: GroupId) -> usize {
+        self.bytes(id.own()) + self.bytes(id.spare())
+    }
+}
+
+impl ItemGroup {
+    #[inline]
+    pub(super) fn queue(&self, kind: QueueKind) -> &Queue {
+        &self.queues[kind as usize]
+    }
+
+    pub(super) fn live_words(&self) -> usize {
+        self.live_words
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.stats.bytes as usize
+    }
+
+    pub(super) fn stats(&self) -> &NamespaceStats {
+        &self.stats
+    }
+
+    #[inline]
+    pub(super) fn stats_mut(&mut self) -> &mut NamespaceStats {
+        &mut self.stats
+    }
+
+    /// Brings this group's part in the sum of its namespace up to date.
+    pub(super) fn publish(&mut self, id: GroupId, usage: &NamespaceUsage) {
+        let change = self.bytes().wrapping_sub(self.published_bytes);
+        usage.0[id.namespace()].fetch_add(change, Ordering::Relaxed);
+        self.published_bytes = self.bytes();
+    }
+}
+
+impl NamespaceUsage {
+    /// The bytes of a group's namespace.
+    #[inline]
+    pub(super) fn of(&self, group: GroupId) -> usize {
+        self.0[group.namespace()].load(Ordering::Relaxed)
+    }
+}
+
+impl Default for NamespaceUsage {
+    fn default() -> Self {
+        Self(std::array::from_fn(|_| AtomicUsize::new(0)))
+    }
+}

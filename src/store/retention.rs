@@ -1,0 +1,125 @@
+//! What the namespaces mean for one store: which group an item belongs in, and what that may keep.
+
+use super::group::NamespaceUsage;
+use super::queue_id::GroupId;
+use ringcached_namespace::{
+    Copies, HOT_REPLICA_PERCENT, NAMESPACE_IDS, NamespaceId, NamespaceTable, WhenFull,
+};
+use ringcached_protocol::item::{Expiry, Key, Timestamp};
+use std::sync::Arc;
+
+/// The rules by which a store keeps its items. They are replaced, never changed.
+#[derive(Debug)]
+pub(super) struct Retention {
+    table: NamespaceTable,
+    /// For each slot, whether another node is its primary and is going to stay so.
+    replica_slots: Arc<[bool]>,
+    quotas: [Quota; NAMESPACE_IDS],
+    limits_ttls: bool,
+}
+
+/// The memory of one namespace in this store.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Quota {
+    pub(super) min: usize,
+    pub(super) max: Option<usize>,
+    /// Whether there is a minimum or a maximum.
+    pub(super) is_bounded: bool,
+    pub(super) when_full: WhenFull,
+    /// How much of the namespace may be spare replicas when room is needed.
+    pub(super) spare_percent: usize,
+}
+
+impl Retention {
+    pub(super) fn new(
+        table: NamespaceTable,
+        replica_slots: Arc<[bool]>,
+        memory_bytes: u64,
+    ) -> Self {
+        let mut quotas = [Quota::default(); NAMESPACE_IDS];
+        for (id, namespace) in table.iter() {
+            let bounds = table.bounds(id, memory_bytes);
+            let policy = namespace.policy();
+            quotas[id.index()] = Quota {
+                min: bounds.min as usize,
+                max: bounds.max.map(|max| max as usize),
+                is_bounded: bounds.min > 0 || bounds.max.is_some(),
+                when_full: policy.when_full,
+                spare_percent: if policy.copies == Copies::Hot {
+                    HOT_REPLICA_PERCENT as usize
+                } else {
+                    0
+                },
+            };
+        }
+        let limits_ttls = table.list().iter().any(|it| it.policy().ttl_s_max.is_some());
+        Self { table, replica_slots, quotas, limits_ttls }
+    }
+
+    pub(super) fn table(&self) -> &NamespaceTable {
+        &self.table
+    }
+
+    pub(super) fn replica_slots(&self) -> Arc<[bool]> {
+        Arc::clone(&self.replica_slots)
+    }
+
+    #[inline]
+    pub(super) fn is_replica_of(&self, slot: usize) -> bool {
+        self.replica_slots.get(slot) == Some(&true)
+    }
+
+    /// Whether all items but the locks belong in one group.
+    #[inline]
+    pub(super) fn is_plain(&self) -> bool {
+        !self.table.has_prefixes() && self.replica_slots.is_empty()
+    }
+
+    /// The group of an item.
+    #[inline]
+    pub(super) fn group_of(
+        &self,
+        key: Key<'_>,
+        flags: u32,
+        slot: impl FnOnce() -> usize,
+    ) -> GroupId {
+        let namespace = self.table.of_item(key.bytes(), flags);
+        let is_spare = !self.replica_slots.is_empty()
+            && self.table.policy(namespace).copies != Copies::All
+            && self.is_replica_of(slot());
+        if is_spare { GroupId::of(namespace).spare() } else { GroupId::of(namespace) }
+    }
+
+    #[inline]
+    pub(super) fn quota(&self, group: GroupId) -> &Quota {
+        &self.quotas[group.namespace()]
+    }
+
+    /// Whether no item of a group may be evicted at the moment.
+    #[inline]
+    pub(super) fn protects(&self, group: GroupId, usage: &NamespaceUsage) -> bool {
+        let quota = self.quota(group);
+        quota.min > 0 && (usage.of(group) <= quota.min || self.never_evicts(group))
+    }
+
+    pub(super) fn never_evicts(&self, group: GroupId) -> bool {
+        self.quota(group).when_full == WhenFull::Refuse && !group.is_spare()
+    }
+
+    /// The own group of each namespace that exceeds its maximum.
+    pub(super) fn over_max(&self, usage: &NamespaceUsage) -> impl Iterator<Item = GroupId> {
+        let groups = NamespaceId::all().map(GroupId::of);
+        groups.filter(|&group| self.quota(group).max.is_some_and(|max| usage.of(group) > max))
+    }
+
+    #[inline]
+    pub(super) fn limits_ttls(&self) -> bool {
+        self.limits_ttls
+    }
+
+    /// The latest expiry that an item may be given now.
+    pub(super) fn latest_expiry(&self, key: Key<'_>, flags: u32, now: Timestamp) -> Expiry {
+        let ttl_s_max = self.table.policy(self.table.of_item(key.bytes(), flags)).ttl_s_max;
+        ttl_s_max.map_or(Expiry::Never, |ttl_s| Expiry::after(ttl_s, now))
+    }
+}

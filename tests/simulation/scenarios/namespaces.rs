@@ -1,0 +1,146 @@
+//! How namespaces spread, and what becomes of items that have fewer copies than the cluster.
+
+use crate::THREE;
+use crate::harness::client::Client;
+use crate::harness::conditions::Conditions;
+use crate::harness::filler::Filler;
+use crate::harness::run::{Plan, advance, ask, wait_until, wait_until_settled};
+use crate::harness::world::World;
+
+const KEYS: usize = 120;
+
+/// Three nodes with these namespaces, whose memory is full.
+fn full_cluster(definitions: &str) -> (World, Filler) {
+    let mut world = World::new(1, &Plan { conditions: Conditions::Full, ..THREE });
+    wait_until_settled(&mut world, 1, "at the start");
+    change(&mut world, definitions);
+    let mut filler = Filler::new();
+    flood(&mut world, &mut filler);
+    (world, filler)
+}
+
+fn change(world: &mut World, definitions: &str) {
+    world.set_namespaces(0, definitions);
+    advance(world, 200);
+    assert!(world.agreed_namespaces().is_some());
+}
+
+fn flood(world: &mut World, filler: &mut Filler) {
+    for _ in 0..150 {
+        ask(world, &mut Client::new(0), &filler.write_and_read(8));
+    }
+}
+
+/// Sends a request for each key, and counts the replies that have this text.
+fn count(world: &mut World, request: &str, reply: &str) -> usize {
+    let requests: Vec<_> =
+        (0..KEYS).map(|number| request.replace("KEY", &format!("app:{number}"))).collect();
+    ask(world, &mut Client::new(0), &requests.concat()).matches(reply).count()
+}
+
+fn write(world: &mut World, value: &str) {
+    assert_eq!(count(world, &format!("ms KEY {}\r\n{value}\r\n", value.len()), "HD"), KEYS);
+}
+
+fn hits(world: &mut World, value: &str) -> usize {
+    count(world, "get KEY\r\n", value)
+}
+
+/// The copies of all keys on all nodes.
+fn copies(world: &World) -> usize {
+    let on_node = |node: usize| {
+        let Some(up) = &world.nodes[node].up else { return 0 };
+        let has_item = |number: &usize| {
+            let hash = up.shared.view.reader().view().hash(format!("app:{number}").as_bytes());
+            up.shared.store.find(hash, world.now_at(node), |_, item| item.is_tombstone())
+                == Some(false)
+        };
+        (0..KEYS).filter(has_item).count()
+    };
+    (0..world.nodes.len()).map(on_node).sum()
+}
+
+#[test]
+fn nodes_that_were_away_follow_the_latest_change() {
+    let mut world = World::new(1, &THREE);
+    wait_until_settled(&mut world, 1, "at the start");
+    world.kill(1);
+    world.partition(|node| node == 2);
+    world.set_namespaces(2, "early,prefix=e");
+    advance(&mut world, 8000);
+    world.set_namespaces(0, "late,prefix=l");
+    world.heal();
+    world.start(1, true);
+    wait_until_settled(&mut world, 1, "at the end");
+    assert_eq!(world.agreed_namespaces().unwrap(), "late,prefix=l");
+}
+
+#[test]
+fn a_write_with_one_copy_removes_the_replica_of_the_value_before() {
+    let (mut world, _) = full_cluster("app,prefix=app:,min=10%");
+    write(&mut world, "old");
+    assert_eq!(copies(&world), 2 * KEYS);
+    change(&mut world, "app,copies=1");
+    write(&mut world, "new");
+    assert_eq!(copies(&world), KEYS);
+    world.kill(2);
+    wait_until_settled(&mut world, 1, "after the crash");
+    assert_eq!(hits(&mut world, "old"), 0);
+    assert!((KEYS / 2..KEYS).contains(&hits(&mut world, "new")));
+}
+
+#[test]
+fn single_copies_survive_a_slow_primary_a_stall_a_drain_and_a_join() {
+    let (mut world, mut filler) = full_cluster("app,prefix=app:,min=10%,copies=1");
+    write(&mut world, "value");
+    // The replicas forget that they ever heard of the keys.
+    advance(&mut world, 65_000);
+    flood(&mut world, &mut filler);
+    advance(&mut world, 15_000);
+    world.stall(2, 200);
+    assert_eq!(hits(&mut world, "value"), KEYS, "no replica answers with a miss");
+    world.stall(2, 8000);
+    advance(&mut world, 10_000);
+    wait_until_settled(&mut world, 1, "after the stall");
+    assert_eq!(hits(&mut world, "value"), KEYS, "after the stall");
+    world.drain(1);
+    wait_until(&mut world, "the drain", |world| world.nodes[1].up.is_none());
+    assert_eq!(hits(&mut world, "value"), KEYS, "after the drain");
+    world.start(1, true);
+    wait_until_settled(&mut world, 1, "after the join");
+    assert_eq!(hits(&mut world, "value"), KEYS, "after the join");
+}
+
+#[test]
+fn items_get_their_replicas_when_their_namespace_asks_for_all_copies() {
+    let (mut world, mut filler) = full_cluster("app,prefix=app:,min=10%,copies=1");
+    write(&mut world, "value");
+    advance(&mut world, 65_000);
+    flood(&mut world, &mut filler);
+    advance(&mut world, 6000);
+    change(&mut world, "app,copies=all");
+    wait_until(&mut world, "the replicas", |world| copies(world) == 2 * KEYS);
+}
+
+#[test]
+fn items_that_become_hot_get_their_replicas_back_and_survive_a_crash() {
+    let (mut world, mut filler) = full_cluster("default,copies=hot");
+    write(&mut world, "value");
+    hits(&mut world, "value");
+    for _ in 0..40 {
+        ask(&mut world, &mut Client::new(0), &filler.write_and_read(5));
+        advance(&mut world, 50);
+    }
+    assert!(
+        copies(&world) < KEYS + KEYS / 4,
+        "cold items have lost their replicas: {}",
+        copies(&world)
+    );
+    for _ in 0..4 {
+        assert_eq!(hits(&mut world, "value"), KEYS);
+        advance(&mut world, 1000);
+    }
+    assert_eq!(copies(&world), 2 * KEYS);
+    world.kill(2);
+    assert_eq!(hits(&mut world, "value"), KEYS);
+}
