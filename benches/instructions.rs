@@ -22,6 +22,11 @@ const LOOKUPS_MAX: usize = 100_000;
 /// Number of keys of one multiget.
 const BATCH: usize = 100;
 
+/// Number of namespaces in the cases that end in `_ns`. Every key is in one of them.
+const NAMESPACES: usize = 50;
+
+type WriteRequest = fn(&[u8]) -> Vec<u8>;
+
 fn main() {
     let (Ok(case), Ok(lookups)) = (env::var("CASE"), env::var("LOOKUPS")) else { return };
     let lookups: usize =
@@ -58,21 +63,23 @@ fn look_up(case: &str, ring: &Ring, keys: &[&[u8]]) {
             });
         }
         "batch100" => batches(keys, ring),
-        "get1" => {
-            requests(keys, 1, |key, request| request.extend([b"get ", key, b"\r\n"].concat()));
-        }
-        "get16" => {
-            requests(keys, 16, |key, request| request.extend([b"get ", key, b"\r\n"].concat()));
-        }
-        "mg16" => {
-            requests(keys, 16, |key, request| request.extend([b"mg ", key, b" v\r\n"].concat()));
-        }
-        "set16" => requests(keys, 16, |key, request| request.extend(set(key))),
-        "get100" => {
-            requests(keys, BATCH, |keys, request| request.extend([b"get", keys, b"\r\n"].concat()));
-        }
-        _ => exit_with_error("no such case", case),
+        _ => match case.strip_suffix("_ns") {
+            Some(case) => serve(case, keys.len(), NAMESPACES),
+            None => serve(case, keys.len(), 0),
+        },
     }
+}
+
+fn serve(case: &str, count: usize, namespaces: usize) {
+    let (depth, write): (usize, WriteRequest) = match case {
+        "get1" => (1, |key| [b"get ", key, b"\r\n"].concat()),
+        "get16" => (16, |key| [b"get ", key, b"\r\n"].concat()),
+        "mg16" => (16, |key| [b"mg ", key, b" v\r\n"].concat()),
+        "set16" => (16, set),
+        "get100" => (BATCH, |keys| [b"get", keys, b"\r\n"].concat()),
+        _ => exit_with_error("no such case", case),
+    };
+    requests(single_node(namespaces), count, depth, write);
 }
 
 /// Looks up the keys one by one. A separate function keeps the loop of one case independent of the
@@ -97,10 +104,11 @@ const ITEMS: usize = 1000;
 
 /// Answers requests in batches of `depth` and discards the answers. A depth of [`BATCH`] means multigets.
 /// All requests are written beforehand.
-fn requests(keys: &[&[u8]], depth: usize, write: impl Fn(&[u8], &mut Vec<u8>)) {
-    let names: Vec<Vec<u8>> =
-        (0..ITEMS).map(|item| format!("key-{item:012}").into_bytes()).collect();
-    let mut session = Session::new(&Arc::new(single_node()), 0);
+fn requests(node: Shared, count: usize, depth: usize, write: WriteRequest) {
+    let names: Vec<Vec<u8>> = (0..ITEMS)
+        .map(|item| format!("{}{item:04}", prefix(item % NAMESPACES)).into_bytes())
+        .collect();
+    let mut session = Session::new(&Arc::new(node), 0);
     let mut out = Output::default();
     for name in &names {
         answer(&mut session, &set(name), &mut out);
@@ -108,16 +116,12 @@ fn requests(keys: &[&[u8]], depth: usize, write: impl Fn(&[u8], &mut Vec<u8>)) {
     let many: Vec<u8> = names[..BATCH].iter().flat_map(|name| [b" ", &name[..]].concat()).collect();
     let texts: Vec<Vec<u8>> = names
         .chunks_exact(depth.max(ITEMS / 50))
-        .map(|names| {
-            let mut text = Vec::new();
-            match depth {
-                BATCH => write(&many, &mut text),
-                _ => names[..depth].iter().for_each(|name| write(name, &mut text)),
-            }
-            text
+        .map(|names| match depth {
+            BATCH => write(&many),
+            _ => names[..depth].iter().flat_map(|name| write(name)).collect(),
         })
         .collect();
-    for text in texts.iter().cycle().take(keys.len() / depth) {
+    for text in texts.iter().cycle().take(count / depth) {
         answer(&mut session, black_box(text), &mut out);
     }
 }
@@ -130,8 +134,12 @@ fn answer(session: &mut Session, text: &[u8], out: &mut Output) {
     out.clear();
 }
 
-/// A single node with a fixed clock.
-fn single_node() -> Shared {
+fn prefix(namespace: usize) -> String {
+    format!("app-{namespace:02}:item:")
+}
+
+/// A single node with a fixed clock, whose namespaces have every limit.
+fn single_node(namespaces: usize) -> Shared {
     const NOW: Timestamp = Timestamp::from_unix_ms(1_800_000_000_000);
     let layout = Layout::default();
     let ring = Ring::new(&layout, &[Node::new(NodeId(1))]).expect("within the limits");
@@ -144,7 +152,12 @@ fn single_node() -> Shared {
         evicts: true,
     };
     let view = SharedView::new(ClusterView::settled(&ring));
-    Shared::new(Store::new(&config, NOW), view, Settings::default(), Box::new(|| NOW))
+    let mut settings = Settings::default();
+    for number in 0..namespaces {
+        let definition = format!("n{number},prefix={},min=1%,max=5%,max-ttl=1h", prefix(number));
+        settings.namespaces.set(&definition).expect("within the limits");
+    }
+    Shared::new(Store::new(&config, NOW), view, settings, Box::new(|| NOW))
 }
 
 #[inline(never)]

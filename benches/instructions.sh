@@ -10,7 +10,8 @@ shopt -s inherit_errexit
 cd "$(dirname "$0")/.."
 
 readonly RECORD=benches/instructions.txt
-readonly CASES=(hash_only primary owners3 view batch100 get1 get16 mg16 set16 get100)
+readonly CASES=(hash_only primary owners3 view batch100 get1 get16 mg16 set16 get100
+    get1_ns get16_ns mg16_ns set16_ns get100_ns)
 readonly LOOKUPS=100000
 readonly MORE_PERCENT_MAX=2
 
