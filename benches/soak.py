@@ -6,6 +6,7 @@
     benches/soak.py --minutes 60 --seed 7
     benches/soak.py --minutes 60 --ample-memory
     benches/soak.py --minutes 60 --hot-keys  # replicas and mirrors answer most reads
+    benches/soak.py --minutes 60 --namespaces  # namespaces of every kind, and one changes before each fault
     benches/soak.py --minutes 60 --locks 4   # also run programs under `ringcached lock`
 
 The nodes run as a real cache does: their memory is full, and many items have short TTLs. A read may miss, but it must
@@ -29,8 +30,7 @@ copies      The copies go up by one, down to one, and back. No request may fail.
 interrupt   The copies go up by one, and a node is killed while they are being made. Then they go back.
 
 With --locks, writes need a majority of the nodes, and the programs use any node, even one that is cut off. Each
-holder of the lock must get a higher fencing token than all earlier holders. Locks can be evicted, so --locks implies
---ample-memory.
+holder of the lock must get a higher fencing token than all earlier holders.
 
 Partitions need root, `unshare` and `iptables`, and clock steps need libfaketime. If something is missing, the
 script says so and skips that fault. Linux only.
@@ -75,6 +75,9 @@ AMPLE_MEMORY_MIB = (256,)
 # Full nodes differ in size, so that one owner often has an item that another has evicted.
 FULL_MEMORY_MIB = (8, 10, 12)
 MIB = 1 << 20
+NAMESPACE_PREFIXES = (*(f"register-{client}-" for client in range(7)), "counter-", "swap-")
+# A namespace that refuses writes can fill up, so some of them fail with "out of memory".
+POLICIES = ("copies=1", "copies=hot", "max=256k", "min=5%", "max=7%,when-full=refuse", "max-ttl=2", "copies=1,min=5%", "copies=hot,max=256k")
 IN_NAMESPACE = "SOAK_IN_NETWORK"
 
 
@@ -289,6 +292,8 @@ class Soak:
         faults = self.possible_faults()
         while time.monotonic() < deadline:
             time.sleep(self.random.uniform(0, QUIET_S))
+            if options.namespaces:
+                self.change_namespace()
             fault = self.random.choice(faults)
             name = fault.__name__
             started_at = time.monotonic()
@@ -314,6 +319,12 @@ class Soak:
         if options.hot_keys and self.read_share("reads_forwarded") > 0.5:
             history.faults.update(["most reads were forwarded"])
         return self.report(history)
+
+    def change_namespace(self):
+        name = self.random.choice((*NAMESPACE_PREFIXES, "default"))
+        policy = self.random.choice(("copies=1", "copies=hot", "copies=all") if name == "default" else POLICIES)
+        plain = "min=none,max=none,max-ttl=none,when-full=evict,copies=all"
+        self.command("namespace", "set", name, plain, policy, at=self.random.choice(self.members))
 
     def sample_stats(self):
         for member in self.members:
@@ -556,10 +567,15 @@ def arguments():
     parser.add_argument("--locks", type=int, default=0, help="programs that compete for a lock")
     parser.add_argument("--ample-memory", action="store_true", help="nothing expires or is evicted, and nothing may be lost")
     parser.add_argument("--hot-keys", action="store_true", help="few keys, which are mostly read")
+    parser.add_argument("--namespaces", action="store_true", help="spread the keys over namespaces whose policies keep changing")
     options = parser.parse_args()
-    options.ample_memory |= options.locks > 0
+    if options.namespaces and options.ample_memory:
+        parser.error("namespaces evict and do without copies, so --ample-memory would find lost writes")
     options.warm_files = True
     options.flags = ["--min-nodes-for-writes", str(options.nodes // 2 + 1)] if options.locks else []
+    if options.namespaces:
+        policies = zip(NAMESPACE_PREFIXES, itertools.cycle(POLICIES))
+        options.flags += ["--replicate=hot", *(f"--namespace={prefix},prefix={prefix},{policy}" for prefix, policy in policies)]
     return options
 
 
