@@ -28,6 +28,10 @@ spec:
             {{- range until (int $value) }}
             - --{{ $name }}
             {{- end }}
+            {{- else if kindIs "slice" $value }}
+            {{- range $value }}
+            - {{ printf "--%s=%s" $name (include "text" .) | quote }}
+            {{- end }}
             {{- else }}
             - --{{ $name }}={{ include "text" $value }}
             {{- end }}
