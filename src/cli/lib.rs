@@ -77,7 +77,7 @@ enum CliCommand {
     Set(operator::SetArgs),
     /// Delete an item
     Delete(operator::DeleteArgs),
-    /// Delete every item in the cluster
+    /// Delete every item in the cluster, or those with a key prefix
     Flush(operator::FlushArgs),
     /// Copy all items from running memcached servers, or from another cluster
     Import(Box<operator::ImportArgs>),

@@ -4,9 +4,11 @@ use super::reply::MetaReply;
 use bytes::Bytes;
 use quick_cache::Weighter;
 use quick_cache::sync::Cache;
-use ringcached_protocol::memcache::{ChangeNotice, KeyBucket};
-use ringcached_sync::{ChangeCounts, ChangeStamp};
+use ringcached_protocol::memcache::{ChangeNotice, KeyBucket, PrefixBucket};
+use ringcached_sync::{ChangeCounts, ChangeStamp, Locked};
 use std::fmt;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 use tokio::time::timeout_at;
@@ -21,18 +23,53 @@ const ITEM_BYTES: u64 = 160;
 /// The typical size of an item, for the first size of the table.
 const TYPICAL_BYTES: u64 = 1024;
 
+/// The most flushed prefixes that a read is compared with. Items from before those are dropped.
+const FLUSHED_PREFIXES_MAX: usize = 32;
+
 /// Items that were read lately.
 pub(super) struct NearCache {
     items: Cache<Box<[u8]>, NearItem, ItemWeight>,
     changes: ChangeCounts,
+    flushed: FlushedPrefixes,
     /// Wakes tasks that wait for a change.
     noted: Notify,
+}
+
+/// The prefixes that were flushed last.
+#[derive(Default)]
+struct FlushedPrefixes {
+    count: AtomicU64,
+    /// Each with the count before its last flush, oldest first.
+    latest: Mutex<Vec<(PrefixBucket, u64)>>,
+}
+
+impl FlushedPrefixes {
+    fn count(&self) -> u64 {
+        self.count.load(Ordering::Acquire)
+    }
+
+    fn add(&self, prefix: PrefixBucket) {
+        let mut latest = self.latest.locked();
+        latest.retain(|&(other, _)| other != prefix);
+        latest.push((prefix, self.count.fetch_add(1, Ordering::AcqRel)));
+        if latest.len() > FLUSHED_PREFIXES_MAX {
+            latest.remove(0);
+            latest[0].0 = PrefixBucket::of(b"");
+        }
+    }
+
+    /// Whether a key was flushed since there had been this many flushes.
+    fn cover(&self, key: &[u8], since: u64) -> bool {
+        since < self.count()
+            && self.latest.locked().iter().any(|&(prefix, at)| at >= since && prefix.covers(key))
+    }
 }
 
 #[derive(Clone, Debug)]
 struct NearItem {
     value: Bytes,
     read_at: ChangeStamp,
+    flushes_before: u64,
     until: Instant,
     /// When the item itself expires.
     expiry: Option<Instant>,
@@ -44,6 +81,7 @@ pub(super) struct KeptRead<'a> {
     near: &'a NearCache,
     key: &'a [u8],
     read_at: ChangeStamp,
+    flushes_before: u64,
 }
 
 #[derive(Clone, Debug)]
@@ -61,6 +99,7 @@ impl NearCache {
         Self {
             items: Cache::with_weighter((bytes / TYPICAL_BYTES) as usize, bytes, ItemWeight),
             changes: ChangeCounts::new(KeyBucket::COUNT),
+            flushed: FlushedPrefixes::default(),
             noted: Notify::new(),
         }
     }
@@ -75,6 +114,7 @@ impl NearCache {
         let now = Instant::now();
         let is_valid = item.read_at == self.changes_of(key)
             && now < item.until
+            && !self.flushed.cover(key, item.flushes_before)
             && item.expiry.is_none_or(|expiry| now + margin < expiry);
         is_valid.then_some(item)
     }
@@ -102,7 +142,12 @@ impl NearCache {
 
     /// Must be called before an item is read, so that later changes are noticed.
     pub(super) fn begin_read<'a>(&'a self, key: &'a [u8]) -> KeptRead<'a> {
-        KeptRead { near: self, key, read_at: self.changes_of(key) }
+        KeptRead {
+            near: self,
+            key,
+            read_at: self.changes_of(key),
+            flushes_before: self.flushed.count(),
+        }
     }
 
     fn changes_of(&self, key: &[u8]) -> ChangeStamp {
@@ -118,6 +163,7 @@ impl NearCache {
     pub(super) fn note(&self, notice: ChangeNotice) {
         match notice {
             ChangeNotice::Bucket(bucket) => self.changes.invalidate(bucket.index()),
+            ChangeNotice::Prefix(prefix) => self.flushed.add(prefix),
             ChangeNotice::All => self.changes.invalidate_all(),
             ChangeNotice::None => return,
         }
@@ -139,6 +185,7 @@ impl KeptRead<'_> {
         let item = NearItem {
             value: value.clone(),
             read_at: self.read_at,
+            flushes_before: self.flushes_before,
             until: now + AGE_MAX,
             expiry: left.and_then(|left| now.checked_add(left)),
         };
@@ -168,14 +215,31 @@ mod tests {
         near.get(KEY, Duration::from_secs(margin_s)).is_some()
     }
 
+    fn flush_of(prefix: &[u8]) -> ChangeNotice {
+        ChangeNotice::Prefix(PrefixBucket::of(prefix))
+    }
+
+    #[test]
+    fn a_flush_stays_in_force_after_many_others() {
+        let near = NearCache::new(1 << 20);
+        near.begin_read(KEY).keep(&reply(None));
+        (0..100).for_each(|_| near.note(flush_of(b"other")));
+        assert!(is_kept(&near, 0));
+        near.note(flush_of(b"k"));
+        (0..100).for_each(|byte| near.note(flush_of(&[byte])));
+        assert!(!is_kept(&near, 0));
+    }
+
     #[test]
     fn an_item_is_kept_until_it_changes() {
         let near = NearCache::new(1 << 20);
         let other = ChangeNotice::Bucket(KeyBucket::of(b"other"));
-        let notices = [ChangeNotice::Bucket(KeyBucket::of(KEY)), ChangeNotice::All];
+        let notices =
+            [ChangeNotice::Bucket(KeyBucket::of(KEY)), flush_of(b"ke"), ChangeNotice::All];
         for notice in notices {
             near.begin_read(KEY).keep(&reply(None));
             near.note(other);
+            near.note(flush_of(b"ko"));
             near.note(ChangeNotice::None);
             assert!(is_kept(&near, 1_000_000));
             near.note(notice);

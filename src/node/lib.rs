@@ -7,6 +7,7 @@ mod authority;
 mod clock;
 mod command;
 mod control;
+mod flushes;
 mod forward;
 mod heartbeats;
 mod local_reads;

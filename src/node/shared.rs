@@ -22,10 +22,11 @@ use crate::remotes::Remotes;
 use crate::settings::Settings;
 use crate::settings::write_ack::WriteAck;
 use crate::shared_view::SharedView;
+use crate::users::KeyPrefixes;
 use ringcached_cluster::{ClusterSettings, Member, NodeState, ReadFrom};
 use ringcached_namespace::{NamespaceError, NamespaceList};
 use ringcached_net::Budget;
-use ringcached_protocol::item::{KEY_BYTES_MAX, Timestamp, VERSION_UNIX_MS_MAX, Version};
+use ringcached_protocol::item::{Timestamp, VERSION_UNIX_MS_MAX, Version};
 use ringcached_report::LargeKey;
 use ringcached_ring::NodeId;
 use ringcached_store::Store;
@@ -158,6 +159,8 @@ pub struct Shared {
     pub(crate) delays: Delays,
     /// When the last flush of a client takes or took effect, and the address of that client.
     pub(crate) last_flush: Mutex<Option<(Timestamp, Option<SocketAddr>)>>,
+    /// The delayed flushes of prefixes: at most one for each set of them that rights are limited to.
+    pub(crate) scheduled_flushes: Mutex<Vec<(KeyPrefixes, Timestamp)>>,
     /// Counters of each worker, for requests that other nodes forwarded.
     peer_counters: Box<[Counters]>,
     /// The sums at the last reset: first for clients of this node, then for other nodes.
@@ -213,6 +216,7 @@ impl Shared {
             slow_log: SlowLog::new(settings.slow_request_ms, threads),
             delays: Delays::new(threads),
             last_flush: Mutex::default(),
+            scheduled_flushes: Mutex::default(),
             peer_counters: counters(),
             sums_at_reset: Mutex::default(),
             settings,
@@ -383,22 +387,13 @@ impl Shared {
         self.prefixes.reset();
     }
 
-    /// Applies a flush that another node announced. Returns false if no valid clock can have made
+    /// Applies a flush of all items that another node announced, unless no valid clock can have made
     /// its version.
-    pub(crate) fn apply_flush(&self, floor: Version) -> bool {
-        self.apply_prefix_flush(b"", floor)
-    }
-
-    /// Does what [`Self::apply_flush`] does, for the keys with a prefix.
-    pub(crate) fn apply_prefix_flush(&self, prefix: &[u8], floor: Version) -> bool {
-        if floor.unix_ms() > VERSION_UNIX_MS_MAX || prefix.len() > KEY_BYTES_MAX {
-            return false;
-        }
-        if prefix.is_empty() {
+    pub(crate) fn apply_flush(&self, floor: Version) {
+        if floor.unix_ms() <= VERSION_UNIX_MS_MAX {
             self.cluster.note_flush_announced(floor);
+            self.store.raise_floor(floor);
         }
-        self.store.raise_prefix_floor(prefix, floor);
-        true
     }
 
     /// Changes the log level, unless `RUST_LOG` decides.

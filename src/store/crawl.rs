@@ -31,6 +31,7 @@ impl Store {
         while step.looked_at < records_max {
             if crawler.from.segment >= self.shared.arena.numbers() {
                 crawler.from = WalkPosition::default();
+                self.sweep_prefix_floors(now);
                 // Later flushes were only seen by the segments that came after them.
                 crawler.flushes_done = crawler.flushes;
                 crawler.flushes = self.shared.flushes();

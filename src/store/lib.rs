@@ -531,11 +531,14 @@ impl Store {
     /// Flushes now. Every stripe's clock passes the floor before the floor is raised, so writes
     /// after this call get greater versions.
     fn flush_now(&self, now: Timestamp) -> Version {
-        self.flush_prefix(b"", now)
+        let floor = self.next_floor(now);
+        self.raise_floor(floor);
+        floor
     }
 
-    /// Flushes the items whose keys begin with `prefix`, and returns their greatest version.
-    pub fn flush_prefix(&self, prefix: &[u8], now: Timestamp) -> Version {
+    /// The floor of a flush that happens now.
+    #[must_use]
+    pub fn next_floor(&self, now: Timestamp) -> Version {
         let end_of = |unix_ms| Version::end_of(Timestamp::from_unix_ms(unix_ms));
         let last = self.last_version();
         let time = self.version_time(now);
@@ -548,43 +551,16 @@ impl Store {
             let since = (last.unix_ms() + 1).min(ahead + FLUSH_AHEAD_MS);
             floor = floor.max(end_of(ahead.max(since)));
         }
-        self.raise_prefix_floor(prefix, floor);
         floor
     }
 
-    /// Does what [`Store::raise_floor`] does, for the keys that begin with `prefix`. Beyond
-    /// [`PREFIX_FLOORS_MAX`] prefixes, the oldest flush applies to all keys.
-    pub fn raise_prefix_floor(&self, prefix: &[u8], floor: Version) {
-        if prefix.is_empty() {
-            self.raise_floor(floor);
-        } else if floor > self.shared.floor_of(prefix) {
-            self.advance_clocks(floor);
-            self.shared.raise_prefix_floor(prefix, floor);
-        }
-    }
-
-    /// Shows each flushed prefix with its floor.
-    pub fn for_each_prefix_floor(&self, visit: impl FnMut(&[u8], Version)) {
-        self.shared.prefix_floors.for_each(visit);
-    }
-
-    /// The greatest version that was flushed under any prefix other than the empty one.
-    #[must_use]
-    pub fn highest_prefix_floor(&self) -> Version {
-        self.shared.prefix_floors.highest()
-    }
-
-    /// Whether a flush has covered this version of a key.
+    /// Whether a flush has covered this version of a key, which was current less than a minute ago.
     #[inline]
     pub fn is_flushed(&self, key: Key<'_>, version: Version, now: Timestamp) -> bool {
         self.flush_if_due(now);
-        self.shared.is_version_flushed(key, version)
-    }
-
-    /// Counts the flushes, of all items or of a prefix.
-    pub fn flushes(&self, now: Timestamp) -> u64 {
-        self.flush_if_due(now);
-        self.shared.flushes()
+        version <= self.shared.floor()
+            || self.shared.prefix_floors.may_cover(version)
+                && self.shared.is_version_flushed(key, version)
     }
 
     /// Flushes all items with this version or an older one, including those that other nodes send

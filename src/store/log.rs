@@ -276,6 +276,11 @@ impl RecordLog {
         uses: u32,
     ) -> bool {
         let LiveRecord { segment, place, record, hash } = live;
+        // Behind the crawler, a flushed record would outlive the floor of its prefix.
+        if shared.is_dropped(record) {
+            self.remove_expired(shared, hash, place, record);
+            return true;
+        }
         let words = record.words();
         if self.queue(queue).tail(words).is_none()
             && self.extend_queue(shared, queue, words).is_none()

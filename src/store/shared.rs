@@ -48,7 +48,7 @@ pub(super) struct StoreShared {
     lead_ms: AtomicU64,
     /// All items with this version or an older one are flushed.
     floor: AtomicU64,
-    /// Number of flushes.
+    /// Number of flushes of all items.
     flushes: AtomicU64,
     /// Number of times that an item moved to another place.
     moved: AtomicU64,
@@ -168,7 +168,7 @@ impl StoreShared {
     #[inline]
     pub(super) fn is_version_flushed(&self, key: Key<'_>, version: Version) -> bool {
         version <= self.floor()
-            || self.prefix_floors.may_cover(version) && version <= self.floor_of(key.bytes())
+            || version <= self.prefix_floors.highest() && version <= self.floor_of(key.bytes())
     }
 
     pub(super) fn is_flushed(&self, record: Record<'_>) -> bool {
@@ -178,11 +178,6 @@ impl StoreShared {
     /// The version up to which all keys that begin with these bytes are flushed.
     pub(super) fn floor_of(&self, key: &[u8]) -> Version {
         self.floor().max(self.prefix_floors.of(key))
-    }
-
-    pub(super) fn raise_prefix_floor(&self, prefix: &[u8], floor: Version) {
-        let common = self.prefix_floors.raise(prefix, floor, self.floor());
-        self.raise_floor(common.unwrap_or_default());
     }
 
     /// Why a value from another cache may not be stored under a key, if it may not:
@@ -211,7 +206,7 @@ impl StoreShared {
 
     /// Whether the record was flushed or retired, together with all older ones of its slot.
     #[inline]
-    fn is_dropped(&self, record: Record<'_>) -> bool {
+    pub(super) fn is_dropped(&self, record: Record<'_>) -> bool {
         let version = record.version();
         let may_be_dropped = version <= self.floor()
             || self.retired.may_cover(version)
@@ -307,6 +302,6 @@ impl StoreShared {
     }
 
     pub(super) fn flushes(&self) -> u64 {
-        self.flushes.load(Ordering::Acquire)
+        self.flushes.load(Ordering::Acquire) + self.prefix_floors.count()
     }
 }

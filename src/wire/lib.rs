@@ -31,9 +31,9 @@ pub use hello::{
 pub use info::{NODE_INFO_BYTES_MAX, NodeInfoError, decode_info, encode_info};
 pub use message::{
     Ack, Announce, ApplyPhase, Clocks, CompareDigests, CompareItems, Confirm, Execute, Executed,
-    Flush, Inspect, Inspected, Invalidate, LeaseRequest, Message, NeverServed, PathProbe,
-    PhaseApplied, ReadLease, RecentReads, ReplicaBody, ReplicaItem, Replicate, Role, SyncAnswer,
-    SyncDone,
+    Flush, FlushProposal, Inspect, Inspected, Invalidate, LeaseRequest, Message, NeverServed,
+    PathProbe, PhaseApplied, ReadLease, RecentReads, ReplicaBody, ReplicaItem, Replicate, Role,
+    SyncAnswer, SyncDone,
 };
 pub use namespaces::{NamespacesNotice, NamespacesVersion};
 pub use outbox::{KeyChange, OUTBOX_TARGETS_MAX, OutboxReport, QueuedChange, TargetProgress};

@@ -22,7 +22,7 @@ pub enum Message<'a> {
     Announce(Announce<'a>),
     /// The receiver has been sent all data that the sender had for it.
     SyncDone(SyncDone<'a>),
-    /// Flush all items up to a version.
+    /// Flush the items of some prefixes, or all items.
     Flush(Flush<'a>),
     /// Follow these rings.
     ApplyPhase(ApplyPhase<'a>),
@@ -35,7 +35,7 @@ pub enum Message<'a> {
     CompareItems(CompareItems<'a>),
     /// What the sender has forgotten, and which of the receiver's items must be confirmed.
     Confirm(Confirm<'a>),
-    /// The answer to one of the three messages of a slot sync.
+    /// The answer to one of the three messages of a slot sync, or to a [`FlushProposal`].
     SyncAnswer(SyncAnswer<'a>),
     /// The clocks of the sender.
     Clocks(Clocks),
@@ -349,14 +349,26 @@ pub struct NeverServed {
     pub receiver_generation: u64,
 }
 
-/// Removes all items up to a version. The answer is an [`Ack`], once the receiver has applied the
+/// Removes items up to a version. The answer is an [`Ack`], once the receiver has applied the
 /// flush. It refuses as long as a node that it considers down has a read lease from it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
 pub struct Flush<'a> {
     /// The call number.
     pub call: u32,
-    /// The version.
-    pub floor: u64,
-    /// What the keys begin with; empty for all items.
-    pub prefix: &'a [u8],
+    /// The floors, as [`PrefixFlush`](crate::PrefixFlush) encodes them. The empty prefix stands for
+    /// all items.
+    pub floors: &'a [u8],
+    /// Set if the floors are only a proposal, which the receiver raises above all its versions.
+    pub proposal: Option<FlushProposal>,
+}
+
+/// The first round of a flush of prefixes. The answer is a [`SyncAnswer`] with the eight bytes of
+/// the floor that the receiver has chosen.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
+pub struct FlushProposal {
+    /// After this time the receiver takes the floors as they are, and refuses the call, because it
+    /// may have items from after the flush. It is by the clock of versions, in Unix milliseconds.
+    pub deadline_ms: u64,
+    /// The last entry that the sender has queued for remotes because of this flush.
+    pub queued: Option<QueuedChange>,
 }

@@ -6,6 +6,7 @@ use bincode::{BorrowDecode, Encode};
 pub const OUTBOX_TARGETS_MAX: usize = 1024;
 
 /// What a request has done to a key. A remote that is told of one kind is told of all earlier ones.
+/// A flush counts as the delete that [`KeyChange::of_each_key`] returns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, BorrowDecode)]
 pub enum KeyChange {
     /// A client has deleted it, whether or not it had an item here.
@@ -18,6 +19,28 @@ pub enum KeyChange {
     Other,
     /// Another cluster has invalidated it.
     FromRemote,
+    /// A client has flushed all keys that begin with it.
+    Flush,
+    /// Another cluster has invalidated all keys that begin with it.
+    FlushFromRemote,
+}
+
+impl KeyChange {
+    /// Whether the key of this change is a prefix.
+    #[must_use]
+    pub fn is_of_prefix(self) -> bool {
+        self != self.of_each_key()
+    }
+
+    /// What has happened to each of the keys.
+    #[must_use]
+    pub fn of_each_key(self) -> Self {
+        match self {
+            Self::Flush => Self::Delete,
+            Self::FlushFromRemote => Self::FromRemote,
+            change => change,
+        }
+    }
 }
 
 /// An entry in the outbox of a primary.

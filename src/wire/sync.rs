@@ -53,7 +53,10 @@ impl ListedItem {
     }
 }
 
-/// A flush of the keys with one prefix, in a [`SyncDone`](crate::SyncDone).
+/// The most entries that are read from a list of flushes: far more than a node keeps.
+const PREFIX_FLUSHES_MAX: usize = 1 << 16;
+
+/// A flush of the keys with one prefix, in a [`Flush`](crate::Flush) or a [`SyncDone`](crate::SyncDone).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PrefixFlush<'a> {
     /// What the keys begin with. It is no longer than a key.
@@ -79,7 +82,7 @@ impl<'a> PrefixFlush<'a> {
             list = rest;
             Some(Self { prefix, floor: Version(u64::from_le_bytes(*floor)) })
         };
-        std::iter::from_fn(next).take(SYNC_ENTRIES_MAX)
+        std::iter::from_fn(next).take(PREFIX_FLUSHES_MAX)
     }
 }
 

@@ -31,7 +31,7 @@ const SIDE_EFFECTS: [(&str, &str); 9] = [
 
 /// The modules of `ringcached-node`, lowest first. Each may use only those before it.
 const NODE_LAYERS: &str = "clock heartbeats rate_limit users settings observe namespaces shared_view peers \
-    mirrors remotes authority shared rpc local_reads statistics router command forward session replication peer_server \
+    mirrors remotes authority shared flushes rpc local_reads statistics router command forward session replication peer_server \
     control relay warm server";
 
 #[test]

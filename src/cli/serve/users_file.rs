@@ -93,9 +93,7 @@ fn user(
             "commands" => user.rights.commands = CommandGroups::of(&list(value, group)?),
             "key-prefixes" => {
                 let prefixes = list(value, |prefix| Ok(string(prefix)?.as_bytes()))?;
-                if !prefixes.iter().any(|prefix| prefix.is_empty()) {
-                    user.rights.keys = KeyPrefixes::of(prefixes);
-                }
+                user.rights.keys = KeyPrefixes::of(prefixes);
             }
             "rate-limit" => user.rate_limit = Some(rate_limit(value)?),
             unknown => {

@@ -2,36 +2,53 @@
 
 use super::dispatcher::Dispatcher;
 use super::retry::wait_until;
+use crate::flushes::FlushOrder;
+use crate::peers::completion::CallOutcome;
 use ringcached_protocol::item::Version;
 use ringcached_ring::NodeId;
 
-/// A flush that this node has applied.
-#[derive(Debug)]
-pub(crate) struct FlushOrder {
-    /// What the keys begin with; empty for all items.
-    pub(crate) prefix: Vec<u8>,
-    pub(crate) floor: Version,
+/// See [`crate::flushes`].
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum FlushRound {
+    Proposal,
+    Final,
 }
 
 /// Returns once all live nodes have applied a flush, and no other node has a read lease.
-pub(super) async fn flush_others(dispatcher: &Dispatcher, order: &FlushOrder) {
+pub(super) async fn flush_others(dispatcher: &Dispatcher, mut order: FlushOrder) {
     let router = dispatcher.router();
+    if order.proposal(router.shared()).is_some() {
+        run_round(dispatcher, &mut order, FlushRound::Proposal).await;
+    }
+    run_round(dispatcher, &mut order, FlushRound::Final).await;
+    while router.has_absent_reader() {
+        dispatcher.clock().pause().await;
+    }
+}
+
+/// Calls each other node until it agrees or is down.
+async fn run_round(dispatcher: &Dispatcher, order: &mut FlushOrder, round: FlushRound) {
+    let router = dispatcher.router();
+    let shared = router.shared();
     let mut nodes: Vec<NodeId> = router.view(|view| view.nodes().to_vec());
     nodes.retain(|&node| node != dispatcher.me());
     loop {
         nodes.retain(|&node| router.replica().is_live(node));
-        let calls =
-            router.cluster().announce_flush(&order.prefix, order.floor, &nodes, router.now());
+        let proposal = order.proposal(shared).filter(|_| round == FlushRound::Proposal);
+        let calls = order.send(shared, proposal, &nodes);
         wait_until(|waker| calls.is_over(waker)).await;
-        let missed = (0..).zip(nodes).filter(|&(call, _)| !calls.succeeded(call));
-        nodes =
-            missed.map(|(_, node)| node).filter(|&node| router.replica().is_live(node)).collect();
-        if nodes.is_empty() {
-            break;
+        for (call, node) in (0..).zip(std::mem::take(&mut nodes)) {
+            match calls.take(call) {
+                Some(CallOutcome::Accepted) => {}
+                Some(CallOutcome::Answered(floor)) => {
+                    order.raise(shared, Version((*floor).try_into().map_or(0, u64::from_le_bytes)));
+                }
+                _ => nodes.push(node),
+            }
         }
-        dispatcher.clock().pause().await;
-    }
-    while router.has_absent_reader() {
+        if !nodes.iter().any(|&node| router.replica().is_live(node)) {
+            return;
+        }
         dispatcher.clock().pause().await;
     }
 }

@@ -28,10 +28,10 @@ mod retry;
 
 pub(crate) use answer::Answer;
 pub(crate) use dispatcher::Holdup;
-pub(crate) use flush::FlushOrder;
 pub(crate) use read_through::depends_on_old_item;
 pub(crate) use requests::DeferredRequests;
 
+use crate::flushes::FlushOrder;
 use crate::peers::completion::CallSet;
 use crate::peers::copies::SentCopies;
 use crate::router::Router;
@@ -108,7 +108,7 @@ impl Forwarding {
         let dispatcher = Rc::new(Dispatcher::new(router, DeferredRequests::new(router.now())));
         let owned = Rc::clone(&dispatcher);
         let path = Path::Slow(Box::pin(async move {
-            flush::flush_others(&owned, &order).await;
+            flush::flush_others(&owned, order).await;
             None
         }));
         Self::new(dispatcher, path)

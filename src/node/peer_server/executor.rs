@@ -3,6 +3,7 @@
 use super::namespaces;
 use crate::command::accounting::{Accounting, Dialect};
 use crate::command::execution::{CallExecutor, Execution};
+use crate::flushes;
 use crate::peers::completion::CallOutcome;
 use crate::peers::copies::SentCopies;
 use crate::peers::overview::InfoVersion;
@@ -26,8 +27,8 @@ use ringcached_sync::Locked;
 use ringcached_transport::gossip::ClusterTime;
 use ringcached_transport::peers::{CALL_MS, Link, PEER_IDLE_MS};
 use ringcached_wire::{
-    Ack, Announce, ApplyPhase, CompareDigests, CompareItems, Confirm, Execute, Inspect, Inspected,
-    Invalidate, LeaseRequest, Message, NeverServed, PhaseApplied, PrefixFlush, REPLICATE_ITEMS_MAX,
+    Ack, Announce, ApplyPhase, CompareDigests, CompareItems, Confirm, Execute, Flush, Inspect,
+    Inspected, Invalidate, LeaseRequest, Message, NeverServed, PhaseApplied, REPLICATE_ITEMS_MAX,
     ReadLease, RecentReads, Replicate, Reply, SYNC_ENTRIES_MAX, SyncAnswer, SyncDone,
 };
 use smallvec::SmallVec;
@@ -179,11 +180,7 @@ impl PeerExecutor {
             Message::ReadLease(ReadLease { call }) => {
                 self.router.rpc().answered(link, call, CallOutcome::ReadLeaseGranted, now);
             }
-            Message::Flush(flush) => {
-                let is_valid =
-                    self.router.shared().apply_prefix_flush(flush.prefix, Version(flush.floor));
-                acknowledge(link, flush.call, is_valid && !self.router.has_absent_reader());
-            }
+            Message::Flush(flush) => self.flush(link, flush),
             Message::Clocks(clocks) => {
                 let wall_clocks = &self.router.cluster().wall_clocks;
                 wall_clocks.record(link.node(), clocks.wall_ms, (self.router.shared().wall_ms)());
@@ -224,9 +221,7 @@ impl PeerExecutor {
             }
             Message::SyncDone(done) => {
                 self.router.shared().apply_flush(Version(done.floor));
-                for PrefixFlush { prefix, floor } in PrefixFlush::read_list(done.prefix_flushes) {
-                    self.router.shared().apply_prefix_flush(prefix, floor);
-                }
+                flushes::apply(self.router.shared(), done.prefix_flushes);
                 Some(decode_sync_done(&done)?)
             }
             Message::ApplyPhase(ApplyPhase { call, rings }) => {
@@ -400,6 +395,21 @@ impl PeerExecutor {
         // No client waits for the invalidations that the copies may have caused.
         self.router.send_copies();
         acknowledge(link, message.call, accepted);
+    }
+
+    fn flush(&self, link: &Link, Flush { call, floors, proposal }: Flush<'_>) {
+        let shared = self.router.shared();
+        let Some(proposal) = proposal else {
+            let is_valid = flushes::apply(shared, floors);
+            return acknowledge(link, call, is_valid && !self.router.has_absent_reader());
+        };
+        if let Some(floor) = flushes::answer_proposal(shared, link.node(), floors, proposal) {
+            respond(link, &Message::SyncAnswer(SyncAnswer { call, bytes: &floor.0.to_le_bytes() }));
+        } else {
+            // If the sender's clock is merely behind, its next attempt is in time.
+            respond(link, &Message::Clocks(shared.clocks()));
+            acknowledge(link, call, false);
+        }
     }
 
     /// Sends a report for operators.

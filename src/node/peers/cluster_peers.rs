@@ -34,7 +34,7 @@ use ringcached_ring::{KeyHash, NodeId};
 use ringcached_store::StoredItem;
 use ringcached_sync::Locked;
 use ringcached_transport::peers::Link;
-use ringcached_wire::{BULK_LANE, Flush, Message};
+use ringcached_wire::{BULK_LANE, Message};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use tracing::{info, warn};
@@ -224,22 +224,6 @@ impl ClusterPeers {
         if let Some(peer) = self.peers.get(node) {
             peer.send(|frame| message.encode(frame));
         }
-    }
-
-    /// Announces a flush of the keys with a prefix, which may be empty, to the given nodes. The
-    /// completion ends when all of them have applied it.
-    pub(crate) fn announce_flush(
-        &self,
-        prefix: &[u8],
-        floor: Version,
-        to: &[NodeId],
-        now: Timestamp,
-    ) -> Arc<Completion> {
-        if prefix.is_empty() {
-            self.note_flush_announced(floor);
-        }
-        let floor = floor.0;
-        self.call_all(to, now, |call| Message::Flush(Flush { call, floor, prefix }))
     }
 
     /// Notes that a flush up to this version was announced to all other nodes, or is being

@@ -3,6 +3,7 @@
 
 mod sender;
 
+use crate::flushes::FlushOrder;
 use crate::remotes::config::{RemoteTarget, RemotesConfig};
 use crate::remotes::{ClusterFacts, OutboxEvent, StaleReason};
 use crate::router::Router;
@@ -164,13 +165,8 @@ impl RelayLoop {
                  and may have lost invalidations"
             ),
         }
-        let Shared { store, cluster, remotes, .. } = &*self.shared;
-        let now = self.shared.now();
-        let others: Vec<NodeId> = cluster.peers.all().iter().map(|peer| peer.node).collect();
-        for prefix in region.prefixes().iter() {
-            cluster.announce_flush(prefix, store.flush_prefix(prefix, now), &others, now);
-        }
-        remotes.queue_drop(self.shared.cluster_time());
+        FlushOrder::for_remote(&self.shared, region.prefixes(), self.shared.now())
+            .announce(&self.shared);
     }
 
     fn tell_others(&self, report: OutboxReport) {

@@ -4,10 +4,11 @@ use crate::remotes::config::RemoteTarget;
 use crate::remotes::lookup::LookupSource;
 use crate::remotes::{ClusterProgress, Invalidation};
 use crate::shared::Shared;
+use crate::users::KeyPrefixes;
 use futures_util::future::LocalBoxFuture;
 use futures_util::stream::FuturesOrdered;
 use futures_util::{FutureExt, StreamExt};
-use ringcached_client::internal::{RemoteServer, ServerSoftware};
+use ringcached_client::internal::{KeyDump, RemoteServer, ServerSoftware};
 use ringcached_client::{ClientError, ErrorReplyKind};
 use ringcached_protocol::item::UriEncoded;
 use ringcached_wire::KeyChange;
@@ -15,6 +16,7 @@ use std::convert::Infallible;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, sleep_until};
 use tracing::{info, warn};
 
@@ -30,6 +32,9 @@ const HEARTBEAT_PERIOD: Duration = Duration::from_secs(1);
 /// The pause after a batch that was not full. It is all the delay that this node adds, and saves both
 /// sides a system call for each key.
 const BATCH_PAUSE: Duration = Duration::from_millis(5);
+
+/// The pause before a memcached whose crawler is busy is asked for its keys again.
+const DUMP_PAUSE: Duration = Duration::from_millis(200);
 
 const BATCH_KEYS_MAX: usize = 256;
 
@@ -66,6 +71,9 @@ struct RemoteConnection<'a> {
     target: &'a RemoteTarget,
     server: Arc<RemoteServer>,
     software: ServerSoftware,
+    address: &'a str,
+    /// A memcached lists its keys for one client at a time.
+    dump_turn: Semaphore,
 }
 
 /// What a server has answered.
@@ -89,7 +97,7 @@ impl<'a> RemoteConnection<'a> {
     async fn run(
         shared: &'a Shared,
         target: &'a RemoteTarget,
-        address: &str,
+        address: &'a str,
     ) -> Result<Infallible, RemoteError> {
         let access = target.remote().access.clone().timeout(TIMEOUT);
         let server = Arc::new(RemoteServer::open(&access, address).await?);
@@ -104,7 +112,8 @@ impl<'a> RemoteConnection<'a> {
             target.fleet_server().ok_or(RemoteError::NoCluster)?;
             server.has_meta_commands().await?.then_some(()).ok_or(RemoteError::TooOld)?;
         }
-        Ok(Self { shared, target, server, software }.send_for_ever().await?)
+        let dump_turn = Semaphore::new(1);
+        Ok(Self { shared, target, server, software, address, dump_turn }.send_for_ever().await?)
     }
 
     async fn send_for_ever(&self) -> Result<Infallible, ClientError> {
@@ -171,27 +180,76 @@ impl<'a> RemoteConnection<'a> {
     async fn send(&self, mut batch: Vec<Invalidation>) -> Result<(), ClientError> {
         // Only a memcached is sure not to have sent them itself.
         if self.software == ServerSoftware::Ringcached {
-            batch.retain(|entry| entry.change != KeyChange::FromRemote);
+            batch.retain(|entry| entry.change.of_each_key() != KeyChange::FromRemote);
         }
         if batch.iter().any(|entry| entry.key.is_none()) {
-            return self.flush().await;
+            return self.flush(self.target.prefixes()).await;
         }
-        let mut keys: Vec<&[u8]> = batch.iter().filter_map(|entry| entry.key.as_deref()).collect();
+        let mut keys = Vec::new();
+        let mut prefixes = Vec::new();
+        for entry in &batch {
+            let key = entry.key.as_deref().unwrap_or_default();
+            if entry.change.is_of_prefix() {
+                prefixes.extend(self.target.prefixes().within(key));
+            } else {
+                keys.push(key);
+            }
+        }
+        self.delete(keys).await?;
+        if prefixes.is_empty() { Ok(()) } else { self.flush(&KeyPrefixes::of(prefixes)).await }
+    }
+
+    async fn delete(&self, mut keys: Vec<&[u8]>) -> Result<(), ClientError> {
         keys.retain(|key| RemoteServer::can_name(key));
         keys.sort_unstable();
         keys.dedup();
         self.server.delete(&keys, self.software).await
     }
 
-    async fn flush(&self) -> Result<(), ClientError> {
-        for prefix in self.target.prefixes().iter() {
-            let command = match self.software {
-                ServerSoftware::Memcached => "flush_all".to_owned(),
-                ServerSoftware::Ringcached => format!("remote flush {}", UriEncoded(prefix)),
-            };
-            self.server.command(command.trim_end()).await?;
+    async fn flush(&self, keys: &KeyPrefixes) -> Result<(), ClientError> {
+        if self.software == ServerSoftware::Ringcached {
+            for prefix in keys.iter() {
+                let command = format!("remote flush {}", UriEncoded(prefix));
+                self.server.command(command.trim_end()).await?;
+            }
+        } else if keys.are_all() || !self.delete_listed(keys).await? {
+            self.server.command("flush_all").await?;
         }
         Ok(())
+    }
+
+    /// Deletes keys one by one, because a memcached cannot flush a prefix. Returns false if it does not
+    /// list them.
+    async fn delete_listed(&self, keys: &KeyPrefixes) -> Result<bool, ClientError> {
+        let _turn = self.dump_turn.acquire().await;
+        let access = self.target.remote().access.clone().timeout(TIMEOUT);
+        let mut dump = loop {
+            match KeyDump::open(&access, self.address).await {
+                Err(ClientError::Refused(reply)) if reply.line().starts_with("BUSY") => {
+                    sleep(DUMP_PAUSE).await;
+                }
+                Err(ClientError::Refused(reply)) if reply.line().ends_with("not allowed") => {
+                    let address = self.address;
+                    warn!(
+                        "flushing all of {address} to remove {keys}, because -X forbids listing them"
+                    );
+                    return Ok(false);
+                }
+                dump => break dump?,
+            }
+        };
+        let mut batch = Vec::new();
+        loop {
+            let next = dump.next_key().await?;
+            if next.is_none() || batch.len() == BATCH_KEYS_MAX {
+                self.delete(batch.iter().map(Vec::as_slice).collect()).await?;
+                batch.clear();
+            }
+            let Some(dumped) = next else { return Ok(true) };
+            if keys.cover(&dumped.key) {
+                batch.push(dumped.key);
+            }
+        }
     }
 
     async fn send_heartbeat(&self) -> Result<Answered, ClientError> {

@@ -16,7 +16,7 @@ pub(crate) struct Invalidation {
     /// When the change was made.
     pub(crate) made: Timestamp,
     pub(crate) change: KeyChange,
-    /// None for a flush of all keys that the target is told about.
+    /// The key, or the prefix of a flush. None for a flush of all keys that the target is told about.
     pub(crate) key: Option<Arc<[u8]>>,
 }
 

@@ -153,7 +153,11 @@ impl RemoteTarget {
             }
             RemoteKind::Region { invalidate_on: InvalidateOn::Writes, .. } => KeyChange::Write,
         };
-        change <= last && key.is_none_or(|key| self.prefixes().cover(key))
+        let is_shared = |key| {
+            self.prefixes().cover(key)
+                || change.is_of_prefix() && self.prefixes().within(key).next().is_some()
+        };
+        change.of_each_key() <= last && key.is_none_or(is_shared)
     }
 
     /// Whether it is told of some writes, but not of all.

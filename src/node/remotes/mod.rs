@@ -157,7 +157,7 @@ impl Remotes {
         }
     }
 
-    /// Notes that items were dropped for the sake of another cluster. The fleet may have them too.
+    /// Notes that all items were dropped for the sake of another cluster. The fleet may have them too.
     pub(crate) fn queue_drop(&self, now: Timestamp) {
         self.state.locked().outbox.push(None, KeyChange::FromRemote, now);
         self.queued.notify_waiters();

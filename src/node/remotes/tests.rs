@@ -154,6 +154,17 @@ fn a_region_is_told_of_the_changes_that_it_has_asked_for_and_never_of_its_own() 
 }
 
 #[test]
+fn a_region_is_told_of_a_flushed_prefix_as_far_as_it_is_shared() {
+    let shared = KeyPrefixes::of(["app:a", "app:b", "user:"].map(str::as_bytes));
+    assert!(shared.within(b"app:").eq([b"app:a", b"app:b"]));
+    assert!(shared.within(b"user:7").eq([b"user:7"]));
+    let target = &config(InvalidateOn::Deletes).targets()[0];
+    assert!(target.wants(Some(b"k1"), KeyChange::Flush));
+    assert!(!target.wants(Some(b"other"), KeyChange::Flush));
+    assert!(!target.wants(Some(b"k1"), KeyChange::FlushFromRemote));
+}
+
+#[test]
 fn a_replica_delivers_what_its_dead_primary_had_not() {
     let mut cluster = OutboxCluster::new(2);
     cluster.delete("k1", &[0, 1]);

@@ -1,9 +1,11 @@
-//! The background thread that removes expired items, and reports evictions and flushes to watchers.
+//! The background thread that removes expired items, carries out delayed flushes of prefixes, and
+//! reports evictions and flushes to watchers.
 
+use crate::flushes;
 use crate::shared::Shared;
 use crate::statistics::node_report::{find_large_keys, sample_counters};
-use ringcached_protocol::item::Timestamp;
-use ringcached_protocol::memcache::ChangeNotice;
+use ringcached_protocol::item::{Timestamp, Version};
+use ringcached_protocol::memcache::{ChangeNotice, PrefixBucket};
 use ringcached_store::Store;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -39,7 +41,7 @@ impl CrawlerThread {
         let run = move || {
             let pause = Duration::from_secs(1) / ROUNDS_PER_S;
             let mut rounds = 0;
-            let mut announced = 0;
+            let mut announced = AnnouncedFlushes::default();
             let mut due = shared.now() + pause;
             while let Err(RecvTimeoutError::Timeout) = stop_signal.recv_timeout(pause) {
                 let now = shared.now();
@@ -47,10 +49,13 @@ impl CrawlerThread {
                 // The panic was already reported. The thread must go on, or expired items would
                 // stay.
                 let outcome = catch_unwind(AssertUnwindSafe(|| {
+                    flushes::run_due(&shared, now);
                     round(&shared.store, now);
                     shared.report_evictions(now);
-                    let is_first = rounds % ROUNDS_PER_S == 0;
-                    announce_flush(&shared, &mut announced, is_first, now);
+                    announced.catch_up(&shared, now);
+                    if rounds % ROUNDS_PER_S == 0 {
+                        shared.watch.announce(ChangeNotice::None, now);
+                    }
                     shared.log_first_eviction();
                     sample_counters(&shared);
                     if rounds == 0 {
@@ -69,15 +74,25 @@ impl CrawlerThread {
     }
 }
 
-/// Tells clients that keep copies of items if there are more flushes than were `announced`. If
-/// not, `says_alive` tells them that this node still watches over their copies.
-fn announce_flush(shared: &Shared, announced: &mut u64, says_alive: bool, now: Timestamp) {
-    let flushes = shared.store.flushes(now);
-    if flushes > *announced {
-        shared.watch.announce(ChangeNotice::All, now);
-        *announced = flushes;
-    } else if says_alive {
-        shared.watch.announce(ChangeNotice::None, now);
+/// The flushes that clients with copies of items have been told of.
+#[derive(Default)]
+struct AnnouncedFlushes {
+    floor: Version,
+    prefix_flushes: u64,
+}
+
+impl AnnouncedFlushes {
+    fn catch_up(&mut self, shared: &Shared, now: Timestamp) {
+        let store = &shared.store;
+        let latest = Self { floor: store.flush_floor(now), prefix_flushes: store.prefix_flushes() };
+        if latest.floor > self.floor {
+            shared.watch.announce(ChangeNotice::All, now);
+        } else if latest.prefix_flushes > self.prefix_flushes {
+            store.prefix_floors_since(self.prefix_flushes, &mut |prefix, _| {
+                shared.watch.announce(ChangeNotice::Prefix(PrefixBucket::of(prefix)), now);
+            });
+        }
+        *self = latest;
     }
 }
 

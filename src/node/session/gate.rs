@@ -7,7 +7,7 @@ use super::client::{ClientContext, Step, answer};
 use super::login::{CREDENTIALS_BYTES_MAX, Login, credentials};
 use super::permissions::{self, Denial};
 use crate::rate_limit::Allowance;
-use crate::users::{ActiveUser, Users};
+use crate::users::{ActiveUser, Rights, Users};
 use ringcached_net::Output;
 use ringcached_protocol::item::{Get, Op, Request, Wanted};
 use ringcached_protocol::memcache::binary::{
@@ -95,6 +95,12 @@ impl Gate {
     #[inline]
     fn user(&self) -> Option<&Arc<ActiveUser>> {
         self.login.as_ref()?.user()
+    }
+
+    /// None if the client needs no rights, or has yet to log in.
+    #[inline]
+    pub(super) fn rights(&self) -> Option<&Rights> {
+        self.user().map(|user| &user.user.rights)
     }
 
     pub(super) fn is_admin(&self) -> bool {

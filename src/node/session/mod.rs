@@ -392,7 +392,7 @@ impl InputState {
                 Step::FlushReplies(0)
             }
             Ok(Command::Admin(command)) => {
-                let sequel = admin::text(batch, command, out);
+                let sequel = admin::text(batch, self.gate.as_deref(), command, out);
                 self.follow(client, sequel, used, out)
             }
             Ok(Command::MetaNoop) => {
@@ -431,7 +431,7 @@ impl InputState {
                 binary::reply::status(out.bytes(), &request.header, Status::Unknown);
                 return Step::Skip { used, rest: request.value_len };
             }
-            let sequel = admin::binary(batch, &request, out);
+            let sequel = admin::binary(batch, self.gate.as_deref(), &request, out);
             self.follow(client, sequel, used, out)
         });
         self.note_step(step)

@@ -1,7 +1,7 @@
 //! Which rights a request needs.
 
 use crate::users::{CommandGroup, CommandGroups, Rights};
-use ringcached_protocol::item::{Key, uri_decoded};
+use ringcached_protocol::item::{KEY_BYTES_MAX, Key, uri_decoded};
 use ringcached_protocol::memcache::Tokens;
 use ringcached_protocol::memcache::binary::{BinaryRequest, Verb};
 use ringcached_protocol::memcache::meta::MetaCommand;
@@ -46,17 +46,16 @@ pub(super) fn denial(
     command: &Command<'_>,
     key: Option<Key<'_>>,
 ) -> Option<Denial> {
-    let missing = rights.commands.first_missing(groups_of(command));
+    let missing = rights.commands.first_missing(groups_of(rights, command));
     if let Some(group) = missing {
         return Some(Denial::Commands(group));
     }
     let may_use_keys = match command {
         _ if rights.keys.are_all() => true,
         Command::Read(read) => read.keys.into_iter().all(|key| rights.keys.cover(key)),
-        Command::Admin(AdminCommand::Remote(RemoteCommand::Flush(prefix))) => {
-            let prefix = str::from_utf8(prefix).ok().and_then(uri_decoded);
-            prefix.is_some_and(|prefix| rights.keys.cover(&prefix))
-        }
+        Command::Admin(
+            AdminCommand::FlushPrefix(prefix) | AdminCommand::Remote(RemoteCommand::Flush(prefix)),
+        ) => decoded_prefix(prefix).is_some_and(|prefix| rights.keys.cover(&prefix)),
         // Without a valid key, the command gets its usual error.
         _ => key.is_none_or(|key| rights.keys.cover(key.bytes())),
     };
@@ -70,7 +69,8 @@ pub(super) fn denial_of_binary(rights: &Rights, request: &BinaryRequest<'_>) -> 
         Verb::Get { .. } => READ_AND_WRITE,
         Verb::Touch | Verb::Store(_) | Verb::Extend(_) | Verb::Delete | Verb::Count(_) => WRITE,
         Verb::Stat => groups_of_stats(Tokens::new(request.key)),
-        Verb::Flush | Verb::Verbosity => ADMIN,
+        Verb::Flush => groups_of_flush(rights),
+        Verb::Verbosity => ADMIN,
         Verb::Quit | Verb::Noop | Verb::Version | Verb::SaslList | Verb::SaslAuth => NONE,
     };
     if let Some(group) = rights.commands.first_missing(needed) {
@@ -80,7 +80,17 @@ pub(super) fn denial_of_binary(rights: &Rights, request: &BinaryRequest<'_>) -> 
     (!may_use_key).then_some(Denial::Key)
 }
 
-fn groups_of(command: &Command<'_>) -> CommandGroups {
+/// The prefix in a command; none if it is invalid.
+pub(super) fn decoded_prefix(encoded: &[u8]) -> Option<Vec<u8>> {
+    uri_decoded(str::from_utf8(encoded).ok()?).filter(|prefix| prefix.len() <= KEY_BYTES_MAX)
+}
+
+/// What it takes to flush whole prefixes of these rights. Whoever may write could delete each key.
+fn groups_of_flush(rights: &Rights) -> CommandGroups {
+    if rights.keys.are_all() || is_admin(rights) { ADMIN } else { WRITE }
+}
+
+fn groups_of(rights: &Rights, command: &Command<'_>) -> CommandGroups {
     match command {
         Command::Read(_) | Command::Meta(MetaCommand::Get(_) | MetaCommand::Debug { .. }) => {
             if command.reads() {
@@ -104,7 +114,14 @@ fn groups_of(command: &Command<'_>) -> CommandGroups {
             AdminCommand::Remote(_) => REMOTE,
             // These lines name no keys.
             AdminCommand::Watch(args) if (*args).eq([&b"changes"[..]]) => READ,
-            AdminCommand::FlushAll { .. }
+            AdminCommand::FlushAll { .. } => groups_of_flush(rights),
+            // There is only room for so many floors, so an application cannot make up prefixes.
+            AdminCommand::FlushPrefix(prefix)
+                if decoded_prefix(prefix).is_some_and(|it| rights.keys.name(&it)) =>
+            {
+                groups_of_flush(rights)
+            }
+            AdminCommand::FlushPrefix(_)
             | AdminCommand::Verbosity { .. }
             | AdminCommand::Shutdown(_)
             | AdminCommand::MemoryLimit { .. }

@@ -333,3 +333,72 @@ fn a_hashed_password_is_checked_once() {
     log_in(&mut after, "ann");
     assert_eq!(after.waits, 1, "new users have new hashes");
 }
+
+/// An operator and an application with the prefixes `a:` and `b:`, on a node with three items.
+fn operator_and_application() -> (Client, Client) {
+    let application = restricted("app", &[CommandGroup::Write], &["a:", "b:"]);
+    let (mut operator, _) = client_of([application, user("operator", "secret")]);
+    let mut application = operator.another();
+    log_in(&mut operator, "operator");
+    log_in(&mut application, "app");
+    assert_eq!(
+        operator.ask("ms a:1 0\r\n\r\nms b:1 0\r\n\r\nms c:1 0\r\n\r\n"),
+        "HD\r\n".repeat(3)
+    );
+    (operator, application)
+}
+
+fn present(operator: &mut Client) -> Vec<&'static str> {
+    let keys = ["a:1", "b:1", "c:1"].into_iter();
+    keys.filter(|key| operator.ask(&format!("mg {key}\r\n")) == "HD\r\n").collect()
+}
+
+#[test]
+fn the_flush_all_of_a_limited_user_empties_only_its_prefixes() {
+    let (mut operator, mut application) = operator_and_application();
+    assert_eq!(application.ask("flush_all\r\n"), "OK\r\n");
+    assert_eq!(present(&mut operator), ["c:1"]);
+
+    let (mut operator, _) = operator_and_application();
+    let mut binary = operator.another();
+    binary.send(&request(0x21, b"", b"PLAIN", b"\0app\0secret"));
+    assert_eq!(status_of(&binary.send(&request(0x08, b"", b"", b""))), 0);
+    assert_eq!(present(&mut operator), ["c:1"]);
+}
+
+#[test]
+fn a_delayed_flush_replaces_only_that_of_the_same_keys() {
+    let (mut operator, mut application) = operator_and_application();
+    operator.ask("flush_all 30\r\n");
+    application.ask("flush_all 10\r\nflush_all 20\r\n");
+    for left in [&["a:1", "b:1", "c:1"][..], &["c:1"], &[]] {
+        operator.wait_s(10);
+        crate::flushes::run_due(&operator.shared, operator.shared.now());
+        assert_eq!(present(&mut operator), left);
+    }
+}
+
+#[test]
+fn an_application_can_neither_use_up_the_floors_nor_run_out_of_them() {
+    let (mut operator, mut application) = operator_and_application();
+    for prefix in ["a:1", "a", "c:"] {
+        assert!(application.ask(&format!("flush_prefix {prefix}\r\n")).starts_with(DENIED));
+    }
+    for number in 0..ringcached_store::PREFIX_FLOORS_MAX {
+        assert_eq!(operator.ask(&format!("flush_prefix {number}:\r\n")), "OK\r\n");
+    }
+    assert!(operator.ask("flush_prefix c:\r\n").starts_with("SERVER_ERROR too many prefixes"));
+    assert_eq!(application.ask("flush_prefix a%3A\r\n"), "OK\r\n");
+    assert_eq!(present(&mut operator), ["b:1", "c:1"]);
+    assert_eq!(application.ask("flush_all\r\n"), "OK\r\n");
+    assert_eq!(present(&mut operator), ["c:1"]);
+}
+
+#[test]
+fn an_invalid_prefix_flushes_nothing() {
+    let (mut operator, _) = operator_and_application();
+    for prefix in ["", "a: b:", "%", &"a".repeat(251)] {
+        assert!(operator.ask(&format!("flush_prefix {prefix}\r\n")).starts_with("CLIENT_ERROR"));
+    }
+    assert_eq!(present(&mut operator).len(), 3);
+}

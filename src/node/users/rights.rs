@@ -1,11 +1,15 @@
 //! The rights of a user: which commands, for which keys.
 
+use ringcached_protocol::item::KEY_BYTES_MAX;
+use std::fmt;
+
 /// A group of commands that a user may or may not send.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CommandGroup {
     /// Commands that return items, such as `get` and `mg`.
     Read,
-    /// Commands that change items, such as `set`, `delete`, `incr` and `touch`.
+    /// Commands that change items, such as `set`, `delete`, `incr` and `touch`. If the user is limited
+    /// to some prefixes, also a `flush_all`, which empties only those.
     Write,
     /// `stats`, except for the topics that list keys or change something.
     Stats,
@@ -96,6 +100,10 @@ impl KeyPrefixes {
     #[must_use]
     pub fn of(prefixes: impl IntoIterator<Item = impl Into<Box<[u8]>>>) -> Self {
         let mut prefixes: Vec<Box<[u8]>> = prefixes.into_iter().map(Into::into).collect();
+        if prefixes.iter().any(|prefix| prefix.is_empty()) {
+            return Self::ALL;
+        }
+        prefixes.retain(|prefix| prefix.len() <= KEY_BYTES_MAX);
         prefixes.sort_unstable();
         prefixes.dedup_by(|next, before| next.starts_with(before));
         Self(Some(prefixes.into()))
@@ -114,6 +122,18 @@ impl KeyPrefixes {
         self.0.iter().flatten().map(|prefix| &**prefix).chain(of_all)
     }
 
+    /// Whether this is one of the prefixes.
+    pub(crate) fn name(&self, prefix: &[u8]) -> bool {
+        self.iter().any(|own| own == prefix)
+    }
+
+    /// The prefixes of those among these keys that begin with `prefix`.
+    pub(crate) fn within<'a>(&'a self, prefix: &'a [u8]) -> impl Iterator<Item = &'a [u8]> {
+        let overlapping =
+            self.iter().filter(|own| own.starts_with(prefix) || prefix.starts_with(own));
+        overlapping.map(move |own| own.max(prefix))
+    }
+
     /// Whether a key is one of these.
     #[inline]
     #[must_use]
@@ -122,6 +142,19 @@ impl KeyPrefixes {
         // Whatever lies between a prefix and a key that has it has this prefix too.
         let after = prefixes.partition_point(|prefix| **prefix <= *key);
         after > 0 && key.starts_with(&prefixes[after - 1])
+    }
+}
+
+impl fmt::Display for KeyPrefixes {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.0.as_deref() {
+            None => f.write_str("all keys"),
+            Some([]) => f.write_str("no keys"),
+            Some([first, others @ ..]) => {
+                write!(f, "the keys that begin with `{}`", first.escape_ascii())?;
+                others.iter().try_for_each(|prefix| write!(f, " or `{}`", prefix.escape_ascii()))
+            }
+        }
     }
 }
 

@@ -5,12 +5,14 @@
 //! | 64 | header: `ringwarm`, format, origin, time of writing, last flush, checksum |
 //! | … | chunks of items |
 //! | … | chunks of what the node has forgotten |
+//! | … | chunks of the floors of flushed prefixes |
 //! | 16 | the end: the head of an empty chunk |
 //!
 //! A chunk consists of the length of its items in bytes (4 bytes), their number (4), a checksum
 //! (8), and the items. An item consists of an [`ItemHead`] with the key, and the value. All numbers
 //! are little-endian. A chunk that claims no items has slots instead: for each, its number (4) and
-//! the highest version that was forgotten in it (8).
+//! the highest version that was forgotten in it (8). One that claims [`PREFIX_FLOORS`] items has
+//! floors: for each, its version (8), the length of its prefix (1) and the prefix.
 //!
 //! Each checksum is seeded with that of the header and the number of the chunk. So a chunk from
 //! another file, or from another place in the same file, is refused.
@@ -40,6 +42,9 @@ const ITEM_HEAD_BYTES: usize = 30;
 
 /// The greatest size of an item without its value.
 pub(super) const BESIDE_VALUE_BYTES_MAX: usize = ITEM_HEAD_BYTES + KEY_BYTES_MAX;
+
+/// In place of the number of items, marks a chunk of floors.
+pub(super) const PREFIX_FLOORS: u32 = u32::MAX;
 
 const HAS_CLUSTER: u32 = 1;
 const HAS_NODE: u32 = 2;

@@ -3,8 +3,9 @@
 
 use super::format::{
     BESIDE_VALUE_BYTES_MAX, CHUNK_HEAD_BYTES, ChecksumSeeds, ChunkHead, FileHeader, FileOrigin,
-    HEADER_BYTES, Item, ReadError, forgotten, item,
+    HEADER_BYTES, Item, PREFIX_FLOORS, ReadError, forgotten, item,
 };
+use crate::flushes;
 use crate::warm::format::WARM_CHUNK_BYTES;
 use ringcached_protocol::item::{HashedKey, ReplicatedItem, Timestamp};
 use ringcached_store::{INLINE_VALUE_BYTES_MAX, MergeOutcome, Store};
@@ -150,6 +151,10 @@ impl<'a, R: Read> Reading<'a, R> {
         sum.update(&body);
         if sum.digest() != head.sum {
             return Err(ReadError::Damaged);
+        }
+        if head.items == PREFIX_FLOORS {
+            self.store.raise_prefix_floors(&flushes::decode(&body).ok_or(ReadError::Damaged)?);
+            return Ok(());
         }
         let mut rest = &body[..];
         for _ in 0..head.items {

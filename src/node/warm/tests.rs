@@ -127,6 +127,22 @@ fn all_items_are_read_as_they_were_written() {
 }
 
 #[test]
+fn a_node_of_a_cluster_remembers_its_flushed_prefixes() {
+    let before = mixed();
+    before.flush_prefixes(&[b"pl"], before.next_floor(NOW));
+    let origin = FileOrigin { cluster: Some(1), node: Some(NodeId(1)) };
+    let header = FileHeader { origin, ..header(&before) };
+    let mut bytes = Vec::new();
+    write(&before, &header, NOW, NOW, |_| true, || false, &mut bytes).unwrap();
+    let after = empty();
+    let wanted = Requirements { origin, ..wanted(NOW) };
+    assert_eq!(read(&bytes[..], bytes.len() as u64, &wanted, &after).unwrap().items, 3);
+    let key = HashedKey::new(SEED, Key::new(b"plain").unwrap());
+    assert_eq!(after.merge(key, NOW, &item(1, b"value")), MergeOutcome::Outdated);
+    assert_eq!(after.forgotten().highest(0), Version::ZERO, "no other key is in doubt");
+}
+
+#[test]
 fn many_chunks_are_read() {
     let before = empty();
     let after = empty();

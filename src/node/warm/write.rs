@@ -1,11 +1,13 @@
 //! Writes the items in the memory to a warm file.
 
 use super::format::{
-    ChecksumSeeds, ChunkHead, FORGOTTEN_BYTES, FileHeader, ItemHead, append_forgotten,
+    ChecksumSeeds, ChunkHead, FORGOTTEN_BYTES, FileHeader, ItemHead, PREFIX_FLOORS,
+    append_forgotten,
 };
 use crate::warm::format::WARM_CHUNK_BYTES;
 use ringcached_protocol::item::{Key, Meta, Timestamp, Version};
 use ringcached_store::{FullWalk, Store, StoredItem};
+use ringcached_wire::PrefixFlush;
 use std::io::{self, Write};
 use std::mem;
 
@@ -57,14 +59,16 @@ pub(super) fn write(
     // Only a node of a cluster meets other copies. The walk has forgotten the expired items.
     let mut slots = Vec::new();
     for slot in (0..store.slots()).filter(|&slot| header.origin.cluster.is_some() && keeps(slot)) {
-        // The file has no flushes of prefixes, so their items count as forgotten.
-        let version = store.forgotten().highest(slot).max(store.highest_prefix_floor());
+        let version = store.forgotten().highest(slot);
         if version > Version::ZERO {
             append_forgotten(slot, version, &mut slots);
         }
     }
     for slots in slots.chunks(WARM_CHUNK_BYTES / FORGOTTEN_BYTES * FORGOTTEN_BYTES) {
         writing.chunk_of(0, &[slots])?;
+    }
+    if header.origin.cluster.is_some() {
+        writing.prefix_floors(store)?;
     }
     writing.chunk_of(0, &[])?;
     Ok(writing.written)
@@ -105,6 +109,17 @@ impl<W: Write, C: Fn() -> bool> Writing<W, C> {
         }
         self.items += 1;
         if self.body.len() >= WARM_CHUNK_BYTES { self.end_chunk() } else { Ok(()) }
+    }
+
+    fn prefix_floors(&mut self, store: &Store) -> io::Result<()> {
+        let mut chunks = Vec::new();
+        store.prefix_floors_since(0, &mut |prefix, floor| {
+            let open = chunks.pop_if(|chunk: &mut Vec<u8>| chunk.len() < WARM_CHUNK_BYTES);
+            let mut chunk = open.unwrap_or_default();
+            PrefixFlush { prefix, floor }.append_to(&mut chunk);
+            chunks.push(chunk);
+        });
+        chunks.iter().try_for_each(|chunk| self.chunk_of(PREFIX_FLOORS, &[chunk]))
     }
 
     /// Writes the items of the next chunk, if there are any.

@@ -14,11 +14,20 @@ const BUCKET_BITS: u32 = 18;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeyBucket(u32);
 
+/// The keys with some prefix. It does not name the prefix, which may be another application's.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PrefixBucket {
+    len: usize,
+    bucket: KeyBucket,
+}
+
 /// Items that may have changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ChangeNotice {
     /// Those of one bucket.
     Bucket(KeyBucket),
+    /// Those of a prefix that was flushed.
+    Prefix(PrefixBucket),
     /// All items.
     All,
     /// None: the node only says that it is alive.
@@ -35,10 +44,28 @@ impl KeyBucket {
         Self((xxh3_64(key) >> (u64::BITS - BUCKET_BITS)) as u32)
     }
 
+    fn parse(number: &str) -> Option<Self> {
+        number.parse().ok().filter(|&it| (it as usize) < Self::COUNT).map(Self)
+    }
+
     /// The number of the bucket, below [`KeyBucket::COUNT`].
     #[must_use]
     pub fn index(self) -> usize {
         self.0 as usize
+    }
+}
+
+impl PrefixBucket {
+    /// The keys that begin with these bytes, and very few others.
+    #[must_use]
+    pub fn of(prefix: &[u8]) -> Self {
+        Self { len: prefix.len(), bucket: KeyBucket::of(prefix) }
+    }
+
+    /// Whether a key is one of these.
+    #[must_use]
+    pub fn covers(self, key: &[u8]) -> bool {
+        key.get(..self.len).is_some_and(|prefix| KeyBucket::of(prefix) == self.bucket)
     }
 }
 
@@ -54,10 +81,16 @@ impl ChangeNotice {
         match line.split_once("type=changed bucket=")?.1 {
             "all" => Some(Self::All),
             "none" => Some(Self::None),
-            number => {
-                let number = number.parse().ok().filter(|&it| (it as usize) < KeyBucket::COUNT)?;
-                Some(Self::Bucket(KeyBucket(number)))
-            }
+            rest => Some(match rest.strip_prefix("all prefix=") {
+                Some(prefix) => {
+                    let (len, bucket) = prefix.split_once(':')?;
+                    Self::Prefix(PrefixBucket {
+                        len: len.parse().ok()?,
+                        bucket: KeyBucket::parse(bucket)?,
+                    })
+                }
+                None => Self::Bucket(KeyBucket::parse(rest)?),
+            }),
         }
     }
 }
@@ -67,6 +100,7 @@ impl fmt::Display for ChangeNotice {
         f.write_str("type=changed bucket=")?;
         match self {
             Self::Bucket(bucket) => write!(f, "{}", bucket.0),
+            Self::Prefix(prefix) => write!(f, "all prefix={}:{}", prefix.len, prefix.bucket.0),
             Self::All => f.write_str("all"),
             Self::None => f.write_str("none"),
         }
@@ -81,7 +115,9 @@ mod tests {
     fn notices_are_read_as_written() {
         let bucket = KeyBucket::of(b"key");
         assert_eq!(bucket, KeyBucket((xxh3_64(b"key") >> 46) as u32));
-        for notice in [ChangeNotice::Bucket(bucket), ChangeNotice::All, ChangeNotice::None] {
+        let prefix = ChangeNotice::Prefix(PrefixBucket::of(b"app:"));
+        for notice in [prefix, ChangeNotice::Bucket(bucket), ChangeNotice::All, ChangeNotice::None]
+        {
             let line = format!("ts=1.500000 gid=7 {notice}\n");
             assert_eq!(ChangeNotice::parse(line.as_bytes()), Some(notice));
         }

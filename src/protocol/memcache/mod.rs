@@ -16,7 +16,7 @@ pub mod text;
 mod tokens;
 mod translate;
 
-pub use change::{ChangeNotice, KeyBucket};
+pub use change::{ChangeNotice, KeyBucket, PrefixBucket};
 pub use format::{ReplyFormat, ValueFormat};
 pub use key::KeyText;
 pub use line::{LINE_BYTES_MAX, Line, line_of};

@@ -8,6 +8,7 @@ mod memory_limit;
 mod misses;
 mod model;
 mod namespaces;
+mod prefix_flush;
 mod purge;
 mod replication;
 mod stress;

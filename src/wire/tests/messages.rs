@@ -2,11 +2,12 @@
 
 use crate::{
     Ack, Announce, ApplyPhase, Clocks, CompareDigests, CompareItems, Confirm, DecodeError,
-    EXECUTE_REQUESTS_MAX, Execute, Executed, FRAME_BYTES_MAX, Flush, ForwardedRequest, Frames,
-    Hello, Inspect, Inspected, Invalidate, KeyChange, LeaseRequest, Message, MirrorRequest,
-    MirrorTerms, NamespacesNotice, NamespacesVersion, NeverServed, OutboxReport, PathProbe,
-    PhaseApplied, QueuedChange, REPLICATE_ITEMS_MAX, ReadLease, RecentReads, ReplicaBody,
-    ReplicaItem, Replicate, Reply, Role, SyncAnswer, SyncDone, TargetProgress, append_frame,
+    EXECUTE_REQUESTS_MAX, Execute, Executed, FRAME_BYTES_MAX, Flush, FlushProposal,
+    ForwardedRequest, Frames, Hello, Inspect, Inspected, Invalidate, KeyChange, LeaseRequest,
+    Message, MirrorRequest, MirrorTerms, NamespacesNotice, NamespacesVersion, NeverServed,
+    OutboxReport, PathProbe, PhaseApplied, QueuedChange, REPLICATE_ITEMS_MAX, ReadLease,
+    RecentReads, ReplicaBody, ReplicaItem, Replicate, Reply, Role, SyncAnswer, SyncDone,
+    TargetProgress, append_frame,
 };
 use bytes::Bytes;
 use proptest::prelude::*;
@@ -165,8 +166,12 @@ fn golden() -> Vec<(Message<'static>, &'static str)> {
             r"\x10\x00\x00\x00\x06\t\xfb,\x01\x07\x08\x05\x05nodes\x01p",
         ),
         (
-            Message::Flush(Flush { call: 3, floor: 300, prefix: b"p" }),
-            r"\x07\x00\x00\x00\x07\x03\xfb,\x01\x01p",
+            Message::Flush(Flush {
+                call: 3,
+                floors: b"p",
+                proposal: Some(FlushProposal { deadline_ms: 4, queued: None }),
+            }),
+            r"\x07\x00\x00\x00\x07\x03\x01p\x01\x04\x00",
         ),
         (
             Message::ApplyPhase(ApplyPhase { call: Some(7), rings: b"rings" }),

@@ -1,7 +1,7 @@
-//! `flush_all` empties the whole cluster.
+//! `flush_all` empties the whole cluster, and `flush --prefix` a part of it.
 
 use crate::support::cluster::{listed, nodes};
-use crate::support::node::{Node, wait_until};
+use crate::support::node::{Node, assert_prints, wait_until};
 
 #[test]
 fn a_flush_empties_all_nodes() {
@@ -83,4 +83,26 @@ fn a_stalled_node_resurrects_no_flushed_item() {
             node.connect().ask(&format!("get key-{key}\r\n"), "END\r\n");
         }
     }
+}
+
+#[test]
+fn a_stalled_node_brings_back_no_item_of_a_flushed_prefix_and_loses_no_other() {
+    let nodes = nodes("flush-prefix", 3, "--profile local");
+    let mut client = nodes[0].connect();
+    for key in 0..50 {
+        client.ask(&format!("ms a:{key} 0\r\n\r\nms b:{key} 0\r\n\r\n"), "HD\r\nHD\r\n");
+    }
+    let flush = format!("flush --yes --server {} --prefix", nodes[0].address());
+    assert_prints(&format!("{flush}="), 2, "1 to 250 bytes");
+    nodes[2].stall();
+    assert_prints(&format!("{flush} a:"), 0, "begins with `a:`");
+    nodes[2].signal("CONT");
+    let check = |node: &Node| {
+        let mut client = node.connect();
+        (0..50)
+            .for_each(|key| client.ask(&format!("mg a:{key}\r\nmg b:{key}\r\n"), "EN\r\nHD\r\n"));
+    };
+    nodes.iter().rev().for_each(check);
+    wait_until("it is back", || nodes.iter().all(|node| listed(node) == 3));
+    nodes.iter().for_each(check);
 }

@@ -69,6 +69,8 @@ fn repeated_reads_stay_in_the_process() {
         assert_eq!(cache.get_or_fetch(&keys[3], hour, fetched).await?, "old");
         cache.set(&keys[4], "last", None).await?;
         wait_for_value(&cache, &keys[4], Some("last")).await?;
+        nodes[1].connect().ask("flush_prefix key-5\r\n", "OK\r\n");
+        wait_for_value(&cache, &keys[5], None).await?;
         nodes[1].connect().ask("flush_all\r\n", "OK\r\n");
         wait_for_value(&cache, &keys[4], None).await?;
         Ok(())

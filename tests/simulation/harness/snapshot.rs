@@ -14,6 +14,7 @@ pub(crate) struct Snapshot {
     /// When the content was copied, by the clock of its node.
     at: Option<Timestamp>,
     floor: Version,
+    prefix_floors: Vec<(Vec<u8>, Version)>,
     items: Vec<Item>,
     /// The highest forgotten version of each slot.
     forgotten: Vec<Version>,
@@ -40,6 +41,9 @@ impl World {
         let store = &up.shared.store;
         snapshot.at = Some(now);
         snapshot.floor = store.flush_floor(now);
+        store.prefix_floors_since(0, &mut |prefix, floor| {
+            snapshot.prefix_floors.push((prefix.to_vec(), floor));
+        });
         let mut walk = FullWalk::default();
         while store.list(&mut walk, now, |_, key, found| {
             let meta = found.meta();
@@ -62,6 +66,9 @@ impl World {
 impl Snapshot {
     pub(crate) fn restore_into(&self, store: &Store, seed: u64, now: Timestamp) {
         store.raise_floor(self.floor);
+        for (prefix, floor) in &self.prefix_floors {
+            store.raise_prefix_floors(&[(prefix, *floor)]);
+        }
         for (slot, &version) in (0..).zip(&self.forgotten) {
             store.forgotten().raise(slot, version);
         }

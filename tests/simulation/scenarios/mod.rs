@@ -17,6 +17,7 @@ mod namespaces;
 pub(crate) mod old_values;
 pub(crate) mod owners_down;
 pub(crate) mod periodic_check;
+mod prefix_flush;
 pub(crate) mod replica_reads;
 pub(crate) mod slot_transfer;
 pub(crate) mod stall;

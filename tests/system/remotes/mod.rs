@@ -34,6 +34,12 @@ fn a_region_drops_the_shared_keys_when_invalidations_are_lost() {
     run_scenario("losses");
 }
 
+#[test]
+#[ignore = "needs root and memcached"]
+fn a_flush_of_a_prefix_takes_only_its_keys_from_regions_and_old_servers() {
+    run_scenario("prefix");
+}
+
 fn run_scenario(name: &str) {
     require_root();
     for tool in ["python3", "ip", "memcached", "openssl"] {

@@ -444,6 +444,26 @@ def scenario_losses():
     assert eu.remotes()[0]["flushes"] == 0, "a flush went back"
 
 
+def scenario_prefix():
+    start_memcached(11)
+    start_memcached(12, "-X")
+    start_memcached(13)
+    eu = Region("eu", [21], '[fleets.old]\nservers = ["10.0.0.13:11211"]\n')
+    link = 'name = "us"\n[regions.eu]\nservers = ["10.0.0.21:11211"]\ninsecure = true\nkey-prefixes = ["a:shared:", "b:"]\n'
+    us = Region("us", US, link + '[fleets.old]\nservers = ["10.0.0.11:11211", "10.0.0.12:11211"]\n')
+    shared = [f"a:shared:{number}" for number in range(arguments.items)]
+    others = ["a:local", "b:1"]
+    expected = {21: ["old", "old"], 13: ["old", "old"], 11: [None, "old"], 12: [None, None]}
+    for server in expected:
+        Client(server).set_all([(key, "old") for key in shared + others])
+        eu.wait_until_delivered()
+    assert Client(1).ask("flush_prefix a:") == "OK"
+    for server, values in expected.items():
+        wait_until_gone(Client(server), shared)
+        us.wait_until_delivered()
+        assert Client(server).values(others) == values, server
+
+
 def percentile_99(samples):
     return 1000 * sorted(samples)[len(samples) * 99 // 100]
 

@@ -22,6 +22,7 @@ pub(crate) mod coordinator;
 mod digests;
 pub(crate) mod effects;
 mod fallback;
+mod floor_spreader;
 mod joining;
 mod knowledge;
 mod leases;
@@ -60,6 +61,7 @@ use announces::PendingAnnounces;
 use clocks::ClockWatch;
 use coordinator::Coordinator;
 use effects::EffectQueue;
+use floor_spreader::FloorSpreader;
 use joining::Joiner;
 use leaving::Leaver;
 use lifecycle::{Lifecycle, LifecycleInput};
@@ -121,6 +123,7 @@ pub struct Controller {
     announces: PendingAnnounces,
     clocks: ClockWatch,
     namespaces: NamespaceWatch,
+    floors: FloorSpreader,
     /// The secrets that this node has, and is going to announce.
     secrets: HeldSecrets<SecretId>,
     /// Whether the last tick reported so many reads to other owners that a long one would lose some.
@@ -151,6 +154,7 @@ impl Controller {
             executor: PeerExecutor::new(Rc::clone(&router), || {}),
             clocks: ClockWatch::new(info.node, started),
             namespaces: NamespaceWatch::new(shared, started),
+            floors: FloorSpreader::default(),
             secrets: info.secrets,
             reconciler: Reconciler::new(&config, info, shared, &router, started),
             follower,
@@ -295,6 +299,7 @@ impl Controller {
     /// See [`Controller::handle_event`].
     pub fn handle_linked(&mut self, link: &Arc<Link>) -> Result<(), RingError> {
         self.shared.cluster.linked(link);
+        self.floors.start_over(&self.shared, link.node(), &mut self.out);
         if !self.has_served() {
             // A peer that catches up must know that this node is no witness for it.
             self.out.reply(link, ControlReply::NeverServed);
@@ -521,6 +526,7 @@ impl Controller {
         self.reconciler.advance_syncs(input, now, &mut self.out);
         self.reconciler.greet_lost_nodes(others.len(), now, &mut self.out);
         self.reconciler.announce_flush_floor(now, &mut self.out);
+        self.floors.advance(&self.shared, &others, now, &mut self.out);
         self.reconciler.announce_orders(self.secrets, &mut self.out);
     }
 

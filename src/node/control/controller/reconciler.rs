@@ -18,11 +18,13 @@ use super::transmit::ControlCall;
 use super::view_publisher::ViewPublisher;
 use crate::authority::Authority;
 use crate::control::rediscovery::Rediscovery;
+use crate::flushes;
 use crate::peer_server::executor::SyncedBy;
 use crate::peers::barrier::Barrier;
 use crate::peers::overview::InfoVersion;
 use crate::router::Router;
 use crate::shared::Shared;
+use crate::users::KeyPrefixes;
 use ringcached_cluster::{
     AppliedRings, Fitness, HeldSecrets, Incompatibility, Member, MemberChange, MemberChangeKind,
     MemberEvent, NodeInfo, Primaries, RingPhase, RingState, SecretId,
@@ -270,8 +272,9 @@ impl Reconciler {
         }
         if self.shared.cluster.needs_flush_announcement(floor) {
             self.shared.cluster.note_flush_announced(floor);
+            let flush = ControlCall::Flush(flushes::encode(&KeyPrefixes::ALL, floor));
             // The flush was scheduled, so no client waits for the answers.
-            out.call(self.known.membership().live_others(), ControlCall::Flush(floor), now);
+            out.call(self.known.membership().live_others(), flush, now);
         }
         self.publish_overview();
     }

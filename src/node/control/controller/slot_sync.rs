@@ -6,6 +6,7 @@
 use super::digests::{ComparisonState, DigestComparison};
 use super::effects::EffectQueue;
 use super::transmit::ControlNotice;
+use crate::flushes;
 use crate::peers::overview::InfoVersion;
 use crate::peers::stale_slots::Marks;
 use crate::peers::transfers::{CheckState, SyncReason, SyncScope, TransferOutcome};
@@ -13,8 +14,6 @@ use crate::router::Router;
 use ringcached_cluster::Members;
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::NodeId;
-use ringcached_store::Store;
-use ringcached_wire::PrefixFlush;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::rc::Rc;
@@ -215,7 +214,7 @@ impl SlotSync {
                 let overview = cluster.overview();
                 let own_sequence = overview.info.as_ref().map_or(0, |info| info.sequence);
                 let live = encode_live_nodes(&overview.members, node);
-                let prefix_flushes = encode_prefix_flushes(&router.shared().store);
+                let prefix_flushes = flushes::encode_since(&router.shared().store, 0);
                 let done = ControlNotice::SyncDone {
                     announced,
                     ring,
@@ -229,12 +228,6 @@ impl SlotSync {
             !is_due
         });
     }
-}
-
-fn encode_prefix_flushes(store: &Store) -> Vec<u8> {
-    let mut list = Vec::new();
-    store.for_each_prefix_floor(|prefix, floor| PrefixFlush { prefix, floor }.append_to(&mut list));
-    list
 }
 
 fn encode_live_nodes(members: &Members, except: NodeId) -> Vec<u8> {

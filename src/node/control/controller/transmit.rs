@@ -51,7 +51,8 @@ pub(crate) enum ControlCall {
     Announce(Vec<u8>),
     /// An encoded ring. It is large, so all calls of a phase share it.
     ApplyPhase(Rc<[u8]>),
-    Flush(Version),
+    /// An encoded list of floors.
+    Flush(Vec<u8>),
     /// Tests whether a packet with this padding gets through.
     PathProbe(&'static [u8]),
     LeaseRequest {
@@ -151,7 +152,7 @@ impl ControlCall {
         match self {
             Self::Announce(info) => Message::Announce(Announce { call, info }),
             Self::ApplyPhase(rings) => Message::ApplyPhase(ApplyPhase { call: Some(call), rings }),
-            Self::Flush(floor) => Message::Flush(Flush { call, floor: floor.0, prefix: b"" }),
+            Self::Flush(floors) => Message::Flush(Flush { call, floors, proposal: None }),
             Self::PathProbe(padding) => Message::PathProbe(PathProbe { call, padding }),
             &Self::LeaseRequest { term_ms, wants_reads } => {
                 Message::LeaseRequest(LeaseRequest { call, term_ms, wants_reads })

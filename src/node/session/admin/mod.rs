@@ -13,9 +13,11 @@ mod watching;
 
 use super::batch::RequestBatch;
 use super::client::{ClientContext, answer};
+use super::gate::Gate;
 use crate::observe::watch::Watcher;
 use crate::settings::{MEMORY_BYTES_MAX, VERSION};
 use crate::shared::ShutdownMode;
+use crate::users::KeyPrefixes;
 use item_dump::ItemDump;
 use ringcached_net::Output;
 use ringcached_protocol::memcache::binary::{self, BinaryRequest, Status, Verb};
@@ -44,13 +46,17 @@ pub(super) enum Sequel {
 /// Executes a text command.
 pub(super) fn text(
     batch: &mut RequestBatch<'_>,
+    gate: Option<&Gate>,
     admin: &AdminCommand<'_>,
     out: &mut Output,
 ) -> Sequel {
     let client = batch.client();
     match *admin {
         AdminCommand::FlushAll { delay, noreply } => {
-            return flush::text(batch, delay, noreply, out);
+            return flush::text(batch, keys_of(gate), delay, noreply, out);
+        }
+        AdminCommand::FlushPrefix(prefix) => {
+            return flush::prefix(batch, keys_of(gate), prefix, out);
         }
         AdminCommand::Version => {
             let line = [b"VERSION ", VERSION.as_bytes(), reply::CRLF].concat();
@@ -80,6 +86,7 @@ pub(super) fn text(
 /// Executes a binary command.
 pub(super) fn binary(
     batch: &mut RequestBatch<'_>,
+    gate: Option<&Gate>,
     request: &BinaryRequest<'_>,
     out: &mut Output,
 ) -> Sequel {
@@ -90,7 +97,7 @@ pub(super) fn binary(
             binary::reply::status_unless_quiet(out.bytes(), request, Status::Done);
             return Sequel::Close;
         }
-        Verb::Flush => return flush::binary(batch, request, out),
+        Verb::Flush => return flush::binary(batch, keys_of(gate), request, out),
         Verb::Version => binary::reply::value(out.bytes(), header, 0, VERSION.as_bytes()),
         Verb::Verbosity => {
             set_verbosity(client, request.extra_32(0).into());
@@ -107,6 +114,11 @@ pub(super) fn binary(
         _ => binary::reply::status(out.bytes(), header, Status::Done),
     }
     Sequel::Continue
+}
+
+/// The keys that a client has access to.
+fn keys_of(gate: Option<&Gate>) -> &KeyPrefixes {
+    gate.and_then(Gate::rights).map_or(&KeyPrefixes::ALL, |rights| &rights.keys)
 }
 
 fn refresh_certificates(client: ClientContext<'_>) -> &'static [u8] {

@@ -2,12 +2,14 @@
 //! requests.
 
 use super::Sequel;
-use crate::forward::FlushOrder;
+use super::flush::TOO_MANY_PREFIXES;
+use crate::flushes::FlushOrder;
 use crate::remotes::first_version_after;
 use crate::session::batch::RequestBatch;
 use crate::session::client::{ClientContext, answer};
+use crate::session::permissions::decoded_prefix;
+use crate::users::KeyPrefixes;
 use ringcached_net::Output;
-use ringcached_protocol::item::{KEY_BYTES_MAX, uri_decoded};
 use ringcached_protocol::memcache::ReplyFormat;
 use ringcached_protocol::memcache::text::{Refusal, RegionHeartbeat, RemoteCommand, reply};
 use ringcached_ring::NodeId;
@@ -73,8 +75,7 @@ fn flush(batch: &mut RequestBatch<'_>, encoded: &[u8], out: &mut Output) -> Sequ
     let client = batch.client();
     let shared = client.shared();
     let format = ReplyFormat::Line { noreply: false };
-    let prefix = str::from_utf8(encoded).ok().and_then(uri_decoded);
-    let Some(prefix) = prefix.filter(|prefix| prefix.len() <= KEY_BYTES_MAX) else {
+    let Some(prefix) = decoded_prefix(encoded) else {
         answer(false, Refusal::BadLine.reply(), out);
         return Sequel::Continue;
     };
@@ -86,23 +87,23 @@ fn flush(batch: &mut RequestBatch<'_>, encoded: &[u8], out: &mut Output) -> Sequ
         format.render_failure(failure, out.bytes());
         return Sequel::Continue;
     }
+    if !shared.store.has_room_to_flush(&prefix) {
+        answer(false, TOO_MANY_PREFIXES, out);
+        return Sequel::Continue;
+    }
+    let keys = KeyPrefixes::of([&*prefix]);
     if let Some(requester) = client.requester("remote flush") {
-        let keys = match prefix.escape_ascii().to_string() {
-            prefix if prefix.is_empty() => "all keys".to_owned(),
-            prefix => format!("the keys that begin with `{prefix}`"),
-        };
         warn!(
             "dropping {keys}, because the cluster of {requester} was flushed or has lost invalidations"
         );
     }
-    let floor = shared.store.flush_prefix(&prefix, client.now());
-    shared.remotes.queue_drop(shared.cluster_time());
+    let order = FlushOrder::for_remote(shared, &keys, client.now());
     let from = out.bytes().len();
     answer(false, reply::OK, out);
     if !client.router().is_clustered() {
         return Sequel::Continue;
     }
-    batch.await_flush(FlushOrder { prefix, floor }, &format, from..out.bytes().len());
+    batch.await_flush(order, &format, from..out.bytes().len());
     Sequel::EndBatch
 }
 

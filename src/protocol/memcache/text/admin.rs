@@ -15,6 +15,8 @@ pub enum AdminCommand<'a> {
         /// Whether the reply is suppressed.
         noreply: bool,
     },
+    /// `flush_prefix PREFIX`: flush the items with this prefix, which is encoded as in a URI.
+    FlushPrefix(&'a [u8]),
     /// `version`: ask for the server's version.
     Version,
     /// `verbosity`: set the verbosity of the log.
@@ -116,6 +118,10 @@ impl<'a> AdminCommand<'a> {
             b"version" => Ok(Self::Version),
             b"stats" => Ok(Self::Stats(words)),
             b"flush_all" => Ok(flush_all(words)),
+            b"flush_prefix" => match (words.next(), words.next()) {
+                (Some(prefix), None) => Ok(Self::FlushPrefix(prefix)),
+                _ => Err(Refusal::BadLine),
+            },
             b"verbosity" => verbosity(words),
             b"quit" => Ok(Self::Quit),
             b"shutdown" => Ok(Self::Shutdown(words.next())),

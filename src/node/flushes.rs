@@ -1,0 +1,185 @@
+//! Applies flushes to this node, and words them for the others. Waiting for those is up to the caller.
+//!
+//! A flush of prefixes takes two rounds. The first proposes a floor, and each node raises it above all
+//! its own versions. The second spreads the highest of those floors. One round would not do, because
+//! every flush moves the versions ahead of the time: while one application's flush is on its way, no
+//! node can tell how high the versions of another application's items are elsewhere.
+
+use crate::peers::completion::Completion;
+use crate::shared::Shared;
+use crate::users::KeyPrefixes;
+use ringcached_protocol::item::{KEY_BYTES_MAX, Timestamp, VERSION_UNIX_MS_MAX, Version};
+use ringcached_ring::NodeId;
+use ringcached_store::Store;
+use ringcached_sync::Locked;
+use ringcached_wire::{Flush, FlushProposal, KeyChange, Message, PrefixFlush, QueuedChange};
+use std::sync::Arc;
+
+/// How long a proposal is valid. It takes longer than that to declare its receiver down, and so the
+/// client is still waiting for its reply.
+const PROPOSAL_MS: u64 = 1000;
+
+/// A flush that this node has applied.
+#[derive(Debug)]
+pub(crate) struct FlushOrder {
+    keys: KeyPrefixes,
+    floor: Version,
+    queued: Option<QueuedChange>,
+}
+
+impl FlushOrder {
+    /// Flushes keys for a client, now or at a later time. That replaces a flush of the same keys that
+    /// is still to come. Returns none if the time has not come yet.
+    pub(crate) fn for_client(
+        shared: &Shared,
+        keys: &KeyPrefixes,
+        at: Timestamp,
+        now: Timestamp,
+    ) -> Option<Self> {
+        let store = &shared.store;
+        if keys.are_all() {
+            shared.remotes.queue_flush(store.version_time(at), store.version_time(now));
+            return Some(Self::of_all(store.flush(at, now)?));
+        }
+        // One that is due must not be replaced.
+        run_due(shared, now);
+        let mut scheduled = shared.scheduled_flushes.locked();
+        scheduled.retain(|(other, _)| other != keys);
+        if at > now {
+            scheduled.push((keys.clone(), at));
+            return None;
+        }
+        drop(scheduled);
+        Some(Self::of_prefixes(shared, keys, KeyChange::Flush, now))
+    }
+
+    /// Flushes keys for the sake of another cluster. No region is told of it.
+    pub(crate) fn for_remote(shared: &Shared, keys: &KeyPrefixes, now: Timestamp) -> Self {
+        if !keys.are_all() {
+            return Self::of_prefixes(shared, keys, KeyChange::FlushFromRemote, now);
+        }
+        let floor = shared.store.next_floor(now);
+        shared.store.raise_floor(floor);
+        shared.remotes.queue_drop(shared.store.version_time(now));
+        Self::of_all(floor)
+    }
+
+    fn of_all(floor: Version) -> Self {
+        Self { keys: KeyPrefixes::ALL, floor, queued: None }
+    }
+
+    fn of_prefixes(shared: &Shared, keys: &KeyPrefixes, change: KeyChange, now: Timestamp) -> Self {
+        let store = &shared.store;
+        let prefixes: Vec<&[u8]> = keys.iter().collect();
+        let mut queued = None;
+        for prefix in &prefixes {
+            queued = shared.remotes.queue(prefix, change, store.version_time(now)).or(queued);
+        }
+        let floor = store.flush_prefixes(&prefixes, store.next_floor(now));
+        Self { keys: keys.clone(), floor, queued }
+    }
+
+    /// The terms of a first round that begins now. A flush of all items has no such round.
+    pub(crate) fn proposal(&self, shared: &Shared) -> Option<FlushProposal> {
+        let deadline_ms = shared.cluster_time().unix_ms() + PROPOSAL_MS;
+        (!self.keys.are_all()).then_some(FlushProposal { deadline_ms, queued: self.queued })
+    }
+
+    /// Takes over the floor that another node has chosen, if it is higher.
+    pub(crate) fn raise(&mut self, shared: &Shared, floor: Version) {
+        self.floor = self.floor.max(floor);
+        apply(shared, &self.floors());
+    }
+
+    /// Calls these nodes.
+    pub(crate) fn send(
+        &self,
+        shared: &Shared,
+        proposal: Option<FlushProposal>,
+        to: &[NodeId],
+    ) -> Arc<Completion> {
+        if self.keys.are_all() {
+            shared.cluster.note_flush_announced(self.floor);
+        }
+        let floors = &self.floors();
+        shared
+            .cluster
+            .call_all(to, shared.now(), |call| Message::Flush(Flush { call, floors, proposal }))
+    }
+
+    /// Tells the other nodes without waiting for them. Their controllers see to the second round.
+    pub(crate) fn announce(&self, shared: &Shared) {
+        let others: Vec<NodeId> = shared.cluster.peers.all().iter().map(|peer| peer.node).collect();
+        self.send(shared, self.proposal(shared), &others);
+    }
+
+    fn floors(&self) -> Vec<u8> {
+        encode(&self.keys, self.floor)
+    }
+}
+
+/// Carries out the delayed flushes of prefixes whose time has come.
+pub(crate) fn run_due(shared: &Shared, now: Timestamp) {
+    for (keys, _) in shared.scheduled_flushes.locked().extract_if(.., |(_, at)| *at <= now) {
+        FlushOrder::of_prefixes(shared, &keys, KeyChange::Flush, now).announce(shared);
+    }
+}
+
+/// Applies another node's list of floors. Returns false, and applies nothing, if it is invalid.
+pub(crate) fn apply(shared: &Shared, list: &[u8]) -> bool {
+    let Some(mut floors) = decode(list) else { return false };
+    for (_, floor) in floors.extract_if(.., |(prefix, _)| prefix.is_empty()) {
+        shared.apply_flush(floor);
+    }
+    shared.store.raise_prefix_floors(&floors);
+    true
+}
+
+/// Applies the first round of a flush. Returns this node's floor, unless the proposal is late or invalid.
+pub(crate) fn answer_proposal(
+    shared: &Shared,
+    from: NodeId,
+    list: &[u8],
+    proposal: FlushProposal,
+) -> Option<Version> {
+    let time = shared.cluster_time();
+    if time.unix_ms() > proposal.deadline_ms {
+        apply(shared, list);
+        return None;
+    }
+    let floors = decode(list)?;
+    let prefixes: Vec<&[u8]> = floors.iter().map(|&(prefix, _)| prefix).collect();
+    if let Some(queued) = proposal.queued {
+        for prefix in &prefixes {
+            shared.remotes.keep(from, prefix, queued, time);
+        }
+    }
+    let least = floors.first().map_or(Version::ZERO, |&(_, floor)| floor);
+    Some(shared.store.flush_prefixes(&prefixes, least))
+}
+
+/// The list of one floor for all these keys.
+pub(crate) fn encode(keys: &KeyPrefixes, floor: Version) -> Vec<u8> {
+    let mut list = Vec::new();
+    keys.iter().for_each(|prefix| PrefixFlush { prefix, floor }.append_to(&mut list));
+    list
+}
+
+/// The list of what [`Store::prefix_floors_since`] shows.
+pub(crate) fn encode_since(store: &Store, flushes: u64) -> Vec<u8> {
+    let mut list = Vec::new();
+    store.prefix_floors_since(flushes, &mut |prefix, floor| {
+        PrefixFlush { prefix, floor }.append_to(&mut list);
+    });
+    list
+}
+
+/// Reads a list of floors. Returns none if no valid clock or key can have led to one of them.
+pub(crate) fn decode(list: &[u8]) -> Option<Vec<(&[u8], Version)>> {
+    PrefixFlush::read_list(list)
+        .map(|PrefixFlush { prefix, floor }| {
+            let is_valid = floor.unix_ms() <= VERSION_UNIX_MS_MAX && prefix.len() <= KEY_BYTES_MAX;
+            is_valid.then_some((prefix, floor))
+        })
+        .collect()
+}
