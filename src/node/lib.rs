@@ -50,7 +50,8 @@ pub use crate::server::hand_over::RunningHandOver;
 pub use crate::server::namespaces::{NamespaceChange, NamespacesUnchanged};
 pub use crate::server::panel::{NodeStatus, NotReady, SettingsChange};
 pub use crate::server::{
-    GRACE, ListenAt, ListenerTls, Running, ServerConfig, Serving, StartError, TakenPort,
+    GRACE, ListenAt, ListenerTls, PrefixAddress, PrefixListener, Running, ServerConfig, Serving,
+    StartError, TakenPort,
 };
 pub use crate::session::CREDENTIALS_BYTES_MAX;
 pub use crate::settings::discovery::DiscoveryScope;

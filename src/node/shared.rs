@@ -22,7 +22,7 @@ use crate::remotes::Remotes;
 use crate::settings::Settings;
 use crate::settings::write_ack::WriteAck;
 use crate::shared_view::SharedView;
-use crate::users::KeyPrefixes;
+use crate::users::{KeyPrefixes, Rights};
 use ringcached_cluster::{ClusterSettings, Member, NodeState, ReadFrom};
 use ringcached_namespace::{NamespaceError, NamespaceList};
 use ringcached_net::Budget;
@@ -108,6 +108,8 @@ pub struct Shared {
     pub(crate) dump_permits: Arc<Semaphore>,
     /// The client connections; `None` without a server.
     pub(crate) connections: Option<ConnectionLines>,
+    /// The listeners that give their clients rights in place of a login, by name.
+    pub(crate) listener_rights: Vec<(String, Arc<Rights>)>,
     /// The memory for requests and replies in progress.
     pub(crate) buffers: Arc<Budget>,
     /// Called when a client sends `shutdown`. It must return at once.
@@ -190,6 +192,7 @@ impl Shared {
             watch: Watchers::default(),
             dump_permits: Arc::new(Semaphore::new(1)),
             connections: None,
+            listener_rights: Vec::new(),
             buffers: Budget::new(BUFFERS_BYTES_MIN as usize),
             on_shutdown: Box::new(|_| {}),
             heartbeats: Heartbeats::new(threads),

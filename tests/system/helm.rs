@@ -130,3 +130,17 @@ fn each_release_has_its_own_cluster_name() {
     let long = ["a", "b"].map(|end| name("cache", &("n".repeat(62) + end)));
     assert!(long[0] != long[1] && long[0].len() == 63, "{long:?}");
 }
+
+#[test]
+#[ignore = "needs helm"]
+fn an_application_gets_a_port_of_the_service() {
+    require("helm");
+    let values =
+        "existingSecret=shared,prefixPorts.shop.port=11311,prefixPorts.shop.prefixes={a:,b:}";
+    let made = output("helm", &["template", "ringcached", "docs/deploy/helm", "--set", values]);
+    let arguments = ["- \"--prefix-listen=11311=a:\"", "- \"--prefix-listen=11311=b:\""];
+    let ports = ["containerPort: 11311", "port: 11311", "targetPort: shop"];
+    for expected in arguments.into_iter().chain(ports) {
+        assert!(made.lines().any(|line| line.trim() == expected), "{expected}: {made}");
+    }
+}

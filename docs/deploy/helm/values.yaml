@@ -27,6 +27,10 @@ options:
   # The price is that updates take longer, and evict many items if memory is full.
   # on-sigterm: drain
 
+# Extra ports of the client Service, one for each application. Its clients need no login, can only use keys with
+# these prefixes, and `flush_all` empties only those. For example, `shop: { port: 11311, prefixes: ["shop:"] }`.
+prefixPorts: {}
+
 # A ServiceMonitor for the Prometheus Operator. Add the labels that your Prometheus selects on.
 serviceMonitor:
   enabled: false

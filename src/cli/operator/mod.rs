@@ -26,7 +26,7 @@ mod watch;
 pub(super) use activity::{HotKeysArgs, SlowLogArgs, hotkeys, slowlog};
 pub(super) use dismiss::{DismissArgs, dismiss};
 pub(super) use drain::{DrainArgs, drain};
-pub(super) use flush::{FlushArgs, flush};
+pub(super) use flush::{FlushArgs, flush, key_prefix};
 pub(super) use import::{ImportArgs, import};
 pub(super) use items::{ClientArgs, DeleteArgs, GetArgs, SetArgs, delete, get, set};
 pub(super) use key_copies::show_copies;

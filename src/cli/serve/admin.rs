@@ -3,7 +3,7 @@
 use super::args::{ClusterArgs, ListenOrOff, ServeArgs};
 use super::cluster::SECRET_VARIABLE;
 use ringcached_admin::{ADMIN_PORT, AdminAccess, AdminListener, AdminTokens, LocalAccess};
-use ringcached_node::{ServerConfig, TakenPort};
+use ringcached_node::{PrefixListener, ServerConfig, TakenPort};
 use ringcached_terminal::CliError;
 use ringcached_transport::{ClientCertificates, Keyring, Tls, TlsFiles, TlsVersion};
 use std::io;
@@ -52,7 +52,9 @@ impl AdminPlan {
         self,
         config: &mut ServerConfig,
     ) -> Result<(AdminListener, AdminAccess), CliError> {
-        let promised: Vec<u16> = config.listen.iter().map(|at| at.address.port()).collect();
+        let for_prefixes = config.prefix_listeners.iter().filter_map(PrefixListener::tcp);
+        let promised: Vec<u16> =
+            config.listen.iter().chain(for_prefixes).map(|at| at.address.port()).collect();
         let door = AdminListener::open(self.address, self.if_taken, &promised)
             .map_err(|why| refused(self.address, &why))?;
         if let Some(cluster) = &mut config.cluster {

@@ -46,6 +46,12 @@ pub(crate) struct ServeArgs {
     #[arg(short = 'a', long, value_name = "MODE", default_value = "700", value_parser = octal)]
     pub(super) unix_mask: u32,
 
+    /// Extra port for one application, such as `11311=shop:`. Its clients need no login, can only use
+    /// keys with this prefix, and `flush_all` empties only those. Repeat it for more ports or prefixes.
+    /// In place of the port, you can give ADDR:PORT or the path of a Unix socket
+    #[arg(long, value_name = "PORT=PREFIX")]
+    pub(super) prefix_listen: Vec<String>,
+
     /// Memory for items, in megabytes or with a unit, such as 64m or 1GiB
     #[arg(short, long, alias = "memory-limit", value_name = "MB", default_value = "64",
           value_parser = megabytes)]

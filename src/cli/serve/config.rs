@@ -86,6 +86,7 @@ impl ServePlan {
         let config = ServerConfig {
             node,
             settings,
+            prefix_listeners: super::prefix_listeners::all(&args.prefix_listen, &listen, speech)?,
             listen,
             taken: if asked { TakenPort::Refuse } else { TakenPort::TryNext },
             unix_socket: args.unix_socket.clone(),
@@ -260,6 +261,9 @@ fn warnings(args: &ServeArgs, config: &ServerConfig) -> Vec<String> {
         let ip = at.address.ip();
         format!("warning: anyone who can reach {ip} can read and write all data; add -Y or -Z")
     });
+    let without_login = config.prefix_listeners.iter().filter(|_| open.is_none());
+    let without_login: Vec<String> =
+        without_login.filter_map(super::prefix_listeners::warning).collect();
     let memory = memory_available().filter(|&available| args.memory > available).map(|available| {
         format!(
             "warning: -m is {}, but only {} is available, so the kernel will kill the node \
@@ -286,7 +290,12 @@ fn warnings(args: &ServeArgs, config: &ServerConfig) -> Vec<String> {
         (needs_a_ca(config), untrusted),
     ];
     let flags = flags.into_iter().filter(|(is_set, _)| *is_set).map(|(_, text)| text.to_owned());
-    open.into_iter().chain(memory).chain(flags).chain(unknown_variables()).collect()
+    open.into_iter()
+        .chain(without_login)
+        .chain(memory)
+        .chain(flags)
+        .chain(unknown_variables())
+        .collect()
 }
 
 /// Whether an address requires client certificates although no CA is trusted, so that no client can

@@ -8,6 +8,7 @@ mod cluster;
 mod config;
 mod extended;
 mod notify;
+mod prefix_listeners;
 mod process;
 mod reload;
 mod remotes_file;
@@ -29,7 +30,7 @@ use process::{AnnounceFile, AnnounceFileDraft};
 use reload::Reloader;
 use ringcached_admin::{Admin, Reload};
 use ringcached_net::Stop;
-use ringcached_node::{Log, Running, Serving, StartError, VERSION};
+use ringcached_node::{Log, PrefixListener, Running, Serving, StartError, VERSION};
 use ringcached_terminal::{CliError, Exit, numbers, output};
 use secrets::Secrets;
 use serde_json::json;
@@ -54,6 +55,8 @@ pub(crate) fn check(args: &ServeArgs) -> Result<(), CliError> {
     let ServePlan { config, warnings, .. } = ServePlan::new(args)?;
     warnings.into_iter().for_each(output::note);
     let listen = config.listen.iter().map(|at| ("-l", at.address));
+    let for_prefixes = config.prefix_listeners.iter().filter_map(PrefixListener::tcp);
+    let listen = listen.chain(for_prefixes.map(|at| ("--prefix-listen", at.address)));
     let ClusterArgs { peer_listen, admin_listen, .. } = args.cluster;
     let others = [("--peer-listen", peer_listen), ("--admin-listen", admin_listen)];
     let others = others.into_iter().filter_map(|(flag, listen)| match listen {
@@ -233,13 +236,17 @@ fn banner(
     let path = unix_socket.map(|path| format!("unix:{}", path.display()));
     let clients: Vec<String> = shown.chain(path).collect();
     let moved = moved(running.moved_from());
+    let for_prefixes: Vec<String> = running
+        .prefix_listeners()
+        .map(|(name, keys)| format!("\n         {} for {keys}", name.trim_start_matches("tcp:")))
+        .collect();
     let mut lines = vec![
         format!("ringcached {}, compatible with memcached {VERSION}", env!("CARGO_PKG_VERSION")),
         match &args.node_id {
             Some(name) => format!("node     {name} (ID {id})"),
             None => format!("node     {id}"),
         },
-        format!("clients  {}{moved}", clients.join(", ")),
+        format!("clients  {}{moved}{}", clients.join(", "), for_prefixes.concat()),
         ring_line(running),
     ];
     lines.extend(peers_line(running, no_peers));

@@ -8,11 +8,15 @@
 //! to those nodes. Clients of a node without a cluster and of a Unix socket have no other node, so
 //! they may wait.
 
-use super::{ListenAt, ListenerTls, ServerConfig, StartError, TakenPort};
+use super::{
+    ListenAt, ListenerTls, PrefixAddress, PrefixListener, ServerConfig, StartError, TakenPort,
+};
 use crate::control::thread::PeerSocket;
+use crate::users::Rights;
 use ringcached_net::Listener;
 use ringcached_transport::Tls;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::path::Path;
 use std::sync::Arc;
 use std::{fs, io};
 
@@ -29,6 +33,8 @@ pub(crate) struct BoundListeners {
     pub(crate) addresses: Vec<SocketAddr>,
     /// The wanted port, if another one was used instead.
     pub(crate) moved_from: Option<u16>,
+    /// The names of the listeners for prefixes, with their rights. They are not among the addresses.
+    pub(crate) rights: Vec<(String, Arc<Rights>)>,
 }
 
 impl BoundListeners {
@@ -64,14 +70,26 @@ pub(crate) fn all(
     config: &ServerConfig,
     tls: Option<&Arc<Tls>>,
 ) -> Result<(Vec<Listener>, BoundListeners), StartError> {
-    let backlog = config.settings.backlog;
     let (mut listeners, moved_from) = addresses(config, tls)?;
     let addresses = listeners.iter().filter_map(Listener::address).collect();
     if let Some(path) = &config.unix_socket {
-        let listener = Listener::unix(path, config.settings.unix_mask, backlog);
-        listeners.push(listener.map_err(|error| StartError::Path(path.clone(), error))?);
+        listeners.push(bind_path(path, config)?);
     }
-    Ok((listeners, BoundListeners { addresses, moved_from }))
+    let mut rights = Vec::new();
+    for PrefixListener { at, keys } in &config.prefix_listeners {
+        let listener = match at {
+            PrefixAddress::Tcp(at) => bind_one(at, 0, config, tls)?,
+            PrefixAddress::Unix(path) => bind_path(path, config)?,
+        };
+        rights.push((listener.name().to_owned(), Arc::new(Rights::of_application(keys.clone()))));
+        listeners.push(listener);
+    }
+    Ok((listeners, BoundListeners { addresses, moved_from, rights }))
+}
+
+fn bind_path(path: &Path, config: &ServerConfig) -> Result<Listener, StartError> {
+    let listener = Listener::unix(path, config.settings.unix_mask, config.settings.backlog);
+    listener.map_err(|error| StartError::Path(path.to_owned(), error))
 }
 
 /// Binds the gossip address of a cluster node. The node answers no packets at it yet.

@@ -20,6 +20,7 @@ use crate::settings::{Settings, random_id};
 use crate::shared::BUFFERS_BYTES_MIN;
 use crate::shared::Shared;
 use crate::shared_view::SharedView;
+use crate::users::KeyPrefixes;
 use crate::warm::{ConsumedFile, LoadedMemory, WarmFile, WarmRestart, WarmStop};
 use bind::BoundListeners;
 use crawler::CrawlerThread;
@@ -58,6 +59,8 @@ pub struct ServerConfig {
     pub taken: TakenPort,
     /// The path of a Unix socket to listen at.
     pub unix_socket: Option<PathBuf>,
+    /// Further addresses and paths, each for the keys of one application.
+    pub prefix_listeners: Vec<PrefixListener>,
     /// The certificates for addresses that use TLS.
     pub tls: Option<TlsFiles>,
     /// What happens to a connection over the limit.
@@ -85,6 +88,35 @@ pub struct ListenAt {
     pub address: SocketAddr,
     /// Whether clients use TLS there.
     pub tls: ListenerTls,
+}
+
+/// A listener whose clients may read, write and flush some keys without a login, and no others.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PrefixListener {
+    /// Where it listens.
+    pub at: PrefixAddress,
+    /// The keys.
+    pub keys: KeyPrefixes,
+}
+
+/// Where a [`PrefixListener`] listens.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum PrefixAddress {
+    /// At a TCP address. If its port is taken, no other one is tried.
+    Tcp(ListenAt),
+    /// At a Unix socket.
+    Unix(PathBuf),
+}
+
+impl PrefixListener {
+    /// Its address, unless it is a Unix socket.
+    #[must_use]
+    pub fn tcp(&self) -> Option<&ListenAt> {
+        match &self.at {
+            PrefixAddress::Tcp(at) => Some(at),
+            PrefixAddress::Unix(_) => None,
+        }
+    }
 }
 
 /// The encryption at an address.
@@ -119,6 +151,7 @@ impl Default for ServerConfig {
             listen: vec![ListenAt { address, tls: ListenerTls::Plain }],
             taken: TakenPort::Refuse,
             unix_socket: None,
+            prefix_listeners: Vec::new(),
             tls: None,
             over_limit: OverLimit::Refuse,
             timeouts: ClientTimeouts::default(),
@@ -313,6 +346,11 @@ impl Running {
     #[must_use]
     pub fn addresses(&self) -> &[SocketAddr] {
         &self.bound.addresses
+    }
+
+    /// The name of each [`PrefixListener`], such as `tcp:127.0.0.1:11311`, and its keys.
+    pub fn prefix_listeners(&self) -> impl Iterator<Item = (&str, &KeyPrefixes)> {
+        self.bound.rights.iter().map(|(name, rights)| (&**name, &rights.keys))
     }
 
     /// The wanted client port, if it was taken and another one is used.

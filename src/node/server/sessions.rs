@@ -78,6 +78,7 @@ pub(crate) fn shared(
     }
     shared.log = log;
     shared.buffers = Arc::clone(&server.budget);
+    shared.listener_rights.clone_from(&bound.rights);
     shared.address = bound.advertised();
     shared.connections = Some(ConnectionLines {
         server: server.clone(),

@@ -5,10 +5,12 @@ use crate::observe::counters::Counters;
 use crate::observe::repeated_lines::Requester;
 use crate::router::Router;
 use crate::shared::Shared;
+use crate::users::Rights;
 use ringcached_net::{ClientAddress, ConnectionRecord, Output};
 use ringcached_protocol::item::Timestamp;
 use std::fmt;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use tracing::info;
 
 /// A connection, and the worker that serves it.
@@ -58,6 +60,19 @@ impl<'a> ClientContext<'a> {
 
     pub(super) fn peer(self) -> &'a ClientAddress {
         self.connection.map_or(&ClientAddress::Unix, |connection| &connection.peer)
+    }
+
+    /// The rights that come with the port or socket that the client has connected to, if any.
+    pub(super) fn listener_rights(self) -> Option<&'a Arc<Rights>> {
+        let listener = &*self.connection?.listener;
+        let mut all = self.shared().listener_rights.iter();
+        all.find_map(|(name, rights)| (name == listener).then_some(rights))
+    }
+
+    /// Whether the client may be sent to other nodes. Their main ports would not keep it to its
+    /// prefixes, and its next `flush_all` would empty the whole cache.
+    pub(super) fn may_discover_nodes(self) -> bool {
+        self.listener_rights().is_none()
     }
 
     /// The client's address; none if it does not use TCP.

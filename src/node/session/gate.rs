@@ -31,6 +31,8 @@ pub(super) struct Gate {
     is_counted: bool,
     /// The user of the connection; none if the node has no users.
     login: Option<Login>,
+    /// The rights of a listener for prefixes. They take the place of a login.
+    listener_rights: Option<Arc<Rights>>,
     /// Whether no request can be refused: there is no limit, and the user has all rights.
     is_open: bool,
 }
@@ -67,6 +69,10 @@ impl Gate {
         self.apply_user();
     }
 
+    pub(super) fn limit_to(&mut self, rights: &Arc<Rights>) {
+        self.listener_rights = Some(Arc::clone(rights));
+    }
+
     pub(super) fn set_allowance(&mut self, allowance: Allowance) {
         self.allowance = allowance;
         self.apply_user();
@@ -100,7 +106,7 @@ impl Gate {
     /// None if the client needs no rights, or has yet to log in.
     #[inline]
     pub(super) fn rights(&self) -> Option<&Rights> {
-        self.user().map(|user| &user.user.rights)
+        self.user().map(|user| &user.user.rights).or(self.listener_rights.as_deref())
     }
 
     pub(super) fn is_admin(&self) -> bool {
@@ -175,10 +181,8 @@ impl Gate {
             count_refused(client, item, Some(command), requests);
             return Some(line.refuse(command.noreply() || is_quiet_read(command), TOO_MANY, out));
         }
-        let denial = self.user().zip(line.command).filter(|_| !line.is_resumed).and_then(
-            |(user, command)| {
-                permissions::denial(&user.user.rights, command, item.map(|it| it.key().key))
-            },
+        let denial = self.rights().zip(line.command).filter(|_| !line.is_resumed).and_then(
+            |(rights, command)| permissions::denial(rights, command, item.map(|it| it.key().key)),
         );
         if self.is_login(line, denial) && !is_denied_write(line, denial) {
             let step = self.login.as_mut()?.by_set(client, line.input, line.used, out);
@@ -188,7 +192,8 @@ impl Gate {
         let denial = denial?;
         let name = line.text().split(|&byte| byte == b' ').next().unwrap_or_default();
         self.note_denial(client, &String::from_utf8_lossy(name), denial);
-        let advice = if self.user()?.is_default { "; log in first" } else { "" };
+        let advice =
+            if self.user().is_some_and(|user| user.is_default) { "; log in first" } else { "" };
         let reply = format!("CLIENT_ERROR permission denied: {denial}{advice}\r\n");
         Some(line.refuse(line.command?.noreply(), reply.as_bytes(), out))
     }
@@ -222,8 +227,7 @@ impl Gate {
                 binary::status(out.bytes(), &request.header, Status::Unauthenticated);
                 return Some(Step::Close(0));
             }
-            Some(Some(user)) => permissions::denial_of_binary(&user.user.rights, request),
-            _ => None,
+            _ => self.rights().and_then(|rights| permissions::denial_of_binary(rights, request)),
         };
         let is_counted = !matches!(request.verb, Verb::Noop | Verb::Quit);
         if let Some(requests) = self.exceeds_limit(client, || u32::from(is_counted)) {
@@ -260,12 +264,15 @@ impl Gate {
     /// Counts a request that the rights of the user do not allow, and logs it.
     fn note_denial(&self, client: ClientContext<'_>, command: &str, denial: Denial) {
         client.counters().requests_denied.add(1);
-        let Some(user) = self.user() else { return };
-        let user = String::from_utf8_lossy(&user.user.name);
-        let denied = format!("{command} {user}");
+        let role = match (self.user(), &self.listener_rights) {
+            (Some(user), _) => format!("as user {}", String::from_utf8_lossy(&user.user.name)),
+            (None, Some(rights)) => format!("on the port for {}", rights.keys),
+            (None, None) => return,
+        };
+        let denied = format!("{command} {role}");
         if let Some(client) = client.shared().denials.find(&denied, client.address(), client.now())
         {
-            warn!("{command} by {client} as user {user} was denied: {denial}");
+            warn!("{command} by {client} {role} was denied: {denial}");
         }
     }
 

@@ -122,7 +122,10 @@ impl Session {
 
 impl ConnectionHandler for Session {
     fn identify(&mut self, names: Vec<String>) {
-        if let Some(users) = &self.router.shared().settings.users {
+        let client = ClientContext::new(&self.router, self.connection.as_deref());
+        if let Some(rights) = client.listener_rights() {
+            self.input.gate.get_or_insert_default().limit_to(rights);
+        } else if let Some(users) = &self.router.shared().settings.users {
             self.input.gate.get_or_insert_default().identify(users, names);
         }
     }

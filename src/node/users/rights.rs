@@ -78,6 +78,12 @@ impl Rights {
     pub const ALL: Self =
         Self { commands: CommandGroups::of(&CommandGroup::ALL), keys: KeyPrefixes(None) };
 
+    /// The rights of an application that has these keys to itself.
+    pub(crate) fn of_application(keys: KeyPrefixes) -> Self {
+        let commands = [CommandGroup::Read, CommandGroup::Write, CommandGroup::Stats];
+        Self { commands: CommandGroups::of(&commands), keys }
+    }
+
     /// Whether these are all rights.
     #[must_use]
     pub fn are_all(&self) -> bool {

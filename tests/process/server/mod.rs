@@ -10,6 +10,7 @@ mod lock;
 mod log;
 mod memory;
 mod notify;
+mod prefix_listeners;
 mod rate_limits;
 mod reload;
 mod shutdown;

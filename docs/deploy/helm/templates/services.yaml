@@ -6,8 +6,11 @@ metadata:
   labels:
     {{- include "labels" . | nindent 4 }}
 spec:
-  {{- $port := dict "name" "memcache" "port" 11211 "targetPort" "memcache" }}
-  {{- $spec := dict "selector" (include "labels" . | fromYaml) "ports" (list $port) }}
+  {{- $ports := list (dict "name" "memcache" "port" 11211 "targetPort" "memcache") }}
+  {{- range $name, $application := .Values.prefixPorts }}
+  {{- $ports = append $ports (dict "name" $name "port" $application.port "targetPort" $name) }}
+  {{- end }}
+  {{- $spec := dict "selector" (include "labels" . | fromYaml) "ports" $ports }}
   {{- mergeOverwrite $spec .Values.service | toYaml | nindent 2 }}
 ---
 # The pods find each other through this name, so it has to list them before they are ready.

@@ -36,6 +36,11 @@ spec:
             - --{{ $name }}={{ include "text" $value }}
             {{- end }}
             {{- end }}
+            {{- range $application := .Values.prefixPorts }}
+            {{- range .prefixes }}
+            - {{ printf "--prefix-listen=%d=%s" (int $application.port) . | quote }}
+            {{- end }}
+            {{- end }}
           env:
             - name: RINGCACHED_ADVERTISE
               valueFrom:
@@ -73,6 +78,10 @@ spec:
               containerPort: 11211
             - name: admin
               containerPort: 12211
+            {{- range $name, $application := .Values.prefixPorts }}
+            - name: {{ $name | quote }}
+              containerPort: {{ $application.port }}
+            {{- end }}
           resources:
             requests:
               cpu: {{ .Values.cpu }}

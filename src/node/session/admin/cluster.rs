@@ -14,6 +14,9 @@ pub(super) fn config(client: ClientContext<'_>, out: &mut Output) {
     let now = client.now();
     let shared = client.shared();
     let out = out.bytes();
+    if !client.may_discover_nodes() {
+        return out.extend_from_slice(Refusal::Unknown.reply());
+    }
     if let Some(cluster) = shared.joinable_cluster()
         && !cluster.overview().is_alone()
     {

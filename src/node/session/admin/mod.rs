@@ -107,7 +107,9 @@ pub(super) fn binary(
             stats::binary(client, request, out);
             return Sequel::EndBatch;
         }
-        Verb::SaslList if client.shared().settings.users.is_some() => {
+        Verb::SaslList
+            if client.shared().settings.users.is_some() && client.listener_rights().is_none() =>
+        {
             binary::reply::value(out.bytes(), header, 0, b"PLAIN");
         }
         Verb::SaslList => binary::reply::status(out.bytes(), header, Status::Unknown),

@@ -19,6 +19,7 @@ pub(super) fn text(client: ClientContext<'_>, mut args: Tokens<'_>, out: &mut Ou
             reply::RESET
         }
         Some(b"detail") => detail(client, args.next(), out),
+        Some(b"ring" | b"cluster") if !client.may_discover_nodes() => Refusal::Unknown.reply(),
         Some(b"cachedump") => return cachedump(client, args, out),
         _ => {
             let mut report = StatsWriter::lines(out.bytes());
@@ -106,6 +107,7 @@ pub(super) fn binary(client: ClientContext<'_>, request: &BinaryRequest<'_>, out
             }
             _ => false,
         },
+        Some(b"ring" | b"cluster") if !client.may_discover_nodes() => false,
         topic => {
             let mut report = StatsWriter::packets(out.bytes(), header);
             let topic = topic.unwrap_or(b"");

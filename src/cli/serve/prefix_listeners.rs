@@ -1,0 +1,119 @@
+//! Parses `--prefix-listen`.
+
+use super::addresses;
+use crate::operator::key_prefix;
+use ringcached_node::{KeyPrefixes, ListenAt, ListenerTls, PrefixAddress, PrefixListener};
+use ringcached_terminal::CliError;
+use std::net::SocketAddr;
+
+/// The most values of the option. Each may take a floor in the store, and a file descriptor.
+const ENTRIES_MAX: usize = 256;
+
+/// One listener for each address in the entries. A bare port is opened on every host of `main`.
+pub(super) fn all(
+    entries: &[String],
+    main: &[ListenAt],
+    tls: ListenerTls,
+) -> Result<Vec<PrefixListener>, CliError> {
+    if entries.len() > ENTRIES_MAX {
+        return Err(CliError::usage(format!(
+            "--prefix-listen: the limit is {ENTRIES_MAX} prefixes"
+        )));
+    }
+    let mut listeners: Vec<(PrefixAddress, Vec<&[u8]>)> = Vec::new();
+    for entry in entries {
+        let refused = |why: &str| CliError::usage(format!("--prefix-listen {entry}: {why}"));
+        let (place, prefix) = entry
+            .split_once('=')
+            .ok_or_else(|| refused("expected PORT=PREFIX, such as 11311=shop:"))?;
+        key_prefix(prefix).map_err(|why| refused(&why))?;
+        for at in resolve(place, main, tls).map_err(refused)? {
+            match listeners.iter_mut().find(|(other, _)| *other == at) {
+                Some((_, prefixes)) => prefixes.push(prefix.as_bytes()),
+                None => listeners.push((at, vec![prefix.as_bytes()])),
+            }
+        }
+    }
+    let listener = |(at, prefixes)| PrefixListener { at, keys: KeyPrefixes::of(prefixes) };
+    Ok(listeners.into_iter().map(listener).collect())
+}
+
+fn resolve(
+    place: &str,
+    main: &[ListenAt],
+    tls: ListenerTls,
+) -> Result<Vec<PrefixAddress>, &'static str> {
+    if place.contains('/') {
+        return Ok(vec![PrefixAddress::Unix(place.into())]);
+    }
+    let named = [place.to_owned()];
+    let mut found: Vec<ListenAt> = Vec::new();
+    if let Ok(port) = place.parse() {
+        for at in main {
+            let address = SocketAddr::new(at.address.ip(), port);
+            if found.iter().all(|other| other.address != address) {
+                found.push(ListenAt { address, ..*at });
+            }
+        }
+    } else if addresses::names_a_port(&named) {
+        found = addresses::all(&named, 0, tls).map_err(|_| "no such address")?;
+    }
+    if found.is_empty() {
+        return Err("expected a port for the addresses of -l, ADDR:PORT, or a path with a slash");
+    }
+    if found
+        .iter()
+        .any(|at| at.address.port() != 0 && main.iter().any(|it| it.address == at.address))
+    {
+        return Err("that is the port for all keys; choose another one");
+    }
+    Ok(found.into_iter().map(PrefixAddress::Tcp).collect())
+}
+
+/// Says so if other machines can use a listener without any proof of who they are.
+pub(super) fn warning(listener: &PrefixListener) -> Option<String> {
+    let ListenAt { address, tls } = *listener.tcp()?;
+    let keys = &listener.keys;
+    (!address.ip().is_loopback() && tls == ListenerTls::Plain)
+        .then(|| format!("warning: anyone who can reach {address} can read and write {keys}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parsed(entries: &[&str]) -> Result<Vec<PrefixListener>, CliError> {
+        let main = ["10.0.0.1", "notls:10.0.0.1:7", "notls:127.0.0.1"].map(str::to_owned);
+        let main = addresses::all(&main, 11_211, ListenerTls::Tls).unwrap();
+        let entries: Vec<String> = entries.iter().map(ToString::to_string).collect();
+        all(&entries, &main, ListenerTls::Tls)
+    }
+
+    #[test]
+    fn entries_with_one_address_share_a_listener() {
+        let tcp = |address: &str, tls| {
+            PrefixAddress::Tcp(ListenAt { address: address.parse().unwrap(), tls })
+        };
+        let expected = [
+            (tcp("10.0.0.1:5", ListenerTls::Tls), "a: b="),
+            (tcp("127.0.0.1:5", ListenerTls::Plain), "a: b="),
+            (tcp("[::1]:6", ListenerTls::Plain), "c"),
+            (PrefixAddress::Unix("/run/d".into()), "d"),
+        ];
+        let expected = expected.map(|(at, prefixes)| PrefixListener {
+            at,
+            keys: KeyPrefixes::of(prefixes.split(' ').map(str::as_bytes)),
+        });
+        assert_eq!(parsed(&["5=a:", "notls:[::1]:6=c", "5=b=", "/run/d=d"]).unwrap(), expected);
+    }
+
+    #[test]
+    fn wrong_entries_are_named() {
+        for entry in ["5", "5=", "=a", "10.0.0.1=a", "70000=a", "11211=a"] {
+            let why = parsed(&[entry]).unwrap_err().to_string();
+            assert!(why.starts_with(&format!("--prefix-listen {entry}: ")), "{why}");
+        }
+        parsed(&["5=a"; ENTRIES_MAX]).unwrap();
+        parsed(&["5=a"; ENTRIES_MAX + 1]).unwrap_err();
+    }
+}
