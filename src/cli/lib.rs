@@ -77,6 +77,8 @@ enum CliCommand {
     Set(operator::SetArgs),
     /// Delete an item
     Delete(operator::DeleteArgs),
+    /// List the keys of the whole cluster, or those with a prefix
+    Keys(operator::KeysArgs),
     /// Delete every item in the cluster, or those with a key prefix
     Flush(operator::FlushArgs),
     /// Copy all items from running memcached servers, or from another cluster
@@ -185,6 +187,7 @@ impl CliCommand {
             Self::Get(args) => operator::get(args),
             Self::Set(args) => operator::set(args),
             Self::Delete(args) => operator::delete(args),
+            Self::Keys(args) => operator::keys(args),
             Self::Flush(args) => operator::flush(args),
             Self::Import(args) => operator::import(args),
             Self::Stats(args) => operator::stats(args),

@@ -218,7 +218,16 @@ impl Options {
         &self,
         address: &str,
     ) -> Result<Box<dyn ByteStream>, ClientError> {
-        let stream = self.open_stream(address, host_of(address));
+        self.open_in_time_as(address, host_of(address)).await
+    }
+
+    /// Does the same for a server whose certificate has this name.
+    pub(super) async fn open_in_time_as(
+        &self,
+        address: &str,
+        tls_name: &str,
+    ) -> Result<Box<dyn ByteStream>, ClientError> {
+        let stream = self.open_stream(address, tls_name);
         timeout(self.timeout, stream).await.map_err(|_| ClientError::TimedOut)?
     }
 }

@@ -2,10 +2,12 @@
 //! Nothing here chooses a server or tries again, and no server is trusted with unlimited memory.
 
 use super::connection::PipelinedConnection;
+use super::node::host_of;
 use super::reply::{MetaReply, ReplyStatus};
 use super::request::{WireKey, ttl_s};
 use super::{ClientBuilder, ClientError, ErrorReplyKind};
 use bytes::Bytes;
+use std::net::IpAddr;
 use std::time::Duration;
 
 /// The longest reply with statistics. That of `stats ring` grows with the nodes.
@@ -56,8 +58,20 @@ impl RemoteServer {
     /// # Errors
     /// If the server cannot be reached, or refuses the login.
     pub async fn open(builder: &ClientBuilder, address: &str) -> Result<Self, ClientError> {
+        Self::open_peer(builder, address, address).await
+    }
+
+    /// Connects to a node that `seed` has listed. The list has IP addresses, for which there may be no
+    /// certificates, so the name of the seed counts if it has one.
+    #[expect(clippy::missing_errors_doc, reason = "see `open`")]
+    pub async fn open_peer(
+        builder: &ClientBuilder,
+        seed: &str,
+        address: &str,
+    ) -> Result<Self, ClientError> {
         let options = &builder.options;
-        let stream = options.open_in_time(address).await?;
+        let named = if host_of(seed).parse::<IpAddr>().is_ok() { address } else { seed };
+        let stream = options.open_in_time_as(address, host_of(named)).await?;
         Ok(Self { connection: PipelinedConnection::start(stream, options.timeout, None) })
     }
 

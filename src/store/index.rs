@@ -118,6 +118,29 @@ impl Index {
         self.0.remove(&hash.into());
     }
 
+    /// The entries from a position on, up to about `entries_max` of them, and the position after
+    /// them. Each comes with its position, and with as much of its hash as finds it again.
+    ///
+    /// A position consists of the bits that choose the shard, so it is the same in an index of any size.
+    pub(super) fn page(&self, from: u32, entries_max: usize) -> (Vec<(u32, KeyHash)>, Option<u32>) {
+        let shards = self.0.shards();
+        let shard_width = (1 << u32::BITS) / shards.len() as u64;
+        let shard = u64::from(from) / shard_width;
+        // Only a table that is owned can be iterated over without unsafe code.
+        let table = shards[shard as usize].read().clone();
+        let width = shard_width.div_ceil(table.len().div_ceil(entries_max).max(1) as u64);
+        let positions = u64::from(from)..(u64::from(from) + width).min((shard + 1) * shard_width);
+        let entries = table.into_iter().filter_map(|entry| {
+            let position = (hash_of(&entry) >> POSITION_SHIFT) as u32;
+            let mut hash = [0; 8];
+            hash[..6].copy_from_slice(&entry.0.0);
+            positions
+                .contains(&position.into())
+                .then_some((position, KeyHash(u64::from_le_bytes(hash))))
+        });
+        (entries.collect(), positions.end.try_into().ok())
+    }
+
     /// Bytes that the tables take now, and the number of their entries.
     pub(super) fn weigh(&self) -> (usize, usize) {
         // Each bucket has a control byte, and each table has 16 more.
@@ -168,6 +191,9 @@ fn prefetch_address(address: usize) {
 
 /// Most tables rebuilt in one call. Each takes a tenth of a millisecond.
 const TABLES_REBUILT: usize = 8;
+
+/// Where the 32 bits that choose the shard begin in a scattered hash.
+const POSITION_SHIFT: u32 = 25;
 
 /// Smaller tables are never rebuilt.
 const BUCKETS_MIN: usize = 64;
@@ -240,7 +266,7 @@ impl Hasher for Scattered {
         // DashMap takes the tag from the top 7 bits, the shard from the bits below them, and the
         // bucket from the lowest bits.
         let tag = (hash & 0x7f) << 57;
-        let shard = skewed(mixed >> 32) << 25;
+        let shard = skewed(mixed >> 32) << POSITION_SHIFT;
         self.0 = tag | shard | (mixed & 0x01ff_ffff) ^ (hash >> 7 & 0x01ff_ffff);
     }
 }

@@ -18,6 +18,7 @@ mod found;
 mod ghost;
 mod group;
 mod index;
+mod key_pages;
 mod large_values;
 mod largest;
 mod list;

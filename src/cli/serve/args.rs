@@ -103,7 +103,7 @@ pub(crate) struct ServeArgs {
     #[arg(short = 'F', long)]
     pub(super) disable_flush_all: bool,
 
-    /// Refuse `lru_crawler metadump` and `stats cachedump`
+    /// Refuse `lru_crawler metadump`, `stats cachedump` and `ringcached keys`
     #[arg(short = 'X', long)]
     pub(super) disable_dumping: bool,
 

@@ -17,7 +17,7 @@ const ADMIN: CommandGroups = CommandGroups::of(&[CommandGroup::Admin]);
 const REMOTE: CommandGroups = CommandGroups::of(&[CommandGroup::Remote]);
 
 /// The topics of `stats` that list keys or change something.
-const ADMIN_TOPICS: [&[u8]; 4] = [b"cachedump", b"detail", b"hotkeys", b"reset"];
+const ADMIN_TOPICS: [&[u8]; 5] = [b"cachedump", b"detail", b"hotkeys", b"keys", b"reset"];
 
 /// The reason why a user may not send a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

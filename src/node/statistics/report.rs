@@ -21,7 +21,7 @@ impl<'a> StatsWriter<'a> {
         Self { out, to: Some(to) }
     }
 
-    pub(super) fn stat(&mut self, name: impl Display, value: impl Display) {
+    pub(crate) fn stat(&mut self, name: impl Display, value: impl Display) {
         match self.to {
             // Writing to memory does not fail.
             None => drop(write!(self.out, "STAT {name} {value}\r\n")),

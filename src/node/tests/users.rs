@@ -38,7 +38,7 @@ fn log_in(client: &mut Client, name: &str) {
 #[test]
 fn each_group_allows_its_commands() {
     use CommandGroup::{Admin, Read, Stats, Write};
-    let commands: [(&str, &[CommandGroup]); 33] = [
+    let commands: [(&str, &[CommandGroup]); 34] = [
         ("get k", &[Read]),
         ("gets k", &[Read]),
         ("mg k v", &[Read]),
@@ -59,6 +59,7 @@ fn each_group_allows_its_commands() {
         ("stats settings", &[Stats]),
         ("stats reset", &[Admin]),
         ("stats detail on", &[Admin]),
+        ("stats keys 0", &[Admin]),
         ("stats hotkeys", &[Admin]),
         ("stats cachedump 1 1", &[Admin]),
         ("flush_all", &[Admin]),

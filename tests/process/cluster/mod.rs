@@ -13,6 +13,7 @@ mod flush;
 mod history;
 mod incompatible;
 mod joins;
+mod keys;
 mod large_values;
 mod membership;
 mod metrics;

@@ -4,9 +4,11 @@ use super::Sequel;
 use super::item_dump::ItemDump;
 use super::tuning::count;
 use crate::session::client::ClientContext;
+use crate::session::permissions::decoded_prefix;
 use crate::statistics;
 use crate::statistics::report::StatsWriter;
 use ringcached_net::Output;
+use ringcached_protocol::item::UriEncoded;
 use ringcached_protocol::memcache::Tokens;
 use ringcached_protocol::memcache::binary::{self, BinaryRequest, Status};
 use ringcached_protocol::memcache::text::{Refusal, reply};
@@ -20,6 +22,7 @@ pub(super) fn text(client: ClientContext<'_>, mut args: Tokens<'_>, out: &mut Ou
         }
         Some(b"detail") => detail(client, args.next(), out),
         Some(b"ring" | b"cluster") if !client.may_discover_nodes() => Refusal::Unknown.reply(),
+        Some(b"keys") => key_page(client, args, out),
         Some(b"cachedump") => return cachedump(client, args, out),
         _ => {
             let mut report = StatsWriter::lines(out.bytes());
@@ -55,6 +58,32 @@ fn detail(client: ClientContext<'_>, action: Option<&[u8]>, out: &mut Output) ->
         _ => return Refusal::StatsDetail.reply(),
     }
     reply::OK
+}
+
+/// `stats keys POSITION [PREFIX]`: one page of this node's keys. Returns the end of the reply.
+fn key_page(client: ClientContext<'_>, mut args: Tokens<'_>, out: &mut Output) -> &'static [u8] {
+    let from = args.next().and_then(count);
+    let prefix = decoded_prefix(args.next().unwrap_or_default());
+    let (Some(from), Some(prefix), None) = (from, prefix, args.next()) else {
+        return Refusal::BadLine.reply();
+    };
+    if !client.shared().settings.dump_enabled {
+        return b"CLIENT_ERROR stats keys not allowed\r\n";
+    }
+    let router = client.router();
+    if router.is_clustered() && !router.replica().is_up_to_date(client.now()) {
+        return b"SERVER_ERROR this node is catching up\r\n";
+    }
+    let mut report = StatsWriter::lines(out.bytes());
+    let next = client.shared().store.key_page(from, client.now(), |position, key| {
+        if key.bytes().starts_with(&prefix) {
+            report.stat(position, UriEncoded(key.bytes()));
+        }
+    });
+    if let Some(next) = next {
+        report.stat("next", next);
+    }
+    reply::END
 }
 
 fn cachedump(client: ClientContext<'_>, args: Tokens<'_>, out: &mut Output) -> Sequel {

@@ -1,0 +1,174 @@
+//! `keys`: lists the keys of the whole cluster, each once.
+//!
+//! All nodes list their keys in the same order, so the lists can be merged with one page of each in
+//! memory. It does not matter which of a key's owners have it.
+
+use super::flush::key_prefix;
+use super::items::{ClientArgs, ClientPort, explained};
+use clap::Args;
+use ringcached_client::internal::{RemoteServer, RingStatistics};
+use ringcached_cluster::Capability;
+use ringcached_protocol::item::{UriEncoded, readable_key};
+use ringcached_terminal::{CliError, Exit, output};
+use std::collections::BTreeSet;
+use std::mem;
+use tokio::runtime::{Builder, Runtime};
+
+/// The options of `keys`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct KeysArgs {
+    /// List only the keys that begin with this, such as `shop:`
+    #[arg(long, value_parser = key_prefix)]
+    prefix: Option<String>,
+
+    #[command(flatten)]
+    client: ClientArgs,
+}
+
+/// Prints one key on each line. Fails after the last one if clients may find keys that it has not listed.
+pub(crate) fn keys(args: &KeysArgs) -> Result<Exit, CliError> {
+    let first = args.client.node()?;
+    let ring = read_ring(&first)?;
+    let mut listing = KeyListing {
+        runtime: Builder::new_current_thread().enable_all().build().map_err(CliError::failed)?,
+        first: &first,
+        prefix: UriEncoded(args.prefix.as_deref().unwrap_or_default().as_bytes()),
+        cursors: serving_nodes(&first, ring.as_ref())?.into_iter().map(KeyCursor::new).collect(),
+        waiting: BTreeSet::new(),
+        has_gaps: false,
+    };
+    output::print(|out| {
+        while let Some(keys) = listing.next_keys() {
+            keys.iter().try_for_each(|(_, key)| writeln!(out, "{}", readable_key(key)))?;
+            out.flush()?;
+        }
+        Ok(())
+    })?;
+    if listing.has_gaps {
+        return Err(CliError::failed(
+            "keys may be missing, because not every node has listed its own",
+        ));
+    }
+    if read_ring(&first)?.map(|ring| ring.fingerprint) != ring.map(|ring| ring.fingerprint) {
+        return Err(CliError::failed(
+            "keys may be missing, because the cluster has changed meanwhile; try again",
+        ));
+    }
+    Ok(Exit::Ok)
+}
+
+/// None for a node without a cluster.
+fn read_ring(node: &ClientPort) -> Result<Option<RingStatistics>, CliError> {
+    let answer = node.ask("stats ring")?;
+    if answer.starts_with("STAT cluster no") {
+        return Ok(None);
+    }
+    RingStatistics::read(&answer).map(Some).map_err(CliError::failed)
+}
+
+/// The addresses of the nodes whose items clients can read. The user is told of the other nodes.
+fn serving_nodes(
+    first: &ClientPort,
+    ring: Option<&RingStatistics>,
+) -> Result<Vec<String>, CliError> {
+    let Some(ring) = ring.filter(|ring| ring.members.len() > 1) else {
+        return Ok(vec![first.address().to_owned()]);
+    };
+    let mut addresses = Vec::new();
+    for member in &ring.members {
+        if member.capability == Capability::Executes {
+            addresses.push(member.client.clone());
+        } else {
+            let name = &member.name;
+            output::note(format_args!(
+                "note: {name} is not serving, so keys that only it has are left out"
+            ));
+        }
+    }
+    if addresses.is_empty() { Err(CliError::failed("no node is serving")) } else { Ok(addresses) }
+}
+
+/// Keys with their positions, encoded as in a URI.
+type OrderedKeys = BTreeSet<(u32, String)>;
+
+/// Merges the lists of the nodes.
+struct KeyListing<'a> {
+    runtime: Runtime,
+    first: &'a ClientPort,
+    prefix: UriEncoded<'a>,
+    /// The nodes that have more to list.
+    cursors: Vec<KeyCursor>,
+    /// The keys that one of those may list again.
+    waiting: OrderedKeys,
+    has_gaps: bool,
+}
+
+/// How far one node has got.
+struct KeyCursor {
+    address: String,
+    server: Option<RemoteServer>,
+    position: u32,
+}
+
+impl KeyListing<'_> {
+    /// Reads a page from the node that is furthest behind, and returns the keys that all have passed.
+    fn next_keys(&mut self) -> Option<OrderedKeys> {
+        let (at, cursor) = self.cursors.iter_mut().enumerate().min_by_key(|(_, it)| it.position)?;
+        let page = cursor.read_page(self.first, self.prefix, &mut self.waiting);
+        let next = self.runtime.block_on(page).unwrap_or_else(|why| {
+            output::note(format_args!("warning: {why}"));
+            self.has_gaps = true;
+            None
+        });
+        match next {
+            Some(position) => cursor.position = position,
+            None => drop(self.cursors.swap_remove(at)),
+        }
+        let slowest = self.cursors.iter().map(|cursor| cursor.position).min();
+        let later = slowest.map(|position| self.waiting.split_off(&(position, String::new())));
+        Some(mem::replace(&mut self.waiting, later.unwrap_or_default()))
+    }
+}
+
+impl KeyCursor {
+    fn new(address: String) -> Self {
+        Self { address, server: None, position: 0 }
+    }
+
+    /// Adds a page to `keys`, and returns where the next one begins, if there is one.
+    async fn read_page(
+        &mut self,
+        first: &ClientPort,
+        prefix: UriEncoded<'_>,
+        keys: &mut OrderedKeys,
+    ) -> Result<Option<u32>, CliError> {
+        let Self { address, server, position } = self;
+        let failed = |why| explained(address, why);
+        let server = match server {
+            Some(server) => server,
+            None => {
+                let opened = RemoteServer::open_peer(first.builder(), first.address(), address);
+                server.insert(opened.await.map_err(failed)?)
+            }
+        };
+        let page =
+            server.command(&format!("stats keys {position} {prefix}")).await.map_err(failed)?;
+        let mut next = None;
+        let invalid = || CliError::failed(format!("{address} has sent an invalid list of keys"));
+        for line in page.lines().filter_map(|line| line.strip_prefix("STAT ")) {
+            let (name, value) = line.split_once(' ').ok_or_else(invalid)?;
+            if name == "next" {
+                next = Some(
+                    value
+                        .parse()
+                        .ok()
+                        .filter(|&next: &u32| next > *position)
+                        .ok_or_else(invalid)?,
+                );
+            } else {
+                keys.insert((name.parse().map_err(|_| invalid())?, value.to_owned()));
+            }
+        }
+        Ok(next)
+    }
+}
