@@ -38,6 +38,7 @@ const FILES: &[(&str, &str, &str)] = files![
     "console.js" SCRIPT,
     "dom.js" SCRIPT,
     "events.js" SCRIPT,
+    "forecast.js" SCRIPT,
     "format.js" SCRIPT,
     "history.js" SCRIPT,
     "keys.js" SCRIPT,

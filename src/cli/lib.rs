@@ -53,6 +53,8 @@ enum CliCommand {
     Ready(operator::AdminArgs),
     /// Watch the load and the health of a cluster
     Top(top::TopArgs),
+    /// Show what more or fewer nodes, memory or copies would do to the hit ratio
+    Advise(operator::ReportArgs),
     /// Remove a node for good: it hands its keys to the others and stops. To restart a node, send
     /// it SIGTERM instead
     #[command(alias = "decommission")]
@@ -182,6 +184,7 @@ impl CliCommand {
             Self::Reload(args) => operator::reload(args),
             Self::Rebalance(args) => operator::rebalance(args),
             Self::HotKeys(args) => operator::hotkeys(args),
+            Self::Advise(args) => operator::advise(args),
             Self::SlowLog(args) => operator::slowlog(args),
             Self::Watch(args) => operator::watch(args),
             Self::Get(args) => operator::get(args),

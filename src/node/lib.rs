@@ -8,6 +8,7 @@ mod clock;
 mod command;
 mod control;
 mod flushes;
+mod forecast;
 mod forward;
 mod heartbeats;
 mod local_reads;

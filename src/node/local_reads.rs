@@ -71,6 +71,11 @@ impl LocalReads {
         counters.cmd_get.add_from_any_thread(1);
         outcome.add_from_any_thread(1);
         shared.namespaces.count_local_read(key.bytes(), Counted::read(found.is_some()));
+        if shared.key_sample.includes(key.hash) {
+            // The control thread has no clients, so no worker waits for its list.
+            let sample = shared.key_sample.of_worker(shared.control_worker());
+            sample.add_read(key, found.as_ref().map(Bytes::len), now);
+        }
         ControlFlow::Break(found)
     }
 

@@ -7,7 +7,9 @@ use crate::namespaces::Namespaces;
 use crate::observe::connections::{ConnectionCount, ConnectionLines};
 use crate::observe::counters::{Counters, Sums};
 use crate::observe::delays::Delays;
+use crate::observe::forecast_exchange::ForecastExchange;
 use crate::observe::hot_keys::HotKeys;
+use crate::observe::key_sample::KeySample;
 use crate::observe::latency::Latencies;
 use crate::observe::log::Log;
 use crate::observe::prefixes::Prefixes;
@@ -151,6 +153,9 @@ pub struct Shared {
     pub(crate) latencies: Box<[Latencies]>,
     /// The hot keys of each worker.
     pub(crate) hot_keys: Box<[HotKeys]>,
+    /// The requests from which hit ratios are forecast.
+    pub(crate) key_sample: KeySample,
+    pub(crate) forecast: ForecastExchange,
     /// The largest values when the crawler looked for them last.
     pub(crate) large_keys: Mutex<Vec<LargeKey>>,
     /// The counters of the last seconds, for rates.
@@ -213,6 +218,8 @@ impl Shared {
             workers: counters(),
             local_reads: Counters::default(),
             hot_keys: (0..threads).map(|_| HotKeys::default()).collect(),
+            key_sample: KeySample::new(threads),
+            forecast: ForecastExchange::default(),
             large_keys: Mutex::default(),
             recent: RecentCounters::default(),
             latencies: (0..threads).map(|_| Latencies::default()).collect(),

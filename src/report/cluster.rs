@@ -1,8 +1,8 @@
 //! The report of a whole cluster.
 
 use super::{
-    ActivityLists, Failures, Health, Latency, Misses, NamespaceReport, NodeReport, Problem,
-    RemoteReport, SettingsReport, Traffic,
+    ActivityLists, Failures, Forecast, Health, Latency, Misses, NamespaceReport, NodeReport,
+    Problem, RemoteReport, SettingsReport, Traffic,
 };
 use serde::{Deserialize, Serialize};
 
@@ -45,6 +45,8 @@ pub struct ClusterReport {
     pub failures: Failures,
     /// Why reads found nothing.
     pub misses: Misses,
+    /// The hit ratios with more or less memory.
+    pub forecast: Forecast,
     /// Keys, requests and events of interest.
     #[serde(flatten)]
     pub lists: ActivityLists,

@@ -7,6 +7,7 @@ mod cluster;
 mod delays;
 mod departure;
 mod diagnosis;
+mod forecast;
 mod key;
 mod latency;
 mod namespace;
@@ -26,6 +27,7 @@ pub use cluster::{
 pub use delays::Delay;
 pub use departure::{Departure, Fate};
 pub use diagnosis::CLOCK_OFF_MS;
+pub use forecast::{Forecast, ForecastInput, ForecastState, Outlook, Prediction, SizingScenario};
 pub use key::{CopyReport, ItemReport, KeyReport, RingMap};
 pub use latency::{LATENCY_BOUNDS_US, latency_quantile};
 pub use namespace::{ChangedNamespaces, NamespaceReport};

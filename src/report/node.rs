@@ -1,6 +1,8 @@
 //! The report of one node.
 
-use super::{Delay, Departure, NamespaceReport, RemoteReport, SettingsReport, TransferReport};
+use super::{
+    Delay, Departure, ForecastInput, NamespaceReport, RemoteReport, SettingsReport, TransferReport,
+};
 use serde::{Deserialize, Serialize};
 
 /// The report of one node. Rates and latencies are those of the last ten seconds.
@@ -81,6 +83,8 @@ pub struct NodeAnswer {
     pub delays: Vec<Delay>,
     /// The nodes that it remembers as gone.
     pub departures: Vec<Departure>,
+    /// Its part of the cluster's forecast.
+    pub forecast: Vec<ForecastInput>,
 }
 
 /// A client's request to delete all items.

@@ -33,7 +33,7 @@ pub use message::{
     Ack, Announce, ApplyPhase, Clocks, CompareDigests, CompareItems, Confirm, Execute, Executed,
     Flush, FlushProposal, Inspect, Inspected, Invalidate, LeaseRequest, Message, NeverServed,
     PathProbe, PhaseApplied, ReadLease, RecentReads, ReplicaBody, ReplicaItem, Replicate, Role,
-    SyncAnswer, SyncDone,
+    SampledAccesses, SyncAnswer, SyncDone,
 };
 pub use namespaces::{NamespacesNotice, NamespacesVersion};
 pub use outbox::{KeyChange, OUTBOX_TARGETS_MAX, OutboxReport, QueuedChange, TargetProgress};

@@ -61,6 +61,8 @@ pub enum Message<'a> {
     Namespaces(NamespacesNotice<'a>),
     /// Asks a primary for the hot items that the sender, a replica, lacks. They come in a [`Replicate`].
     Refill(RecentReads<'a>),
+    /// Requests for keys that the receiver simulates.
+    SampledAccesses(SampledAccesses<'a>),
 }
 
 /// Client requests to be executed in order.
@@ -311,6 +313,20 @@ pub struct Clocks {
 pub struct RecentReads<'a> {
     /// The hashes of the keys, eight bytes each in little endian.
     pub hashes: &'a [u8],
+}
+
+/// Requests of the sender's clients for a sample of the keys whose primary the receiver is, from which
+/// it forecasts hit ratios. There is no answer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
+pub struct SampledAccesses<'a> {
+    /// The sample has the keys whose hashes end in this many zero bits.
+    pub zero_bits: u8,
+    /// The sample that the sender wants of its own keys.
+    pub wanted_zero_bits: u8,
+    /// The sample costs the sender too much, so the receiver should halve it.
+    pub are_too_many: bool,
+    /// The requests, as `KeyAccess` of `ringcached-forecast` encodes them.
+    pub accesses: &'a [u8],
 }
 
 /// Asks the receiver for a report for operators. The answer is an [`Inspected`].

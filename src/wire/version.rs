@@ -28,7 +28,7 @@ pub const PROTOCOL_VERSION: u16 = 10;
 const PROTOCOL_VERSION_MIN: u16 = 10;
 
 /// Versions that added messages, each with the number of all its messages.
-pub const MESSAGES: [(u16, u8); 1] = [(10, 26)];
+pub const MESSAGES: [(u16, u8); 1] = [(10, 27)];
 
 /// A range of protocol versions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -6,7 +6,7 @@ use std::path::Path;
 
 /// Crates that do no I/O, and the outside crates that they may use. Every node must compute the same
 /// result with them, and a simulation must repeat from its seed.
-const PURE_CRATES: [(&str, &[&str]); 7] = [
+const PURE_CRATES: [(&str, &[&str]); 8] = [
     ("ring", &["xxhash-rust"]),
     ("protocol", &["base64", "itoa", "memchr", "xxhash-rust"]),
     ("units", &[]),
@@ -14,6 +14,7 @@ const PURE_CRATES: [(&str, &[&str]); 7] = [
     ("cluster", &[]),
     ("wire", &["bincode", "bytes", "foca", "xxhash-rust"]),
     ("report", &["serde", "utoipa"]),
+    ("forecast", &[]),
 ];
 
 /// Names through which the standard library has side effects, and the kind of each.
@@ -32,7 +33,7 @@ const SIDE_EFFECTS: [(&str, &str); 9] = [
 /// The modules of `ringcached-node`, lowest first. Each may use only those before it.
 const NODE_LAYERS: &str = "clock heartbeats rate_limit users settings observe namespaces shared_view peers \
     mirrors remotes authority shared flushes rpc local_reads statistics router command forward session replication peer_server \
-    control relay warm server";
+    control relay forecast warm server";
 
 #[test]
 fn pure_crates_have_no_side_effects() {

@@ -4,6 +4,7 @@ import { Lists, MissReasons, Transfers } from "./activity.js";
 import { hasToken, keepToken, request } from "./api.js";
 import { byId, setText } from "./dom.js";
 import { Events } from "./events.js";
+import { Forecast } from "./forecast.js";
 import { time } from "./format.js";
 import { History } from "./history.js";
 import { KeySearch } from "./keys.js";
@@ -38,6 +39,7 @@ const panels = [
     new Namespaces(),
     new Remotes(),
     new MissReasons(),
+    new Forecast(),
     new Lists(),
     new SlowRequests(),
     new History((history) => {

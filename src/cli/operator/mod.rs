@@ -2,6 +2,7 @@
 
 mod access;
 mod activity;
+mod advise;
 mod discovery;
 mod dismiss;
 mod drain;
@@ -25,6 +26,7 @@ mod token;
 mod watch;
 
 pub(super) use activity::{HotKeysArgs, SlowLogArgs, hotkeys, slowlog};
+pub(super) use advise::advise;
 pub(super) use dismiss::{DismissArgs, dismiss};
 pub(super) use drain::{DrainArgs, drain};
 pub(super) use flush::{FlushArgs, flush, key_prefix};

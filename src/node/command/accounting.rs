@@ -1,4 +1,4 @@
-//! Counts requests, and reports them to watchers and prefix counts.
+//! Counts requests, and reports them to watchers, prefix counts and the forecast.
 
 use crate::observe::counters::Counters;
 use crate::observe::namespace_counters::Counted;
@@ -6,7 +6,8 @@ use crate::observe::prefixes::Counts;
 use crate::observe::watch::Topic;
 use crate::router::Router;
 use ringcached_protocol::item::{
-    CountKind, Failure, Op, Outcome, Request, Response, StoreMode, StoreOp, Ttl, UriEncoded, Wanted,
+    CountKind, Failure, HashedKey, Op, Outcome, Request, Response, StoreMode, StoreOp, Ttl,
+    UriEncoded, Wanted,
 };
 use ringcached_protocol::memcache::ReplyFormat;
 use ringcached_protocol::memcache::text::store_name;
@@ -61,6 +62,9 @@ impl<'a> Accounting<'a> {
     #[expect(clippy::inline_always, reason = "a call costs 1 % of an `mg`")]
     #[inline(always)]
     pub(crate) fn record(&self, request: &Request<'_>, dialect: Dialect, response: &Response) {
+        if self.router.shared().key_sample.includes(request.key.hash) {
+            self.sample(request, response);
+        }
         match &request.op {
             Op::Get(_) if request.wanted.footprint => self.counters.cmd_meta.add(1),
             Op::Get(get) => {
@@ -85,7 +89,11 @@ impl<'a> Accounting<'a> {
 
     /// Does what [`record`](Self::record) does for a classic `get`, given the length of the value.
     #[inline]
-    pub(crate) fn record_get(&self, key: &[u8], value_len: Option<usize>) {
+    pub(crate) fn record_get(&self, key: HashedKey<'_>, value_len: Option<usize>) {
+        if self.router.shared().key_sample.includes(key.hash) {
+            self.sample_read(key, value_len);
+        }
+        let key = key.bytes();
         self.count_read(value_len.is_some(), false);
         self.router.namespaces().count(key, Counted::read(value_len.is_some()));
         self.count_prefix_read(key, value_len.is_some());
@@ -279,6 +287,20 @@ impl<'a> Accounting<'a> {
     #[cold]
     pub(crate) fn track_read(&self, key: &[u8]) -> bool {
         self.connection.is_some() && self.router.shared().watch.track_read(key)
+    }
+
+    #[cold]
+    fn sample(&self, request: &Request<'_>, response: &Response) {
+        if self.connection.is_some() {
+            let sample = self.router.shared().key_sample.of_worker(self.router.worker());
+            sample.add(request, response, self.router.now());
+        }
+    }
+
+    #[cold]
+    fn sample_read(&self, key: HashedKey<'_>, value_len: Option<usize>) {
+        let sample = self.router.shared().key_sample.of_worker(self.router.worker());
+        sample.add_read(key, value_len, self.router.now());
     }
 
     #[cold]

@@ -3,8 +3,10 @@
 pub(crate) mod connections;
 pub(crate) mod counters;
 pub(crate) mod delays;
+pub(crate) mod forecast_exchange;
 pub(crate) mod histogram;
 pub(crate) mod hot_keys;
+pub(crate) mod key_sample;
 pub(crate) mod latency;
 pub(crate) mod log;
 pub(crate) mod namespace_counters;

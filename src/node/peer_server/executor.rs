@@ -198,6 +198,9 @@ impl PeerExecutor {
                 let shared = self.router.shared();
                 shared.remotes.note_report(link.node(), &report, shared.store.version_time(now));
             }
+            Message::SampledAccesses(batch) => {
+                self.router.shared().forecast.receive(link.node(), &batch);
+            }
             Message::PathProbe(probe) => acknowledge(link, probe.call, true),
             Message::Inspect(inspect) => self.inspect(link, &inspect, now),
             Message::Inspected(Inspected { call, report }) => {

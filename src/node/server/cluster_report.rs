@@ -9,8 +9,8 @@ use crate::statistics::slots::SlotSummary;
 use ringcached_cluster::{ClusterView, HeldSecrets, Liveness, Member, NodeInfo, NodeState};
 use ringcached_protocol::item::{Timestamp, UriEncoded};
 use ringcached_report::{
-    ClusterReport, CopyReport, Departure, Fate, ItemReport, KeyReport, MemberReport, NodeAnswer,
-    RingMap, RingReport, RotationReport, RotationStep,
+    ClusterReport, CopyReport, Departure, Fate, Forecast, ItemReport, KeyReport, MemberReport,
+    NodeAnswer, RingMap, RingReport, RotationReport, RotationStep,
 };
 use ringcached_ring::NodeId;
 use ringcached_sync::Locked;
@@ -53,6 +53,7 @@ impl NodeStatus {
             node_id,
             name: name.clone(),
             members: vec![member],
+            forecast: Forecast::of(&own.forecast),
             ..Default::default()
         };
         report.add_up(vec![(name, own.lists)]);
@@ -89,6 +90,7 @@ impl NodeStatus {
         let mut lists = Vec::new();
         let mut delays = BTreeMap::new();
         let mut transfers = Vec::new();
+        let mut forecast = Vec::new();
         let ring = ring_report(&overview, &slots);
         for (&node, member) in &mut members {
             let owned = view.roster().index_of(node).map(|index| slots.owned[usize::from(index)]);
@@ -103,6 +105,7 @@ impl NodeStatus {
                 lists.push((overview.name(node), answer.lists));
                 delays.insert(overview.name(node), answer.delays);
                 transfers.extend(answer.transfers);
+                forecast.extend(answer.forecast);
             }
         }
         let mut members: Vec<MemberReport> = members.into_values().collect();
@@ -117,6 +120,7 @@ impl NodeStatus {
             write_ack: cluster.write_ack.to_string(),
             ring: ring.map(|ring| RingReport { transfers, ..ring }),
             members,
+            forecast: Forecast::of(&forecast),
             ..ClusterReport::default()
         };
         report.add_up(lists);

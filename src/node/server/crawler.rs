@@ -1,12 +1,14 @@
-//! The background thread that removes expired items, carries out delayed flushes of prefixes, and
-//! reports evictions and flushes to watchers.
+//! The background thread that removes expired items, carries out delayed flushes of prefixes,
+//! reports evictions and flushes to watchers, and runs the forecast.
 
 use crate::flushes;
+use crate::forecast::Forecaster;
 use crate::shared::Shared;
 use crate::statistics::node_report::{find_large_keys, sample_counters};
 use ringcached_protocol::item::{Timestamp, Version};
 use ringcached_protocol::memcache::{ChangeNotice, PrefixBucket};
 use ringcached_store::Store;
+use ringcached_wire::Message;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -38,6 +40,7 @@ const ROUNDS_PER_SEARCH: u32 = 10 * ROUNDS_PER_S;
 impl CrawlerThread {
     pub(crate) fn start(shared: Arc<Shared>) -> io::Result<Self> {
         let (stop, stop_signal) = mpsc::channel();
+        let mut forecaster = Forecaster::new(&shared);
         let run = move || {
             let pause = Duration::from_secs(1) / ROUNDS_PER_S;
             let mut rounds = 0;
@@ -60,6 +63,9 @@ impl CrawlerThread {
                     sample_counters(&shared);
                     if rounds == 0 {
                         find_large_keys(&shared, now);
+                    }
+                    for (node, batch) in forecaster.round(&shared, now) {
+                        shared.cluster.tell(node, &Message::SampledAccesses(batch.to_message()));
                     }
                 }));
                 rounds = (rounds + 1) % ROUNDS_PER_SEARCH;

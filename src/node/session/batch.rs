@@ -92,7 +92,7 @@ impl<'a> RequestBatch<'a> {
         } else {
             format.end(out.bytes());
         }
-        self.accounting.record_get(key.bytes(), value_len);
+        self.accounting.record_get(key, value_len);
     }
 
     #[inline(never)]

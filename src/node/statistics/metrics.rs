@@ -4,7 +4,7 @@
 //! and its view of the cluster, so a node that has left the cluster leaves no series behind.
 
 use super::usage::{Cpu, resident_bytes};
-use super::{cluster_metrics, namespaces, remote_metrics};
+use super::{cluster_metrics, forecast_metrics, namespaces, remote_metrics};
 use crate::observe::connections::ConnectionCount;
 use crate::observe::counters::Sums;
 use crate::observe::hot_keys::heaviest;
@@ -30,6 +30,7 @@ pub(crate) fn render(shared: &Shared, now: Timestamp) -> String {
         requests(shared, now);
         let open = shared.connection_count();
         let stored = shared.store.stats();
+        forecast_metrics::record(shared);
         connections(shared, &open);
         items(&stored);
         memory(shared, &open, &stored);

@@ -4,6 +4,7 @@
 pub(crate) mod classes;
 pub(crate) mod cluster;
 pub(crate) mod cluster_metrics;
+mod forecast_metrics;
 pub(crate) mod general;
 pub(crate) mod metrics;
 mod namespaces;

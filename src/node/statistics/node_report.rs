@@ -99,8 +99,9 @@ pub(crate) fn of_node(shared: &Shared, now: Timestamp) -> NodeAnswer {
         slow_requests: shared.slow_log.latest(LIST_LEN),
         events: shared.log.as_ref().map(|log| log.events(2 * LIST_LEN)).unwrap_or_default(),
     };
+    let forecast = shared.forecast.results().inputs;
     let Some(cluster) = shared.joinable_cluster() else {
-        return NodeAnswer { report, lists, ..NodeAnswer::default() };
+        return NodeAnswer { report, lists, forecast, ..NodeAnswer::default() };
     };
     let overview = cluster.overview();
     let departures = cluster.departures.locked().all();
@@ -113,6 +114,7 @@ pub(crate) fn of_node(shared: &Shared, now: Timestamp) -> NodeAnswer {
         transfers: transfers(cluster),
         delays: shared.delays.latest(now, (shared.wall_ms)(), |node| overview.name(node)),
         departures,
+        forecast,
     }
 }
 

@@ -4,6 +4,7 @@ mod admin;
 mod auth;
 mod client;
 mod expiry;
+mod forecast;
 mod fuzz;
 mod incomplete_requests;
 mod rate_limits;

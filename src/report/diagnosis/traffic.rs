@@ -1,7 +1,7 @@
 //! Problems that show in the requests of clients: errors, misses, hot keys and latency.
 
 use super::phrases::{listed, percent, rate, span};
-use crate::{ClusterReport, Failures, MemberReport, MemberState, Problem};
+use crate::{ClusterReport, Failures, MemberReport, MemberState, Problem, SizingScenario};
 use ringcached_protocol::item::readable_key;
 
 /// A key is hot if it gets this share of all requests, and at least [`HOT_REQUESTS_PER_S`].
@@ -70,11 +70,23 @@ impl ClusterReport {
         (share > EVICTED_SHARE).then(|| {
             format!(
                 "memory is full on {}: {} of reads miss because the key was evicted. Add a node, or \
-                 raise -m",
+                 raise -m{}",
                 listed(&full),
-                percent(share)
+                percent(share),
+                self.gain_of_more_memory().unwrap_or_default()
             )
         })
+    }
+
+    fn gain_of_more_memory(&self) -> Option<String> {
+        let outlook = &self.forecast.cluster;
+        Some(format!(
+            ": the hit ratio would go from {:.1}% to {:.1}% with one more node, or to {:.1}% with \
+             twice the memory (see `ringcached advise`)",
+            100.0 * outlook.hit_ratio?,
+            100.0 * outlook.predicted(SizingScenario::OneMoreNode)?,
+            100.0 * outlook.predicted(SizingScenario::TwiceTheMemory)?
+        ))
     }
 
     fn hot_key(&self) -> Option<String> {

@@ -6,8 +6,8 @@ use crate::{
     ForwardedRequest, Frames, Hello, Inspect, Inspected, Invalidate, KeyChange, LeaseRequest,
     Message, MirrorRequest, MirrorTerms, NamespacesNotice, NamespacesVersion, NeverServed,
     OutboxReport, PathProbe, PhaseApplied, QueuedChange, REPLICATE_ITEMS_MAX, ReadLease,
-    RecentReads, ReplicaBody, ReplicaItem, Replicate, Reply, Role, SyncAnswer, SyncDone,
-    TargetProgress, append_frame,
+    RecentReads, ReplicaBody, ReplicaItem, Replicate, Reply, Role, SampledAccesses, SyncAnswer,
+    SyncDone, TargetProgress, append_frame,
 };
 use bytes::Bytes;
 use proptest::prelude::*;
@@ -186,7 +186,11 @@ fn golden() -> Vec<(Message<'static>, &'static str)> {
 }
 
 pub(crate) fn all_golden() -> impl Iterator<Item = (Message<'static>, &'static str)> {
-    golden().into_iter().chain(golden_sync_and_reports()).chain(golden_mirrors())
+    golden()
+        .into_iter()
+        .chain(golden_sync_and_reports())
+        .chain(golden_mirrors())
+        .chain(golden_forecast())
 }
 
 /// The messages by which nodes keep their mirrors current.
@@ -278,6 +282,18 @@ fn golden_sync_and_reports() -> Vec<(Message<'static>, &'static str)> {
         ),
         (Message::NeverServed(NeverServed { receiver_generation: 7 }), r"\x02\x00\x00\x00\x13\x07"),
     ]
+}
+
+fn golden_forecast() -> Vec<(Message<'static>, &'static str)> {
+    vec![(
+        Message::SampledAccesses(SampledAccesses {
+            zero_bits: 2,
+            wanted_zero_bits: 3,
+            are_too_many: true,
+            accesses: b"list",
+        }),
+        r"\t\x00\x00\x00\x1a\x02\x03\x01\x04list",
+    )]
 }
 
 /// Nodes of neighbouring releases must understand each other. So no message ever changes: new
@@ -429,6 +445,7 @@ fn heap_bytes(message: &Message<'_>) -> usize {
         | Message::OutboxReport(_)
         | Message::Namespaces(_)
         | Message::Refill(_)
+        | Message::SampledAccesses(_)
         | Message::Inspect(_)
         | Message::ReadLease(_)
         | Message::RevokeReadLease(_)

@@ -2,6 +2,7 @@
 
 mod access;
 mod admin;
+mod advise;
 mod api;
 mod breaker;
 mod certificates;

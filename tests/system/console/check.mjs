@@ -220,6 +220,13 @@ const commands = {
         }
     },
 
+    async "expect-forecast"(...words) {
+        await eventually(
+            () => texts("#forecast .note"),
+            (shown) => shown.some((text) => text.includes(words.join(" "))),
+        );
+    },
+
     async "expect-verdict"(word) {
         await eventually(
             () => texts("#health"),

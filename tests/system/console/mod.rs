@@ -59,3 +59,22 @@ fn the_console_stays_responsive_with_a_hundred_members() {
     browser.expect("expect-arc cluster-console-many-99 serving");
     browser.take_picture("many", "LIGHT", 1440);
 }
+
+#[test]
+#[ignore = "needs chromium, node and playwright-core"]
+fn the_console_shows_the_forecast_once_there_is_one() {
+    let nodes = nodes("console-forecast", 2, "-m 8");
+    let mut browser = Browser::open(&nodes[0]);
+    browser.expect("expect-forecast No forecast yet");
+    let mut client = nodes[0].connect();
+    let value = "x".repeat(5000);
+    for key in 0..2000 {
+        client.ask(&format!("ms {key} {}\r\n{value}\r\n", value.len()), "HD\r\n");
+    }
+    let reads = (0..2000).map(|key| format!("mg {key}\r\n")).collect::<Vec<_>>().concat();
+    client.lines(&format!("{reads}get none\r\n"));
+    browser.expect("expect-forecast points");
+    browser.take_picture("forecast", "LIGHT", 1440);
+    browser.take_picture("forecast-phone", "LIGHT", 390);
+    browser.expect("expect-no-overflow");
+}

@@ -1,0 +1,88 @@
+//! `advise`: what more or less memory would do to the hit ratio.
+
+use super::{Operator, ReportArgs};
+use ringcached_report::{Forecast, ForecastState, Outlook, Prediction, SizingScenario};
+use ringcached_terminal::numbers::rounded;
+use ringcached_terminal::output::{self, Cell, Format, TableBuilder, TextTable};
+use ringcached_terminal::{CliError, Exit};
+use std::io::{self, Write};
+use std::iter;
+
+/// Prints the forecast for the cluster and its namespaces.
+pub(crate) fn advise(args: &ReportArgs) -> Result<Exit, CliError> {
+    let forecast = Operator::new(&args.admin)?.report()?.forecast;
+    let all = iter::once(&forecast.cluster).chain(&forecast.namespaces);
+    let table = table(&all.flat_map(rows).collect::<Vec<_>>());
+    output::print_report(&table, &forecast, args.output, |out| write(out, &forecast))?;
+    Ok(Exit::Ok)
+}
+
+fn write(out: &mut dyn Write, forecast: &Forecast) -> io::Result<()> {
+    write_outlook(out, &forecast.cluster)?;
+    if forecast.namespaces.len() > 1 {
+        for outlook in &forecast.namespaces {
+            let name = output::escape_invisible(outlook.namespace.as_deref().unwrap_or_default());
+            writeln!(out, "\nNamespace {name}")?;
+            write_outlook(out, outlook)?;
+        }
+    }
+    if forecast.cluster.predicted(SizingScenario::ReplicateOne).is_some() {
+        writeln!(
+            out,
+            "\nFewer copies have a price: when a node dies, its rarely read items are lost with\n\
+             --replicate hot, and all its items with --replicate 1."
+        )?;
+    }
+    Ok(())
+}
+
+fn write_outlook(out: &mut dyn Write, outlook: &Outlook) -> io::Result<()> {
+    let reason = match outlook.state {
+        ForecastState::Ready => return table(&rows(outlook)).write_aligned(out, Format::Table),
+        ForecastState::TooLittleData => "too few keys have been read lately",
+        ForecastState::WarmingUp => "the simulation is still learning what is in the cache",
+    };
+    writeln!(out, "No forecast yet: {reason}.")
+}
+
+/// The real hit ratio, and then the predicted ones.
+fn rows(outlook: &Outlook) -> Vec<(&Outlook, Prediction)> {
+    let real = outlook
+        .hit_ratio
+        .map(|hit_ratio| Prediction { scenario: SizingScenario::Current, hit_ratio });
+    real.iter().chain(&outlook.predictions).map(|&prediction| (outlook, prediction)).collect()
+}
+
+fn table(rows: &[(&Outlook, Prediction)]) -> TextTable {
+    let mut table = TableBuilder::new(rows);
+    table.words("namespace", |(outlook, _)| outlook.namespace.clone()).only_wide();
+    let scenario =
+        |it: SizingScenario| Cell::words(it.name().to_owned()).shown_as(label(it).to_owned());
+    table.cells("scenario", |(_, it)| scenario(it.scenario)).headed("WHAT IF");
+    table.numbers(
+        "hit_ratio",
+        |(_, it)| it.hit_ratio,
+        |share: f64| format!("{:.1}%", share * 100.0),
+    );
+    let change = |(outlook, it): &(&Outlook, Prediction)| {
+        Some(it.hit_ratio - outlook.hit_ratio?).filter(|_| it.scenario != SizingScenario::Current)
+    };
+    table.numbers("change", change, |share: f64| format!("{:+.1}", share * 100.0));
+    let misses =
+        |(outlook, it): &(&Outlook, Prediction)| outlook.reads_per_s * (1.0 - it.hit_ratio);
+    table.numbers("misses_per_s", misses, rounded).headed("MISSES/S");
+    table.finish()
+}
+
+fn label(scenario: SizingScenario) -> &'static str {
+    match scenario {
+        SizingScenario::Current => "nothing changes",
+        SizingScenario::OneMoreNode => "one more node",
+        SizingScenario::OneFewerNode => "one fewer node",
+        SizingScenario::TwiceTheMemory => "twice the memory",
+        SizingScenario::HalfTheMemory => "half the memory",
+        SizingScenario::ReplicateAll => "--replicate all",
+        SizingScenario::ReplicateHot => "--replicate hot",
+        SizingScenario::ReplicateOne => "--replicate 1",
+    }
+}

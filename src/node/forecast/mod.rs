@@ -1,0 +1,154 @@
+//! Feeds the simulation of other cache sizes, on the crawler's thread.
+//!
+//! Replicas and mirrors answer many reads, so no node sees all requests for a key. Each node therefore
+//! samples those of its own clients, and sends them to the key's primary, which simulates.
+
+mod courier;
+
+use crate::observe::forecast_exchange::{ForecastResults, SampleBatch};
+use crate::shared::Shared;
+use courier::SampleCourier;
+use ringcached_cluster::ClusterView;
+use ringcached_forecast::{
+    ClusterShape, ItemMemory, KeyAccess, ReadCounts, ReadWindow, SampleCounts, Simulator,
+};
+use ringcached_protocol::item::{Key, Timestamp, Version};
+use ringcached_ring::NodeId;
+
+/// One node's part in the cluster's forecast.
+#[derive(Debug)]
+pub(crate) struct Forecaster {
+    courier: SampleCourier,
+    simulator: Simulator,
+    window: ReadWindow,
+    ticked_at_s: u32,
+    view_fingerprint: u64,
+    evictions: u64,
+    /// The highest version that a flush has covered so far.
+    flushed: Version,
+}
+
+impl Forecaster {
+    pub(crate) fn new(shared: &Shared) -> Self {
+        let now = shared.now();
+        let simulator = Simulator::new(shape(shared, shared.view.reader().view()));
+        shared.key_sample.set_rate(simulator.rate());
+        Self {
+            courier: SampleCourier::default(),
+            window: ReadWindow::new(&simulator, &real_reads(shared), now),
+            simulator,
+            ticked_at_s: 0,
+            view_fingerprint: 0,
+            evictions: 0,
+            flushed: Version::ZERO,
+        }
+    }
+
+    /// Handles the accesses since the last round, and returns the batches to send to other nodes. Call
+    /// it ten times a second.
+    pub(crate) fn round(&mut self, shared: &Shared, now: Timestamp) -> Vec<(NodeId, SampleBatch)> {
+        let mut reader = shared.view.reader();
+        let view = reader.view();
+        let rate = self.simulator.rate();
+        self.courier.set_nodes(&live_owners(view), rate);
+        self.courier.sort(&shared.key_sample.take(), view);
+        let mut outgoing = self.courier.take_batches(rate);
+        let mut incoming = shared.forecast.take_received();
+        incoming.extend(outgoing.extract_if(.., |(node, _)| *node == shared.cluster.me));
+        for (from, batch) in incoming {
+            self.simulate(&batch, view, now);
+            self.courier.note_batch(from, &batch, self.simulator.rate());
+        }
+        self.follow_flushes(shared, now);
+        if self.ticked_at_s != now.unix_s() {
+            self.ticked_at_s = now.unix_s();
+            self.follow_cluster(shared, view, now);
+            self.tick(shared, now);
+        }
+        if self.simulator.rate() < rate {
+            self.courier.announce_rate();
+        }
+        shared.key_sample.set_rate(self.courier.densest_rate());
+        outgoing
+    }
+
+    fn simulate(&mut self, batch: &SampleBatch, view: &ClusterView, now: Timestamp) {
+        // Several nodes may ask at once, and one halving answers them all.
+        if batch.are_too_many && batch.rate == self.simulator.rate() {
+            self.simulator.halve_sample();
+        }
+        for access in KeyAccess::read_list(&batch.accesses) {
+            self.simulator.replay(view.hash(access.key.bytes()), &access, now);
+        }
+    }
+
+    fn follow_flushes(&mut self, shared: &Shared, now: Timestamp) {
+        let store = &shared.store;
+        let flushed = store.flush_floor(now).max(store.highest_prefix_floor());
+        if flushed > self.flushed {
+            // Only the new flushes cover this version.
+            let version = Version(self.flushed.0 + 1);
+            self.simulator.remove_keys(&|_, key| {
+                Key::new(key).is_ok_and(|key| store.is_flushed(key, version, now))
+            });
+            self.flushed = flushed;
+        }
+    }
+
+    fn follow_cluster(&mut self, shared: &Shared, view: &ClusterView, now: Timestamp) {
+        if self.view_fingerprint != view.fingerprint() {
+            self.view_fingerprint = view.fingerprint();
+            self.simulator.remove_keys(&|hash, _| view.primary(hash) != Some(shared.cluster.me));
+        }
+        let shape = shape(shared, view);
+        if shape != *self.simulator.shape() {
+            self.simulator.reshape(shape);
+            self.window = ReadWindow::new(&self.simulator, &real_reads(shared), now);
+        }
+    }
+
+    fn tick(&mut self, shared: &Shared, now: Timestamp) {
+        let stats = shared.store.stats();
+        let memory = ItemMemory {
+            items: stats.items,
+            bytes: stats.bytes,
+            limit_bytes: stats.memory_limit,
+            is_evicting: stats.evicted > self.evictions,
+        };
+        self.evictions = stats.evicted;
+        self.simulator.tick(memory, now);
+        self.window.update(&self.simulator, &real_reads(shared), now);
+        let namespaces = self.simulator.shape().namespaces.iter();
+        let counts = namespaces.map(|(id, it)| (it.name().to_owned(), self.simulator.counts(id)));
+        shared.forecast.publish(ForecastResults {
+            rate: self.simulator.rate(),
+            counts: counts.filter(|(_, counts)| *counts != SampleCounts::default()).collect(),
+            inputs: self.window.inputs(),
+        });
+    }
+}
+
+/// The nodes that can be primaries, in the order of their IDs.
+fn live_owners(view: &ClusterView) -> Vec<NodeId> {
+    let live = view.roster().on_read_ring().filter(|&index| view.roster().executes(index));
+    let mut nodes: Vec<NodeId> = live.map(|index| view.node(index)).collect();
+    nodes.sort_unstable();
+    nodes
+}
+
+fn shape(shared: &Shared, view: &ClusterView) -> ClusterShape {
+    // The view of a node that is alone does not say how many copies a second one would bring.
+    let copies = shared.cluster.overview().latest_settings.as_ref().map(|settings| settings.copies);
+    ClusterShape {
+        nodes: live_owners(view).len().max(1) as u64,
+        copies: copies.unwrap_or_else(|| shared.settings.for_new_cluster().copies).into(),
+        memory_bytes: shared.store.memory_limit(),
+        evicts: shared.settings.evict,
+        namespaces: shared.namespaces.table(),
+    }
+}
+
+fn real_reads(shared: &Shared) -> Vec<ReadCounts> {
+    let totals = shared.namespaces.totals_by_number(&shared.store);
+    totals.iter().map(|it| ReadCounts { hits: it.hits, misses: it.misses }).collect()
+}

@@ -1,0 +1,77 @@
+//! What other threads give to the forecast, and what they get from it.
+
+use super::key_sample::LIST_BYTES_HIGH;
+use ringcached_forecast::{SampleCounts, SampleRate};
+use ringcached_report::ForecastInput;
+use ringcached_ring::NodeId;
+use ringcached_sync::Locked;
+use ringcached_wire::SampledAccesses;
+use std::mem;
+use std::sync::Mutex;
+
+/// The most bytes and batches that wait for the next round. Any more are dropped.
+const INBOX_BYTES_MAX: usize = 4 * LIST_BYTES_HIGH;
+const INBOX_BATCHES_MAX: usize = 1024;
+
+/// The batches from other nodes, and the latest results. No lock is held during the simulation.
+#[derive(Debug, Default)]
+pub(crate) struct ForecastExchange {
+    inbox: Mutex<Vec<(NodeId, SampleBatch)>>,
+    results: Mutex<ForecastResults>,
+}
+
+/// The contents of a [`SampledAccesses`].
+#[derive(Debug)]
+pub(crate) struct SampleBatch {
+    pub(crate) rate: SampleRate,
+    pub(crate) wanted_rate: SampleRate,
+    pub(crate) are_too_many: bool,
+    pub(crate) accesses: Vec<u8>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ForecastResults {
+    pub(crate) rate: SampleRate,
+    /// By the name of the namespace.
+    pub(crate) counts: Vec<(String, SampleCounts)>,
+    pub(crate) inputs: Vec<ForecastInput>,
+}
+
+impl ForecastExchange {
+    pub(crate) fn receive(&self, from: NodeId, message: &SampledAccesses<'_>) {
+        let mut inbox = self.inbox.locked();
+        let bytes: usize = inbox.iter().map(|(_, batch)| batch.accesses.len()).sum();
+        if inbox.len() < INBOX_BATCHES_MAX && bytes + message.accesses.len() <= INBOX_BYTES_MAX {
+            let batch = SampleBatch {
+                rate: SampleRate::new(message.zero_bits),
+                wanted_rate: SampleRate::new(message.wanted_zero_bits),
+                are_too_many: message.are_too_many,
+                accesses: message.accesses.to_vec(),
+            };
+            inbox.push((from, batch));
+        }
+    }
+
+    pub(crate) fn take_received(&self) -> Vec<(NodeId, SampleBatch)> {
+        mem::take(&mut *self.inbox.locked())
+    }
+
+    pub(crate) fn publish(&self, results: ForecastResults) {
+        *self.results.locked() = results;
+    }
+
+    pub(crate) fn results(&self) -> ForecastResults {
+        self.results.locked().clone()
+    }
+}
+
+impl SampleBatch {
+    pub(crate) fn to_message(&self) -> SampledAccesses<'_> {
+        SampledAccesses {
+            zero_bits: self.rate.zero_bits(),
+            wanted_zero_bits: self.wanted_rate.zero_bits(),
+            are_too_many: self.are_too_many,
+            accesses: &self.accesses,
+        }
+    }
+}

@@ -1,0 +1,235 @@
+//! The hit ratios that a cluster would have with more or less memory.
+
+use serde::{Deserialize, Serialize};
+
+/// With fewer sampled reads or keys, chance moves a forecast by several points.
+const SAMPLED_READS_MIN: f64 = 500.0;
+const SAMPLED_KEYS_MIN: u64 = 50;
+
+/// The simulation is warming up while it has never seen the items that this share of the reads find.
+const UNKNOWN_SHARE_MAX: f64 = 0.02;
+
+/// The hit ratios that the recent reads would have had in a different cluster.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(default)]
+pub struct Forecast {
+    /// The forecast for all reads.
+    pub cluster: Outlook,
+    /// The forecast for each namespace that has had reads.
+    pub namespaces: Vec<Outlook>,
+}
+
+/// The forecast for one namespace, or for all of them.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(default)]
+pub struct Outlook {
+    /// The name of the namespace. Null for the whole cluster.
+    pub namespace: Option<String>,
+    /// Whether there is enough data for a forecast.
+    pub state: ForecastState,
+    /// The average rate of reads, over up to half an hour.
+    pub reads_per_s: f64,
+    /// The real hit ratio of those reads. Null without reads.
+    pub hit_ratio: Option<f64>,
+    /// The scenarios that differ from the real cluster. Empty unless the state is `ready`.
+    pub predictions: Vec<Prediction>,
+}
+
+/// Whether there is enough data for a forecast.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum ForecastState {
+    /// The sample has too few reads or keys.
+    #[default]
+    TooLittleData,
+    /// Clients read many items that the simulation has not seen yet, as after a restart.
+    WarmingUp,
+    /// There is a forecast.
+    Ready,
+}
+
+/// The hit ratio in one scenario.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct Prediction {
+    /// The difference from the real cluster.
+    pub scenario: SizingScenario,
+    /// The predicted hit ratio, from 0 to 1.
+    pub hit_ratio: f64,
+}
+
+/// A change that an operator could make.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum SizingScenario {
+    /// No change.
+    Current,
+    /// One more node of the average size.
+    OneMoreNode,
+    /// One node of the average size less.
+    OneFewerNode,
+    /// Twice the memory on every node.
+    TwiceTheMemory,
+    /// Half the memory on every node.
+    HalfTheMemory,
+    /// `--replicate all`.
+    ReplicateAll,
+    /// `--replicate hot`.
+    ReplicateHot,
+    /// `--replicate 1`.
+    ReplicateOne,
+}
+
+impl SizingScenario {
+    /// All scenarios, each at the index of its discriminant.
+    pub const ALL: [Self; 8] = [
+        Self::Current,
+        Self::OneMoreNode,
+        Self::OneFewerNode,
+        Self::TwiceTheMemory,
+        Self::HalfTheMemory,
+        Self::ReplicateAll,
+        Self::ReplicateHot,
+        Self::ReplicateOne,
+    ];
+
+    /// The name in JSON and in metrics.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Current => "current",
+            Self::OneMoreNode => "one_more_node",
+            Self::OneFewerNode => "one_fewer_node",
+            Self::TwiceTheMemory => "twice_the_memory",
+            Self::HalfTheMemory => "half_the_memory",
+            Self::ReplicateAll => "replicate_all",
+            Self::ReplicateHot => "replicate_hot",
+            Self::ReplicateOne => "replicate_one",
+        }
+    }
+}
+
+/// One node's figures for one namespace. They only make sense in the sum over all nodes, because a
+/// node counts the reads of its own clients, but simulates the keys whose primary it is.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ForecastInput {
+    /// The name of the namespace.
+    pub namespace: String,
+    /// Real reads.
+    pub reads_per_s: f64,
+    /// Real hits.
+    pub hits_per_s: f64,
+    /// Real hits of items that the simulation had not seen.
+    pub unknown_hits_per_s: f64,
+    /// The simulated hits of each scenario, minus those of the unchanged cluster.
+    pub extra_hits_per_s: Vec<(SizingScenario, f64)>,
+    /// The number of simulated reads behind these rates.
+    pub sampled_reads: f64,
+    /// The number of keys in the sample.
+    pub sampled_keys: u64,
+}
+
+impl Forecast {
+    /// Adds up the figures of all nodes.
+    #[must_use]
+    pub fn of(inputs: &[ForecastInput]) -> Self {
+        let mut names: Vec<&str> = Vec::new();
+        for input in inputs {
+            if let Err(at) = names.binary_search(&input.namespace.as_str()) {
+                names.insert(at, &input.namespace);
+            }
+        }
+        let namespaces = names.into_iter().map(|name| Outlook::of(inputs, Some(name)));
+        Self { cluster: Outlook::of(inputs, None), namespaces: namespaces.collect() }
+    }
+}
+
+impl Outlook {
+    /// The predicted hit ratio in a scenario, if there is one.
+    #[must_use]
+    pub fn predicted(&self, scenario: SizingScenario) -> Option<f64> {
+        self.predictions.iter().find(|it| it.scenario == scenario).map(|it| it.hit_ratio)
+    }
+
+    /// Only the difference between two simulations is added to the real hits. A hot key hits in both,
+    /// so it does not matter whether it is in the sample.
+    fn of(inputs: &[ForecastInput], namespace: Option<&str>) -> Self {
+        let inputs =
+            || inputs.iter().filter(|it| namespace.is_none_or(|name| name == it.namespace));
+        let sum =
+            |figure: fn(&ForecastInput) -> f64| inputs().fold(0.0, |sum, it| sum + figure(it));
+        let reads_per_s = sum(|it| it.reads_per_s);
+        let hits_per_s = sum(|it| it.hits_per_s);
+        let state = if reads_per_s == 0.0
+            || sum(|it| it.sampled_reads) < SAMPLED_READS_MIN
+            || inputs().map(|it| it.sampled_keys).sum::<u64>() < SAMPLED_KEYS_MIN
+        {
+            ForecastState::TooLittleData
+        } else if sum(|it| it.unknown_hits_per_s) > UNKNOWN_SHARE_MAX * reads_per_s {
+            ForecastState::WarmingUp
+        } else {
+            ForecastState::Ready
+        };
+        let predict = |scenario| {
+            let extra = inputs().flat_map(|it| &it.extra_hits_per_s).filter(|it| it.0 == scenario);
+            let extra_per_s = extra.map(|it| it.1).reduce(|sum, per_s| sum + per_s)?;
+            let hit_ratio = ((hits_per_s + extra_per_s) / reads_per_s).clamp(0.0, 1.0);
+            (state == ForecastState::Ready).then_some(Prediction { scenario, hit_ratio })
+        };
+        Self {
+            namespace: namespace.map(str::to_owned),
+            state,
+            reads_per_s,
+            hit_ratio: (reads_per_s > 0.0).then(|| hits_per_s / reads_per_s),
+            predictions: SizingScenario::ALL.into_iter().filter_map(predict).collect(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn input(namespace: &str, reads_per_s: f64, extra_hits_per_s: f64) -> ForecastInput {
+        ForecastInput {
+            namespace: namespace.to_owned(),
+            reads_per_s,
+            hits_per_s: reads_per_s / 2.0,
+            unknown_hits_per_s: 0.0,
+            extra_hits_per_s: vec![(SizingScenario::OneMoreNode, extra_hits_per_s)],
+            sampled_reads: SAMPLED_READS_MIN,
+            sampled_keys: SAMPLED_KEYS_MIN,
+        }
+    }
+
+    #[test]
+    fn a_node_without_clients_adds_its_gain() {
+        let inputs = [input("b", 100.0, 5.0), input("a", 100.0, 0.0), input("b", 0.0, 20.0)];
+        let Forecast { cluster, namespaces } = Forecast::of(&inputs);
+        let all = [&cluster, &namespaces[0], &namespaces[1]];
+        assert_eq!(
+            all.map(|it| it.predicted(SizingScenario::OneMoreNode)),
+            [0.625, 0.5, 0.75].map(Some)
+        );
+        assert_eq!(cluster.predicted(SizingScenario::OneFewerNode), None);
+    }
+
+    #[test]
+    fn doubtful_data_gives_no_prediction() {
+        let good = || input("a", 100.0, 5.0);
+        for (input, state) in [
+            (ForecastInput { sampled_reads: 499.0, ..good() }, ForecastState::TooLittleData),
+            (ForecastInput { sampled_keys: 49, ..good() }, ForecastState::TooLittleData),
+            (ForecastInput { reads_per_s: 0.0, ..good() }, ForecastState::TooLittleData),
+            (ForecastInput { unknown_hits_per_s: 3.0, ..good() }, ForecastState::WarmingUp),
+        ] {
+            let outlook = Forecast::of(&[input]).cluster;
+            assert_eq!((outlook.state, outlook.predictions.len()), (state, 0));
+        }
+    }
+}
