@@ -5,7 +5,12 @@ metadata:
   labels:
     {{- include "labels" . | nindent 4 }}
 spec:
-  replicas: {{ .Values.replicas }}
+  {{- $replicas := .Values.replicas }}
+  {{- if .Values.autoscaling.enabled }}
+  {{- /* Keeps the autoscaler's choice. Without the field, turning it on would shrink the cluster to one pod. */}}
+  {{- $replicas = lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name | dig "spec" "replicas" $replicas }}
+  {{- end }}
+  replicas: {{ $replicas }}
   serviceName: {{ .Release.Name }}-peers
   # All pods start at once. Updates still replace them one at a time.
   podManagementPolicy: Parallel
