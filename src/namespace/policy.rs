@@ -36,7 +36,7 @@ impl Policy {
 /// An amount of each node's memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MemoryAmount {
-    /// The same number of bytes on every node.
+    /// This many bytes on every node.
     Bytes(u64),
     /// Thousandths of the node's limit.
     Permille(u16),

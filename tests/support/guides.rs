@@ -33,9 +33,15 @@ impl Guide {
         let docs = Path::new(ROOT).join("docs");
         let guides = fs::read_dir(docs.join("guides")).unwrap();
         let guides = guides.map(|file| format!("guides/{}", file.unwrap().file_name().display()));
-        let pages =
-            ["getting-started.md", "deploy.md", "operations.md", "ring.md", "ring-benchmark.md"]
-                .map(str::to_owned);
+        let pages = [
+            "getting-started.md",
+            "deploy.md",
+            "operations.md",
+            "namespaces.md",
+            "ring.md",
+            "ring-benchmark.md",
+        ]
+        .map(str::to_owned);
         pages
             .into_iter()
             .chain(guides)

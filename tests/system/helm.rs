@@ -189,3 +189,14 @@ fn the_autoscaler_follows_the_forecast() {
     fs::write(&file, json!({ "tests": tests }).to_string()).unwrap();
     output("promtool", &["test", "rules", file.to_str().unwrap()]);
 }
+
+#[test]
+#[ignore = "needs helm"]
+fn each_namespace_becomes_an_option() {
+    require("helm");
+    let values = r"existingSecret=shared,options.namespace={a\,prefix=a:,default\,copies=hot}";
+    let made = output("helm", &["template", "ringcached", "docs/deploy/helm", "--set", values]);
+    for expected in ["- \"--namespace=a,prefix=a:\"", "- \"--namespace=default,copies=hot\""] {
+        assert!(made.lines().any(|line| line.trim() == expected), "{expected}: {made}");
+    }
+}

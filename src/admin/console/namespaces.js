@@ -5,17 +5,17 @@ import { bytes, count, percent, rate } from "./format.js";
 import { Table, valueColumn } from "./table.js";
 
 const COLUMNS = [
-    valueColumn("Namespace", ({ name }) => name, ""),
-    valueColumn("Prefix", ({ prefix }) => prefix ?? "", ""),
-    valueColumn("Copies", ({ copies }) => copies, ""),
-    valueColumn("Items", ({ items }) => count(items)),
+    valueColumn("Namespace", ({ name }) => name, "node"),
+    valueColumn("Prefix", ({ prefix }) => prefix ?? "", "detail"),
+    valueColumn("Copies", ({ copies }) => copies, "detail"),
+    valueColumn("Items", ({ items }) => count(items), "number detail"),
     valueColumn("Memory", ({ used_bytes }) => bytes(used_bytes)),
-    valueColumn("Min", ({ min_bytes }) => bytes(min_bytes || null)),
-    valueColumn("Max", ({ max_bytes }) => bytes(max_bytes)),
+    valueColumn("Min", ({ min_bytes }) => bytes(min_bytes || null), "number detail"),
+    valueColumn("Max", ({ max_bytes }) => bytes(max_bytes), "number detail"),
     valueColumn("Ops/s", ({ requests_per_s }) => rate(requests_per_s)),
     valueColumn("Hit ratio", (it) => percent(it.reads_per_s > 0 ? it.hits_per_s / it.reads_per_s : null)),
-    valueColumn("Evictions/s", ({ evictions_per_s }) => rate(evictions_per_s)),
-    valueColumn("Refusals/s", ({ refusals_per_s }) => rate(refusals_per_s)),
+    valueColumn("Evictions/s", ({ evictions_per_s }) => rate(evictions_per_s), "number detail"),
+    valueColumn("Refusals/s", ({ refusals_per_s }) => rate(refusals_per_s), "number detail"),
 ];
 
 /** Whether a namespace says anything that the totals of the cluster do not. */

@@ -72,7 +72,7 @@ fn a_flush_empties_the_simulation_of_the_keys_that_it_covers() {
     };
     for prefix in [b"a", b"b"] {
         assert_eq!(keys_after("ms a1 0\r\n\r\nms b1 0\r\n\r\n"), 2);
-        shared.store.flush_prefix(prefix, shared.now());
+        shared.store.flush_prefixes(&[prefix], shared.store.next_floor(shared.now()));
         assert_eq!(keys_after(""), 1);
     }
     assert_eq!(keys_after("flush_all\r\n"), 0);

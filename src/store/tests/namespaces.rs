@@ -72,7 +72,7 @@ impl Tenants {
     #[track_caller]
     fn assert_within_limit(&self) {
         let memory = self.cache.store.stats().memory;
-        assert!(memory <= Self::MEMORY + Self::MEMORY / 32, "{memory}");
+        assert!(memory <= Self::MEMORY + Self::MEMORY / 32, "{:?}", self.cache.store.stats());
     }
 
     /// Makes this node the replica of every other slot.

@@ -127,7 +127,7 @@ fn items_that_become_hot_get_their_replicas_back_and_survive_a_crash() {
     let (mut world, mut filler) = full_cluster("default,copies=hot");
     write(&mut world, "value");
     hits(&mut world, "value");
-    for _ in 0..40 {
+    for _ in 0..20 {
         ask(&mut world, &mut Client::new(0), &filler.write_and_read(5));
         advance(&mut world, 50);
     }

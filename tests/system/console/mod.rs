@@ -63,7 +63,7 @@ fn the_console_stays_responsive_with_a_hundred_members() {
 #[test]
 #[ignore = "needs chromium, node and playwright-core"]
 fn the_console_shows_the_forecast_once_there_is_one() {
-    let nodes = nodes("console-forecast", 2, "-m 8");
+    let nodes = nodes("console-forecast", 2, "-m 8 --namespace sessions,prefix=1,min=10%");
     let mut browser = Browser::open(&nodes[0]);
     browser.expect("expect-forecast No forecast yet");
     let mut client = nodes[0].connect();

@@ -6,7 +6,7 @@ use std::process::Command;
 use std::{env, fs};
 
 /// The commit of the previous release.
-const PREVIOUS: &str = "b35823b1ffa5f7b1cb4332d3b8ba25ec2b0eea6e";
+const PREVIOUS: &str = "e98468fe386db457393a9de41856ae750f4201cc";
 
 /// This variable names a program to use instead.
 const READY_PROGRAM: &str = "PREVIOUS_RINGCACHED";
