@@ -529,6 +529,10 @@ impl RecordLog {
         self.memory() + self.segment_bytes / COPYING_PART + self.entries * ENTRY_BYTES
     }
 
+    pub(super) fn stripe(&self) -> u32 {
+        self.stripe
+    }
+
     pub(super) fn segment_bytes(&self) -> usize {
         self.segment_bytes
     }

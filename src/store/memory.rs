@@ -34,6 +34,9 @@ pub(super) struct Memory {
     pool: Arc<Pool>,
     /// Bytes that each stripe claims.
     stripes: Box<[AtomicUsize]>,
+    /// Bytes that each stripe has beyond its share and cannot evict, and their sum.
+    overhangs: Box<[AtomicUsize]>,
+    overhang: AtomicUsize,
 }
 
 impl Memory {
@@ -46,6 +49,8 @@ impl Memory {
             lent: AtomicUsize::new(0),
             fixed,
             pool,
+            overhangs: (0..stripes).map(|_| AtomicUsize::new(0)).collect(),
+            overhang: AtomicUsize::new(0),
             stripes: (0..stripes).map(|_| AtomicUsize::new(0)).collect(),
         }
     }
@@ -100,6 +105,21 @@ impl Memory {
     pub(super) fn set_claimed(&self, stripe: u32, bytes: usize) {
         let previous = self.stripes[stripe as usize].swap(bytes, Ordering::Relaxed);
         self.taken.fetch_add(bytes.wrapping_sub(previous), Ordering::Relaxed);
+        let overhang = self.overhangs[stripe as usize].load(Ordering::Relaxed);
+        if overhang > 0 {
+            self.set_overhang(stripe, overhang.min(bytes.saturating_sub(self.share())));
+        }
+    }
+
+    /// Notes that a stripe has nothing left that it may evict. The shares shrink by what it has too much.
+    pub(super) fn note_protected(&self, stripe: u32) {
+        let claimed = self.stripes[stripe as usize].load(Ordering::Relaxed);
+        self.set_overhang(stripe, claimed.saturating_sub(self.share()));
+    }
+
+    fn set_overhang(&self, stripe: u32, bytes: usize) {
+        let previous = self.overhangs[stripe as usize].swap(bytes, Ordering::Relaxed);
+        self.overhang.fetch_add(bytes.wrapping_sub(previous), Ordering::Relaxed);
     }
 
     pub(super) fn note_index_surplus(&self, bytes: usize) {
@@ -109,7 +129,8 @@ impl Memory {
     /// Bytes that each stripe may keep when memory is full. The number of stripes is a power of
     /// two.
     pub(super) fn share(&self) -> usize {
-        self.per_stripe(self.limit_with_margin().saturating_sub(self.outside_stripes()))
+        let unavailable = self.outside_stripes() + self.overhang.load(Ordering::Relaxed);
+        self.per_stripe(self.limit_with_margin().saturating_sub(unavailable))
     }
 
     /// One stripe's even part of these bytes.

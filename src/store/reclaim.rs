@@ -560,6 +560,7 @@ impl Reclaimer {
             }
         }
         let Some(queue) = self.next_queue(log, shared) else {
+            shared.memory.note_protected(log.stripe());
             // Protected records are never scanned, so only compaction frees the dead ones among them.
             self.scanned_words += VICTIM_SEARCH_WORDS / 16;
             return if self.may_borrow(shared)
@@ -591,7 +592,7 @@ impl Reclaimer {
         }
         let order = self.order(log, shared);
         let [evictable, protected] = order.evictable_and_protected_bytes();
-        let share = shared.memory.share();
+        let share = shared.memory.per_stripe(shared.memory.limit());
         // That is more than namespaces can reserve, so some other stripe has less.
         let is_crowded = protected > share / 5 * 4 && evictable < share / UNPROTECTED_PART;
         let queue = order.for_store().filter(|_| !is_crowded || !self.may_borrow(shared))?;
