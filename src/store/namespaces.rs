@@ -27,7 +27,10 @@ impl Store {
     /// Sets, for each slot, whether this node only holds its replicas. That matters for the namespaces
     /// that do not ask for all copies, and only for the order of eviction.
     pub fn set_replica_slots(&self, slots: Arc<[bool]>) {
-        self.change_retention(None, Some(slots));
+        if slots != self.retention.locked().replica_slots() {
+            self.change_retention(None, Some(slots));
+            self.crawler.locked().regroup_all();
+        }
     }
 
     /// Gives all stripes the rules for the present memory limit, with whatever else has changed.

@@ -26,6 +26,9 @@ pub(super) struct Quota {
     /// Whether there is a minimum or a maximum.
     pub(super) is_bounded: bool,
     pub(super) when_full: WhenFull,
+    /// How far beyond its maximum a namespace that refuses writes is still protected. This covers copies
+    /// and concurrent writes. Any more is from before the maximum was set, and must not crowd out others.
+    refusal_margin: usize,
     /// How much of the namespace may be spare replicas when room is needed.
     pub(super) spare_percent: usize,
 }
@@ -45,6 +48,7 @@ impl Retention {
                 max: bounds.max.map(|max| max as usize),
                 is_bounded: bounds.min > 0 || bounds.max.is_some(),
                 when_full: policy.when_full,
+                refusal_margin: (bounds.min / 4 + memory_bytes / 32) as usize,
                 spare_percent: if policy.copies == Copies::Hot {
                     HOT_REPLICA_PERCENT as usize
                 } else {
@@ -98,8 +102,9 @@ impl Retention {
     /// Whether no item of a group may be evicted at the moment.
     #[inline]
     pub(super) fn protects(&self, group: GroupId, usage: &NamespaceUsage) -> bool {
-        let quota = self.quota(group);
-        quota.min > 0 && (usage.of(group) <= quota.min || self.never_evicts(group))
+        let Quota { min, refusal_margin, .. } = *self.quota(group);
+        min > 0
+            && usage.of(group) <= min + if self.never_evicts(group) { refusal_margin } else { 0 }
     }
 
     pub(super) fn never_evicts(&self, group: GroupId) -> bool {

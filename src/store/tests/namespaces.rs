@@ -187,6 +187,15 @@ fn a_namespace_that_refuses_keeps_its_items_and_has_room_again_after_a_flush() {
 }
 
 #[test]
+fn a_namespace_that_begins_to_refuse_cannot_hold_on_to_all_memory() {
+    let mut tenants = Tenants::new("");
+    tenants.flood("j:", 1000);
+    tenants.change_to("jobs,prefix=j:,max=4m,when-full=refuse");
+    tenants.flood("other:", 1000);
+    assert!((4 * MIB..7 * MIB).contains(&tenants.stats("jobs").bytes));
+}
+
+#[test]
 fn flushed_items_do_not_use_up_a_minimum() {
     let tenants = Tenants::new("kept,prefix=k:,min=8m");
     tenants.flood("k:old", 1000);
