@@ -48,6 +48,7 @@ pub struct NamespaceTable {
     list: NamespaceList,
     /// The number of each namespace in the list.
     ids: Vec<NamespaceId>,
+    last_given: NamespaceId,
     policies: [Policy; NAMESPACE_IDS],
     prefixes: PrefixTrie<NamespaceId>,
     /// For each kind of [`Copies`], whether a namespace has it.
@@ -55,13 +56,22 @@ pub struct NamespaceTable {
 }
 
 impl NamespaceTable {
-    /// The table for another list. The namespaces that are in both keep their numbers.
+    /// The table for another list. The namespaces that have the same prefix in both keep their numbers.
+    /// Others get the free ones in turn, because the store may still count items under one that was just freed.
     #[must_use]
     pub fn changed_to(&self, list: NamespaceList) -> Self {
-        let kept: Vec<_> = list.iter().map(|namespace| self.id_of(namespace.name())).collect();
-        let mut free = NamespaceId::all().filter(|&id| !kept.contains(&Some(id)));
+        let number = |new: &Namespace| {
+            self.iter()
+                .find(|(_, old)| old.name() == new.name() && old.prefix() == new.prefix())
+                .map(|(id, _)| id)
+        };
+        let kept: Vec<_> = list.iter().map(number).collect();
+        let mut last_given = self.last_given;
+        let in_turn = NamespaceId::all().chain(NamespaceId::all()).skip(last_given.index() + 1);
+        let mut free =
+            in_turn.filter(|&id| !kept.contains(&Some(id))).inspect(|&id| last_given = id);
         let ids = kept.iter().filter_map(|id| id.or_else(|| free.next())).collect();
-        Self::numbered(list, ids)
+        Self { last_given, ..Self::numbered(list, ids) }
     }
 
     fn numbered(list: NamespaceList, ids: Vec<NamespaceId>) -> Self {
@@ -73,7 +83,8 @@ impl NamespaceTable {
             prefixes.extend(namespace.prefix().map(|prefix| (prefix.as_bytes().into(), id)));
             has_copies[namespace.policy().copies as usize] = true;
         }
-        Self { list, ids, policies, prefixes: PrefixTrie::new(prefixes), has_copies }
+        let last_given = ids.last().copied().unwrap_or_default();
+        Self { list, ids, last_given, policies, prefixes: PrefixTrie::new(prefixes), has_copies }
     }
 
     /// The list that the table was made from.

@@ -77,7 +77,7 @@ fn namespaces_keep_their_numbers_while_others_come_and_go() {
     let before = NamespaceTable::from(list("b,prefix=b c,prefix=c"));
     let after = before.changed_to(list("c,prefix=c d,prefix=d e,prefix=e"));
     assert_eq!(after.id_of("c"), before.id_of("c"));
-    assert_eq!(after.iter().map(|(id, _)| id.index()).collect::<Vec<_>>(), [0, 1, 3, 2, 4]);
+    assert_eq!(after.iter().map(|(id, _)| id.index()).collect::<Vec<_>>(), [0, 1, 3, 4, 5]);
     assert_eq!(after.of_item(b"c", LOCK_FLAGS), NamespaceId::LOCKS);
 }
 
