@@ -1,6 +1,6 @@
 //! Applies flushes to this node, and words them for the others. Waiting for those is up to the caller.
 //!
-//! A flush of prefixes takes two rounds. The first proposes a floor, and each node raises it above all
+//! A flush takes two rounds. The first proposes a floor, and each node raises it above all
 //! its own versions. The second spreads the highest of those floors. One round would not do, because
 //! every flush moves the versions ahead of the time: while one application's flush is on its way, no
 //! node can tell how high the versions of another application's items are elsewhere.
@@ -79,10 +79,10 @@ impl FlushOrder {
         Self { keys: keys.clone(), floor, queued }
     }
 
-    /// The terms of a first round that begins now. A flush of all items has no such round.
-    pub(crate) fn proposal(&self, shared: &Shared) -> Option<FlushProposal> {
+    /// The terms of a first round that begins now.
+    pub(crate) fn proposal(&self, shared: &Shared) -> FlushProposal {
         let deadline_ms = shared.cluster_time().unix_ms() + PROPOSAL_MS;
-        (!self.keys.are_all()).then_some(FlushProposal { deadline_ms, queued: self.queued })
+        FlushProposal { deadline_ms, queued: self.queued }
     }
 
     /// Takes over the floor that another node has chosen, if it is higher.
@@ -110,7 +110,7 @@ impl FlushOrder {
     /// Tells the other nodes without waiting for them. Their controllers see to the second round.
     pub(crate) fn announce(&self, shared: &Shared) {
         let others: Vec<NodeId> = shared.cluster.peers.all().iter().map(|peer| peer.node).collect();
-        self.send(shared, self.proposal(shared), &others);
+        self.send(shared, Some(self.proposal(shared)), &others);
     }
 
     fn floors(&self) -> Vec<u8> {
@@ -155,6 +155,13 @@ pub(crate) fn answer_proposal(
         }
     }
     let least = floors.first().map_or(Version::ZERO, |&(_, floor)| floor);
+    if prefixes.iter().any(|prefix| prefix.is_empty()) {
+        let floor = least.max(shared.store.last_version());
+        // The controller spreads it if the second round never comes.
+        shared.apply_flush(least);
+        shared.store.raise_floor(floor);
+        return Some(floor);
+    }
     Some(shared.store.flush_prefixes(&prefixes, least))
 }
 

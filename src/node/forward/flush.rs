@@ -17,9 +17,7 @@ enum FlushRound {
 /// Returns once all live nodes have applied a flush, and no other node has a read lease.
 pub(super) async fn flush_others(dispatcher: &Dispatcher, mut order: FlushOrder) {
     let router = dispatcher.router();
-    if order.proposal(router.shared()).is_some() {
-        run_round(dispatcher, &mut order, FlushRound::Proposal).await;
-    }
+    run_round(dispatcher, &mut order, FlushRound::Proposal).await;
     run_round(dispatcher, &mut order, FlushRound::Final).await;
     while router.has_absent_reader() {
         dispatcher.clock().pause().await;
@@ -34,7 +32,7 @@ async fn run_round(dispatcher: &Dispatcher, order: &mut FlushOrder, round: Flush
     nodes.retain(|&node| node != dispatcher.me());
     loop {
         nodes.retain(|&node| router.replica().is_live(node));
-        let proposal = order.proposal(shared).filter(|_| round == FlushRound::Proposal);
+        let proposal = (round == FlushRound::Proposal).then(|| order.proposal(shared));
         let calls = order.send(shared, proposal, &nodes);
         wait_until(|waker| calls.is_over(waker)).await;
         for (call, node) in (0..).zip(std::mem::take(&mut nodes)) {
