@@ -44,8 +44,32 @@ impl<V: Copy> PrefixTrie<V> {
             link = branch.links[usize::from(*key.get(branch.position)?)];
         }
         let (prefix, value) = self.leaves.get(usize::from(link - FIRST_LEAF))?;
-        key.starts_with(prefix).then_some(*value)
+        are_equal(key.get(..prefix.len())?, prefix).then_some(*value)
     }
+}
+
+/// Compares bytes of equal length. Prefixes are so short that a call of `memcmp` would cost more than all
+/// the rest of a lookup.
+#[inline]
+fn are_equal(mut one: &[u8], mut other: &[u8]) -> bool {
+    while other.len() > 16 {
+        if one.first_chunk::<16>() != other.first_chunk() {
+            return false;
+        }
+        one = &one[16..];
+        other = &other[16..];
+    }
+    match other.len() {
+        8.. => have_equal_ends::<8>(one, other),
+        4.. => have_equal_ends::<4>(one, other),
+        2.. => have_equal_ends::<2>(one, other),
+        _ => one.first() == other.first(),
+    }
+}
+
+#[inline]
+fn have_equal_ends<const N: usize>(one: &[u8], other: &[u8]) -> bool {
+    one.first_chunk::<N>() == other.first_chunk() && one.last_chunk::<N>() == other.last_chunk()
 }
 
 /// Adds the branches that tell these sorted leaves apart, and returns the link to them.

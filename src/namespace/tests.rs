@@ -81,6 +81,20 @@ fn namespaces_keep_their_numbers_while_others_come_and_go() {
     assert_eq!(after.of_item(b"c", LOCK_FLAGS), NamespaceId::LOCKS);
 }
 
+#[test]
+fn every_byte_of_a_prefix_counts() {
+    for len in 1..=40 {
+        let prefix = "p".repeat(len);
+        let table = NamespaceTable::from(list(&format!("a,prefix={prefix}")));
+        assert_eq!(Some(table.of_key(prefix.as_bytes())), table.id_of("a"));
+        for at in 0..len {
+            let mut key = [b'p'; 50];
+            key[at] = b'x';
+            assert_eq!(table.of_key(&key), NamespaceId::DEFAULT, "{at} of {len}");
+        }
+    }
+}
+
 proptest! {
     #[test]
     fn a_key_is_in_the_namespace_whose_prefix_it_has(

@@ -198,6 +198,7 @@ impl WorkerNamespaces {
 
     #[inline(never)]
     fn count_by_prefix(&self, key: &[u8], counted: Counted) {
-        self.counters.of(self.table.borrow().last_view().of_key(key), counted).add(1);
+        let id = self.table.borrow().last_view().of_key(key);
+        self.counters.of(id, counted).add(1);
     }
 }

@@ -166,8 +166,9 @@ fn charge(words: usize, value_len: usize) -> usize {
 
 #[inline]
 fn body_start(shape: u32) -> usize {
-    let words = |bit: u32| (shape & bit != 0) as usize;
-    HEAD_WORDS + words(HAS_EXPIRY) + words(HAS_FLAGS) + 2 * (words(HAS_CAS) + words(LARGE))
+    // By the four bits from `HAS_EXPIRY` up, which add 1, 1, 2 and 2 words.
+    const OPTIONAL_WORDS: [u8; 16] = [0, 1, 1, 2, 2, 3, 3, 4, 2, 3, 3, 4, 4, 5, 5, 6];
+    HEAD_WORDS + usize::from(OPTIONAL_WORDS[(shape / HAS_EXPIRY) as usize % 16])
 }
 
 /// Writes bytes into words and pads the last word with zeros. Returns the number of words.
@@ -175,9 +176,16 @@ fn body_start(shape: u32) -> usize {
 fn put_bytes(words: &[AtomicU32], bytes: &[u8]) -> usize {
     let (whole, rest) = bytes.as_chunks::<4>();
     let (words, after) = words.split_at(whole.len());
-    for (word, bytes) in words.iter().zip(whole) {
-        word.store(u32::from_le_bytes(*bytes), Ordering::Relaxed);
+    let put = |(word, bytes): (&AtomicU32, &[u8; 4])| {
+        word.store(u32::from_le_bytes(*bytes), Ordering::Relaxed)
+    };
+    // Atomic stores are not vectorised, but a block of them is at least unrolled.
+    let (word_blocks, last_words) = words.as_chunks::<8>();
+    let (byte_blocks, last_bytes) = whole.as_chunks::<8>();
+    for (words, bytes) in word_blocks.iter().zip(byte_blocks) {
+        words.iter().zip(bytes).for_each(put);
     }
+    last_words.iter().zip(last_bytes).for_each(put);
     if rest.is_empty() {
         return whole.len();
     }

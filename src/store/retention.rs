@@ -123,6 +123,7 @@ impl Retention {
     }
 
     /// The latest expiry that an item may be given now.
+    #[inline]
     pub(super) fn latest_expiry(&self, key: Key<'_>, flags: u32, now: Timestamp) -> Expiry {
         let ttl_s_max = self.table.policy(self.table.of_item(key.bytes(), flags)).ttl_s_max;
         ttl_s_max.map_or(Expiry::Never, |ttl_s| Expiry::after(ttl_s, now))

@@ -21,9 +21,9 @@ use super::record::{INLINE_VALUE_BYTES_MAX, NewRecord, Payload, Record};
 use super::retention::Retention;
 use super::shared::StoreShared;
 use ringcached_protocol::item::{
-    Effect, ExistingItem, Expiry, HashedKey, ItemDraft, Meta, NewValue, Op, Outcome, RecacheState,
-    ReplicatedBody, ReplicatedItem, StoreMode, StoreOp, Timestamp, VERSION_UNIX_MS_MAX, Version,
-    VersionClock, decide,
+    Effect, ExistingItem, Expiry, HashedKey, ItemDraft, LOCK_FLAGS, Meta, NewValue, Op, Outcome,
+    RecacheState, ReplicatedBody, ReplicatedItem, StoreMode, StoreOp, Timestamp,
+    VERSION_UNIX_MS_MAX, Version, VersionClock, decide,
 };
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -305,12 +305,15 @@ impl Stripe {
         if item_bytes(request.key.bytes().len(), value_len) > self.item_bytes_max {
             return Err(Outcome::TooLarge);
         }
-        let mut scratch = std::mem::take(&mut self.scratch);
-        let place = present.map(|present| present.place);
-        let value = compose(shared, place, draft.value, &mut scratch);
         let version = self
             .clock
             .next_version(shared.version_time(request.now), |least| shared.grant_counts(least));
+        if let NewValue::Bytes(value) = draft.value {
+            return self.write_value(shared, request, present, draft, value, version);
+        }
+        let mut scratch = std::mem::take(&mut self.scratch);
+        let place = present.map(|present| present.place);
+        let value = compose(shared, place, draft.value, &mut scratch);
         let written = self.write_value(shared, request, present, draft, value, version);
         self.scratch = scratch;
         // Free a large buffer: later values may be small.
@@ -350,13 +353,14 @@ impl Stripe {
             uses: present.map_or(0, |present| present.uses),
             fetched: same.is_some_and(|present| present.old.meta.fetched),
         };
-        let group = self.log.retention().group_of(key, draft.flags, || shared.digests.slot(hash));
-        if let Some(written) =
-            overwrite(shared, hash, present.filter(|it| it.queue.group == group), &new)
-        {
+        // Only its flags can put an item into another namespace than before.
+        let is_lock = draft.flags == LOCK_FLAGS;
+        let in_place = present.filter(|it| (it.old.meta.flags == LOCK_FLAGS) == is_lock);
+        if let Some(written) = overwrite(shared, hash, in_place, &new) {
             self.log.counts_mut().total += u64::from(same.is_none());
             return Ok(written);
         }
+        let group = self.log.retention().group_of(key, draft.flags, || shared.digests.slot(hash));
         if present.is_none() && self.collides_with_protected(shared, request.key)
             || self.log.retention().quota(group).max.is_some()
                 && !self.admit(shared, request, present, group, new.charge())

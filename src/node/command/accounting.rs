@@ -88,7 +88,8 @@ impl<'a> Accounting<'a> {
     }
 
     /// Does what [`record`](Self::record) does for a classic `get`, given the length of the value.
-    #[inline]
+    #[expect(clippy::inline_always, reason = "a call costs 2 % of a key in a multiget")]
+    #[inline(always)]
     pub(crate) fn record_get(&self, key: HashedKey<'_>, value_len: Option<usize>) {
         if self.router.shared().key_sample.includes(key.hash) {
             self.sample_read(key, value_len);

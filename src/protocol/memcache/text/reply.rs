@@ -51,11 +51,16 @@ pub fn failure(failure: Failure) -> &'static [u8] {
 }
 
 /// Writes a number without a line end.
-#[inline]
+#[expect(clippy::inline_always, reason = "it is on the path of every read, in another crate")]
+#[inline(always)]
 pub fn number(out: &mut Vec<u8>, number: u64) {
+    let digit = |scale: u16| b'0' + (number as u16 / scale % 10) as u8;
     match number {
         // Client flags and counts usually have one digit.
         0..=9 => out.push(b'0' + number as u8),
+        // For the lengths of small values, this saves two calls.
+        10..=99 => out.extend_from_slice(&[digit(10), digit(1)]),
+        100..=999 => out.extend_from_slice(&[digit(100), digit(10), digit(1)]),
         _ => out.extend_from_slice(itoa::Buffer::new().format(number).as_bytes()),
     }
 }
@@ -99,6 +104,9 @@ mod tests {
             value_line(&mut out, b"k", flags, len, cas);
             String::from_utf8(out).unwrap()
         };
+        for len in 0..1100 {
+            assert_eq!(line(0, len, None), format!("VALUE k 0 {len}\r\n"));
+        }
         assert_eq!(line(0, 0, None), "VALUE k 0 0\r\n");
         assert_eq!(line(u32::MAX, 10, Some(7)), "VALUE k 4294967295 10 7\r\n");
     }
