@@ -295,9 +295,13 @@ fn the_first_read_of_a_pipeline_gets_the_recache() {
     let mut world = world(&FIVE);
     for node in 0..5 {
         let mut client = Client::new(node);
-        ask(&mut world, &mut client, "set k 0 0 1\r\nx\r\nmd k I\r\n");
-        advance(&mut world, 100);
-        let answer = ask(&mut world, &mut client, "mg k\r\nms other 1\r\nx\r\nmg k\r\n");
-        assert_eq!(answer, "HD X W\r\nHD\r\nHD Z X\r\n", "at {node}");
+        // A read that the network delays is hedged, and then neither read gets the recache.
+        let answers = [(); 3].map(|()| {
+            ask(&mut world, &mut client, "set k 0 0 1\r\nx\r\nmd k I\r\n");
+            advance(&mut world, 100);
+            ask(&mut world, &mut client, "mg k\r\nms other 1\r\nx\r\nmg k\r\n")
+        });
+        assert!(answers.contains(&"HD X W\r\nHD\r\nHD Z X\r\n".into()), "at {node}: {answers:?}");
+        assert!(!answers.iter().any(|it| it.ends_with("W\r\n")), "at {node}: {answers:?}");
     }
 }
