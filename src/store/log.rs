@@ -36,6 +36,9 @@ const SMALL_STRIPE_WORDS: usize = 1 << 14;
 /// Bytes of the fewest segments that a stripe works with.
 pub(super) const SEGMENTS_BYTES_MIN: usize = 3 * SEGMENT_BYTES;
 
+/// Missing replicas that a stripe remembers even if it has hardly any, because they are large or all new.
+const SPARE_GHOSTS_MIN: usize = 512;
+
 /// Empty segments kept for later writes; further ones are freed.
 const SPARE_KEPT: usize = 2;
 
@@ -129,7 +132,7 @@ impl RecordLog {
     /// Makes a ghost of a replica that is missing here. Returns whether it was one already.
     pub(super) fn note_missing_replica(&mut self, hash: KeyHash) -> bool {
         let was_ghost = self.spare_ghost.recall(hash);
-        self.spare_ghost.reach(self.spare_items);
+        self.spare_ghost.reach(self.spare_items.max(SPARE_GHOSTS_MIN));
         self.spare_ghost.remember(hash);
         was_ghost
     }

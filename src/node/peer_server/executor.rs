@@ -8,7 +8,7 @@ use crate::peers::completion::CallOutcome;
 use crate::peers::copies::SentCopies;
 use crate::peers::overview::InfoVersion;
 use crate::peers::replies::Replies;
-use crate::replication::refill::{Refills, request_refills};
+use crate::replication::refill::{Refills, note_reads};
 use crate::replication::verdict::{judge_list, note_forgotten};
 use crate::router::Router;
 use crate::rpc;
@@ -187,9 +187,9 @@ impl PeerExecutor {
                 self.router.shared().observe_time(clocks.version_ms.min(VERSION_UNIX_MS_MAX));
             }
             Message::RecentReads(reads) => {
-                let missing =
-                    self.router.shared().store.mark_recently_read(&hashes_of(reads)?, now);
-                request_refills(&self.router, &missing);
+                for (primary, hashes) in &note_reads(&self.router, &hashes_of(reads)?, now) {
+                    self.router.cluster().tell(*primary, &Message::Refill(RecentReads { hashes }));
+                }
             }
             Message::Refill(reads) => {
                 self.refills.send(&self.router, link.node(), &hashes_of(reads)?);

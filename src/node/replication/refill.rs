@@ -7,21 +7,26 @@ use crate::authority::Primary;
 use crate::peers::copies::{CopyBatch, CopyContent, SentCopies};
 use crate::router::Router;
 use ringcached_namespace::Copies;
+use ringcached_protocol::item::Timestamp;
 use ringcached_ring::{KeyHash, NodeId};
-use ringcached_wire::{Message, RecentReads};
 use std::collections::BTreeMap;
 
-/// Asks the primaries of these keys for their items.
-pub(crate) fn request_refills(router: &Router, hashes: &[KeyHash]) {
+/// Counts reads of items that this node's store has not served. Returns the encoded hashes to ask each
+/// primary for.
+pub(crate) fn note_reads(
+    router: &Router,
+    hashes: &[KeyHash],
+    now: Timestamp,
+) -> BTreeMap<NodeId, Vec<u8>> {
     let mut by_primary: BTreeMap<NodeId, Vec<u8>> = BTreeMap::new();
-    for &hash in hashes {
-        if let Primary::Other(primary) = router.primary_for_read(hash) {
+    for hash in router.shared().store.mark_recently_read(hashes, now) {
+        if let Some(primary) =
+            router.view(|view| view.primary(hash)).filter(|&it| it != router.cluster().me)
+        {
             by_primary.entry(primary).or_default().extend(hash.0.to_le_bytes());
         }
     }
-    for (primary, hashes) in &by_primary {
-        router.cluster().tell(*primary, &Message::Refill(RecentReads { hashes }));
-    }
+    by_primary
 }
 
 /// The refills that this node has in flight. They share a link with leases and ring changes, so each

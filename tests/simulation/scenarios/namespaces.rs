@@ -136,7 +136,7 @@ fn items_that_become_hot_get_their_replicas_back_and_survive_a_crash() {
         "cold items have lost their replicas: {}",
         copies(&world)
     );
-    for _ in 0..4 {
+    for _ in 0..12 {
         assert_eq!(hits(&mut world, "value"), KEYS);
         advance(&mut world, 1000);
     }

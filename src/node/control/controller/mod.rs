@@ -54,7 +54,7 @@ pub use transmit::Transmit;
 use crate::peer_server::executor::{ControlMessage, InvalidMessage, PeerExecutor};
 use crate::peers::barrier::Barrier;
 use crate::peers::draining::DrainHandle;
-use crate::replication::recent_reads;
+use crate::replication::{recent_reads, refill};
 use crate::router::Router;
 use crate::shared::Shared;
 use announces::PendingAnnounces;
@@ -514,6 +514,11 @@ impl Controller {
         self.namespaces.advance(&self.shared, &mut self.reconciler, &others, now, &mut self.out);
         let reads = recent_reads::take_reports(&self.shared);
         self.has_many_reads = reads.are_many;
+        for (primary, hashes) in
+            refill::note_reads(self.reconciler.router(), &reads.mirrored_here, now)
+        {
+            self.out.tell(vec![primary], ControlNotice::Refill(hashes));
+        }
         for (owner, hashes) in reads.by_owner {
             self.out.tell(vec![owner], ControlNotice::RecentReads(hashes));
         }

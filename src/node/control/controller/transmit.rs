@@ -71,6 +71,8 @@ pub(super) enum ControlNotice {
     Namespaces(NamespacesVersion),
     /// The encoded hashes of keys that were read here.
     RecentReads(Vec<u8>),
+    /// The encoded hashes of hot items whose replicas are missing here.
+    Refill(Vec<u8>),
     /// This node has sent the receiver everything that it lacked when it announced this info, in the
     /// slots that it owns by this ring. `live` holds the encoded IDs of the other live nodes.
     SyncDone {
@@ -173,6 +175,7 @@ impl ControlNotice {
                     &Message::Namespaces(NamespacesNotice { version, definitions: None }),
                 );
             }
+            Self::Refill(ref hashes) => cluster.tell(to, &Message::Refill(RecentReads { hashes })),
             Self::RecentReads(ref hashes) => {
                 cluster.tell(to, &Message::RecentReads(RecentReads { hashes }));
             }
