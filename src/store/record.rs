@@ -177,7 +177,7 @@ fn put_bytes(words: &[AtomicU32], bytes: &[u8]) -> usize {
     let (whole, rest) = bytes.as_chunks::<4>();
     let (words, after) = words.split_at(whole.len());
     let put = |(word, bytes): (&AtomicU32, &[u8; 4])| {
-        word.store(u32::from_le_bytes(*bytes), Ordering::Relaxed)
+        word.store(u32::from_le_bytes(*bytes), Ordering::Relaxed);
     };
     // Atomic stores are not vectorised, but a block of them is at least unrolled.
     let (word_blocks, last_words) = words.as_chunks::<8>();
