@@ -6,7 +6,7 @@ use crate::{AccessKind, ClusterShape, ItemMemory, KeyAccess, SampleRate};
 use ringcached_namespace::{NAMESPACE_IDS, NamespaceId};
 use ringcached_protocol::item::{Expiry, Timestamp};
 use ringcached_report::SizingScenario;
-use ringcached_ring::{KeyHash, NodeId};
+use ringcached_ring::KeyHash;
 use std::collections::BTreeMap;
 
 const SCENARIOS: usize = SizingScenario::ALL.len();
@@ -27,7 +27,9 @@ const LARGEST_ITEM_PART: f64 = 64.0;
 /// A write is a refill if it follows a miss within this time.
 const REFILL_S: u32 = 10;
 
-/// A write may have overtaken a miss by this much, if they came through different nodes.
+/// A refill may overtake its miss by this much, because each worker of each node reports on its own. Such
+/// a miss has to count as if it had come first: by now a small cache may have evicted the refill, and a
+/// large one would score a hit that never happened.
 const OVERTAKEN_S: u32 = 2;
 
 /// The sample doubles after five minutes in which it had few accesses, and used little of its room.
@@ -54,8 +56,6 @@ pub struct Simulator {
     miniatures: [Miniature; SCENARIOS],
     /// By the index of the namespace.
     counts: Vec<SampleCounts>,
-    /// The node whose clients made the accesses that are being replayed.
-    entry_node: NodeId,
     accesses_since_tick: u32,
     sparse_for_s: u32,
 }
@@ -84,7 +84,6 @@ struct SampledKey {
     missed_at_s: u32,
     /// The time of a write that followed no miss.
     written_at_s: u32,
-    written_through: NodeId,
     held_before_write: [bool; SCENARIOS],
 }
 
@@ -103,7 +102,6 @@ impl Simulator {
             free_numbers: Vec::new(),
             miniatures: Default::default(),
             counts: vec![SampleCounts::default(); NAMESPACE_IDS],
-            entry_node: NodeId(0),
             accesses_since_tick: 0,
             sparse_for_s: 0,
         };
@@ -169,11 +167,6 @@ impl Simulator {
         }
     }
 
-    /// Says which node the next accesses came through. Those of different nodes may be out of order.
-    pub fn set_entry_node(&mut self, node: NodeId) {
-        self.entry_node = node;
-    }
-
     /// Simulates an access, if its key is in the sample.
     pub fn replay(&mut self, hash: KeyHash, access: &KeyAccess<'_>, now: Timestamp) {
         if self.numbers.len() >= self.keys_max() {
@@ -236,16 +229,11 @@ impl Simulator {
             AccessKind::Write => {
                 key.written_at_s = if key.missed_at_s == 0 { now.unix_s() } else { 0 };
                 key.missed_at_s = 0;
-                key.written_through = self.entry_node;
                 key.held_before_write = held;
                 return;
             }
             AccessKind::Delete | AccessKind::Touch | AccessKind::Update => return,
-            AccessKind::Miss
-                if (held[SizingScenario::Current as usize]
-                    || key.written_through != self.entry_node)
-                    && key.may_have_overtaken_miss(now) =>
-            {
+            AccessKind::Miss if key.may_have_overtaken_miss(now) => {
                 key.written_at_s = 0;
                 held = key.held_before_write;
             }
@@ -272,7 +260,6 @@ impl Simulator {
             read_at_s: 0,
             missed_at_s: 0,
             written_at_s: 0,
-            written_through: self.entry_node,
             held_before_write: [false; SCENARIOS],
         };
         let counts = &mut self.counts[key.namespace.index()];

@@ -23,6 +23,8 @@ struct ZipfLoad {
     value_len: fn(u32) -> usize,
     ttl_s: i64,
     deleted_share: f64,
+    /// The workers that take turns with the accesses, and hand them in ten times a second.
+    workers: usize,
 }
 
 const USUAL: ZipfLoad = ZipfLoad {
@@ -33,6 +35,7 @@ const USUAL: ZipfLoad = ZipfLoad {
     value_len: |_| 2000,
     ttl_s: 0,
     deleted_share: 0.0,
+    workers: 1,
 };
 
 impl ZipfLoad {
@@ -73,6 +76,8 @@ struct StoreTrial {
     hits: [f64; 3],
     reads: f64,
     simulator: Simulator,
+    /// Each worker's list of accesses. The first one has the next turn.
+    lists: Vec<Vec<u8>>,
     random: Random,
     now: Timestamp,
     zeros: Vec<u8>,
@@ -97,6 +102,7 @@ impl StoreTrial {
             hits: [0.0; 3],
             reads: 0.0,
             simulator: Simulator::new(shape(1, load.memory_bytes, "")),
+            lists: vec![Vec::new(); load.workers],
             random: Random::new(SEED),
             now: START,
             zeros: vec![0; 1 << 20],
@@ -106,7 +112,10 @@ impl StoreTrial {
     fn run(&mut self, seconds: u64) {
         for _ in 0..seconds {
             let evicted = self.stores[0].stats().evicted;
-            (0..self.load.requests_per_s).for_each(|_| self.request());
+            for _ in 0..10 {
+                (0..self.load.requests_per_s / 10).for_each(|_| self.request());
+                self.replay_lists();
+            }
             self.now = self.now.after_ms(1000);
             for store in &self.stores {
                 store.crawl(self.now, 100_000);
@@ -148,7 +157,17 @@ impl StoreTrial {
         for &kind in kinds {
             let value_len = value.len() as u32;
             let access = KeyAccess { key: key.key, kind, value_len, left_s: expiry.to_left(now) };
-            self.simulator.replay(key.hash, &access, now);
+            access.append_to(&mut self.lists[0]);
+            self.lists.rotate_left(1);
+        }
+    }
+
+    fn replay_lists(&mut self) {
+        for list in &mut self.lists {
+            for access in KeyAccess::read_list(list) {
+                self.simulator.replay(HashedKey::new(SEED, access.key).hash, &access, self.now);
+            }
+            list.clear();
         }
     }
 }
@@ -182,4 +201,9 @@ fn forecasts_are_within_two_points_if_a_few_values_take_most_of_the_memory() {
 #[test]
 fn forecasts_are_within_two_points_with_ttls_and_deletes() {
     ZipfLoad { exponent: 0.8, keys: 50_000, ttl_s: 8, deleted_share: 0.1, ..USUAL }.check();
+}
+
+#[test]
+fn forecasts_are_within_two_points_if_a_refill_is_evicted_before_its_miss_is_reported() {
+    ZipfLoad { exponent: 0.8, requests_per_s: 12_000, workers: 3, ..USUAL }.check();
 }

@@ -56,7 +56,6 @@ impl Forecaster {
         let mut incoming = shared.forecast.take_received();
         incoming.extend(outgoing.extract_if(.., |(node, _)| *node == shared.cluster.me));
         for (from, batch) in incoming {
-            self.simulator.set_entry_node(from);
             self.simulate(&batch, view, now);
             self.courier.note_batch(from, &batch, self.simulator.rate());
         }
