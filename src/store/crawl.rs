@@ -4,7 +4,6 @@
 use super::arena::{Place, Segment};
 use super::figures::Crawled;
 use super::log::{LiveRecord, RecordLog};
-use super::queue_id::QueueId;
 use super::record::Record;
 use super::state::{CrawlPosition, Store, WalkPosition, lock};
 use ringcached_protocol::item::Timestamp;
@@ -88,7 +87,7 @@ impl Store {
     /// Moves the items from `place` up to the word `end` into the groups that they belong in.
     fn regroup(&self, log: &mut RecordLog, segment: &Segment, mut place: Place, end: u32) {
         let queue = segment.queue();
-        while place.word < end && queue != QueueId::TOMBSTONES {
+        while place.word < end {
             if let Some(live) = LiveRecord::at(&self.shared, place.segment, segment, place.word) {
                 let home = log.home_of(&self.shared, live);
                 if home != queue.group {

@@ -11,6 +11,7 @@ mod config;
 mod crawl;
 mod digest;
 mod eviction_order;
+mod eviction_scan;
 mod evictions;
 mod figures;
 mod forgotten;
@@ -43,6 +44,7 @@ mod state;
 mod stripe;
 #[cfg(test)]
 mod tests;
+mod trim;
 mod walk;
 
 pub use config::StoreConfig;
@@ -113,7 +115,7 @@ impl Store {
     pub fn new(config: &StoreConfig, now: Timestamp) -> Self {
         let memory = config.memory.max(STORE_BYTES_MIN);
         let stripes = stripes_for(memory, config.item_bytes_max);
-        let shared = StoreShared::new(memory, stripes, config.slot_bits, config.seed, now);
+        let shared = StoreShared::new(&StoreConfig { memory, ..*config }, stripes, now);
         let retention = Arc::new(Retention::new(NamespaceTable::default(), Arc::default(), memory));
         let store = Self {
             stripes: (0..stripes)

@@ -137,12 +137,15 @@ impl RecordLog {
         was_ghost
     }
 
-    /// The group that an item belongs in. It may be in another one, if the namespaces or the owners of
+    /// The group that a record belongs in. It may be in another one, if the namespaces or the owners of
     /// its slot have changed since it was written.
     #[inline]
     pub(super) fn home_of(&self, shared: &StoreShared, live: LiveRecord<'_>) -> GroupId {
         if self.retention.is_plain() && live.segment.queue().group == GroupId::DEFAULT {
             return GroupId::DEFAULT;
+        }
+        if live.record.is_tombstone() {
+            return QueueId::TOMBSTONES.group;
         }
         let slot = || shared.digests.slot(live.hash);
         self.retention.group_of(live.record.key(&mut KeyRoom::new()), live.record.flags(), slot)

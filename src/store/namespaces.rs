@@ -4,6 +4,7 @@ use super::figures::NamespaceStats;
 use super::queue_id::GroupId;
 use super::retention::Retention;
 use super::state::{Store, lock};
+use super::trim::Trim;
 use ringcached_namespace::{Copies, NAMESPACE_IDS, NamespaceTable};
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::KeyHash;
@@ -75,8 +76,9 @@ impl Store {
     #[cold]
     pub(super) fn trim_others(&self, stripe: u32, group: GroupId, bytes: usize, now: Timestamp) {
         let (before, after) = self.stripes.split_at(stripe as usize);
+        let trim = Trim::after_write(group, bytes);
         for other in after[1..].iter().chain(before) {
-            if lock(other).trim(&self.shared, group, bytes, now).is_enough {
+            if trim.run(lock(other).log_mut(), &self.shared, now).is_enough {
                 return;
             }
         }
@@ -88,11 +90,12 @@ impl Store {
         let mut looked_at = 0;
         for group in retention.over_max(&self.shared.usage) {
             let bytes = TRIM_STEP_BYTES.min(retention.quota(group).max.unwrap_or(0) / 4);
+            let trim = Trim::after_write(group, bytes);
             let mut before = u64::MAX;
             while looked_at != before {
                 before = looked_at;
                 for stripe in &self.stripes {
-                    looked_at += lock(stripe).trim(&self.shared, group, bytes, now).looked_at;
+                    looked_at += trim.run(lock(stripe).log_mut(), &self.shared, now).looked_at;
                     if looked_at >= records_max {
                         return looked_at;
                     }

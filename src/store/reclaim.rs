@@ -19,16 +19,13 @@
 //! exactly as much.
 
 use super::arena::{SEGMENT_BYTES, SEGMENT_WORDS, SMALL_SEGMENT_WORDS};
-use super::config::StoreConfig;
-use super::eviction_order::EvictionOrder;
+use super::eviction_scan::{EvictionScan, ReclaimStep, queue_with_garbage};
 use super::log::{LiveRecord, RecordLog, SEGMENTS_BYTES_MIN};
-use super::queue::{Front, NumberedSegment, VICTIM_SEARCH_WORDS, Victim};
-use super::queue_id::{GroupId, QueueId, QueueKind};
+use super::queue::{NumberedSegment, VICTIM_SEARCH_WORDS, Victim};
+use super::queue_id::{GroupId, QueueId};
 use super::record::Record;
 use super::shared::StoreShared;
-use ringcached_namespace::WhenFull;
 use ringcached_protocol::item::Timestamp;
-use std::mem;
 
 /// A stripe that is mostly protected keeps this part of its share for other items (1 / 32), and lets the
 /// other stripes evict instead. Otherwise the keys that hash to it could not be cached at all.
@@ -41,10 +38,6 @@ const TOMBSTONES_PART: usize = 20;
 /// Small segments that tombstones keep even if memory is full: while one is cleared, the other one
 /// takes the next tombstones.
 const TOMBSTONE_SEGMENTS_MIN: usize = 2;
-
-/// Minimum reads that move a record from the small queue to the main one. With 2 the hit ratio for
-/// zipf 0.99 is 1.2 points lower, with 3 another 0.8.
-const USES_WANTED: u32 = 1;
 
 /// Segments are compacted while more than this part of all words is dead (1 / 8). Only segments
 /// less than three quarters live qualify: copying more would cost more than it frees.
@@ -61,10 +54,10 @@ const RUN_WORDS: usize = 1 << 11;
 /// Words scanned for each word written.
 const SCANNED_PER_WRITTEN_WORD: usize = 3;
 
-/// Words of records that one search for room may keep. After that it evicts every record, even one
-/// that is read often. Otherwise a search would never end when all records are read faster than
-/// they are scanned.
-const KEPT_WORDS_MAX: usize = 4 * SEGMENT_WORDS;
+/// Bytes that a search may move into protected namespaces for each byte that it needs. Then it borrows
+/// the room. Together with the stripe that gets the debt, that fills the largest possible minimum before
+/// memory is far over its limit.
+const RESCUED_PER_BYTE: usize = 16;
 
 /// Words scanned for each word written while the stripe exceeds its share.
 const SCANNED_PER_WORD_OVER_LIMIT: usize = 12;
@@ -80,15 +73,12 @@ const FAR_OVER_BYTES: usize = 2 * SEGMENT_BYTES;
 /// Decides when a stripe's log has to make room, and which records are evicted or copied for it.
 #[derive(Debug)]
 pub(super) struct Reclaimer {
-    /// Whether items may be evicted to make room.
-    evicts: bool,
     victim: Option<Victim>,
     /// Words scanned since the last search for a segment to compact.
     scanned_words: usize,
-    /// Words of records that the current search for room has kept. While the stripe exceeds its
-    /// share, each search continues the last one, so the words count until a segment is freed.
-    /// Otherwise each search would keep all records.
-    kept_words: usize,
+    /// While the stripe exceeds its share, each search for room continues the last one, until a segment
+    /// is freed. Otherwise each search would keep all records.
+    scan: EvictionScan,
     /// The queue that is being scanned, and the words left until the next one is chosen.
     run: Option<(QueueId, usize)>,
     debt: Option<EvictionDebt>,
@@ -103,26 +93,6 @@ pub(super) struct EvictionDebt {
     pub(super) over_max: Option<(GroupId, usize)>,
 }
 
-/// The result of evicting from a namespace that is at its maximum.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Trimmed {
-    pub(super) looked_at: u64,
-    /// Whether the namespace fits now, or has given up as much as one write should pay for.
-    pub(super) is_enough: bool,
-}
-
-/// How far a namespace is trimmed in one stripe.
-#[derive(Clone, Copy)]
-struct TrimTarget {
-    group: GroupId,
-    /// The size of the write that asks for it.
-    bytes: usize,
-    /// What the namespace may keep in the whole store.
-    usage_max: usize,
-    /// What it keeps in this stripe in any case, so that all stripes evict items of the same age.
-    kept_here: usize,
-}
-
 /// Why a stripe has to make room.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum ReclaimReason {
@@ -132,22 +102,12 @@ enum ReclaimReason {
     Fragmented,
 }
 
-/// The result of one step of eviction or compaction.
-#[derive(PartialEq, Eq)]
-enum ReclaimStep {
-    /// This many words were scanned.
-    Scanned(usize),
-    /// There is nothing to scan, or nothing may be evicted.
-    Stuck,
-}
-
 impl Reclaimer {
-    pub(super) fn new(config: &StoreConfig) -> Self {
+    pub(super) fn new() -> Self {
         Self {
-            evicts: config.evicts,
             victim: None,
             scanned_words: VICTIM_SEARCH_WORDS,
-            kept_words: 0,
+            scan: EvictionScan::default(),
             run: None,
             debt: None,
         }
@@ -166,7 +126,7 @@ impl Reclaimer {
         if log.is_over(shared) {
             self.scan_excess(log, shared, words, now);
         } else {
-            self.kept_words = 0;
+            self.scan.begin_search();
             self.scan_ahead(log, shared, words, now);
         }
         log.queue(queue)
@@ -189,6 +149,7 @@ impl Reclaimer {
         // the rest.
         let mut freed_segment = false;
         let claimed_before = log.claimed_bytes();
+        let rescue_limit = self.rescue_limit(SEGMENT_BYTES);
         loop {
             if let Some(tail) = log.queue(queue).tail(words) {
                 return Some(tail.clone());
@@ -204,11 +165,11 @@ impl Reclaimer {
             // After the limit was lowered, a segment of another size may replace the freed one.
             let has_paid =
                 freed_segment && log.claimed_bytes() + 2 * SEGMENT_BYTES <= claimed_before;
-            if self.is_full(log, shared) && !may_add_tombstones(log, queue) && !has_paid {
-                if self.step(log, shared, ReclaimReason::Full, now) != ReclaimStep::Stuck {
+            if is_full(log, shared) && !may_add_tombstones(log, queue) && !has_paid {
+                if self.search(log, shared, rescue_limit, now) != ReclaimStep::Stuck {
                     continue;
                 }
-                if !self.may_borrow(shared) {
+                if !may_borrow(shared) {
                     return None;
                 }
             } else if self.has_many_dead(log)
@@ -223,82 +184,32 @@ impl Reclaimer {
         }
     }
 
-    /// Whether a stripe with nothing to evict may take memory that the others then have to free.
-    fn may_borrow(&self, shared: &StoreShared) -> bool {
-        self.evicts && !shared.memory.is_far_over()
+    /// The value of [`EvictionScan::rescued_bytes`] at which a search for `bytes` gives up.
+    fn rescue_limit(&self, bytes: usize) -> usize {
+        self.scan.rescued_bytes() + bytes * RESCUED_PER_BYTE
     }
 
-    /// Makes room for a namespace to grow by `bytes`, here or by a debt of the other stripes. Returns
-    /// whether it may. One that cannot evict may exceed its maximum by `tolerance`.
-    pub(super) fn make_room_in_namespace(
+    fn should_give_up(&self, shared: &StoreShared, rescue_limit: usize) -> bool {
+        self.scan.rescued_bytes() >= rescue_limit && may_borrow(shared)
+    }
+
+    /// One step of a search that a write is waiting for.
+    fn search(
         &mut self,
         log: &mut RecordLog,
         shared: &StoreShared,
-        group: GroupId,
-        bytes: usize,
-        tolerance: usize,
+        rescue_limit: usize,
         now: Timestamp,
-    ) -> bool {
-        let quota = *log.retention().quota(group);
-        let Some(max) = quota.max else { return true };
-        let target = TrimTarget {
-            group,
-            bytes,
-            usage_max: max.saturating_sub(bytes),
-            kept_here: shared.memory.per_stripe(max).saturating_sub(bytes),
-        };
-        let is_enough = self.trim_to(log, shared, target, now).is_enough;
-        if !self.evicts || quota.when_full == WhenFull::Refuse {
-            return is_enough || shared.usage.of(group) + bytes <= max + tolerance;
+    ) -> ReclaimStep {
+        if self.should_give_up(shared, rescue_limit) {
+            return ReclaimStep::Stuck;
         }
-        if !is_enough {
-            self.debt.get_or_insert_default().over_max = Some((group, bytes));
-        }
-        true
+        self.step(log, shared, ReclaimReason::Full, now)
     }
 
-    /// Evicts from a namespace that has grown beyond its maximum by `bytes` elsewhere.
-    pub(super) fn trim(
-        &mut self,
-        log: &mut RecordLog,
-        shared: &StoreShared,
-        group: GroupId,
-        bytes: usize,
-        now: Timestamp,
-    ) -> Trimmed {
-        let usage_max = log.retention().quota(group).max.unwrap_or(usize::MAX);
-        let kept_here = shared.memory.per_stripe(usage_max.saturating_sub(bytes));
-        self.trim_to(log, shared, TrimTarget { group, bytes, usage_max, kept_here }, now)
-    }
-
-    fn trim_to(
-        &mut self,
-        log: &mut RecordLog,
-        shared: &StoreShared,
-        target: TrimTarget,
-        now: Timestamp,
-    ) -> Trimmed {
-        let TrimTarget { group, bytes, usage_max, kept_here } = target;
-        let before = log.groups().namespace_bytes(group);
-        let kept_for_store = mem::take(&mut self.kept_words);
-        let mut looked_at = 0;
-        let is_enough = loop {
-            let here = log.groups().namespace_bytes(group);
-            // Freeing twice as much reduces the excess after the maximum was lowered.
-            if shared.usage.of(group) <= usage_max || here + 2 * bytes <= before {
-                break true;
-            }
-            let may_evict =
-                self.evicts && (here > kept_here || log.retention().never_evicts(group.own()));
-            let oldest = || self.order(log, shared).for_namespace(group).filter(|_| may_evict);
-            let Some(queue) = queue_with_garbage(log, shared, group, now).or_else(oldest) else {
-                break false;
-            };
-            self.scan_queue(log, queue, shared, now);
-            looked_at += 1;
-        };
-        self.kept_words = kept_for_store;
-        Trimmed { looked_at, is_enough }
+    /// Leaves it to the other stripes to evict what a write takes beyond its namespace's maximum.
+    pub(super) fn owe_to_namespace(&mut self, group: GroupId, bytes: usize) {
+        self.debt.get_or_insert_default().over_max = Some((group, bytes));
     }
 
     /// Makes room for a large value outside the segments. Returns whether the value may be stored.
@@ -310,7 +221,7 @@ impl Reclaimer {
         now: Timestamp,
     ) -> bool {
         if !log.is_over(shared) {
-            self.kept_words = 0;
+            self.scan.begin_search();
         }
         if bytes + SEGMENTS_BYTES_MIN > shared.memory.limit() {
             return false;
@@ -318,23 +229,23 @@ impl Reclaimer {
         // Freeing twice the new value's size is enough: after the limit was lowered, each such
         // write reduces the excess.
         let enough = log.claimed_bytes().saturating_sub(2 * bytes);
+        let rescue_limit = self.rescue_limit(bytes);
         while shared.memory.is_over(bytes) && log.claimed_bytes() > enough {
             if log.give_back_spare(shared) {
                 continue;
             }
-            let is_below_share = self.may_exceed_limit(log, shared, bytes);
-            if is_below_share
-                || self.step(log, shared, ReclaimReason::Full, now) == ReclaimStep::Stuck
-            {
+            let is_below_share = may_exceed_limit(log, shared, bytes);
+            if is_below_share || self.search(log, shared, rescue_limit, now) == ReclaimStep::Stuck {
+                // Even if this value is refused, so that there is room for the next one.
                 self.debt.get_or_insert_default().over_limit_bytes += bytes;
-                let is_protected = log.groups().live_words() > 0;
-                if !is_below_share && is_protected && !self.may_borrow(shared) {
+                let is_empty = log.live_words() == 0;
+                if !is_below_share && !is_empty && !may_borrow(shared) {
                     return false;
                 }
                 break;
             }
         }
-        self.evicts || !shared.memory.is_over(bytes)
+        shared.evicts || !shared.memory.is_over(bytes)
     }
 
     /// Evicts part of the excess, looking at no more than `records_max` records. Returns the number
@@ -350,7 +261,7 @@ impl Reclaimer {
         let mut words = 0;
         while checked < records_max && words < SHED_WORDS && has_too_much(log, shared) {
             if log.give_back_spare(shared) {
-                self.kept_words = 0;
+                self.scan.begin_search();
                 continue;
             }
             match self.step(log, shared, ReclaimReason::Full, now) {
@@ -362,8 +273,8 @@ impl Reclaimer {
         checked
     }
 
-    /// Evicts `bytes` that another stripe has taken beyond the limit. Returns the number of bytes
-    /// freed.
+    /// Evicts `bytes` that another stripe has taken beyond the limit. Returns how many of them no
+    /// further stripe has to be asked for.
     pub(super) fn evict_for_others(
         &mut self,
         log: &mut RecordLog,
@@ -372,8 +283,12 @@ impl Reclaimer {
         now: Timestamp,
     ) -> usize {
         let before = log.claimed_bytes();
-        self.kept_words = 0;
+        self.scan.begin_search();
+        let rescue_limit = self.rescue_limit(bytes);
         while shared.memory.is_over(0) && log.claimed_bytes() + bytes > before {
+            if self.should_give_up(shared, rescue_limit) {
+                return bytes;
+            }
             if !log.give_back_spare(shared)
                 && self.step(log, shared, ReclaimReason::Full, now) == ReclaimStep::Stuck
             {
@@ -392,20 +307,6 @@ impl Reclaimer {
     /// Whether a segment is being compacted, and so is in none of the log's queues.
     pub(super) fn is_compacting(&self) -> bool {
         self.victim.is_some()
-    }
-
-    /// Whether the stripe may not take another segment.
-    fn is_full(&self, log: &RecordLog, shared: &StoreShared) -> bool {
-        // One more segment stays free for compaction.
-        shared.memory.is_over(2 * SEGMENT_BYTES)
-            && log.segment_bytes() + SEGMENT_BYTES > SEGMENTS_BYTES_MIN
-            && !self.may_exceed_limit(log, shared, 2 * SEGMENT_BYTES)
-    }
-
-    /// Whether the stripe may take `bytes` although memory is full, because it is below its share.
-    /// Other stripes then evict as much.
-    fn may_exceed_limit(&self, log: &RecordLog, shared: &StoreShared, bytes: usize) -> bool {
-        self.evicts && log.claimed_bytes() + bytes <= shared.memory.share()
     }
 
     /// Whether the stripe has too many dead records to take more memory, even if some is free.
@@ -431,7 +332,7 @@ impl Reclaimer {
         if log.has_spare() {
             return;
         }
-        let reason = if self.is_full(log, shared) {
+        let reason = if is_full(log, shared) {
             ReclaimReason::Full
         } else if self.has_many_dead(log) {
             ReclaimReason::Fragmented
@@ -461,7 +362,7 @@ impl Reclaimer {
         let mut words_due = words * SCANNED_PER_WORD_OVER_LIMIT;
         while words_due > 0 && log.is_over(shared) {
             if log.give_back_spare(shared) {
-                self.kept_words = 0;
+                self.scan.begin_search();
                 continue;
             }
             match self.step(log, shared, ReclaimReason::Full, now) {
@@ -480,7 +381,7 @@ impl Reclaimer {
         now: Timestamp,
     ) -> ReclaimStep {
         if self.victim.is_none() {
-            self.choose_victim(log);
+            self.choose_victim(log, shared);
         }
         match self.victim.take() {
             Some(victim) => self.compact(log, shared, victim, now),
@@ -491,8 +392,8 @@ impl Reclaimer {
 
     /// Searches for a segment to compact, at most once for every [`VICTIM_SEARCH_WORDS`] words
     /// scanned.
-    fn choose_victim(&mut self, log: &mut RecordLog) {
-        if self.evicts && self.scanned_words < VICTIM_SEARCH_WORDS.min(log.live_words() / 8) {
+    fn choose_victim(&mut self, log: &mut RecordLog, shared: &StoreShared) {
+        if shared.evicts && self.scanned_words < VICTIM_SEARCH_WORDS.min(log.live_words() / 8) {
             return;
         }
         self.scanned_words = 0;
@@ -523,11 +424,7 @@ impl Reclaimer {
                 log.remove_expired(shared, live.hash, live.place, live.record);
             } else {
                 // The crawler may have passed the segment that it moves to.
-                let home = if live.record.is_tombstone() {
-                    segment.queue().group
-                } else {
-                    log.home_of(shared, live)
-                };
+                let home = log.home_of(shared, live);
                 log.relocate(shared, live, home.queue(segment.queue().kind), live.record.uses());
             }
         }
@@ -544,7 +441,7 @@ impl Reclaimer {
         now: Timestamp,
     ) -> ReclaimStep {
         let all = log.queued_words();
-        if !self.evicts {
+        if !shared.evicts {
             // Only tombstones make room: losing one is better than refusing a write.
             return if log.queue(QueueId::TOMBSTONES).len() >= TOMBSTONE_SEGMENTS_MIN {
                 self.scan_queue(log, QueueId::TOMBSTONES, shared, now)
@@ -563,7 +460,7 @@ impl Reclaimer {
             shared.memory.note_protected(log.stripe());
             // Protected records are never scanned, so only compaction frees the dead ones among them.
             self.scanned_words += VICTIM_SEARCH_WORDS / 16;
-            return if self.may_borrow(shared)
+            return if may_borrow(shared)
                 && log.groups().live_words() > log.queue(QueueId::TOMBSTONES).words()
             {
                 ReclaimStep::Stuck
@@ -590,24 +487,14 @@ impl Reclaimer {
         {
             return Some(queue);
         }
-        let order = self.order(log, shared);
+        let order = self.scan.order(log, shared);
         let [evictable, protected] = order.evictable_and_protected_bytes();
         let share = shared.memory.per_stripe(shared.memory.limit());
         // That is more than namespaces can reserve, so some other stripe has less.
         let is_crowded = protected > share / 5 * 4 && evictable < share / UNPROTECTED_PART;
-        let queue = order.for_store().filter(|_| !is_crowded || !self.may_borrow(shared))?;
+        let queue = order.for_store().filter(|_| !is_crowded || !may_borrow(shared))?;
         self.run = Some((queue, RUN_WORDS.min(log.queue(queue).words() / 4)));
         Some(queue)
-    }
-
-    fn order<'a>(&self, log: &'a RecordLog, shared: &'a StoreShared) -> EvictionOrder<'a> {
-        let is_overdue = self.kept_words >= KEPT_WORDS_MAX;
-        EvictionOrder {
-            groups: log.groups(),
-            retention: log.retention(),
-            usage: &shared.usage,
-            is_overdue,
-        }
     }
 
     fn scan_queue(
@@ -617,58 +504,31 @@ impl Reclaimer {
         shared: &StoreShared,
         now: Timestamp,
     ) -> ReclaimStep {
-        match log.scan(queue) {
-            Front::Record((number, segment), word) => {
-                let words = Record::at(&segment, word).words();
-                self.scanned_words += words;
-                if let Some(live) = LiveRecord::at(shared, number, &segment, word) {
-                    self.evict_or_keep(log, shared, live, queue, now);
-                }
-                ReclaimStep::Scanned(words)
-            }
-            Front::Empty(segment) => {
-                log.emptied(shared, segment);
-                ReclaimStep::Scanned(0)
-            }
-            Front::Nothing => ReclaimStep::Stuck,
+        let step = self.scan.step(log, queue, shared, now);
+        if let ReclaimStep::Scanned(words) = step {
+            self.scanned_words += words;
         }
+        step
     }
+}
 
-    fn evict_or_keep(
-        &mut self,
-        log: &mut RecordLog,
-        shared: &StoreShared,
-        live: LiveRecord<'_>,
-        queue: QueueId,
-        now: Timestamp,
-    ) {
-        let LiveRecord { place, record, hash, .. } = live;
-        if shared.is_expired(record, now) {
-            return log.remove_expired(shared, hash, place, record);
-        }
-        if record.is_tombstone() {
-            shared.forget(hash, record);
-            return log.remove(shared, hash, place);
-        }
-        let uses = record.uses();
-        let may_keep = self.kept_words < KEPT_WORDS_MAX;
-        let home = log.home_of(shared, live);
-        let next = if home != queue.group {
-            (may_keep || log.retention().protects(home, &shared.usage))
-                .then_some((queue.kind, uses))
-        } else if queue.kind == QueueKind::Main {
-            (may_keep && uses > 0).then(|| (QueueKind::Main, uses - 1))
-        } else {
-            (may_keep && uses >= USES_WANTED).then_some((QueueKind::Main, 0))
-        };
-        if let Some((kind, uses)) = next {
-            self.kept_words += record.words();
-            if log.relocate(shared, live, home.queue(kind), uses) {
-                return;
-            }
-        }
-        log.evict(shared, live, queue);
-    }
+/// Whether a stripe with nothing to evict may take memory that the others then have to free.
+fn may_borrow(shared: &StoreShared) -> bool {
+    shared.evicts && !shared.memory.is_far_over()
+}
+
+/// Whether the stripe may not take another segment.
+fn is_full(log: &RecordLog, shared: &StoreShared) -> bool {
+    // One more segment stays free for compaction.
+    shared.memory.is_over(2 * SEGMENT_BYTES)
+        && log.segment_bytes() + SEGMENT_BYTES > SEGMENTS_BYTES_MIN
+        && !may_exceed_limit(log, shared, 2 * SEGMENT_BYTES)
+}
+
+/// Whether the stripe may take `bytes` although memory is full, because it is below its share.
+/// Other stripes then evict as much.
+fn may_exceed_limit(log: &RecordLog, shared: &StoreShared, bytes: usize) -> bool {
+    shared.evicts && log.claimed_bytes() + bytes <= shared.memory.share()
 }
 
 /// Whether a tombstone may take a segment although memory is full. Otherwise a full stripe that
@@ -687,17 +547,4 @@ fn should_free_segment(log: &RecordLog, shared: &StoreShared, freed_segment: boo
 /// Whether the stripe exceeds its share, by its segments or by large values.
 fn has_too_much(log: &RecordLog, shared: &StoreShared) -> bool {
     log.is_over(shared) || log.large_bytes() > 0 && log.has_more_than_share(shared, 0)
-}
-
-/// A queue of this group's namespace whose oldest record is dead, expired or flushed.
-fn queue_with_garbage(
-    log: &RecordLog,
-    shared: &StoreShared,
-    group: GroupId,
-    now: Timestamp,
-) -> Option<QueueId> {
-    let is_needed = |record: Record<'_>| !record.is_dead() && !shared.is_expired(record, now);
-    let queues = [group.own(), group.spare()]
-        .map(|it| [QueueKind::Small, QueueKind::Main].map(|kind| it.queue(kind)));
-    queues.into_iter().flatten().find(|&queue| log.queue(queue).has_free_step(is_needed))
 }

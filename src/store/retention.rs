@@ -8,6 +8,13 @@ use ringcached_namespace::{
 use ringcached_protocol::item::{Expiry, Key, Timestamp};
 use std::sync::Arc;
 
+/// Copies may exceed the maximum of a namespace that refuses writes by this part (1 / 4). Nodes fill up at
+/// slightly different times, and a write that its primary has accepted should not fail at a replica.
+const COPY_TOLERANCE_PART: usize = 4;
+
+/// The part of the memory by which concurrent writes may overshoot a maximum (1 / 32).
+const OVERSHOOT_PART: usize = 32;
+
 /// The rules by which a store keeps its items. They are replaced, never changed.
 #[derive(Debug)]
 pub(super) struct Retention {
@@ -23,6 +30,8 @@ pub(super) struct Retention {
 pub(super) struct Quota {
     pub(super) min: usize,
     pub(super) max: Option<usize>,
+    /// The maximum for writes that another node has already accepted.
+    pub(super) max_with_copies: usize,
     /// Whether there is a minimum or a maximum.
     pub(super) is_bounded: bool,
     pub(super) when_full: WhenFull,
@@ -43,12 +52,16 @@ impl Retention {
         for (id, namespace) in table.iter() {
             let bounds = table.bounds(id, memory_bytes);
             let policy = namespace.policy();
+            let min = bounds.min as usize;
+            let max = bounds.max.map(|max| max as usize);
             quotas[id.index()] = Quota {
-                min: bounds.min as usize,
-                max: bounds.max.map(|max| max as usize),
-                is_bounded: bounds.min > 0 || bounds.max.is_some(),
+                min,
+                max,
+                max_with_copies: max
+                    .map_or(usize::MAX, |max| max.saturating_add(max / COPY_TOLERANCE_PART)),
+                is_bounded: min > 0 || max.is_some(),
                 when_full: policy.when_full,
-                refusal_margin: (bounds.min / 4 + memory_bytes / 32) as usize,
+                refusal_margin: min / COPY_TOLERANCE_PART + memory_bytes as usize / OVERSHOOT_PART,
                 spare_percent: if policy.copies == Copies::Hot {
                     HOT_REPLICA_PERCENT as usize
                 } else {

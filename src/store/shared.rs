@@ -1,6 +1,7 @@
 //! State that all stripes of a store share.
 
 use super::arena::{Arena, Place};
+use super::config::StoreConfig;
 use super::digest::Digests;
 use super::evictions::Evictions;
 use super::forgotten::Forgotten;
@@ -25,6 +26,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 #[derive(Debug)]
 pub(super) struct StoreShared {
+    /// Whether items may be evicted to make room.
+    pub(super) evicts: bool,
     pub(super) memory: Memory,
     pub(super) usage: NamespaceUsage,
     pub(super) index: Index,
@@ -57,10 +60,12 @@ pub(super) struct StoreShared {
 }
 
 impl StoreShared {
-    pub(super) fn new(memory: u64, stripes: u32, slot_bits: u8, seed: u64, now: Timestamp) -> Self {
+    pub(super) fn new(config: &StoreConfig, stripes: u32, now: Timestamp) -> Self {
+        let StoreConfig { memory, slot_bits, seed, evicts, .. } = *config;
         let pool = Arc::<Pool>::default();
         let misses = MissTracker::new(memory);
         Self {
+            evicts,
             memory: Memory::new(stripes, misses.bytes(), Arc::clone(&pool)),
             usage: NamespaceUsage::default(),
             index: Index::new(memory),

@@ -16,10 +16,12 @@ use super::merge::{CopySource, MergeOutcome, TOMBSTONE_S};
 use super::misses::MissReason;
 use super::overwrite::overwrite;
 use super::queue_id::{GroupId, QueueId};
-use super::reclaim::{EvictionDebt, Reclaimer, Trimmed};
+use super::reclaim::{EvictionDebt, Reclaimer};
 use super::record::{INLINE_VALUE_BYTES_MAX, NewRecord, Payload, Record};
 use super::retention::Retention;
 use super::shared::StoreShared;
+use super::trim::Trim;
+use ringcached_namespace::WhenFull;
 use ringcached_protocol::item::{
     Effect, ExistingItem, Expiry, HashedKey, ItemDraft, LOCK_FLAGS, Meta, NewValue, Op, Outcome,
     RecacheState, ReplicatedBody, ReplicatedItem, StoreMode, StoreOp, Timestamp,
@@ -27,10 +29,6 @@ use ringcached_protocol::item::{
 };
 use std::cmp::Ordering;
 use std::sync::Arc;
-
-/// Copies may exceed the maximum of a namespace that refuses writes by this part (1 / 4). Nodes fill up at
-/// slightly different times, and a write that its primary has accepted should not fail at a replica.
-const COPY_TOLERANCE_PART: usize = 4;
 
 #[derive(Debug)]
 pub(super) struct Stripe {
@@ -69,7 +67,7 @@ impl Stripe {
             item_bytes_max: config.item_bytes_max,
             clock: VersionClock::new(config.node),
             log: RecordLog::new(number, retention),
-            reclaimer: Reclaimer::new(config),
+            reclaimer: Reclaimer::new(),
             scratch: Vec::new(),
         }
     }
@@ -398,26 +396,43 @@ impl Stripe {
         group: GroupId,
         bytes: usize,
     ) -> bool {
-        let max = self.log.retention().quota(group).max.unwrap_or(usize::MAX);
         let replaced = present.filter(|it| it.queue.group.own() == group.own()).and_then(|it| {
             Some(Record::at(&*shared.arena.segment(it.place.segment)?, it.place.word).charge())
         });
         let growth = bytes.saturating_sub(replaced.unwrap_or(0));
-        let tolerance = if request.is_copy { max / COPY_TOLERANCE_PART } else { 0 };
-        let has_room = growth == 0
-            || bytes <= max
-                && self.reclaimer.make_room_in_namespace(
-                    &mut self.log,
-                    shared,
-                    group,
-                    growth,
-                    tolerance,
-                    request.now,
-                );
+        if growth == 0 {
+            return true;
+        }
+        let can_fit = self.log.retention().quota(group).max.is_none_or(|max| bytes <= max);
+        let mut has_room = can_fit && self.make_room_in_namespace(shared, request, group, growth);
+        if has_room && replaced.is_some() && shared.index.place(request.key.hash).is_none() {
+            // The old item was evicted for the growth, so its bytes must not be counted on again.
+            has_room = self.make_room_in_namespace(shared, request, group, bytes);
+        }
         if !has_room {
             self.log.count_refusal(group);
         }
         has_room
+    }
+
+    /// Makes room for a namespace to grow by `bytes`, here or by a debt of the other stripes. Returns
+    /// whether it may.
+    fn make_room_in_namespace(
+        &mut self,
+        shared: &StoreShared,
+        request: StoreRequest<'_>,
+        group: GroupId,
+        bytes: usize,
+    ) -> bool {
+        if Trim::before_write(group, bytes).run(&mut self.log, shared, request.now).is_enough {
+            return true;
+        }
+        let quota = self.log.retention().quota(group);
+        if !shared.evicts || quota.when_full == WhenFull::Refuse {
+            return request.is_copy && shared.usage.of(group) + bytes <= quota.max_with_copies;
+        }
+        self.reclaimer.owe_to_namespace(group, bytes);
+        true
     }
 
     /// Whether a record for this key would take the index entry of another key's protected item.
@@ -671,17 +686,6 @@ impl Stripe {
         now: Timestamp,
     ) -> usize {
         self.reclaimer.evict_for_others(&mut self.log, shared, bytes, now)
-    }
-
-    /// Evicts from a namespace that exceeds its maximum: see [`Reclaimer::trim`].
-    pub(super) fn trim(
-        &mut self,
-        shared: &StoreShared,
-        group: GroupId,
-        bytes: usize,
-        now: Timestamp,
-    ) -> Trimmed {
-        self.reclaimer.trim(&mut self.log, shared, group, bytes, now)
     }
 
     /// Takes what other stripes have to evict for this one.

@@ -265,6 +265,55 @@ fn a_change_applies_to_the_items_that_are_there() {
 }
 
 #[test]
+fn no_single_write_has_to_move_all_items_into_their_new_namespace() {
+    const MEMORY: u64 = 256 * MIB;
+    for len in [1000, 100_000] {
+        let mut tenants = Tenants::new("");
+        // Its stripes are now as large as those of a node with 4 GiB.
+        tenants.cache.store.limit_memory(MEMORY);
+        tenants.fill("k:", 0..80_000, 2000);
+        let mut next = 0;
+        while tenants.cache.store.stats().memory < MEMORY / 16 * 15 {
+            tenants.fill("other:", next..next + 100, 2000);
+            next += 100;
+        }
+        tenants.change_to("kept,prefix=k:,min=69%");
+        let mut moved = 0;
+        for number in 0..40 * MIB / len {
+            tenants.fill("new:", number..number + 1, len as usize);
+            let before = std::mem::replace(&mut moved, tenants.stats("kept").bytes);
+            assert!(moved - before < 13 * MIB, "{len}: {before} to {moved}");
+            let memory = tenants.cache.store.stats().memory;
+            assert!(memory < MEMORY + MEMORY / 25, "{len}: {memory}");
+        }
+        assert_eq!(tenants.stats("kept").items, 80_000);
+    }
+}
+
+#[test]
+fn items_that_grow_stay_within_the_maximum() {
+    let tenants = Tenants::new("bulk,prefix=b:,max=4m");
+    let mut random = Random::new(5);
+    for _ in 0..2000 {
+        let number = random.below(12);
+        tenants.fill("b:", number..number + 1, random.within(300_000..=600_000) as usize);
+        assert!(tenants.stats("bulk").bytes <= 4 * MIB, "{:?}", tenants.stats("bulk"));
+    }
+}
+
+#[test]
+fn items_make_room_once_another_node_is_their_primary() {
+    let tenants = Tenants::new("jobs,prefix=j:,max=4m,when-full=refuse,copies=hot");
+    let items = (0..5000).find(|&it| tenants.set("j:", it, 1000) == Outcome::NoRoom).unwrap();
+    (0..2).for_each(|_| tenants.cache.crawl_all());
+    tenants.share_slots();
+    tenants.cache.crawl_all();
+    tenants.fill("j:new", 0..1000, 1000);
+    let mut keys = (0..items).map(|number| key("j:", number));
+    assert!(keys.all(|key| tenants.is_replica(key.as_bytes()) || tenants.read(&key)));
+}
+
+#[test]
 fn replicas_take_their_share_of_a_full_store() {
     for (copies, percent) in [("all", 48..=52), ("hot", 8..=12), ("1", 0..=2)] {
         let tenants = Tenants::new(&format!("default,copies={copies}"));
