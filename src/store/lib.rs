@@ -65,11 +65,12 @@ use arena::Place;
 use reclaim::EvictionDebt;
 use record::{KeyRoom, Record};
 use retention::Retention;
-use ringcached_namespace::NamespaceTable;
+use ringcached_namespace::{Copies, NamespaceTable};
 use ringcached_protocol::item::{
     FLUSH_AHEAD_MS, HashedKey, Key, Op, Outcome, ReplicatedItem, Timestamp, Version,
 };
 use ringcached_ring::KeyHash;
+use ringcached_sync::Locked;
 use shared::StoreShared;
 use state::{StripeLock, lock};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -425,6 +426,14 @@ impl Store {
     /// Adds a read of an item that is not in this store to those that its owners are told of.
     pub fn report_read(&self, hash: KeyHash) {
         self.shared.recent_reads.add(hash);
+        self.shared.reported_reads.add(hash);
+    }
+
+    /// Takes the hashes that [`Store::report_read`] was given since the last call. They are recorded only
+    /// while a namespace has hot replicas.
+    #[must_use]
+    pub fn take_reported_reads(&self) -> Vec<KeyHash> {
+        self.shared.reported_reads.take(self.retention.locked().table().has_copies(Copies::Hot))
     }
 
     /// Counts reads that another owner has served. Without them this node would evict its copies of

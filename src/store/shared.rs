@@ -40,6 +40,8 @@ pub(super) struct StoreShared {
     pub(super) prefix_floors: PrefixFloors,
     pub(super) evictions: Evictions,
     pub(super) recent_reads: ReadLog,
+    /// Those of the recent reads that were served from outside the store.
+    pub(super) reported_reads: ReadLog,
     pub(super) misses: MissTracker,
     /// The cluster's hash seed, needed to hash the keys of records that move.
     pub(super) seed: u64,
@@ -78,6 +80,7 @@ impl StoreShared {
             prefix_floors: PrefixFloors::default(),
             evictions: Evictions::default(),
             recent_reads: ReadLog::default(),
+            reported_reads: ReadLog::default(),
             misses,
             seed,
             epoch_s: now.unix_s(),

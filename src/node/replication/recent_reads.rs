@@ -5,7 +5,6 @@
 //! they read most.
 
 use crate::shared::Shared;
-use ringcached_namespace::Copies;
 use ringcached_ring::{KeyHash, NodeId};
 use ringcached_store::RECENT_READS_MAX;
 use std::collections::BTreeMap;
@@ -16,8 +15,8 @@ pub(crate) struct ReadReports {
     /// The encoded hashes for each of their other owners. If a report is lost, the next reads of the
     /// same items are reported again.
     pub(crate) by_owner: BTreeMap<NodeId, Vec<u8>>,
-    /// The items that this node owns but lacks, so that a mirror has answered. A mirror does not survive a
-    /// failover, so it is no substitute for a hot replica.
+    /// The items for which a mirror has answered. A mirror does not survive a failover, so it is no
+    /// substitute for a hot replica that this node lacks.
     pub(crate) mirrored_here: Vec<KeyHash>,
     /// Whether they are so many that the next report has to follow soon, or some would be lost.
     pub(crate) are_many: bool,
@@ -32,18 +31,14 @@ pub(crate) fn take_reports(shared: &Shared) -> ReadReports {
     let mut reader = shared.view.reader();
     let view = reader.view();
     let mut by_owner: BTreeMap<NodeId, Vec<u8>> = BTreeMap::new();
-    let has_hot = shared.namespaces.table().has_copies(Copies::Hot);
-    let now = shared.now();
-    let mut mirrored_here = Vec::new();
     for &hash in &reads {
         for owner in view.read_owners(hash).iter().map(|owner| view.node(owner)) {
             if owner != shared.cluster.me {
                 by_owner.entry(owner).or_default().extend(hash.0.to_le_bytes());
-            } else if has_hot && shared.store.find(hash, now, |_, _| ()).is_none() {
-                mirrored_here.push(hash);
             }
         }
     }
+    let mirrored_here = shared.store.take_reported_reads();
     // A long tick takes five short ones.
     ReadReports { by_owner, mirrored_here, are_many: reads.len() > RECENT_READS_MAX / 8 }
 }
