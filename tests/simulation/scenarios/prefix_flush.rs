@@ -15,7 +15,10 @@ const KEYS: usize = 60;
 fn cluster(plan: &Plan) -> World {
     let mut world = World::new(1, plan);
     wait_until_settled(&mut world, 1, "at the start");
-    if plan.conditions == Conditions::Full {
+    if plan.conditions == Conditions::Namespaces {
+        world.set_namespaces(0, "gone,prefix=gone:,copies=hot,min=5% kept,prefix=kept:,min=5%");
+    }
+    if plan.conditions.is_full() {
         let mut filler = Filler::new();
         for _ in 0..40 {
             ask(&mut world, &mut Client::new(0), &filler.write_and_read(10));
@@ -57,10 +60,11 @@ fn final_hits(world: &mut World) -> [usize; 3] {
     first
 }
 
-const PLANS: [Plan; 3] = [
+const PLANS: [Plan; 4] = [
     Plan { conditions: Conditions::Ample, ..THREE },
     Plan { conditions: Conditions::Ample, copies: 1, ..THREE },
     Plan { conditions: Conditions::Full, ..THREE },
+    Plan { conditions: Conditions::Namespaces, ..THREE },
 ];
 
 #[test]
@@ -125,18 +129,20 @@ fn a_flush_whose_messages_were_all_lost_still_reaches_the_live_nodes() {
 
 #[test]
 fn a_flush_covers_versions_that_other_flushes_have_driven_ahead() {
-    let mut world = cluster(&PLANS[1]);
-    // The others hear of no more floors for a second after this one.
-    flush(&mut world, 1);
-    advance(&mut world, 100);
-    let busy = store(&world, 1);
-    for _ in 0..1000 {
-        busy.flush_prefixes(&[b"busy:"], busy.next_floor(world.now_at(1)));
+    for (request, kept) in [("flush_prefix gone:\r\n", KEYS), ("flush_all\r\n", 0)] {
+        let mut world = cluster(&PLANS[1]);
+        // The others hear of no more floors for a second after this one.
+        flush(&mut world, 1);
+        advance(&mut world, 100);
+        let busy = store(&world, 1);
+        for _ in 0..1000 {
+            busy.flush_prefixes(&[b"busy:"], busy.next_floor(world.now_at(1)));
+        }
+        write(&mut world, "gone:");
+        assert_eq!(ask(&mut world, &mut Client::new(0), request), "OK\r\n");
+        write(&mut world, "gone:new:");
+        assert_eq!(final_hits(&mut world), [0, kept, KEYS]);
     }
-    write(&mut world, "gone:");
-    flush(&mut world, 0);
-    write(&mut world, "gone:new:");
-    assert_eq!(final_hits(&mut world), [0, KEYS, KEYS]);
 }
 
 #[test]
