@@ -173,10 +173,6 @@ const COPIES_BACK_MS: u64 = 1500;
 /// A stopped node has ended after this time.
 const STOP_MS: u64 = 2000;
 
-/// After a namespace has asked for more copies, a stop waits until the node has made them. The others do
-/// not answer its announcement until they have made theirs, or the call's five seconds are over.
-const ADDING_COPIES_MS: u64 = 8000;
-
 /// An outage of this length leaves time for the failover, and then for new items to expire or be
 /// evicted.
 const FORGETTING_MS: u64 = 8000;
@@ -210,9 +206,6 @@ impl Fault {
         if kind == Kind::Stop {
             // The node answers its clients first.
             outage_ms += STOP_MS;
-            if world.conditions == Conditions::Namespaces {
-                outage_ms += ADDING_COPIES_MS;
-            }
         }
         // Half of the seeds, odd and even ones, keep the short outages.
         let must_forget = world.conditions != Conditions::Ample && seed % 4 < 2;

@@ -158,7 +158,9 @@ impl<'a> Run<'a> {
             let now_ms = self.world.now_ms();
             self.history.complete_due_flushes(now_ms);
             let is_time_up = now_ms >= started + work_ms;
-            if plan.conditions == Conditions::Namespaces && !is_time_up {
+            // A stop waits until added copies are made, but the fault gives it only so much time.
+            let may_change = plan.faults.kind != Kind::Stop || now_ms >= fault.back_ms;
+            if plan.conditions == Conditions::Namespaces && may_change && !is_time_up {
                 self.world.step_namespaces();
             }
             if plan.conditions.is_full() && (!is_time_up || self.filler.client.is_busy()) {
