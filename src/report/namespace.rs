@@ -48,6 +48,11 @@ impl NamespaceReport {
         (self.reads_per_s > 0.0).then(|| self.hits_per_s / self.reads_per_s)
     }
 
+    /// Whether it is within a tenth of its maximum, which items never fill exactly.
+    pub(crate) fn is_at_max(&self) -> bool {
+        self.max_bytes.is_some_and(|max| self.used_bytes >= max - max / 10)
+    }
+
     /// Adds the figures of another node.
     pub(crate) fn add(&mut self, other: &Self) {
         self.min_bytes += other.min_bytes;

@@ -256,6 +256,28 @@ fn failed_requests_are_critical_unless_they_are_rare() {
 }
 
 #[test]
+fn evictions_at_a_maximum_are_not_blamed_on_the_memory() {
+    for (used_bytes, advice) in [
+        (990, "10% of reads miss because the key was evicted at the maximum of bulk"),
+        (500, "memory is full on a"),
+    ] {
+        expect(Healthy, &[advice], |it| {
+            it.traffic.reads_per_s = 1000.0;
+            it.misses.evicted_per_s = 100.0;
+            report(it, 0).misses.evicted_per_s = 100.0;
+            it.namespaces = vec![crate::NamespaceReport {
+                name: "bulk".to_owned(),
+                copies: "all".to_owned(),
+                max_bytes: Some(1000),
+                used_bytes,
+                evictions_per_s: 100.0,
+                ..Default::default()
+            }];
+        });
+    }
+}
+
+#[test]
 fn trouble_with_the_traffic_leaves_the_cluster_healthy() {
     expect(Healthy, &["3.0 requests per second are rejected"], |it| {
         it.failures.rate_limit_per_s = 3.0;

@@ -68,6 +68,14 @@ impl ClusterReport {
         let full = self.reports().filter(|(_, report)| report.misses.evicted_per_s > 0.0);
         let full: Vec<&str> = full.map(|(name, _)| name).collect();
         (share > EVICTED_SHARE).then(|| {
+            if let Some(names) = self.namespaces_behind_all_evictions() {
+                return format!(
+                    "{} of reads miss because the key was evicted at the maximum of {}. Raise it with \
+                     `ringcached namespace set NAME max=SIZE`",
+                    percent(share),
+                    listed(&names)
+                );
+            }
             format!(
                 "memory is full on {}: {} of reads miss because the key was evicted. Add a node, or \
                  raise -m{}",
@@ -76,6 +84,13 @@ impl ClusterReport {
                 self.gain_of_more_memory().unwrap_or_default()
             )
         })
+    }
+
+    /// The namespaces that evict, if each of them does so because it is at its maximum.
+    fn namespaces_behind_all_evictions(&self) -> Option<Vec<&str>> {
+        let evicting = self.namespaces.iter().filter(|it| it.evictions_per_s > 0.0);
+        let names = evicting.map(|it| it.is_at_max().then_some(it.name.as_str()));
+        names.collect::<Option<Vec<_>>>().filter(|names| !names.is_empty())
     }
 
     fn gain_of_more_memory(&self) -> Option<String> {
