@@ -60,7 +60,7 @@ function unusualStates(members) {
     return [...new Set(states)].map(counted).join(", ") || "all serving";
 }
 
-function replication({ ring, copies, members }) {
+function replication({ ring, copies, members, namespaces }) {
     if (!ring) return { value: null, note: "not in a cluster" };
     const { slots, slots_with_too_few_copies: lacking, slots_without_copy: lost } = ring;
     const value = percent(1 - lacking / slots);
@@ -69,7 +69,9 @@ function replication({ ring, copies, members }) {
     }
     // A key cannot have more copies than there are nodes.
     const kept = Math.min(copies, members.filter((member) => member.copies_share > 0).length);
-    const note = `of keys have ${plural(kept, "copy", "copies")}`;
+    const fewer = namespaces.filter((it) => kept > 1 && it.copies !== "all");
+    const except = fewer.length > 0 ? `, except in ${plural(fewer.length, "namespace", "namespaces")}` : "";
+    const note = `of keys have ${plural(kept, "copy", "copies")}${except}`;
     return { value, note, level: lacking > 0 ? "warning" : null };
 }
 

@@ -16,8 +16,8 @@ fn log_outcome(outcome: Option<DrainOutcome>, grace: Duration, keeps_memory: boo
     match outcome {
         Some(DrainOutcome::HandedOver) => info!("drain complete: other nodes own the keys"),
         Some(DrainOutcome::Covered) => info!(
-            "the other nodes have all data. Start this node again within {} s, or its keys get new \
-             owners",
+            "the other nodes have all replicated items. Start this node again within {} s, or its \
+             keys get new owners",
             grace.as_secs()
         ),
         Some(DrainOutcome::Empty) => info!("there is no data to hand over"),
