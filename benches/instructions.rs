@@ -157,7 +157,9 @@ fn single_node(namespaces: usize) -> Shared {
         let definition = format!("n{number},prefix={},min=1%,max=5%,max-ttl=1h", prefix(number));
         settings.namespaces.set(&definition).expect("within the limits");
     }
-    Shared::new(Store::new(&config, NOW), view, settings, Box::new(|| NOW))
+    let store = Store::new(&config, NOW);
+    store.set_namespaces(&settings.namespaces.clone().into());
+    Shared::new(store, view, settings, Box::new(|| NOW))
 }
 
 #[inline(never)]

@@ -23,6 +23,21 @@ impl<'a> Primaries<'a> {
         self.leading(owners).chain(self.leading(write_only)).any(|it| it == node)
     }
 
+    /// As [`Primaries::includes`], but without the nodes that only stand in for `holder`.
+    #[must_use]
+    pub fn needs_item_of(self, holder: NodeId, hash: KeyHash, node: NodeId) -> bool {
+        let (owners, write_only) = self.0.owners_for_write(hash);
+        let ahead = |owners| self.leading(owners).take_while(|&it| it != holder);
+        ahead(owners).chain(ahead(write_only)).any(|it| it == node)
+    }
+
+    /// The primary of each slot when all nodes serve.
+    #[must_use]
+    pub fn first_owners(self) -> Vec<NodeId> {
+        let first = self.0.read_table().slots().map_while(|owners| owners.iter().next());
+        first.map(|owner| self.0.node(owner)).collect()
+    }
+
     /// For each slot, whether a node owns it as a mere replica.
     pub fn replica_slots(self, node: NodeId) -> impl Iterator<Item = bool> + use<'a> {
         self.0.slot_owners_for_write().map(move |rings| {

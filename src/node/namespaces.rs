@@ -35,10 +35,9 @@ struct NamespacesState {
 }
 
 impl Namespaces {
-    /// Starts with the namespaces in a node's options.
-    pub(crate) fn new(list: NamespaceList, store: &Store, workers: usize) -> Self {
-        let table = NamespaceTable::from(list);
-        store.set_namespaces(&table);
+    /// Starts with the namespaces of the store: those of its warm file, or else those in the options.
+    pub(crate) fn new(store: &Store, workers: usize) -> Self {
+        let table = store.namespaces();
         let inherited = vec![NamespaceTotals::default(); NAMESPACE_IDS];
         Self {
             table: Published::new(table),
@@ -72,10 +71,21 @@ impl Namespaces {
     }
 
     /// Makes this node's options those of its cluster, unless it has heard of any others.
-    pub(crate) fn found(&self, me: NodeId, time: Timestamp) {
-        let version = &mut self.state.locked().version;
-        if *version == NamespacesVersion::default() {
-            *version = NamespacesVersion::of_founder(me, time);
+    pub(crate) fn found(
+        &self,
+        store: &Store,
+        options: &NamespaceList,
+        me: NodeId,
+        time: Timestamp,
+    ) {
+        let mut state = self.state.locked();
+        if state.version == NamespacesVersion::default() {
+            self.switch(
+                &mut state,
+                store,
+                NamespacesVersion::of_founder(me, time),
+                options.clone(),
+            );
         }
     }
 

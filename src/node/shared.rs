@@ -185,7 +185,7 @@ impl Shared {
         let me = view.reader().view().nodes().first().copied().unwrap_or(NodeId(0));
         let cluster = Arc::new(ClusterPeers::new(me, WriteAck::default(), threads, store.slots()));
         Self {
-            namespaces: Namespaces::new(settings.namespaces.clone(), &store, threads),
+            namespaces: Namespaces::new(&store, threads),
             store,
             mirrors: Mirrors::default(),
             remotes: Remotes::new(ticks()),

@@ -7,10 +7,13 @@
 //!
 //! That is too coarse for a node that serves in place of owners that it cannot reach. It has none of
 //! their items, so one forgotten write would cast doubt on a whole slot. While it stands in for them,
-//! it also notes the keys that it forgets, in a Bloom filter.
+//! it also notes the keys that it forgets, in a Bloom filter. A replica that keeps few items by design has
+//! [`Hints`] for that.
 
+use super::hints::Hints;
+use super::key_filter::KeyFilter;
 use ringcached_protocol::item::Version;
-use ringcached_ring::KeyHash;
+use ringcached_ring::{KeyHash, NodeId};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -28,29 +31,30 @@ pub struct Forgotten {
     frozen_at: AtomicU64,
     /// Versions whose keys are in `keys`. They are not in `served`.
     with_keys: Box<[AtomicU64]>,
-    keys: OnceLock<Box<[AtomicU64]>>,
-    key_words: usize,
+    keys: OnceLock<KeyFilter>,
     /// The lowest version whose key is noted.
     keys_from: AtomicU64,
+    /// They are kept here, so that no version is forgotten without its key and without a hint.
+    hints: OnceLock<Hints>,
+    me: NodeId,
+    memory_bytes: u64,
 }
 
 const NOT_FROZEN: u64 = u64::MAX;
 const NO_KEYS: u64 = u64::MAX;
 
-/// The filter of keys takes this part of the memory. A node that forgets as many keys as it holds
-/// items of a kilobyte then doubts one other key in twenty.
-const KEYS_PART: u64 = 1024;
-
 impl Forgotten {
-    pub(super) fn new(slot_bits: u8, memory_bytes: u64) -> Self {
+    pub(super) fn new(me: NodeId, slot_bits: u8, memory_bytes: u64) -> Self {
         Self {
             served: bytemuck::zeroed_slice_box(1 << slot_bits),
             later: bytemuck::zeroed_slice_box(1 << slot_bits),
             frozen_at: AtomicU64::new(NOT_FROZEN),
             with_keys: bytemuck::zeroed_slice_box(1 << slot_bits),
             keys: OnceLock::new(),
-            key_words: (memory_bytes / KEYS_PART / 8).max(1) as usize,
             keys_from: AtomicU64::new(NO_KEYS),
+            hints: OnceLock::new(),
+            me,
+            memory_bytes,
         }
     }
 
@@ -73,9 +77,9 @@ impl Forgotten {
     #[must_use]
     pub fn rules_out(&self, hash: KeyHash, slot: u32, version: Version) -> bool {
         let is_covered = version <= load(&self.with_keys, slot);
-        let is_unset = |(word, bit): (&AtomicU64, u64)| word.load(Ordering::Acquire) & bit == 0;
+        let is_unnoted = || self.keys.get().is_some_and(|keys| !keys.may_contain(hash));
         // `served` is read last, because the versions move there before the filter is emptied.
-        is_covered && self.bits_of(hash).any(is_unset) && version > load(&self.served, slot)
+        is_covered && is_unnoted() && version > load(&self.served, slot)
     }
 
     /// Begins to note the keys of forgotten writes from this version on. The keys that were noted
@@ -88,10 +92,7 @@ impl Forgotten {
                 raise(&self.served, slot, noted);
             }
         }
-        let keys = self.keys.get_or_init(|| bytemuck::zeroed_slice_box(self.key_words));
-        for word in keys.iter().filter(|word| word.load(Ordering::Relaxed) != 0) {
-            word.store(0, Ordering::Release);
-        }
+        self.keys.get_or_init(|| KeyFilter::for_memory(self.memory_bytes)).clear();
         self.keys_from.store(version.0, Ordering::SeqCst);
     }
 
@@ -100,7 +101,7 @@ impl Forgotten {
     #[inline]
     pub(super) fn add(&self, hash: KeyHash, slot: u32, version: Version) {
         if version.0 < self.keys_from.load(Ordering::Relaxed) {
-            self.raise(slot, version);
+            self.raise_highest(slot, version);
         } else {
             self.add_with_key(hash, slot, version);
         }
@@ -109,33 +110,45 @@ impl Forgotten {
     #[inline(never)]
     fn add_with_key(&self, hash: KeyHash, slot: u32, version: Version) {
         if version.0 > self.frozen_at.load(Ordering::Relaxed) {
-            return self.raise(slot, version);
+            return self.raise_highest(slot, version);
         }
-        for (word, bit) in self.bits_of(hash) {
-            word.fetch_or(bit, Ordering::AcqRel);
+        if let Some(keys) = self.keys.get() {
+            keys.insert(hash);
         }
         raise(&self.with_keys, slot, version);
     }
 
-    /// The two bits of a key in the filter, each with its word.
-    fn bits_of(&self, hash: KeyHash) -> impl Iterator<Item = (&AtomicU64, u64)> {
-        self.keys.get().into_iter().flat_map(move |keys| {
-            let place = |bits: u64| (&keys[(bits >> 6) as usize % keys.len()], 1 << (bits & 63));
-            [hash.0, hash.0.rotate_left(32)].map(place)
-        })
+    /// Records a forgotten version without its key.
+    pub fn raise(&self, slot: u32, version: Version) {
+        self.raise_highest(slot, version);
+        if let Some(hints) = self.hints() {
+            hints.note_unknown_writes(slot, version, None);
+        }
     }
 
-    /// Records a forgotten version without its key.
     #[inline]
-    pub fn raise(&self, slot: u32, version: Version) {
+    fn raise_highest(&self, slot: u32, version: Version) {
         let is_served = version.0 <= self.frozen_at.load(Ordering::Relaxed);
         raise(if is_served { &self.served } else { &self.later }, slot, version);
     }
 
-    /// Records a version that this node never had, because another owner forgot it first.
-    pub fn inherit(&self, slot: u32, version: Version) {
+    /// Records a version that this node never had, because another owner forgot it first. `known_to` is
+    /// a node that has had all such writes.
+    pub fn inherit(&self, slot: u32, version: Version, known_to: Option<NodeId>) {
         let is_frozen = self.frozen_at.load(Ordering::Relaxed) != NOT_FROZEN;
         raise(if is_frozen { &self.later } else { &self.served }, slot, version);
+        if let Some(hints) = self.hints() {
+            hints.note_unknown_writes(slot, version, known_to);
+        }
+    }
+
+    #[inline]
+    pub(super) fn hints(&self) -> Option<&Hints> {
+        self.hints.get()
+    }
+
+    pub(super) fn keep_hints(&self) -> &Hints {
+        self.hints.get_or_init(|| Hints::new(self.me, self.served.len(), self.memory_bytes))
     }
 
     /// Counts versions above `newest` apart until the next thaw. An earlier freeze stays in force.
@@ -186,7 +199,7 @@ mod tests {
 
     #[test]
     fn each_slot_keeps_its_highest_version() {
-        let forgotten = Forgotten::new(2, 1 << 20);
+        let forgotten = Forgotten::new(NodeId(1), 2, 1 << 20);
         for (slot, version) in [(1, 7), (1, 5), (2, 3), (4, 9)] {
             forgotten.raise(slot, Version(version));
         }
@@ -197,7 +210,7 @@ mod tests {
 
     #[test]
     fn noted_keys_clear_the_other_items_of_their_slot() {
-        let forgotten = Forgotten::new(2, 1 << 20);
+        let forgotten = Forgotten::new(NodeId(1), 2, 1 << 20);
         let [noted, other] = [b"noted", b"other"].map(|key| KeyHash::new(1, key));
         let is_cleared = |hash, version| forgotten.rules_out(hash, 0, Version(version));
         forgotten.note_keys_from(Version(20));
@@ -211,16 +224,29 @@ mod tests {
     }
 
     #[test]
+    fn a_version_that_is_forgotten_without_its_key_leaves_a_hint() {
+        let primary = NodeId(2);
+        let forgotten = Forgotten::new(NodeId(1), 2, 1 << 20);
+        let hints = forgotten.keep_hints();
+        hints.set_primaries(&[primary; 4], || |_| Version::ZERO);
+        forgotten.raise(0, Version(10));
+        forgotten.inherit(1, Version(10), None);
+        forgotten.inherit(2, Version(10), Some(primary));
+        forgotten.add(KeyHash(1), 3, Version(10));
+        assert!((0..4).filter(|&slot| hints.known_to(slot).is_none()).eq([0, 1]));
+    }
+
+    #[test]
     fn what_arrives_after_a_freeze_counts_apart_until_the_thaw() {
-        let forgotten = Forgotten::new(2, 1 << 20);
+        let forgotten = Forgotten::new(NodeId(1), 2, 1 << 20);
         forgotten.freeze(Version(10));
         forgotten.freeze(Version(30));
         forgotten.raise(0, Version(10));
         forgotten.raise(0, Version(20));
-        forgotten.inherit(1, Version(5));
+        forgotten.inherit(1, Version(5), None);
         assert_eq!([both(&forgotten, 0), both(&forgotten, 1)], [[10, 20], [0, 5]]);
         forgotten.thaw();
-        forgotten.inherit(2, Version(40));
+        forgotten.inherit(2, Version(40), None);
         assert_eq!([0, 1, 2].map(|slot| both(&forgotten, slot)), [[20, 20], [5, 5], [40, 40]]);
     }
 }

@@ -18,7 +18,9 @@ mod forgotten;
 mod found;
 mod ghost;
 mod group;
+mod hints;
 mod index;
+mod key_filter;
 mod key_pages;
 mod large_values;
 mod largest;
@@ -52,6 +54,7 @@ pub use evictions::Evicted;
 pub use figures::{Crawled, MissCounts, NamespaceStats, StoreStats};
 pub use forgotten::Forgotten;
 pub use found::StoredItem;
+pub use hints::Hints;
 pub use large_values::SharedValue;
 pub use merge::{CopySource, IN_FLIGHT_MS, MergeOutcome, TOMBSTONE_S};
 pub use prefix_floors::PREFIX_FLOORS_MAX;
@@ -69,7 +72,7 @@ use ringcached_namespace::{Copies, NamespaceTable};
 use ringcached_protocol::item::{
     FLUSH_AHEAD_MS, HashedKey, Key, Op, Outcome, ReplicatedItem, Timestamp, Version,
 };
-use ringcached_ring::KeyHash;
+use ringcached_ring::{KeyHash, NodeId};
 use ringcached_sync::Locked;
 use shared::StoreShared;
 use state::{StripeLock, lock};
@@ -230,6 +233,28 @@ impl Store {
     #[must_use]
     pub fn forgotten(&self) -> &Forgotten {
         &self.shared.forgotten
+    }
+
+    /// The writes that the primaries may have missed. None until this store is asked to keep track of them.
+    #[inline]
+    #[must_use]
+    pub fn hints(&self) -> Option<&Hints> {
+        self.shared.forgotten.hints()
+    }
+
+    /// Keeps [`Hints`] from now on, for these primaries of the slots. Call it again whenever they change.
+    pub fn keep_hints_for(&self, primaries: &[NodeId]) {
+        let forgotten = self.forgotten();
+        forgotten.keep_hints().set_primaries(primaries, || {
+            let last = self.last_version();
+            move |slot| last.max(forgotten.highest(slot))
+        });
+    }
+
+    /// Takes over the hints of the previous process, after all its other memory. Returns whether they
+    /// are valid.
+    pub fn restore_hints(&self, saved: &[u64]) -> bool {
+        self.forgotten().keep_hints().restore(saved)
     }
 
     /// The slot of a hash.

@@ -25,6 +25,12 @@ impl Store {
         }
     }
 
+    /// The namespaces that apply now.
+    #[must_use]
+    pub fn namespaces(&self) -> NamespaceTable {
+        self.retention.locked().table().clone()
+    }
+
     /// Sets, for each slot, whether this node only holds its replicas. That matters for the namespaces
     /// that do not ask for all copies, and only for the order of eviction.
     pub fn set_replica_slots(&self, slots: Arc<[bool]>) {

@@ -20,7 +20,7 @@ use super::retired::Retired;
 use ringcached_protocol::item::{
     COUNTS_GRANTED, HashedKey, Key, Outcome, Timestamp, VERSION_AHEAD_MS, Version,
 };
-use ringcached_ring::KeyHash;
+use ringcached_ring::{KeyHash, NodeId};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -75,7 +75,7 @@ impl StoreShared {
             large_values: LargeValues::default(),
             pool,
             digests: Digests::new(slot_bits),
-            forgotten: Forgotten::new(slot_bits, memory),
+            forgotten: Forgotten::new(NodeId(config.node), slot_bits, memory),
             retired: Retired::new(slot_bits),
             prefix_floors: PrefixFloors::default(),
             evictions: Evictions::default(),

@@ -646,7 +646,7 @@ impl Stripe {
         version: Version,
     ) {
         let hash = request.key.hash;
-        shared.forgotten.raise(shared.digests.slot(hash) as u32, version);
+        shared.forgotten.add(hash, shared.digests.slot(hash) as u32, version);
         let (local, _) = shared.version_of(request.key);
         if let Some(place) = shared.index.place(hash).filter(|_| local != Version::ZERO) {
             self.log.remove(shared, hash, place);

@@ -492,7 +492,10 @@ impl PeerExecutor {
         let source =
             CopySource { has_current_expiry: source.has_current_expiry && !is_first, ..source };
         match self.router.replica().merge(key, &to_replicated_item(item, now), source, now) {
-            Some(outcome) => matches!(outcome, MergeOutcome::Stored | MergeOutcome::Outdated),
+            Some(outcome) => {
+                self.router.replica().note_write(from, hash);
+                matches!(outcome, MergeOutcome::Stored | MergeOutcome::Outdated)
+            }
             // An owner sends needless copies at the end of a ring change. Any other sender stands in
             // for owners that this node still takes for live, and counts on this copy.
             None => self.router.replica().receives_writes(hash, from),

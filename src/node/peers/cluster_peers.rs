@@ -116,7 +116,7 @@ impl ClusterPeers {
             if node == self.me {
                 continue;
             }
-            let content = CopyContent::for_owner(node, copies, view, hash);
+            let content = CopyContent::for_owner(node, self.me, copies, view, hash);
             if !view.roster().keeps_copies(owner) {
                 self.stale.mark_missed(node, [write.slot]);
                 if is_required {

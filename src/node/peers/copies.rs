@@ -198,15 +198,16 @@ pub(crate) enum CopyContent {
 }
 
 impl CopyContent {
-    /// What a node gets of an item whose namespace asks for these copies.
+    /// What a node gets from `me` of an item whose namespace asks for these copies.
     #[inline]
     pub(crate) fn for_owner(
         node: NodeId,
+        me: NodeId,
         copies: Copies,
         view: &ClusterView,
         hash: KeyHash,
     ) -> Self {
-        if copies == Copies::One && !Primaries::of(view).includes(hash, node) {
+        if copies == Copies::One && !Primaries::of(view).needs_item_of(me, hash, node) {
             Self::Withheld
         } else {
             Self::Whole

@@ -203,6 +203,11 @@ impl StaleSlots {
         absences.entry(node).or_insert(since);
     }
 
+    /// Whether a node is away, or has not been synced since.
+    pub(crate) fn is_absent(&self, node: NodeId) -> bool {
+        self.absences.locked().contains_key(&node)
+    }
+
     /// Ends the absences of the nodes that serve again, and that this node has synced.
     pub(crate) fn end_absences(&self, serves: impl Fn(NodeId) -> bool) {
         self.absences.locked().retain(|&node, _| !(serves(node) && self.is_synced(node)));

@@ -36,11 +36,16 @@ impl Confirmation {
         outcome: TransferOutcome,
     ) -> Option<Self> {
         let doubts = router.cluster().stale.doubts(to);
-        let forgotten = router.shared().store.forgotten();
+        let store = &router.shared().store;
+        let forgotten = store.forgotten();
         let describe = |slot: u32| {
-            let may_be_stale = scope.differing.contains(slot) && !scope.empty.contains(slot);
+            let highest = forgotten.highest(slot);
+            let known_to = store.hints().and_then(|hints| hints.known_to(slot));
+            let may_be_stale = scope.differing.contains(slot)
+                && !scope.empty.contains(slot)
+                && known_to != Some(to);
             let doubted = if may_be_stale { doubts.up_to(slot, forgotten) } else { Version::ZERO };
-            ForgottenSlot { slot, forgotten: forgotten.highest(slot), doubted }
+            ForgottenSlot { slot, forgotten: highest, doubted, known_to }
         };
         let served = scope.slots.iter().filter(|&slot| doubts.has_served(slot));
         let slots: Vec<_> =

@@ -315,8 +315,9 @@ impl Pass {
                 .or_insert_with(|| CopyBatch::for_transfer(store.version_time(current_until)));
             let added = store.find(entry.hash, now, |key, item| {
                 let copies = router.replica().copies_of(key, item);
-                let content =
-                    router.view(|view| CopyContent::for_owner(by, copies, view, entry.hash));
+                let content = router.view(|view| {
+                    CopyContent::for_owner(by, router.cluster().me, copies, view, entry.hash)
+                });
                 batch.add_transferred(by, key.bytes(), item, content);
                 content
             });

@@ -49,6 +49,7 @@ pub(crate) fn judge_list(
     let judge = Judge {
         was_spared: &|item| item.version <= copies_added_at || is_taking_over(item.hash),
         store,
+        sender: from,
         doubts: router.cluster().stale.doubts(from),
         is_periodic: message.is_periodic,
         is_nearly_full: store.is_nearly_full(),
@@ -85,7 +86,7 @@ pub(crate) fn note_forgotten(
         return Err(DecodeError::LimitExceeded);
     }
     for slot in &slots {
-        store.forgotten().inherit(slot.slot, slot.forgotten);
+        store.forgotten().inherit(slot.slot, slot.forgotten, slot.known_to);
     }
     let cluster = router.cluster();
     cluster.unconfirmed.add(from, slots.iter().map(|slot| (slot.slot, slot.doubted)));
@@ -99,6 +100,7 @@ pub(crate) fn note_forgotten(
 /// What this node knows when it judges one list.
 struct Judge<'a> {
     store: &'a Store,
+    sender: NodeId,
     doubts: Doubts,
     is_periodic: bool,
     is_nearly_full: bool,
@@ -120,8 +122,20 @@ impl Judge<'_> {
             Some(mine) if self.is_older(&mine, theirs) => Verdict::Newer,
             Some(_) => Verdict::Held,
             None if self.has_never_had(theirs) => Verdict::Newer,
-            None if theirs.version <= self.declined_up_to(theirs) => Verdict::Forgotten,
-            None => Verdict::Missing,
+            None => self.verdict_without_copy(theirs),
+        }
+    }
+
+    fn verdict_without_copy(&self, theirs: &ListedItem) -> Verdict {
+        let &ListedItem { hash, version, .. } = theirs;
+        let slot = self.store.slot(hash);
+        let is_wanted = version > self.unwanted_up_to(theirs);
+        if self.store.hints().is_some_and(|it| it.vouch_for(self.sender, slot, hash, version)) {
+            if is_wanted { Verdict::Newer } else { Verdict::Held }
+        } else if is_wanted && version > self.doubts.up_to(slot, self.store.forgotten()) {
+            Verdict::Missing
+        } else {
+            Verdict::Forgotten
         }
     }
 
@@ -143,7 +157,7 @@ impl Judge<'_> {
     }
 
     /// The version up to which this node does not want an item for whose key it has nothing.
-    fn declined_up_to(&self, theirs: &ListedItem) -> Version {
+    fn unwanted_up_to(&self, theirs: &ListedItem) -> Version {
         let slot = self.store.slot(theirs.hash);
         let forgotten = self.store.forgotten();
         if self.is_periodic || theirs.is_tombstone && self.doubts.has_served(slot) {
@@ -153,7 +167,7 @@ impl Judge<'_> {
             // This node has probably evicted the item, and would evict others to take it back.
             forgotten.highest_served(slot)
         } else {
-            self.doubts.up_to(slot, forgotten)
+            Version::ZERO
         }
     }
 }
@@ -227,7 +241,8 @@ mod tests {
         let (shared, router, _) = node_with_item();
         let mut slots = Vec::new();
         let slot = shared.store.slots();
-        ForgottenSlot { slot, forgotten: Version(1), doubted: Version(1) }.append_to(&mut slots);
+        ForgottenSlot { slot, forgotten: Version(1), doubted: Version(1), known_to: None }
+            .append_to(&mut slots);
         let message = Confirm { call: 0, is_last: true, slots: &slots };
         assert_eq!(note_forgotten(&router, OTHER, &message, NOW), Err(DecodeError::LimitExceeded));
     }

@@ -139,6 +139,15 @@ impl<'a> LocalReplica<'a> {
         self.router.view(|view| view.receives_writes(hash, node))
     }
 
+    /// Leaves a hint of a write that the store has just applied, unless it came from the key's primary.
+    #[inline]
+    pub(crate) fn note_write(self, from: NodeId, hash: KeyHash) {
+        let store = &self.router.shared.store;
+        if let Some(hints) = store.hints() {
+            hints.note_write(from, store.slot(hash), hash);
+        }
+    }
+
     /// Stores another node's copy of an item, unless the copy is of no use.
     ///
     /// It is of no use if this node is up to date and its rings send it no writes of the key. The

@@ -512,7 +512,11 @@ fn memory(
     config: &ServerConfig,
     layout: &Layout,
 ) -> Result<(Store, Option<ConsumedFile>), StartError> {
-    let empty = || Store::new(&store_config(config, layout), now());
+    let empty = || {
+        let store = Store::new(&store_config(config, layout), now());
+        store.set_namespaces(&config.settings.namespaces.clone().into());
+        store
+    };
     let Some(file) = config.warm_file.clone() else { return Ok((empty(), None)) };
     let path = file.path.clone();
     let loaded = WarmRestart::begin(file, layout, config.cluster.as_ref(), now(), empty);

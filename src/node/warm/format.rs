@@ -3,16 +3,19 @@
 //! | bytes | content |
 //! |---|---|
 //! | 64 | header: `ringwarm`, format, origin, time of writing, last flush, checksum |
+//! | … | a chunk with the namespaces, as text |
 //! | … | chunks of items |
 //! | … | chunks of what the node has forgotten |
 //! | … | chunks of the floors of flushed prefixes |
+//! | … | chunks of hints, as words of 8 bytes |
 //! | 16 | the end: the head of an empty chunk |
 //!
 //! A chunk consists of the length of its items in bytes (4 bytes), their number (4), a checksum
 //! (8), and the items. An item consists of an [`ItemHead`] with the key, and the value. All numbers
 //! are little-endian. A chunk that claims no items has slots instead: for each, its number (4) and
 //! the highest version that was forgotten in it (8). One that claims [`PREFIX_FLOORS`] items has
-//! floors: for each, its version (8), the length of its prefix (1) and the prefix.
+//! floors: for each, its version (8), the length of its prefix (1) and the prefix. The chunks of
+//! namespaces and hints are marked in the same way. A node without a cluster writes only items.
 //!
 //! Each checksum is seeded with that of the header and the number of the chunk. So a chunk from
 //! another file, or from another place in the same file, is refused.
@@ -34,7 +37,7 @@ const MAGIC: [u8; 8] = *b"ringwarm";
 
 /// The only format that is written and read. An upgrade is a restart, so a release with a new format
 /// must read this one too.
-const FORMAT: u32 = 2;
+const FORMAT: u32 = 3;
 
 pub(super) const HEADER_BYTES: usize = 64;
 pub(super) const CHUNK_HEAD_BYTES: usize = 16;
@@ -43,8 +46,10 @@ const ITEM_HEAD_BYTES: usize = 30;
 /// The greatest size of an item without its value.
 pub(super) const BESIDE_VALUE_BYTES_MAX: usize = ITEM_HEAD_BYTES + KEY_BYTES_MAX;
 
-/// In place of the number of items, marks a chunk of floors.
+/// In place of the number of items, these mark the other kinds of chunks.
 pub(super) const PREFIX_FLOORS: u32 = u32::MAX;
+pub(super) const NAMESPACES: u32 = u32::MAX - 1;
+pub(super) const HINTS: u32 = u32::MAX - 2;
 
 const HAS_CLUSTER: u32 = 1;
 const HAS_NODE: u32 = 2;
@@ -326,7 +331,7 @@ mod tests {
     #[test]
     fn the_bytes_of_a_header_never_change() {
         let text = header().bytes().escape_ascii().to_string();
-        let words = r"ringwarm\x02\x00\x00\x00\x03\x00\x00\x00\x07\x00\x00\x00\x00\x00\x00\x00\xff";
+        let words = r"ringwarm\x03\x00\x00\x00\x03\x00\x00\x00\x07\x00\x00\x00\x00\x00\x00\x00\xff";
         assert!(text.starts_with(words), "{text}");
         let flushes = FileHeader { flush_at: Some(Timestamp::from_unix_ms(5)), ..header() };
         let no_origin = FileHeader { origin: FileOrigin { cluster: None, node: None }, ..header() };

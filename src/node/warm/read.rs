@@ -3,10 +3,11 @@
 
 use super::format::{
     BESIDE_VALUE_BYTES_MAX, CHUNK_HEAD_BYTES, ChecksumSeeds, ChunkHead, FileHeader, FileOrigin,
-    HEADER_BYTES, Item, PREFIX_FLOORS, ReadError, forgotten, item,
+    HEADER_BYTES, HINTS, Item, NAMESPACES, PREFIX_FLOORS, ReadError, forgotten, item,
 };
 use crate::flushes;
 use crate::warm::format::WARM_CHUNK_BYTES;
+use ringcached_namespace::NamespaceList;
 use ringcached_protocol::item::{HashedKey, ReplicatedItem, Timestamp};
 use ringcached_store::{INLINE_VALUE_BYTES_MAX, MergeOutcome, Store};
 use std::io::Read;
@@ -60,6 +61,9 @@ pub(super) fn read(
     let remaining = bytes.saturating_sub(HEADER_BYTES as u64);
     let mut reading = Reading::new(from, remaining, &header, wanted, store);
     while reading.chunk()? {}
+    if !reading.hints.is_empty() && !store.restore_hints(&reading.hints) {
+        return Err(ReadError::Damaged);
+    }
     // In a cluster a scheduled flush ends with the node.
     if let (Some(at), None) = (header.flush_at, wanted.origin.cluster) {
         let in_ms = at.unix_ms().saturating_sub(header.written.unix_ms());
@@ -98,6 +102,7 @@ pub(super) struct Reading<'a, R> {
     wanted: &'a Requirements,
     store: &'a Store,
     read_in: ReadIn,
+    hints: Vec<u64>,
 }
 
 impl<'a, R: Read> Reading<'a, R> {
@@ -112,7 +117,7 @@ impl<'a, R: Read> Reading<'a, R> {
         let read_in = ReadIn::default();
         let seeds = ChecksumSeeds::of(header);
         let written = header.written;
-        Self { from, remaining, seeds, written, body, wanted, store, read_in }
+        Self { from, remaining, seeds, written, body, wanted, store, read_in, hints: Vec::new() }
     }
 
     /// Reads a chunk. Returns false at the end of the file.
@@ -131,7 +136,7 @@ impl<'a, R: Read> Reading<'a, R> {
         }
         let largest = self.store.item_bytes_max().max(INLINE_VALUE_BYTES_MAX);
         if bytes <= WARM_CHUNK_BYTES + BESIDE_VALUE_BYTES_MAX + largest {
-            self.read_items(&head, sum)?;
+            self.read_chunk(&head, sum)?;
         } else {
             self.skip_chunk(&head, sum)?;
         }
@@ -144,7 +149,7 @@ impl<'a, R: Read> Reading<'a, R> {
         Ok(())
     }
 
-    fn read_items(&mut self, head: &ChunkHead, mut sum: Xxh3) -> Result<(), ReadError> {
+    fn read_chunk(&mut self, head: &ChunkHead, mut sum: Xxh3) -> Result<(), ReadError> {
         let mut body = mem::take(&mut self.body);
         body.resize(head.bytes as usize, 0);
         self.from.read_exact(&mut body)?;
@@ -152,26 +157,42 @@ impl<'a, R: Read> Reading<'a, R> {
         if sum.digest() != head.sum {
             return Err(ReadError::Damaged);
         }
-        if head.items == PREFIX_FLOORS {
-            self.store.raise_prefix_floors(&flushes::decode(&body).ok_or(ReadError::Damaged)?);
-            return Ok(());
-        }
-        let mut rest = &body[..];
-        for _ in 0..head.items {
-            self.store_item(&item(&mut rest).ok_or(ReadError::Damaged)?);
-        }
-        while head.items == 0 && !rest.is_empty() {
-            let (slot, version) = forgotten(&mut rest).ok_or(ReadError::Damaged)?;
-            self.store.forgotten().raise(slot, version);
-        }
-        if !rest.is_empty() {
-            return Err(ReadError::Damaged);
-        }
+        self.apply_chunk(head.items, &body).ok_or(ReadError::Damaged)?;
         // The buffer of a large chunk is not kept for the next one.
         if body.capacity() <= 2 * WARM_CHUNK_BYTES {
             self.body = body;
         }
         Ok(())
+    }
+
+    /// Returns none if the content of the chunk is invalid.
+    fn apply_chunk(&mut self, items: u32, mut body: &[u8]) -> Option<()> {
+        match items {
+            NAMESPACES => {
+                let text = str::from_utf8(mem::take(&mut body)).ok()?;
+                self.store.set_namespaces(&text.parse::<NamespaceList>().ok()?.into());
+            }
+            PREFIX_FLOORS => {
+                self.store.raise_prefix_floors(&flushes::decode(mem::take(&mut body))?)
+            }
+            HINTS => {
+                let (words, rest) = body.as_chunks();
+                self.hints.extend(words.iter().copied().map(u64::from_le_bytes));
+                body = rest;
+            }
+            0 => {
+                while !body.is_empty() {
+                    let (slot, version) = forgotten(&mut body)?;
+                    self.store.forgotten().raise(slot, version);
+                }
+            }
+            _ => {
+                for _ in 0..items {
+                    self.store_item(&item(&mut body)?);
+                }
+            }
+        }
+        body.is_empty().then_some(())
     }
 
     /// Skips an item that is larger than this store allows. The limit was higher when the file was

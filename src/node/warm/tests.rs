@@ -6,6 +6,7 @@ use crate::shared_view::SharedView;
 use crate::warm::format::WARM_CHUNK_BYTES;
 use crate::warm::read::WARM_PIECE_BYTES;
 use ringcached_cluster::ClusterView;
+use ringcached_namespace::NamespaceList;
 use ringcached_net::Stopper;
 use ringcached_protocol::item::{
     Expiry, HashedKey, Key, RecacheState, ReplicatedBody, ReplicatedItem, Version,
@@ -204,6 +205,25 @@ fn a_cluster_node_remembers_what_it_has_forgotten() {
     assert_eq!([7, 8].map(|slot| after.forgotten().highest(slot).0), [70, 0]);
     let expired = after.slot(KeyHash::new(SEED, b"expires"));
     assert_eq!(after.forgotten().highest(expired), item(2, b"").version);
+}
+
+#[test]
+fn a_cluster_node_keeps_its_hints_and_the_namespaces_that_it_followed() {
+    let table = |text: &str| text.parse::<NamespaceList>().unwrap().into();
+    let before = mixed();
+    before.set_namespaces(&table("default,copies=hot"));
+    before.keep_hints_for(&[NodeId(2); 256]);
+    before.hints().unwrap().note_write(NodeId(1), 7, KeyHash(1));
+    let origin = FileOrigin { cluster: Some(1), node: Some(NodeId(1)) };
+    let mut bytes = Vec::new();
+    let header = FileHeader { origin, ..header(&before) };
+    write(&before, &header, NOW, NOW, |_| true, || false, &mut bytes).unwrap();
+    let after = empty();
+    after.set_namespaces(&table("outdated,prefix=large,max=4k"));
+    read(&bytes[..], bytes.len() as u64, &Requirements { origin, ..wanted(NOW) }, &after).unwrap();
+    assert_eq!(after.namespaces().list(), before.namespaces().list());
+    assert!(all(&after, NOW) == all(&before, NOW));
+    assert!(after.hints().unwrap().save() == before.hints().unwrap().save());
 }
 
 #[test]

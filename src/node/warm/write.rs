@@ -1,12 +1,12 @@
 //! Writes the items in the memory to a warm file.
 
 use super::format::{
-    ChecksumSeeds, ChunkHead, FORGOTTEN_BYTES, FileHeader, ItemHead, PREFIX_FLOORS,
-    append_forgotten,
+    ChecksumSeeds, ChunkHead, FORGOTTEN_BYTES, FileHeader, HINTS, ItemHead, NAMESPACES,
+    PREFIX_FLOORS, append_forgotten,
 };
 use crate::warm::format::WARM_CHUNK_BYTES;
 use ringcached_protocol::item::{Key, Meta, Timestamp, Version};
-use ringcached_store::{FullWalk, Store, StoredItem};
+use ringcached_store::{FullWalk, Hints, Store, StoredItem};
 use ringcached_wire::PrefixFlush;
 use std::io::{self, Write};
 use std::mem;
@@ -42,6 +42,10 @@ pub(super) fn write(
         items: 0,
     };
     writing.put(&header.bytes())?;
+    if header.origin.cluster.is_some() {
+        // With the line break, an empty list doesn't end the file.
+        writing.chunk_of(NAMESPACES, &[format!("{}\n", store.namespaces().list()).as_bytes()])?;
+    }
     let mut walk = FullWalk::default();
     let mut has_more = true;
     while has_more {
@@ -69,6 +73,7 @@ pub(super) fn write(
     }
     if header.origin.cluster.is_some() {
         writing.prefix_floors(store)?;
+        writing.hints(store)?;
     }
     writing.chunk_of(0, &[])?;
     Ok(writing.written)
@@ -120,6 +125,14 @@ impl<W: Write, C: Fn() -> bool> Writing<W, C> {
             chunks.push(chunk);
         });
         chunks.iter().try_for_each(|chunk| self.chunk_of(PREFIX_FLOORS, &[chunk]))
+    }
+
+    fn hints(&mut self, store: &Store) -> io::Result<()> {
+        let words = store.hints().map(Hints::save).unwrap_or_default();
+        words.chunks(WARM_CHUNK_BYTES / size_of::<u64>()).try_for_each(|words| {
+            let bytes: Vec<u8> = words.iter().flat_map(|word| word.to_le_bytes()).collect();
+            self.chunk_of(HINTS, &[&bytes])
+        })
     }
 
     /// Writes the items of the next chunk, if there are any.

@@ -2,11 +2,12 @@
 
 use crate::harness::world::World;
 use ringcached_cluster::NodeState;
+use ringcached_namespace::NamespaceTable;
 use ringcached_protocol::item::{
     Expiry, HashedKey, Key, RecacheState, ReplicatedBody, ReplicatedItem, Timestamp, Version,
 };
 
-use ringcached_store::{FullWalk, Store};
+use ringcached_store::{FullWalk, Hints, Store};
 
 /// The content of a node's store.
 #[derive(Default)]
@@ -18,6 +19,8 @@ pub(crate) struct Snapshot {
     items: Vec<Item>,
     /// The highest forgotten version of each slot.
     forgotten: Vec<Version>,
+    namespaces: Option<NamespaceTable>,
+    hints: Option<Vec<u64>>,
 }
 
 struct Item {
@@ -59,12 +62,17 @@ impl World {
         }) {}
         snapshot.forgotten =
             (0..store.slots()).map(|slot| store.forgotten().highest(slot)).collect();
+        snapshot.namespaces = Some(store.namespaces());
+        snapshot.hints = store.hints().map(Hints::save);
         snapshot
     }
 }
 
 impl Snapshot {
     pub(crate) fn restore_into(&self, store: &Store, seed: u64, now: Timestamp) {
+        if let Some(table) = &self.namespaces {
+            store.set_namespaces(table);
+        }
         store.raise_floor(self.floor);
         for (prefix, floor) in &self.prefix_floors {
             store.raise_prefix_floors(&[(prefix, *floor)]);
@@ -83,5 +91,6 @@ impl Snapshot {
             let item = ReplicatedItem { version: *version, expiry, body };
             let _ = store.merge(HashedKey::new(seed, Key::new(key).unwrap()), now, &item);
         }
+        assert!(self.hints.as_ref().is_none_or(|saved| store.restore_hints(saved)));
     }
 }

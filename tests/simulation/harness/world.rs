@@ -349,6 +349,11 @@ impl World {
             evicts: true,
         };
         let store = Store::new(&config, now);
+        let namespaces = match self.conditions {
+            Conditions::Namespaces => every_kind(),
+            _ => NamespaceList::default(),
+        };
+        store.set_namespaces(&namespaces.clone().into());
         snapshot.restore_into(&store, layout.seed, now);
         let ring = Ring::new(&layout, &[info.ring_node()]).unwrap();
         let clock = Arc::clone(&self.clock);
@@ -364,10 +369,7 @@ impl World {
             min_nodes_for_writes: self.min_nodes_for_writes,
             strict_quorum: self.strict_quorum,
             deadline_ms: self.deadline_ms,
-            namespaces: match self.conditions {
-                Conditions::Namespaces => every_kind(),
-                _ => NamespaceList::default(),
-            },
+            namespaces,
             ..Settings::default()
         };
         let mut shared = Shared::new(store, view, settings, ticks);

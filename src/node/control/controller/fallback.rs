@@ -141,7 +141,7 @@ impl Fallback {
             self.late.clear();
         } else if known.has_majority(Member::is_live) {
             for slot in self.take_lost_slots(view, me) {
-                self.shared.store.forgotten().inherit(slot, self.began);
+                self.shared.store.forgotten().inherit(slot, self.began, None);
             }
         }
         if change.has_ended {
@@ -160,7 +160,7 @@ impl Fallback {
         let Self { serving, late, is_primary, began, .. } = self;
         let is_replicated = self.router.replica().copies_per_key() > 1;
         for &slot in serving.iter().filter(|it| is_replicated || *is_primary && late.contains(it)) {
-            self.shared.store.forgotten().inherit(slot, *began);
+            self.shared.store.forgotten().inherit(slot, *began, None);
         }
     }
 

@@ -24,12 +24,14 @@ pub(super) struct NamespaceWatch {
     table: Arc<NamespaceTable>,
     /// The fingerprint of the view from which the store knows its replica slots, if it needs them.
     roles_from: Option<u64>,
+    /// Likewise for the primaries that it keeps hints for.
+    hints_from: Option<u64>,
 }
 
 impl NamespaceWatch {
     pub(super) fn new(shared: &Shared, now: Timestamp) -> Self {
         let (told, table) = shared.namespaces.versioned();
-        Self { told, next_reminder_at: now, table, roles_from: None }
+        Self { told, next_reminder_at: now, table, roles_from: None, hints_from: None }
     }
 
     pub(super) fn advance(
@@ -42,7 +44,8 @@ impl NamespaceWatch {
     ) {
         let me = shared.cluster.me;
         if reconciler.known().own().has_served() {
-            shared.namespaces.found(me, shared.cluster_time());
+            let options = &shared.settings.namespaces;
+            shared.namespaces.found(&shared.store, options, me, shared.cluster_time());
         }
         let (version, table) = shared.namespaces.versioned();
         if version != self.told || now >= self.next_reminder_at {
@@ -60,6 +63,13 @@ impl NamespaceWatch {
             let slots = roles_from.map(|_| Primaries::of(view).replica_slots(me).collect());
             shared.store.set_replica_slots(slots.unwrap_or_default());
             self.roles_from = roles_from;
+        }
+        // Until this node has the cluster's ring, its view is of itself alone.
+        let keeps_hints = (roles_from.is_some() || shared.store.hints().is_some())
+            && reconciler.known().rings().is_some();
+        if keeps_hints && self.hints_from != Some(view.fingerprint()) {
+            shared.store.keep_hints_for(&Primaries::of(view).first_owners());
+            self.hints_from = Some(view.fingerprint());
         }
         if !Arc::ptr_eq(&table, &self.table) && table.adds_copies_to(&self.table) {
             reconciler.transfer(Primaries::of(view).replicas(me));

@@ -173,6 +173,17 @@ impl PeerSyncs {
             let until_ms =
                 self.shared.store.version_time(now).unix_ms().saturating_sub(detection_ms);
             self.shared.cluster.in_sync_until_ms.fetch_max(until_ms, Ordering::Relaxed);
+            self.expire_hints(Timestamp::from_unix_ms(until_ms), known, now);
+        }
+    }
+
+    fn expire_hints(&self, in_sync_until: Timestamp, known: &Knowledge, now: Timestamp) {
+        let Shared { store, cluster, .. } = &*self.shared;
+        // After a long partition, an owner may not be among the members.
+        if let (Some(hints), Some(rings)) = (store.hints(), known.rings())
+            && !rings.read_nodes().iter().any(|node| cluster.stale.is_absent(node.id))
+        {
+            hints.expire(in_sync_until, store.version_time(now));
         }
     }
 }

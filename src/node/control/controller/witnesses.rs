@@ -142,7 +142,7 @@ impl Witnesses {
     /// a witness. That has to wait until it serves, or it would ignore the items of fallback nodes.
     pub(super) fn finish(self, store: &Store) {
         let missed_until = Version::start_of(store.version_time(self.since));
-        self.lost.iter().for_each(|slot| store.forgotten().inherit(slot, missed_until));
+        self.lost.iter().for_each(|slot| store.forgotten().inherit(slot, missed_until, None));
     }
 
     /// Whether the node still has items that it must neither serve nor send.
