@@ -36,7 +36,10 @@ impl<'a> EvictionOrder<'a> {
     pub(super) fn for_namespace(self, group: GroupId) -> Option<QueueId> {
         let ids = [group.own(), group.spare()].into_iter();
         let evictable = ids.filter(|&id| !self.retention.never_evicts(id));
-        self.among(evictable.filter_map(|id| Some((id, self.groups.get(id)?))))
+        let groups = evictable.filter_map(|id| Some((id, self.groups.get(id)?)));
+        // If the minimum is as large as the maximum, a protected item may have to go after all.
+        let is_first = |id: GroupId| id.is_spare() || !self.retention.protects(id, self.usage);
+        self.among(groups.clone().filter(|&(id, _)| is_first(id))).or_else(|| self.among(groups))
     }
 
     /// The bytes of the items that may be evicted, and of those that may not.

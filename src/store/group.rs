@@ -32,12 +32,12 @@ pub(super) struct ItemGroup {
     published_bytes: usize,
 }
 
-/// The bytes of each namespace in all stripes together. Items are not spread evenly, least of all large
+/// The bytes of each group in all stripes together. Items are not spread evenly, least of all large
 /// ones, so only this sum can be held against a minimum or a maximum. It is current only for the
 /// namespaces that have one: writes to the others share no cache line for it.
 #[derive(Debug)]
 #[repr(align(128))]
-pub(super) struct NamespaceUsage([AtomicUsize; NAMESPACE_IDS]);
+pub(super) struct NamespaceUsage([AtomicUsize; 2 * NAMESPACE_IDS]);
 
 impl Groups {
     #[inline]
@@ -146,10 +146,10 @@ impl ItemGroup {
         &mut self.stats
     }
 
-    /// Brings this group's part in the sum of its namespace up to date.
+    /// Brings this group's part in the sum of all stripes up to date.
     pub(super) fn publish(&mut self, id: GroupId, usage: &NamespaceUsage) {
         let change = self.bytes().wrapping_sub(self.published_bytes);
-        usage.0[id.namespace()].fetch_add(change, Ordering::Relaxed);
+        usage.0[id.index()].fetch_add(change, Ordering::Relaxed);
         self.published_bytes = self.bytes();
     }
 }
@@ -158,7 +158,13 @@ impl NamespaceUsage {
     /// The bytes of a group's namespace.
     #[inline]
     pub(super) fn of(&self, group: GroupId) -> usize {
-        self.0[group.namespace()].load(Ordering::Relaxed)
+        self.without_spares(group) + self.0[group.spare().index()].load(Ordering::Relaxed)
+    }
+
+    /// The bytes of a group's namespace, except for the replicas that it can spare.
+    #[inline]
+    pub(super) fn without_spares(&self, group: GroupId) -> usize {
+        self.0[group.own().index()].load(Ordering::Relaxed)
     }
 }
 

@@ -112,12 +112,13 @@ impl Retention {
         &self.quotas[group.namespace()]
     }
 
-    /// Whether no item of a group may be evicted at the moment.
+    /// Whether no item of a group may be evicted at the moment. Spare replicas only get what is left of the
+    /// minimum, so they never cost an item that has no other copy.
     #[inline]
     pub(super) fn protects(&self, group: GroupId, usage: &NamespaceUsage) -> bool {
         let Quota { min, refusal_margin, .. } = *self.quota(group);
-        min > 0
-            && usage.of(group) <= min + if self.never_evicts(group) { refusal_margin } else { 0 }
+        let used = || if group.is_spare() { usage.of(group) } else { usage.without_spares(group) };
+        min > 0 && used() <= min + if self.never_evicts(group) { refusal_margin } else { 0 }
     }
 
     pub(super) fn never_evicts(&self, group: GroupId) -> bool {

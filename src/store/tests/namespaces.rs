@@ -328,6 +328,17 @@ fn replicas_take_their_share_of_a_full_store() {
 }
 
 #[test]
+fn spare_replicas_do_not_use_up_a_minimum() {
+    let tenants = Tenants::new("app,prefix=app:,min=2m,copies=hot");
+    tenants.share_slots();
+    let is_own = |&number: &u64| !tenants.is_replica(key("app:", number).as_bytes());
+    let own: Vec<u64> = (0..).filter(is_own).take(1950).collect();
+    tenants.fill("app:", 0..own[1949] + 1, 1000);
+    tenants.flood("bulk:", 1000);
+    assert_eq!(own.iter().filter(|&&number| tenants.read(&key("app:", number))).count(), 1950);
+}
+
+#[test]
 fn a_missing_hot_replica_is_wanted_at_its_second_report() {
     let tenants = Tenants::new("default,copies=hot");
     tenants.share_slots();
