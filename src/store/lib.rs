@@ -508,6 +508,13 @@ impl Store {
         self.advance_clocks(Version::end_of(next_ms));
     }
 
+    /// The version below which every acknowledged write had reached all live owners at this time.
+    #[must_use]
+    pub fn delivered_until(&self, at: Timestamp) -> Version {
+        let unix_ms = self.version_time(at).unix_ms().saturating_sub(IN_FLIGHT_MS);
+        Version::start_of(Timestamp::from_unix_ms(unix_ms))
+    }
+
     /// Returns a version of about this time. Each write of this store with a lower one is visible already.
     pub fn fence(&self, now: Timestamp) -> Version {
         let version = Version::start_of(self.version_time(now));

@@ -33,29 +33,24 @@ pub(crate) struct CopyBatch {
     required: CallSet,
     items: usize,
     bytes: usize,
-    /// For a batch of a slot sync: the time of versions at which its items were known to be current.
-    transfer_as_of: Option<Timestamp>,
-    /// For a refill: the version below which its primary has made no later write.
-    fence: Option<Version>,
+    /// For items that were not just written: the version below which no acknowledged write has replaced them.
+    current_until: Option<Version>,
+    is_transfer: bool,
 }
 
 impl CopyBatch {
-    /// Creates a batch for a slot sync, whose items are current at this time of versions.
-    pub(crate) fn for_transfer(as_of: Timestamp) -> Self {
-        Self { transfer_as_of: Some(as_of), ..Self::default() }
+    /// Creates a batch for a slot sync, whose items no write below this version has replaced.
+    pub(crate) fn for_transfer(current_until: Version) -> Self {
+        Self { current_until: Some(current_until), is_transfer: true, ..Self::default() }
     }
 
     /// Creates a batch for items that their primary reads after it has set this fence.
     pub(crate) fn for_refill(fence: Version) -> Self {
-        Self { fence: Some(fence), ..Self::default() }
+        Self { current_until: Some(fence), ..Self::default() }
     }
 
-    pub(crate) fn fence(&self) -> Option<Version> {
-        self.fence
-    }
-
-    pub(crate) fn transfer_as_of(&self) -> Option<Timestamp> {
-        self.transfer_as_of
+    pub(crate) fn current_until(&self) -> Option<Version> {
+        self.current_until
     }
 
     pub(crate) fn calls(&self) -> &[CopyCall] {
@@ -73,8 +68,7 @@ impl CopyBatch {
 
     /// Whether the batch is large enough to be sent before more is added.
     pub(crate) fn is_full(&self) -> bool {
-        let bytes_high =
-            if self.transfer_as_of.is_some() { BULK_TURN_BYTES } else { BATCH_BYTES_HIGH };
+        let bytes_high = if self.is_transfer { BULK_TURN_BYTES } else { BATCH_BYTES_HIGH };
         self.items >= REPLICATE_ITEMS_MAX || self.bytes >= bytes_high
     }
 
@@ -170,7 +164,7 @@ impl CopyBatch {
         let known = self.calls.iter().position(|call| call.to == to && call.cargo == cargo);
         known.unwrap_or_else(|| {
             // A transfer message is nearly always filled, so its buffer is allocated at full size.
-            let capacity = if self.transfer_as_of.is_some() { BULK_TURN_ROOM_BYTES } else { 0 };
+            let capacity = if self.is_transfer { BULK_TURN_ROOM_BYTES } else { 0 };
             self.calls.push(CopyCall::new(to, cargo, capacity));
             self.calls.len() - 1
         })
@@ -402,7 +396,7 @@ mod tests {
     }
 
     fn for_transfer() -> CopyBatch {
-        CopyBatch::for_transfer(Timestamp::default())
+        CopyBatch::for_transfer(Version::ZERO)
     }
 
     #[test]

@@ -287,14 +287,15 @@ impl Pass {
     }
 
     /// Puts wanted items into batches until one is full. Each batch has those that were current until
-    /// the same time.
-    fn take_wanted(&mut self, router: &Router, now: Timestamp) -> BTreeMap<Timestamp, CopyBatch> {
+    /// the same version.
+    fn take_wanted(&mut self, router: &Router, now: Timestamp) -> BTreeMap<Version, CopyBatch> {
         let mut batches = BTreeMap::new();
         let Some(first) = self.wanted.front() else { return batches };
         // A node that does not serve may lack newer writes, and relies on the receiver's verdict.
         let known_at = if router.replica().is_up_to_date(now) { now } else { first.listed_at };
         let store = &router.shared().store;
         let outdated = router.cluster().outdated.locked().clone();
+        let fence = store.fence(now);
         let mut repaired = 0;
         for number in 0..self.wanted.len() {
             if number % PREFETCH_MAX == 0 {
@@ -306,13 +307,19 @@ impl Pass {
             let Some(part) = self.parts.get(&by) else { continue };
             let slot = store.slot(entry.hash);
             let has_other_source = || router.replica().catches_up_on(by, slot);
-            let Some(current_until) = outdated.current_until(slot, by, known_at, has_other_source)
-            else {
+            let Some(as_of) = outdated.current_until(slot, by, known_at, has_other_source) else {
                 continue;
+            };
+            // A busy receiver has forgotten a write of the last seconds in most slots. Only the primary can
+            // promise that it wasn't one of this key.
+            let current_until = if as_of == now && router.is_primary_at(entry.hash, now) {
+                fence
+            } else {
+                store.delivered_until(as_of)
             };
             let batch = batches
                 .entry(current_until)
-                .or_insert_with(|| CopyBatch::for_transfer(store.version_time(current_until)));
+                .or_insert_with(|| CopyBatch::for_transfer(current_until));
             let added = store.find(entry.hash, now, |key, item| {
                 let copies = router.replica().copies_of(key, item);
                 let content = router.view(|view| {

@@ -184,6 +184,11 @@ impl Router {
         self.authority(|it| it.primary(hash, || self.first_read_at()))
     }
 
+    /// Whether this node alone may execute for a key. It is for work outside of a batch.
+    pub(crate) fn is_primary_at(&self, hash: KeyHash, now: Timestamp) -> bool {
+        self.authority(|it| it.primary(hash, || now)) == Primary::Me
+    }
+
     #[inline]
     fn first_read_at(&self) -> Timestamp {
         let at = self.first_read_at.get().unwrap_or_else(|| self.shared.now());

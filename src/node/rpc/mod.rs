@@ -138,11 +138,7 @@ impl Rpc {
         if copies.has_unconfirmed() {
             return Version::ZERO;
         }
-        if let Some(fence) = batch.fence() {
-            return fence;
-        }
-        let as_of = batch.transfer_as_of().unwrap_or_else(|| self.shared.store.version_time(now));
-        Version::start_of(Timestamp::from_unix_ms(as_of.unix_ms().saturating_sub(IN_FLIGHT_MS)))
+        batch.current_until().unwrap_or_else(|| self.shared.store.delivered_until(now))
     }
 
     fn invalidate(&self, to: NodeId, holdings: &[Holding], call: Call) {
