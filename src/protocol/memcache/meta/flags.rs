@@ -136,7 +136,13 @@ impl<'a> Flags<'a> {
         let before = || self.tokens().take_while(|token| token[0] != b't');
         let of_new_item = self.last_expiry(before(), now).unwrap_or(Expiry::Never);
         let touch = self.last_expiry(before().filter(|token| token[0] == b'T'), now);
-        ReportedTtl { of_new_item: of_new_item.ttl(now), touch: touch.map(|it| it.ttl(now)) }
+        let after = self.tokens().skip_while(|token| token[0] != b't');
+        let is_final = self.last_expiry(after, now).is_none();
+        ReportedTtl {
+            of_new_item: of_new_item.ttl(now),
+            touch: touch.map(|it| it.ttl(now)),
+            is_final,
+        }
     }
 
     /// The expiry that the last `T` or `N` among these flags sets.
@@ -166,11 +172,15 @@ impl<'a> Flags<'a> {
 pub(super) struct ReportedTtl {
     of_new_item: Ttl,
     touch: Option<Ttl>,
+    /// Whether no later flag changes the TTL again.
+    is_final: bool,
 }
 
 impl ReportedTtl {
-    pub(super) fn given(self, old: Option<Ttl>) -> Ttl {
-        old.map_or(self.of_new_item, |old| self.touch.unwrap_or(old))
+    /// `stored` is the TTL that the item has now. Its namespace may allow less than was asked for.
+    pub(super) fn given(self, old: Option<Ttl>, stored: Option<Ttl>) -> Ttl {
+        let asked = old.map_or(self.of_new_item, |old| self.touch.unwrap_or(old));
+        stored.filter(|_| self.is_final).unwrap_or(asked)
     }
 }
 

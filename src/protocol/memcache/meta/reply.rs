@@ -98,7 +98,8 @@ impl<'a> MetaFormat<'a> {
     }
 
     fn write_ttl(&self, out: &mut Vec<u8>, response: &Response) {
-        match self.ttl.map(|reported| reported.given(response.old_ttl)) {
+        let stored = response.item.map(|item| item.ttl);
+        match self.ttl.map(|reported| reported.given(response.old_ttl, stored)) {
             Some(Ttl::Seconds(seconds)) => flag(out, b't', seconds.into()),
             Some(Ttl::Forever) | None => word(out, b"t-1"),
         }
@@ -303,9 +304,16 @@ mod tests {
     #[test]
     fn only_the_flags_before_t_change_the_ttl_that_it_reports() {
         let hit = found(false, false);
-        assert_eq!(reply("mg key T60 t", &hit), "HD t60 X\r\n");
+        assert_eq!(reply("mg key T60 t N90", &hit), "HD t60 X\r\n");
         assert_eq!(reply("mg key N90 t T60", &hit), "HD t30 X\r\n");
         assert_eq!(reply("mg key N90 t T60", &Response { old_ttl: None, ..hit }), "HD t90 X\r\n");
+    }
+
+    #[test]
+    fn a_ttl_that_the_store_has_shortened_is_reported_as_stored() {
+        let hit = found(false, false);
+        assert_eq!(reply("mg key T9999 t", &hit), "HD t30 X\r\n");
+        assert_eq!(reply("mg key N0 t", &Response { old_ttl: None, ..hit }), "HD t30 X\r\n");
     }
 
     #[test]
