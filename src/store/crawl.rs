@@ -4,6 +4,7 @@
 use super::arena::{Place, Segment};
 use super::figures::Crawled;
 use super::log::{LiveRecord, RecordLog};
+use super::queue_id::QueueId;
 use super::record::Record;
 use super::state::{CrawlPosition, Store, WalkPosition, lock};
 use ringcached_protocol::item::Timestamp;
@@ -74,7 +75,7 @@ impl Store {
             }
             let place = Place::new(number, from.word);
             let (checked, word) = self.crawl_records(log, segment, place, records_max, now);
-            if crawler.regrouping_rounds > 0 {
+            if crawler.regrouping_rounds > 0 && segment.queue() != QueueId::TOMBSTONES {
                 self.regroup(log, segment, place, word.unwrap_or(segment.filled()));
             }
             (checked, word.map(|word| WalkPosition { word, ..from }))

@@ -73,7 +73,6 @@ use ringcached_protocol::item::{
     FLUSH_AHEAD_MS, HashedKey, Key, Op, Outcome, ReplicatedItem, Timestamp, Version,
 };
 use ringcached_ring::{KeyHash, NodeId};
-use ringcached_sync::Locked;
 use shared::StoreShared;
 use state::{StripeLock, lock};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -413,8 +412,8 @@ impl Store {
             && self.shared.memory.is_over(0)
             && let Some(largest) = self.shared.memory.largest_except(asked)
         {
-            let freed = lock(&self.stripes[largest]).evict_for_others(&self.shared, bytes, now);
-            bytes = bytes.saturating_sub(freed);
+            let settled = lock(&self.stripes[largest]).evict_for_others(&self.shared, bytes, now);
+            bytes = bytes.saturating_sub(settled);
             asked |= 1 << largest;
         }
     }
@@ -457,8 +456,8 @@ impl Store {
     /// Takes the hashes that [`Store::report_read`] was given since the last call. They are recorded only
     /// while a namespace has hot replicas.
     #[must_use]
-    pub fn take_reported_reads(&self) -> Vec<KeyHash> {
-        self.shared.reported_reads.take(self.retention.locked().table().has_copies(Copies::Hot))
+    pub fn take_reported_reads(&self, namespaces: &NamespaceTable) -> Vec<KeyHash> {
+        self.shared.reported_reads.take(namespaces.has_copies(Copies::Hot))
     }
 
     /// Counts reads that another owner has served. Without them this node would evict its copies of

@@ -30,8 +30,6 @@ pub(super) struct Retention {
 pub(super) struct Quota {
     pub(super) min: usize,
     pub(super) max: Option<usize>,
-    /// The maximum for writes that another node has already accepted.
-    pub(super) max_with_copies: usize,
     /// Whether there is a minimum or a maximum.
     pub(super) is_bounded: bool,
     pub(super) when_full: WhenFull,
@@ -40,6 +38,13 @@ pub(super) struct Quota {
     refusal_margin: usize,
     /// How much of the namespace may be spare replicas when room is needed.
     pub(super) spare_percent: usize,
+}
+
+impl Quota {
+    /// The maximum for writes that another node has already accepted.
+    pub(super) fn max_with_copies(&self) -> usize {
+        self.max.map_or(usize::MAX, |max| max.saturating_add(max / COPY_TOLERANCE_PART))
+    }
 }
 
 impl Retention {
@@ -57,8 +62,6 @@ impl Retention {
             quotas[id.index()] = Quota {
                 min,
                 max,
-                max_with_copies: max
-                    .map_or(usize::MAX, |max| max.saturating_add(max / COPY_TOLERANCE_PART)),
                 is_bounded: min > 0 || max.is_some(),
                 when_full: policy.when_full,
                 refusal_margin: min / COPY_TOLERANCE_PART + memory_bytes as usize / OVERSHOOT_PART,

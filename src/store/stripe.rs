@@ -429,7 +429,7 @@ impl Stripe {
         }
         let quota = self.log.retention().quota(group);
         if !shared.evicts || quota.when_full == WhenFull::Refuse {
-            return request.is_copy && shared.usage.of(group) + bytes <= quota.max_with_copies;
+            return request.is_copy && shared.usage.of(group) + bytes <= quota.max_with_copies();
         }
         self.reclaimer.owe_to_namespace(group, bytes);
         true

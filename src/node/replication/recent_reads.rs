@@ -38,7 +38,7 @@ pub(crate) fn take_reports(shared: &Shared) -> ReadReports {
             }
         }
     }
-    let mirrored_here = shared.store.take_reported_reads();
+    let mirrored_here = shared.store.take_reported_reads(&shared.namespaces.table());
     // A long tick takes five short ones.
     ReadReports { by_owner, mirrored_here, are_many: reads.len() > RECENT_READS_MAX / 8 }
 }

@@ -339,6 +339,16 @@ fn spare_replicas_do_not_use_up_a_minimum() {
 }
 
 #[test]
+fn reads_of_mirrors_are_recorded_only_for_hot_replicas() {
+    for (definitions, expected) in [("default,copies=hot", 1), ("default,copies=1", 0)] {
+        let Tenants { cache, table } = Tenants::new(definitions);
+        assert_eq!(cache.store.take_reported_reads(&table), []);
+        cache.store.report_read(hashed("key").hash);
+        assert_eq!(cache.store.take_reported_reads(&table).len(), expected, "{definitions}");
+    }
+}
+
+#[test]
 fn a_missing_hot_replica_is_wanted_at_its_second_report() {
     let tenants = Tenants::new("default,copies=hot");
     tenants.share_slots();
