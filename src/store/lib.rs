@@ -1,5 +1,5 @@
 //! This node's storage: items in segments, their index, eviction, expiry and slot digests. It knows
-//! nothing of protocols, other nodes or slot owners.
+//! nothing of protocols, links or the ring: it is told what it needs to know about its slots.
 //!
 //! A read takes two locks, both shared with other readers: the lock of the index shard, under which
 //! the item cannot move, and the lock of the segment. A write first takes the lock of the key's
