@@ -6,7 +6,7 @@ use std::process::Command;
 use std::{env, fs};
 
 /// The commit of the previous release.
-const PREVIOUS: &str = "e98468fe386db457393a9de41856ae750f4201cc";
+const PREVIOUS: &str = "6462bdefb8b24a3834828eb0cf194363ff68cee4";
 
 /// This variable names a program to use instead.
 const READY_PROGRAM: &str = "PREVIOUS_RINGCACHED";
