@@ -173,7 +173,7 @@ impl<'a, R: Read> Reading<'a, R> {
                 self.store.set_namespaces(&text.parse::<NamespaceList>().ok()?.into());
             }
             PREFIX_FLOORS => {
-                self.store.raise_prefix_floors(&flushes::decode(mem::take(&mut body))?)
+                self.store.raise_prefix_floors(&flushes::decode(mem::take(&mut body))?);
             }
             HINTS => {
                 let (words, rest) = body.as_chunks();

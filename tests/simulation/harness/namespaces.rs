@@ -1,5 +1,6 @@
 //! Namespaces of every kind, and an operator who keeps changing them.
 
+use crate::harness::conditions::Conditions;
 use crate::harness::world::World;
 use ringcached_namespace::NamespaceList;
 
@@ -24,7 +25,10 @@ const POLICIES: [&str; 8] = [
 const CHANGE_EVERY_MS: usize = 700;
 
 /// The options of all nodes.
-pub(crate) fn every_kind() -> NamespaceList {
+pub(crate) fn options_for(conditions: Conditions) -> NamespaceList {
+    if conditions != Conditions::Namespaces {
+        return NamespaceList::default();
+    }
     let definitions =
         PREFIXES.iter().zip(POLICIES).map(|(it, policy)| format!("{it},prefix={it},{policy}"));
     format!("default,copies=hot {}", definitions.collect::<Vec<_>>().join(" ")).parse().unwrap()

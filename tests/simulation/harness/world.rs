@@ -3,7 +3,7 @@
 use crate::harness::conditions::Conditions;
 use crate::harness::faults::{GRACE_MS, Kind};
 use crate::harness::incompatible_nodes::Incompatibility;
-use crate::harness::namespaces::every_kind;
+use crate::harness::namespaces::options_for;
 use crate::harness::run::Plan;
 use crate::harness::shutdown::Leaving;
 use crate::harness::snapshot::Snapshot;
@@ -11,7 +11,6 @@ use crate::scenarios::transfer_plan::corrupt_plan;
 use ringcached_cluster::{
     BuiltRings, ClusterView, Fitness, HeldSecrets, NodeInfo, NodeState, ReadFrom, RingPhase, Seeds,
 };
-use ringcached_namespace::NamespaceList;
 use ringcached_node::testing::{
     ControlEffect, Controller, ControllerConfig, Session, Shared, SharedView, SlotTransfer,
 };
@@ -349,10 +348,7 @@ impl World {
             evicts: true,
         };
         let store = Store::new(&config, now);
-        let namespaces = match self.conditions {
-            Conditions::Namespaces => every_kind(),
-            _ => NamespaceList::default(),
-        };
+        let namespaces = options_for(self.conditions);
         store.set_namespaces(&namespaces.clone().into());
         snapshot.restore_into(&store, layout.seed, now);
         let ring = Ring::new(&layout, &[info.ring_node()]).unwrap();
