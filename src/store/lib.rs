@@ -216,7 +216,8 @@ impl Store {
     }
 
     /// Removes the item with this hash if it still has this version, because another owner cannot
-    /// confirm it. Returns whether it did.
+    /// confirm it. Returns whether it did. The item counts as forgotten, because a third node may still
+    /// have the value that it replaced.
     pub fn discard(&self, hash: KeyHash, version: Version) -> bool {
         let mut stripe = self.stripe(hash);
         let has_version = |place: &Place| {
@@ -224,6 +225,7 @@ impl Store {
             segment.is_some_and(|segment| Record::at(&segment, place.word).version() == version)
         };
         let Some(place) = self.shared.index.place(hash).filter(has_version) else { return false };
+        self.shared.forgotten.add(hash, self.slot(hash), version);
         stripe.log_mut().remove(&self.shared, hash, place);
         true
     }

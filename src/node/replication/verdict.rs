@@ -237,6 +237,15 @@ mod tests {
     }
 
     #[test]
+    fn a_node_declines_what_an_item_that_it_has_dropped_as_unconfirmed_replaced() {
+        let (shared, router, item) = node_with_item();
+        shared.cluster.stale.begin_absence(OTHER, Version(15));
+        assert!(shared.store.discard(item.hash, item.version));
+        let older = ListedItem { version: Version(10), ..item };
+        assert_eq!(verdict(&router, older, false), Verdict::Forgotten);
+    }
+
+    #[test]
     fn a_slot_that_does_not_exist_is_refused() {
         let (shared, router, _) = node_with_item();
         let mut slots = Vec::new();
