@@ -69,6 +69,7 @@ impl Client {
             evicts: true,
         };
         let store = Store::new(&config, Timestamp::from_unix_ms(START_S * 1000));
+        store.set_namespaces(&settings.namespaces.clone().into());
         let view = SharedView::new(ClusterView::settled(&RING));
         let clock_ms = Arc::new(AtomicU64::new(START_S * 1000));
         let clock = Arc::clone(&clock_ms);
