@@ -24,7 +24,7 @@ pub(super) struct NamespaceWatch {
     table: Arc<NamespaceTable>,
     /// The fingerprint of the view from which the store knows its replica slots, if it needs them.
     roles_from: Option<u64>,
-    /// Likewise for the primaries that it keeps hints for.
+    /// The fingerprint of the ring whose primaries it keeps hints for.
     hints_from: Option<u64>,
 }
 
@@ -67,9 +67,10 @@ impl NamespaceWatch {
         // Until this node has the cluster's ring, its view is of itself alone.
         let keeps_hints = (roles_from.is_some() || shared.store.hints().is_some())
             && reconciler.known().rings().is_some();
-        if keeps_hints && self.hints_from != Some(view.fingerprint()) {
+        let ring = reconciler.known().ring_fingerprint();
+        if keeps_hints && self.hints_from != Some(ring) {
             shared.store.keep_hints_for(&Primaries::of(view).first_owners());
-            self.hints_from = Some(view.fingerprint());
+            self.hints_from = Some(ring);
         }
         if !Arc::ptr_eq(&table, &self.table) && table.adds_copies_to(&self.table) {
             reconciler.transfer(Primaries::of(view).replicas(me));
