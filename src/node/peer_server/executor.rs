@@ -488,12 +488,16 @@ impl PeerExecutor {
             let shared = self.router.shared();
             shared.remotes.keep(from, key.bytes(), queued, shared.store.version_time(now));
         }
+        let is_sender_catching_up = !source.has_current_expiry;
         let is_first = item.body.is_some_and(|body| body.is_first);
         let source =
             CopySource { has_current_expiry: source.has_current_expiry && !is_first, ..source };
         match self.router.replica().merge(key, &to_replicated_item(item, now), source, now) {
             Some(outcome) => {
                 self.router.replica().note_write(from, hash);
+                if is_sender_catching_up {
+                    self.router.replica().pass_on(from, [self.router.shared().store.slot(hash)]);
+                }
                 matches!(outcome, MergeOutcome::Stored | MergeOutcome::Outdated)
             }
             // An owner sends needless copies at the end of a ring change. Any other sender stands in

@@ -18,6 +18,7 @@ use super::peer::{FailedCall, Peer};
 use super::purge::Purges;
 use super::reach::UnreachableNodes;
 use super::readers::Readers;
+use super::sent_slots::SentSlots;
 use super::slots::SharedSlotSet;
 use super::stale_slots::StaleSlots;
 use super::stall::StallWatch;
@@ -46,6 +47,7 @@ pub(crate) struct ClusterPeers {
     pub(crate) write_ack: WriteAck,
     pub(crate) stale: StaleSlots,
     pub(crate) unconfirmed: Unconfirmed,
+    pub(crate) sent_slots: Mutex<SentSlots>,
     pub(crate) transfers: Transfers,
     pub(crate) wait_times: WaitTimes,
     pub(crate) sync_counters: SyncCounters,
@@ -68,6 +70,8 @@ pub(crate) struct ClusterPeers {
     pub(crate) unreachable_nodes: UnreachableNodes,
     /// This node sees too few serving nodes, and refuses writes.
     pub(crate) lacks_write_quorum: AtomicBool,
+    /// This node has announced that it serves, so its peers count on it, but not all have answered yet.
+    pub(crate) is_about_to_serve: AtomicBool,
     /// All owners had every write with a version before this time, in Unix milliseconds.
     pub(crate) in_sync_until_ms: AtomicU64,
     pub(crate) breakers: Breakers,

@@ -25,6 +25,7 @@ pub(crate) mod purge;
 pub(crate) mod reach;
 pub(crate) mod readers;
 pub(crate) mod replies;
+mod sent_slots;
 pub(crate) mod slots;
 pub(crate) mod stale_slots;
 pub(crate) mod stall;

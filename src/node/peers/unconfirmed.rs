@@ -17,6 +17,11 @@ impl DoubtedVersions {
         self.0.get(slot as usize).copied().unwrap_or_default()
     }
 
+    /// The slots in which anything is doubted.
+    pub(crate) fn slots(&self) -> impl Iterator<Item = u32> {
+        (0..self.0.len() as u32).filter(|&slot| self.of_slot(slot) > Version::ZERO)
+    }
+
     fn raise(&mut self, slot: u32, version: Version) {
         if version > self.of_slot(slot) {
             self.0.resize(self.0.len().max(slot as usize + 1), Version::ZERO);

@@ -18,6 +18,7 @@ use ringcached_ring::{KeyHash, NodeId};
 use ringcached_store::{FullWalk, PREFETCH_MAX, StoredItem};
 use ringcached_sync::Locked;
 use ringcached_wire::{CompareItems, ListedItem, Message, SYNC_ENTRIES_MAX, Verdict};
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::task::Waker;
@@ -188,7 +189,9 @@ impl Pass {
             return self.note_outcome(list.to, TransferOutcome::Lost);
         };
         let shared = router.shared();
+        let now = shared.now();
         let mut dropped = 0;
+        let mut invalidations = CopyBatch::default();
         for (&entry, verdict) in list.entries.iter().zip(verdicts) {
             match (&part.task, verdict) {
                 (PassTask::Send(_), Verdict::Newer | Verdict::Missing) => {
@@ -198,13 +201,19 @@ impl Pass {
                 }
                 (PassTask::Confirm(_), Verdict::Missing | Verdict::Forgotten) => {
                     dropped += u64::from(shared.store.discard(entry.hash, entry.version));
+                    let count =
+                        shared.cluster.invalidate_mirrors(&mut invalidations, entry.hash, now);
+                    router.counters().mirror_invalidations.add(count);
                 }
                 _ => {}
             }
         }
+        if !invalidations.is_empty() {
+            router.rpc().replicate(&invalidations, now);
+        }
         if dropped > 0 {
             shared.cluster.sync_counters.count_dropped(dropped);
-            shared.watch.announce(ChangeNotice::All, shared.now());
+            shared.watch.announce(ChangeNotice::All, now);
         }
     }
 
@@ -295,7 +304,7 @@ impl Pass {
         let known_at = if router.replica().is_up_to_date(now) { now } else { first.listed_at };
         let store = &router.shared().store;
         let outdated = router.cluster().outdated.locked().clone();
-        let fence = store.fence(now);
+        let fence = LazyCell::new(|| store.fence(now));
         let mut repaired = 0;
         for number in 0..self.wanted.len() {
             if number % PREFETCH_MAX == 0 {
@@ -313,13 +322,17 @@ impl Pass {
             // A busy receiver has forgotten a write of the last seconds in most slots. Only the primary can
             // promise that it wasn't one of this key.
             let current_until = if as_of == now && router.is_primary_at(entry.hash, now) {
-                fence
+                *fence
             } else {
                 store.delivered_until(as_of)
             };
             let batch = batches
                 .entry(current_until)
                 .or_insert_with(|| CopyBatch::for_transfer(current_until));
+            // In a periodic check, the receiver declines whatever it has heard to be in doubt.
+            if !part.task.is_periodic() {
+                router.cluster().sent_slots.locked().add(by, slot);
+            }
             let added = store.find(entry.hash, now, |key, item| {
                 let copies = router.replica().copies_of(key, item);
                 let content = router.view(|view| {

@@ -19,7 +19,12 @@ pub(crate) fn note_reads(
     now: Timestamp,
 ) -> BTreeMap<NodeId, Vec<u8>> {
     let mut by_primary: BTreeMap<NodeId, Vec<u8>> = BTreeMap::new();
-    for hash in router.shared().store.mark_recently_read(hashes, now) {
+    let lacking = router.shared().store.mark_recently_read(hashes, now);
+    // A node that is back from a partition may have told this one of a write, but not yet the primary.
+    if router.view(|view| view.roster().is_any_catching_up()) {
+        return by_primary;
+    }
+    for hash in lacking {
         if let Some(primary) =
             router.view(|view| view.primary(hash)).filter(|&it| it != router.cluster().me)
         {

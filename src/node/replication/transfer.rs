@@ -291,7 +291,11 @@ impl SlotTransfer {
                     None => end_sync(&self.router, node, outcome, now),
                 }
             }
-            (PassTask::Confirm(_), TransferOutcome::Done) => unconfirmed.end(node),
+            (PassTask::Confirm(versions), TransferOutcome::Done) => {
+                // Also where nothing was dropped: this node may have evicted an item since it sent it.
+                self.router.replica().pass_on(node, versions.slots());
+                unconfirmed.end(node);
+            }
             (PassTask::Confirm(versions), _) => {
                 unconfirmed.put_back(node, versions, now.after_ms(SYNC_PAUSE_MS));
             }

@@ -10,6 +10,7 @@ use ringcached_protocol::item::{Timestamp, VERSION_UNIX_MS_MAX, Version};
 use ringcached_ring::{KeyHash, NodeId};
 use ringcached_store::{PREFETCH_MAX, Store, StoredItem};
 use ringcached_wire::{CompareItems, Confirm, DecodeError, ForgottenSlot, ListedItem, Verdict};
+use std::sync::atomic::Ordering;
 
 /// The entry for an item or a tombstone of this node.
 pub(super) fn listed(hash: KeyHash, item: &StoredItem<'_>, now: Timestamp) -> ListedItem {
@@ -46,8 +47,11 @@ pub(crate) fn judge_list(
             })
     };
     let copies_added_at = router.shared().namespaces.copies_added_at();
+    let is_ahead_of_sender = router.cluster().is_about_to_serve.load(Ordering::SeqCst)
+        && !router.replica().executes(from);
     let judge = Judge {
         was_spared: &|item| item.version <= copies_added_at || is_taking_over(item.hash),
+        is_sender_behind: &|slot| is_ahead_of_sender || router.replica().catches_up_on(from, slot),
         store,
         sender: from,
         doubts: router.cluster().stale.doubts(from),
@@ -106,6 +110,8 @@ struct Judge<'a> {
     is_nearly_full: bool,
     /// Whether this node may have done without an item because of its namespace, and needs it now.
     was_spared: &'a dyn Fn(&ListedItem) -> bool,
+    /// Whether the sender is catching up on a slot that an owner serves, or is about to.
+    is_sender_behind: &'a dyn Fn(u32) -> bool,
     /// Whether the sender has seen all changes of expiry.
     is_sender_current: bool,
     floor: Version,
@@ -132,10 +138,20 @@ impl Judge<'_> {
         let is_wanted = version > self.unwanted_up_to(theirs);
         if self.store.hints().is_some_and(|it| it.vouch_for(self.sender, slot, hash, version)) {
             if is_wanted { Verdict::Newer } else { Verdict::Held }
-        } else if is_wanted && version > self.doubts.up_to(slot, self.store.forgotten()) {
+        } else if is_wanted && version > self.doubted_up_to(slot) {
             Verdict::Missing
         } else {
             Verdict::Forgotten
+        }
+    }
+
+    fn doubted_up_to(&self, slot: u32) -> Version {
+        let forgotten = self.store.forgotten();
+        if !self.doubts.has_served(slot) && (self.is_sender_behind)(slot) {
+            // The sender expects a judgement, because it has heard that this node serves.
+            forgotten.highest(slot)
+        } else {
+            self.doubts.up_to(slot, forgotten)
         }
     }
 

@@ -8,6 +8,7 @@ use ringcached_namespace::Copies;
 use ringcached_protocol::item::{HashedKey, Key, ReplicatedItem, Timestamp};
 use ringcached_ring::{KeyHash, NodeId};
 use ringcached_store::{CopySource, MergeOutcome, StoredItem};
+use ringcached_sync::Locked;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// This node as one of the owners of its keys, by the view of a router.
@@ -145,6 +146,23 @@ impl<'a> LocalReplica<'a> {
         let store = &self.router.shared.store;
         if let Some(hints) = store.hints() {
             hints.note_write(from, store.slot(hash), hash);
+        }
+    }
+
+    /// Notes that a node has brought news of writes in these slots. If it is returning from an absence, the
+    /// nodes that may have got older values from this one are synced again.
+    #[cold]
+    pub(crate) fn pass_on(self, from: NodeId, slots: impl IntoIterator<Item = u32>) {
+        let cluster = self.router.cluster();
+        if self.executes(from) || !self.executes(cluster.me) {
+            return;
+        }
+        for slot in slots {
+            for node in cluster.sent_slots.locked().receivers(slot) {
+                if node != from && self.router.view(|view| view.receives_slot_writes(slot, node)) {
+                    cluster.stale.mark_missed(node, [slot]);
+                }
+            }
         }
     }
 

@@ -447,3 +447,25 @@ fn most_reads_of_the_hot_keys_are_local_and_one_lost_invalidation_is_found() {
         "{message}"
     );
 }
+
+#[test]
+fn a_mirror_is_invalidated_when_its_primary_drops_the_item_after_a_partition() {
+    let mut scene = Scene::new(1);
+    let isolated = scene.other;
+    scene.world.partition(|node| node == isolated);
+    advance(&mut scene.world, 10_000);
+    assert_eq!(scene.ask(isolated, "set hot 0 1 1\r\n2\r\n"), "STORED\r\n");
+    advance(&mut scene.world, 14_000);
+    let slow = Arc::clone(&scene.world.nodes[isolated].up.as_ref().unwrap().shared);
+    slow.transfers().unwrap().pause();
+    scene.world.heal();
+    advance(&mut scene.world, 5000);
+    for _ in 0..20 {
+        assert_eq!(scene.ask(scene.mirror, READ), OLD);
+    }
+    assert!(local_answer(&mut scene.world, scene.mirror).is_some());
+    slow.transfers().unwrap().resume();
+    advance(&mut scene.world, 300);
+    assert_eq!(scene.ask(scene.primary, READ), "EN\r\n");
+    assert_eq!(scene.ask(scene.mirror, READ), "EN\r\n");
+}

@@ -175,6 +175,77 @@ fn the_majority_drops_what_the_minority_has_overwritten() {
     }
 }
 
+/// Four nodes at the end of a partition. The isolated one has overwritten some keys, and has forgotten half
+/// of those writes.
+fn with_writes_in_the_minority(absence_ms: u64, namespaces: &str) -> World {
+    let mut world = Scene::new(&Plan { nodes: 4, ..THREE }, Absence::Partition, absence_ms).world;
+    world.set_namespaces(0, namespaces);
+    write(&mut world, 0, 0..UNCHANGED.end, |key| format!("set {key} 0 0 3\r\nold\r\n"));
+    advance(&mut world, 100);
+    write(&mut world, AWAY, 0..30, short_lived);
+    write(&mut world, AWAY, 30..CHANGED.end, |key| format!("set {key} 0 0 3\r\nnew\r\n"));
+    advance(&mut world, absence_ms - 8000);
+    world
+}
+
+/// The partition heals during a transfer from the first node, which hears of the minority's writes only
+/// after it has sent the old values.
+fn check_transfer_while_a_partition_heals(namespaces: &str, begin_transfer: impl Fn(&mut World)) {
+    for absence_ms in [ABSENCE_MS, 45_000] {
+        for lag_ms in [20, 500] {
+            let mut world = with_writes_in_the_minority(absence_ms, namespaces);
+            control_transfers(&world, [0, AWAY], Transfers::pause);
+            begin_transfer(&mut world);
+            world.partition(|node| node == AWAY);
+            advance(&mut world, 1000);
+            world.heal();
+            advance(&mut world, 3000);
+            world.stall_link(AWAY, 0);
+            control_transfers(&world, [AWAY], Transfers::resume);
+            advance(&mut world, 1000);
+            control_transfers(&world, [0], Transfers::resume);
+            advance(&mut world, lag_ms);
+            world.resume_link(AWAY, 0);
+            wait_until_settled(&mut world, 1, "at the end");
+            assert_eq!(old_copies(&world, CHANGED), 0, "{absence_ms} ms, {lag_ms} ms");
+            assert!(old_copies(&world, UNCHANGED) > 3 * UNCHANGED.len() / 2);
+        }
+    }
+}
+
+#[test]
+fn the_writes_of_a_minority_reach_a_node_that_restarts_while_the_partition_heals() {
+    check_transfer_while_a_partition_heals("default,copies=all", |world| {
+        world.kill(1);
+        world.start(1, true);
+    });
+}
+
+#[test]
+fn the_writes_of_a_minority_reach_a_node_that_joins_while_the_partition_heals() {
+    check_transfer_while_a_partition_heals("default,copies=all", World::add_node);
+}
+
+#[test]
+fn the_writes_of_a_minority_reach_copies_that_are_added_while_the_partition_heals() {
+    check_transfer_while_a_partition_heals("default,copies=1", |world| {
+        world.set_namespaces(0, "default,copies=all");
+    });
+}
+
+/// A new node reaches both sides, and tells the minority that it owns nothing any more.
+#[test]
+fn a_minority_keeps_its_writes_if_it_hears_of_the_ring_before_it_meets_the_owners() {
+    let mut world = with_writes_in_the_minority(45_000, "default,copies=all");
+    control_transfers(&world, [0], Transfers::pause);
+    world.add_node();
+    advance(&mut world, 1000);
+    world.heal();
+    control_transfers(&world, [0], Transfers::resume);
+    wait_until_settled(&mut world, 1, "at the end");
+    assert_eq!(old_copies(&world, CHANGED), 0);
+}
+
 /// No node is left that knows of the newer values, so the returning node cannot tell which of its
 /// items they replaced.
 #[test]

@@ -12,9 +12,8 @@ use crate::peers::slots::SlotSet;
 use crate::router::Router;
 use crate::shared::Shared;
 use ringcached_cluster::{ClusterView, Member};
-use ringcached_protocol::item::{Timestamp, Version};
+use ringcached_protocol::item::Version;
 use ringcached_ring::NodeId;
-use ringcached_store::IN_FLIGHT_MS;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -130,8 +129,8 @@ impl Fallback {
         }
         if change.is_first {
             // Writes in flight may be a little older.
-            let from = Timestamp::from_unix_ms(now.unix_ms().saturating_sub(IN_FLIGHT_MS));
-            self.shared.store.forgotten().note_keys_from(Version::start_of(from));
+            let store = &self.shared.store;
+            store.forgotten().note_keys_from(store.delivered_until(self.shared.now()));
         }
         if self.is_primary {
             takeover.hold_back(&change.taken_over);

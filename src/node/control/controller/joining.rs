@@ -80,8 +80,9 @@ impl Joiner {
             RingPhase::HandOver if rings.has(known.me()) => Some(NodeState::Synced),
             _ => None,
         };
-        let is_synced =
-            goal == Some(NodeState::Synced) || others.iter().all(|&node| known.is_synced_by(node));
+        let is_synced = goal == Some(NodeState::Synced)
+            || others.iter().all(|&node| known.is_synced_by(node))
+                && reconciler.has_told_serving_peers();
         // In large clusters this takes long, so it is checked last.
         let is_safe = (is_accepted.is_some() || goal.is_some() && is_synced)
             && self.is_safe_to_serve(follower, coordinator, reconciler)

@@ -16,6 +16,7 @@
 //! else with [`Controller::poll_effect`].
 
 mod announces;
+mod backlog;
 mod catching_up;
 mod clocks;
 pub(crate) mod coordinator;

@@ -1,5 +1,6 @@
 //! Decides which peers this node syncs, and when. [`SlotSync`] does the syncing.
 
+use super::backlog::Backlog;
 use super::effects::EffectQueue;
 use super::knowledge::Knowledge;
 use super::lifecycle::Lifecycle;
@@ -26,6 +27,7 @@ pub(super) struct PeerSyncs {
     sync: SlotSync,
     /// Peers that this node has begun to sync, with their generations.
     begun: BTreeMap<NodeId, u64>,
+    backlog: Option<Backlog>,
 }
 
 /// What the syncs need to know of the join and of ring changes.
@@ -52,6 +54,7 @@ impl PeerSyncs {
             detection_time,
             sync: SlotSync::new(Rc::clone(router), now),
             begun: BTreeMap::new(),
+            backlog: None,
         }
     }
 
@@ -76,6 +79,23 @@ impl PeerSyncs {
                 self.sync_peer(node, known);
             }
         }
+    }
+
+    /// Notes that this node may have taken writes while others continued without it.
+    pub(super) fn begin_backlog(&mut self, known: &Knowledge) {
+        self.backlog = known.own().has_served().then(|| Backlog::begin(known));
+    }
+
+    /// Whether some owner may not have heard of those writes yet.
+    pub(super) fn has_backlog(&self) -> bool {
+        self.backlog.is_some()
+    }
+
+    /// Whether all peers that serve have heard of them.
+    pub(super) fn has_told_serving_peers(&self, known: &Knowledge) -> bool {
+        self.backlog
+            .as_ref()
+            .is_none_or(|it| it.has_reached_serving_peers(known, &self.shared.cluster.stale))
     }
 
     /// Makes every peer count as new.
@@ -150,6 +170,7 @@ impl PeerSyncs {
         now: Timestamp,
         out: &mut EffectQueue,
     ) {
+        self.advance_backlog(input, known);
         self.sync.step(now, out);
         self.sync.step_check(input.is_settled, now, out);
         if !input.awaits_seeds {
@@ -157,7 +178,24 @@ impl PeerSyncs {
         }
         let is_back =
             |node| known.membership().can_execute(node) && self.router.replica().executes(node);
-        self.shared.cluster.stale.end_absences(is_back);
+        if !self.router.view(|view| view.roster().is_any_catching_up()) {
+            // Other nodes may have heard of a returning one first.
+            self.shared.cluster.sent_slots.locked().expire(2 * self.detection_time, now);
+        }
+        // A peer is asked to confirm its items only while it counts as absent.
+        if self.backlog.is_none() {
+            self.shared.cluster.stale.end_absences(is_back);
+        }
+    }
+
+    fn advance_backlog(&mut self, input: SyncInput, known: &Knowledge) {
+        let Some(backlog) = &mut self.backlog else { return };
+        for node in backlog.update(known) {
+            self.sync.schedule_sync(node, self.router.replica().slots_of(node));
+        }
+        if !input.is_in_doubt && backlog.is_delivered(known, &self.shared.cluster.stale) {
+            self.backlog = None;
+        }
     }
 
     /// Raises the in-sync watermark: all owners have every write with an older version. Requests

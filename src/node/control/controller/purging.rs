@@ -62,6 +62,10 @@ impl Purging {
         if std::mem::take(&mut self.is_requested) {
             self.mark_outdated(known, fallback);
         }
+    }
+
+    /// Retires the outdated slots once their owners have been synced.
+    pub(super) fn retire_if_received(&mut self, known: &Knowledge) {
         if self.waits_for.is_some_and(|receivers| self.have_received_all(receivers, known)) {
             self.waits_for = None;
             let outdated = self.shared.cluster.outdated.locked().slots().collect();

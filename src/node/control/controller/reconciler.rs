@@ -9,7 +9,7 @@ use super::catching_up::CatchUp;
 use super::effects::{ControlEffect, EffectQueue};
 use super::fallback::Fallback;
 use super::knowledge::Knowledge;
-use super::lifecycle::{LifecycleEffect, LifecycleInput};
+use super::lifecycle::{Lifecycle, LifecycleEffect, LifecycleInput};
 use super::peer_syncs::{PeerSyncs, SyncInput};
 use super::purging::{Purging, Receivers};
 use super::status::StatusBoard;
@@ -37,6 +37,7 @@ use ringcached_wire::gossip::Identity;
 use std::fmt;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 /// Owns the [`Knowledge`], and everything that has to follow it.
 ///
@@ -108,6 +109,12 @@ impl Reconciler {
         self.purging.is_idle()
     }
 
+    /// Whether all peers that serve have heard of the writes that this node took while it was cut off. They
+    /// pass on such news only as long as it doesn't serve.
+    pub(super) fn has_told_serving_peers(&self) -> bool {
+        self.syncs.has_told_serving_peers(&self.known)
+    }
+
     /// Whether no failover and no sync is under way.
     pub(super) fn is_idle(&self) -> bool {
         self.takeover.has_recovered(self.known.rings())
@@ -167,9 +174,12 @@ impl Reconciler {
         out: &mut EffectQueue,
     ) -> Result<(), RingError> {
         let effects = self.known.own_mut().advance(input, self.shared.now());
+        let is_announcing = matches!(self.known.lifecycle(), Lifecycle::Announcing(..));
         // A view that cannot be published must not stop the transition halfway.
         let results = effects.iter().map(|&effect| self.carry_out(effect, out));
-        results.reduce(Result::and).unwrap_or(Ok(()))
+        let result = results.reduce(Result::and).unwrap_or(Ok(()));
+        self.shared.cluster.is_about_to_serve.store(is_announcing, Ordering::SeqCst);
+        result
     }
 
     fn carry_out(
@@ -239,6 +249,7 @@ impl Reconciler {
         self.known.membership_mut().make_down_refutable();
         // The nodes that continued must receive the writes that this node accepted.
         self.syncs.forget_begun();
+        self.syncs.begin_backlog(&self.known);
         self.transition(LifecycleInput::Rejoin, out)
     }
 
@@ -480,6 +491,7 @@ impl Reconciler {
     /// slots now.
     pub(super) fn make_up_for_missed_phases(&mut self) {
         self.syncs.sync_all(&self.known);
+        self.syncs.begin_backlog(&self.known);
         self.purging.request(Receivers::All);
     }
 
@@ -540,6 +552,9 @@ impl Reconciler {
 
     pub(super) fn advance_purge(&mut self) {
         self.purging.advance(&self.known, &self.fallback);
+        if !self.syncs.has_backlog() {
+            self.purging.retire_if_received(&self.known);
+        }
     }
 }
 
