@@ -138,6 +138,8 @@ struct TopState {
     panel: usize,
     /// The number of members above the first one on the screen.
     scrolled: usize,
+    /// The page of the panel's table. It wraps around, because the number of pages depends on the screen.
+    page: usize,
     is_paused: bool,
     shows_help: bool,
     has_colours: bool,
@@ -152,6 +154,7 @@ impl TopState {
             order: 0,
             panel: 0,
             scrolled: 0,
+            page: 0,
             is_paused: false,
             shows_help: false,
             has_colours,
@@ -182,15 +185,20 @@ impl TopState {
             KeyCode::Char('s') => self.order = (self.order + 1) % ORDERS.len(),
             KeyCode::Char('p') => self.is_paused = !self.is_paused,
             KeyCode::Char('?' | 'h') => self.shows_help = !self.shows_help,
-            KeyCode::Tab | KeyCode::Right => self.panel = (self.panel + 1) % PANELS.len(),
-            KeyCode::BackTab | KeyCode::Left => {
-                self.panel = (self.panel + PANELS.len() - 1) % PANELS.len();
-            }
+            KeyCode::Tab | KeyCode::Right => self.show_panel(self.panel + 1),
+            KeyCode::BackTab | KeyCode::Left => self.show_panel(self.panel + PANELS.len() - 1),
+            KeyCode::Char(' ') | KeyCode::PageDown => self.page += 1,
+            KeyCode::PageUp => self.page = self.page.saturating_sub(1),
             KeyCode::Up => self.scrolled = self.scrolled.saturating_sub(1),
             KeyCode::Down => self.scrolled = (self.scrolled + 1).min(last),
             _ => {}
         }
         true
+    }
+
+    fn show_panel(&mut self, number: usize) {
+        self.panel = number % PANELS.len();
+        self.page = 0;
     }
 }
 

@@ -14,7 +14,7 @@ use ringcached_terminal::output::{self, Format};
 
 const HELP: &str = "\
 s            sort the nodes by the next column
-Up, Down     scroll through the nodes
+Up, Down     scroll through the nodes (Space: the next page of the table)
 Tab          show the next table (Shift-Tab: the previous one)
 p            pause or resume
 q, Esc       quit
@@ -182,14 +182,33 @@ fn draw_panel(frame: &mut Frame<'_>, state: &TopState, area: Rect) {
     if state.shows_help {
         text.extend(HELP.lines().map(Line::from));
     } else {
-        text.extend(lines(&PANELS[state.panel].1(&state.report), area.width.into()));
+        let table = lines(&PANELS[state.panel].1(&state.report), area.width.into());
+        let height = usize::from(area.height).saturating_sub(text.len());
+        text.extend(page(table, state.page, height));
     }
     frame.render_widget(Paragraph::new(text), area);
+}
+
+/// A table if it fits the height, or else one page of it.
+fn page(mut table: Vec<Line<'static>>, number: usize, height: usize) -> Vec<Line<'static>> {
+    if table.len() <= height.max(1) {
+        return table;
+    }
+    let rows = table.split_off(1);
+    let pages: Vec<_> = rows.chunks(height.saturating_sub(2).max(1)).collect();
+    let number = number % pages.len();
+    table.extend_from_slice(pages[number]);
+    table.push(
+        Line::from(format!("page {} of {}: press Space for the next", number + 1, pages.len()))
+            .dim(),
+    );
+    table
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::top::KeyCode;
     use ratatui::Terminal;
     use ratatui::backend::TestBackend;
     use ringcached_report::{ActivityLists, HotKey, MemberReport, Problem};
@@ -241,6 +260,21 @@ mod tests {
         state.shows_help = true;
         let text = drawn(&state, 80, 24);
         assert!(text.contains("more columns.") && !text.contains("node-29"), "{text}");
+    }
+
+    #[test]
+    fn a_long_table_is_shown_page_by_page() {
+        let mut state = sample();
+        let hot = |number| HotKey { key: format!("hot-{number}"), ..HotKey::default() };
+        state.report.lists.hot_keys = (0..8).map(hot).collect();
+        let mut seen = String::new();
+        for _ in 0..4 {
+            seen += &drawn(&state, 80, 24);
+            state.press(KeyCode::Char(' ').into());
+        }
+        assert!(seen.contains("page 1 of"), "{seen}");
+        assert!((0..8).all(|number| seen.contains(&format!("hot-{number}"))), "{seen}");
+        assert!(!drawn(&state, 80, 60).contains("page"));
     }
 
     #[test]
