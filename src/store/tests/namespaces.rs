@@ -349,6 +349,17 @@ fn reads_of_mirrors_are_recorded_only_for_hot_replicas() {
 }
 
 #[test]
+fn at_a_maximum_that_equals_the_minimum_spare_replicas_go_first() {
+    let tenants = Tenants::new("app,prefix=app:,min=2m,max=2m,copies=hot");
+    tenants.share_slots();
+    let is_own = |&number: &u64| !tenants.is_replica(key("app:", number).as_bytes());
+    let own: Vec<u64> = (0..).filter(is_own).take(1850).collect();
+    tenants.fill("app:", 0..own[1849] + 1, 1000);
+    assert_eq!(own.iter().filter(|&&number| tenants.read(&key("app:", number))).count(), 1850);
+    tenants.flood("app:", 10_000);
+}
+
+#[test]
 fn a_missing_hot_replica_is_wanted_at_its_second_report() {
     let tenants = Tenants::new("default,copies=hot");
     tenants.share_slots();
