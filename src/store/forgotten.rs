@@ -29,6 +29,8 @@ pub struct Forgotten {
     /// Later versions. Its pages stay untouched on a node that never has to catch up.
     later: Box<[AtomicU64]>,
     frozen_at: AtomicU64,
+    /// See [`Forgotten::lose_history`].
+    lost: Box<[AtomicU64]>,
     /// Versions whose keys are in `keys`. They are not in `served`.
     with_keys: Box<[AtomicU64]>,
     keys: OnceLock<KeyFilter>,
@@ -48,6 +50,7 @@ impl Forgotten {
         Self {
             served: bytemuck::zeroed_slice_box(1 << slot_bits),
             later: bytemuck::zeroed_slice_box(1 << slot_bits),
+            lost: bytemuck::zeroed_slice_box(1 << slot_bits),
             frozen_at: AtomicU64::new(NOT_FROZEN),
             with_keys: bytemuck::zeroed_slice_box(1 << slot_bits),
             keys: OnceLock::new(),
@@ -63,10 +66,10 @@ impl Forgotten {
     pub fn highest(&self, slot: u32) -> Version {
         // In this order, because a thaw moves versions from `later` to `served`.
         let later = load(&self.later, slot);
-        later.max(self.highest_served(slot))
+        later.max(self.highest_served(slot)).max(self.lost_until(slot))
     }
 
-    /// As [`Forgotten::highest`], but without the writes that arrived after a freeze.
+    /// As [`Forgotten::highest`], but without a lost history and the writes that arrived after a freeze.
     #[must_use]
     pub fn highest_served(&self, slot: u32) -> Version {
         load(&self.with_keys, slot).max(load(&self.served, slot))
@@ -83,8 +86,11 @@ impl Forgotten {
     }
 
     /// Begins to note the keys of forgotten writes from this version on. The keys that were noted
-    /// before are dropped.
+    /// before are dropped, unless the version is the same.
     pub fn note_keys_from(&self, version: Version) {
+        if self.keys_from.load(Ordering::SeqCst) == version.0 {
+            return;
+        }
         self.keys_from.store(NO_KEYS, Ordering::SeqCst);
         for slot in 0..self.with_keys.len() as u32 {
             let noted = load(&self.with_keys, slot);
@@ -132,6 +138,21 @@ impl Forgotten {
         raise(if is_served { &self.served } else { &self.later }, slot, version);
     }
 
+    /// Records that this node cannot tell what was written to a slot up to a version, because no other owner
+    /// was there to confirm it. That says nothing against an owner which turns out to have served all along.
+    pub fn lose_history(&self, slot: u32, until: Version) {
+        raise(&self.lost, slot, until);
+        if let Some(hints) = self.hints() {
+            hints.note_unknown_writes(slot, until, None);
+        }
+    }
+
+    /// The version up to which the history of a slot is lost; zero if it is not.
+    #[must_use]
+    pub fn lost_until(&self, slot: u32) -> Version {
+        load(&self.lost, slot)
+    }
+
     /// Records a version that this node never had, because another owner forgot it first. `known_to` is
     /// a node that has had all such writes.
     pub fn inherit(&self, slot: u32, version: Version, known_to: Option<NodeId>) {
@@ -169,7 +190,7 @@ impl Forgotten {
 
     /// Starts anew in a slot that this node no longer owns.
     pub fn clear(&self, slot: u32) {
-        for words in [&self.served, &self.later, &self.with_keys] {
+        for words in [&self.served, &self.later, &self.with_keys, &self.lost] {
             // A store into a word that is zero already would take a page of memory.
             if load(words, slot) != Version::ZERO {
                 words[slot as usize].store(0, Ordering::Release);

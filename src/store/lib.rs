@@ -58,7 +58,7 @@ pub use hints::Hints;
 pub use large_values::SharedValue;
 pub use merge::{CopySource, IN_FLIGHT_MS, MergeOutcome, TOMBSTONE_S};
 pub use prefix_floors::PREFIX_FLOORS_MAX;
-pub use purge::Purged;
+pub use purge::{PurgeAction, Purged};
 pub use recent_reads::RECENT_READS_MAX;
 pub use record::INLINE_VALUE_BYTES_MAX;
 pub use state::{Store, WalkPosition, lock_wait};

@@ -11,6 +11,17 @@ use super::state::{Store, WalkPosition};
 use super::walk::{FullWalk, WALK_ITEMS};
 use ringcached_protocol::item::Version;
 
+/// What a purge does with an item or a tombstone.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PurgeAction {
+    /// Keep it, unless it is retired.
+    Keep,
+    /// Remove it without a trace.
+    Remove,
+    /// Remove it, and count it as forgotten.
+    Forget,
+}
+
 /// The result of one step of a purge.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Purged {
@@ -55,16 +66,20 @@ impl Store {
     /// [`Store::crawl`] frees empty segments.
     ///
     /// The walk reaches every item that exists from its beginning to its end. Items written
-    /// meanwhile need another walk, and so do slots that `is_kept` gives up only during the walk. A
+    /// meanwhile need another walk, and so do slots that `decide` gives up only during the walk. A
     /// [`Store::digest`] of zero means that a slot has no items left.
     ///
-    /// `is_kept` runs under the lock of the item's stripe. It must not block and must not call the
+    /// `decide` runs under the lock of the item's stripe. It must not block and must not call the
     /// store. If it reflects the present owners, a slot that is owned again loses none of its new
     /// writes.
-    pub fn purge(&self, walk: &mut FullWalk, is_kept: impl Fn(u32, Version) -> bool) -> Purged {
+    pub fn purge(
+        &self,
+        walk: &mut FullWalk,
+        decide: impl Fn(u32, Version) -> PurgeAction,
+    ) -> Purged {
         let mut items = 0;
         let more = self.advance_walk(walk, |from| {
-            let (reached, next, removed) = self.purge_segment(from, is_kept);
+            let (reached, next, removed) = self.purge_segment(from, decide);
             items = removed;
             (reached, next)
         });
@@ -76,12 +91,12 @@ impl Store {
     fn purge_segment(
         &self,
         from: WalkPosition,
-        is_kept: impl Fn(u32, Version) -> bool,
+        decide: impl Fn(u32, Version) -> PurgeAction,
     ) -> (WalkPosition, Option<WalkPosition>, usize) {
         let purged = self.with_locked_segment(from.segment, |log, segment| {
             let from = from.within(segment);
             let place = Place::new(from.segment, from.word);
-            let (word, removed) = self.purge_records(log, segment, place, is_kept);
+            let (word, removed) = self.purge_records(log, segment, place, decide);
             let reached = WalkPosition { word, ..from };
             (reached, (word < segment.filled()).then_some(reached), removed)
         });
@@ -95,7 +110,7 @@ impl Store {
         log: &mut RecordLog,
         segment: &Segment,
         from: Place,
-        is_kept: impl Fn(u32, Version) -> bool,
+        decide: impl Fn(u32, Version) -> PurgeAction,
     ) -> (u32, usize) {
         let shared = &self.shared;
         let mut place = from;
@@ -110,7 +125,11 @@ impl Store {
                 let hash = shared.hash(record);
                 let slot = shared.digests.slot(hash);
                 let version = record.version();
-                if !is_kept(slot as u32, version) || shared.retired.covers(slot, version) {
+                let action = decide(slot as u32, version);
+                if action == PurgeAction::Forget {
+                    shared.forgotten.add(hash, slot as u32, version);
+                }
+                if action != PurgeAction::Keep || shared.retired.covers(slot, version) {
                     log.remove(shared, hash, place);
                     removed += 1;
                 }

@@ -152,6 +152,11 @@ impl ClusterPeers {
         count
     }
 
+    /// The version below which all owners have had every write.
+    pub(crate) fn in_sync_until(&self) -> Version {
+        Version::start_of(Timestamp::from_unix_ms(self.in_sync_until_ms.load(Ordering::Relaxed)))
+    }
+
     pub(crate) fn linked(&self, link: &Arc<Link>) {
         let node = link.node();
         let peer = self.peers.get_or_add(node);

@@ -1,7 +1,7 @@
 //! The walk that frees the memory of retired items. The controller asks for it, and the transfer
 //! thread carries it out. They share no lock, because that thread runs at low priority.
 
-use ringcached_store::{FullWalk, Store};
+use ringcached_store::{FullWalk, PurgeAction, Store};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Maximum store regions that one step scans: about a millisecond.
@@ -51,7 +51,7 @@ impl PurgeWalk {
             *self = Self { request, walk: FullWalk::default() };
         }
         purges.steps.fetch_add(1, Ordering::Relaxed);
-        if (0..SCANS_MAX).any(|_| !store.purge(&mut self.walk, |_, _| true).more) {
+        if (0..SCANS_MAX).any(|_| !store.purge(&mut self.walk, |_, _| PurgeAction::Keep).more) {
             purges.finished.store(request, Ordering::Release);
         }
         !purges.are_finished()

@@ -144,16 +144,27 @@ pub(crate) struct Doubts {
     absent_since: Option<Version>,
     missed: SlotSet,
     served: Arc<SlotSet>,
+    has_carried_on: bool,
 }
 
 impl Doubts {
     /// The version up to which the node's items of a slot may have been replaced by a write that this
     /// node has forgotten. Zero if there is no such write.
     pub(crate) fn up_to(&self, slot: u32, forgotten: &Forgotten) -> Version {
-        let highest = forgotten.highest_served(slot);
+        let highest = forgotten.highest_served(slot).max(self.lost_until(slot, forgotten));
         let may_have_missed =
             self.missed.contains(slot) || self.absent_since.is_some_and(|since| highest >= since);
         if may_have_missed && self.has_served(slot) { highest } else { Version::ZERO }
+    }
+
+    /// For a node that serves while this one catches up. It knows the history that this one has lost.
+    pub(crate) fn of_witness(self) -> Self {
+        Self { has_carried_on: true, ..self }
+    }
+
+    /// The version up to which neither node may know what was written to a slot.
+    pub(crate) fn lost_until(&self, slot: u32, forgotten: &Forgotten) -> Version {
+        if self.has_carried_on { Version::ZERO } else { forgotten.lost_until(slot) }
     }
 
     /// Whether this node has had all writes of a slot.
@@ -228,7 +239,12 @@ impl StaleSlots {
     pub(crate) fn doubts(&self, node: NodeId) -> Doubts {
         let Marks { missed, .. } = self.look(node, StaleCopies::snapshot).unwrap_or_default();
         let absent_since = self.absences.locked().get(&node).copied();
-        Doubts { absent_since, missed, served: Arc::clone(&self.served.locked()) }
+        Doubts {
+            absent_since,
+            missed,
+            served: Arc::clone(&self.served.locked()),
+            has_carried_on: false,
+        }
     }
 
     /// Takes all marks of a node for a sync. No other sync of the node may be in progress.
@@ -297,6 +313,13 @@ impl StaleSlots {
         let all = self.copies.load();
         let stale = all.iter().filter(|(_, copies)| !copies.is_clean());
         stale.map(|(&node, copies)| (node, copies.snapshot().slots)).collect()
+    }
+
+    /// The slots in which any node has missed a write.
+    pub(crate) fn missed_by_any(&self) -> SlotSet {
+        let mut slots = SlotSet::default();
+        self.copies.load().values().for_each(|copies| slots.insert_all(&copies.snapshot().missed));
+        slots
     }
 
     /// The nodes whose sync may begin.

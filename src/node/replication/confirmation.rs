@@ -35,7 +35,7 @@ impl Confirmation {
         scope: &SyncScope,
         outcome: TransferOutcome,
     ) -> Option<Self> {
-        let doubts = router.cluster().stale.doubts(to);
+        let doubts = router.replica().doubts(to);
         let store = &router.shared().store;
         let forgotten = store.forgotten();
         let describe = |slot: u32| {

@@ -54,7 +54,7 @@ pub(crate) fn judge_list(
         is_sender_behind: &|slot| is_ahead_of_sender || router.replica().catches_up_on(from, slot),
         store,
         sender: from,
-        doubts: router.cluster().stale.doubts(from),
+        doubts: router.replica().doubts(from),
         is_periodic: message.is_periodic,
         is_nearly_full: store.is_nearly_full(),
         is_sender_current: !router.replica().is_syncing(from),
@@ -169,7 +169,10 @@ impl Judge<'_> {
 
     fn has_never_had(&self, theirs: &ListedItem) -> bool {
         let slot = self.store.slot(theirs.hash);
-        !self.is_periodic && self.store.forgotten().rules_out(theirs.hash, slot, theirs.version)
+        let forgotten = self.store.forgotten();
+        !self.is_periodic
+            && forgotten.rules_out(theirs.hash, slot, theirs.version)
+            && theirs.version > self.doubts.lost_until(slot, forgotten)
     }
 
     /// The version up to which this node does not want an item for whose key it has nothing.

@@ -3,6 +3,7 @@
 use super::Router;
 use crate::observe::watch::Topic;
 use crate::peers::slots::SlotSet;
+use crate::peers::stale_slots::Doubts;
 use ringcached_cluster::ClusterView;
 use ringcached_namespace::Copies;
 use ringcached_protocol::item::{HashedKey, Key, ReplicatedItem, Timestamp};
@@ -123,6 +124,13 @@ impl<'a> LocalReplica<'a> {
     /// Whether a node does not execute, and an owner of the slot does.
     pub(crate) fn catches_up_on(self, node: NodeId, slot: u32) -> bool {
         !self.executes(node) && self.router.view(|view| view.has_executing_owner(slot))
+    }
+
+    /// What a node may have missed of the writes that this one has had.
+    pub(crate) fn doubts(self, node: NodeId) -> Doubts {
+        let doubts = self.router.cluster().stale.doubts(node);
+        let is_witness = self.executes(node) && !self.executes(self.router.me());
+        if is_witness { doubts.of_witness() } else { doubts }
     }
 
     /// Whether the view lets any node execute.

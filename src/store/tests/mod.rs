@@ -14,9 +14,9 @@ mod replication;
 mod stress;
 mod threads;
 
-use crate::{Store, StoreConfig, WalkPosition};
+use crate::{PurgeAction, Store, StoreConfig, WalkPosition};
 use ringcached_protocol::item::{
-    Count, CountKind, Delete, Expiry, HashedKey, Key, Op, Outcome, StoreMode, Timestamp,
+    Count, CountKind, Delete, Expiry, HashedKey, Key, Op, Outcome, StoreMode, Timestamp, Version,
 };
 
 /// The time in tests that need no particular one.
@@ -144,4 +144,8 @@ pub(crate) fn value_of(key: u64, salt: u64, len: usize) -> Vec<u8> {
 pub(crate) fn is_value_of(key: u64, value: &[u8]) -> bool {
     let Some((salt, _)) = value.split_first_chunk::<8>() else { return false };
     value_of(key, u64::from_le_bytes(*salt), value.len()) == value
+}
+
+fn keep_slots(is_kept: impl Fn(u32) -> bool) -> impl Fn(u32, Version) -> PurgeAction {
+    move |slot, _| if is_kept(slot) { PurgeAction::Keep } else { PurgeAction::Remove }
 }

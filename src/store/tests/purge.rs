@@ -1,7 +1,8 @@
 //! Removes the slots that a node does not own any more.
 
 use super::{
-    NOW, Random, SEED, TestCache, config, delete, expiring, increment, is_value_of, store, value_of,
+    NOW, Random, SEED, TestCache, config, delete, expiring, increment, is_value_of, keep_slots,
+    store, value_of,
 };
 use crate::{FullWalk, MergeOutcome, Store, StoreConfig, StoreStats};
 use ringcached_protocol::item::{
@@ -38,7 +39,7 @@ fn purge(store: &Store, is_kept: impl Fn(u32) -> bool) -> usize {
     let mut walk = FullWalk::default();
     let mut items = 0;
     loop {
-        let purged = store.purge(&mut walk, |slot, _| is_kept(slot));
+        let purged = store.purge(&mut walk, keep_slots(&is_kept));
         items += purged.items;
         if !purged.more {
             return items;
@@ -214,7 +215,7 @@ fn purge_steps_are_bounded() {
     let mut steps = 0;
     loop {
         let before = cache.store.stats();
-        let purged = cache.store.purge(&mut walk, |_, _| false);
+        let purged = cache.store.purge(&mut walk, keep_slots(|_| false));
         assert!(purged.items <= 500, "{} items", purged.items);
         let bytes = before.bytes - cache.store.stats().bytes;
         assert!(bytes < 6_000_000, "{bytes} bytes");
@@ -262,7 +263,7 @@ fn purge_finds_items_moved_by_compaction() {
             cache.set(dropped_key, &[b'g'; 80]);
         }
         let mut walk = FullWalk::default();
-        while cache.store.purge(&mut walk, |slot, _| is_kept(slot)).more {
+        while cache.store.purge(&mut walk, keep_slots(&is_kept)).more {
             for _ in 0..500 {
                 let value = vec![b's'; 200 + random.below(400) as usize];
                 cache.set(&kept_keys[random.below(30_000) as usize], &value);

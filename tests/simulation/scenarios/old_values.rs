@@ -246,6 +246,45 @@ fn a_minority_keeps_its_writes_if_it_hears_of_the_ring_before_it_meets_the_owner
     assert_eq!(old_copies(&world, CHANGED), 0);
 }
 
+/// The isolated node learns that it was declared down, but finds nobody to confirm its items.
+#[test]
+fn the_majority_keeps_the_items_that_an_isolated_node_has_dropped() {
+    let mut world = World::new(1, &Plan { copies: 3, conditions: Conditions::Expiring, ..THREE });
+    wait_until_settled(&mut world, 1, "at the start");
+    write(&mut world, 0, 0..UNCHANGED.end, |key| format!("set {key} 0 0 3\r\nold\r\n"));
+    advance(&mut world, 15_000);
+    world.partition(|node| node == AWAY);
+    advance(&mut world, 8000);
+    write(&mut world, AWAY, CHANGED, |key| format!("set {key} 0 0 3\r\nnew\r\n"));
+    let generation = world.nodes[AWAY].generation;
+    control_transfers(&world, 0..3, Transfers::pause);
+    world.heal();
+    wait_until(&mut world, "the rejoin", |world| world.nodes[AWAY].generation > generation);
+    world.partition(|node| node == AWAY);
+    control_transfers(&world, 0..3, Transfers::resume);
+    advance(&mut world, 12_000);
+    assert_eq!(old_copies_on(&world, AWAY, UNCHANGED), 0);
+    world.heal();
+    wait_until_settled(&mut world, 1, "at the end");
+    assert_eq!(old_copies(&world, CHANGED), 0);
+    assert_eq!(old_copies(&world, UNCHANGED), 3 * UNCHANGED.len());
+}
+
+#[test]
+fn a_node_that_nobody_hears_costs_no_items() {
+    for cut_ms in [12_000, 20_000, 45_000] {
+        let mut world = World::new(1, &THREE);
+        wait_until_settled(&mut world, 1, "at the start");
+        write(&mut world, 0, UNCHANGED, |key| format!("set {key} 0 0 3\r\nold\r\n"));
+        world.cut(AWAY, 0);
+        world.cut(AWAY, 1);
+        advance(&mut world, cut_ms);
+        world.heal();
+        wait_until_settled(&mut world, 1, "at the end");
+        assert_eq!(old_copies(&world, UNCHANGED), 2 * UNCHANGED.len(), "{cut_ms} ms");
+    }
+}
+
 /// No node is left that knows of the newer values, so the returning node cannot tell which of its
 /// items they replaced.
 #[test]

@@ -15,7 +15,6 @@ use ringcached_wire::NodeGeneration;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 /// Decides which of its old items this node may keep when it returns.
 pub(super) struct CatchUp {
@@ -94,8 +93,7 @@ impl CatchUp {
     /// Notes the absence of each node that does not execute in the view that is about to be published.
     pub(super) fn note_absences(&mut self, view: &ClusterView, known: &Knowledge) {
         let cluster = &self.shared.cluster;
-        let in_sync_until_ms = cluster.in_sync_until_ms.load(Ordering::Relaxed);
-        let in_sync_until = Version::start_of(Timestamp::from_unix_ms(in_sync_until_ms));
+        let in_sync_until = cluster.in_sync_until();
         for (index, &node) in (0..).zip(view.nodes()) {
             if node != known.me() && !view.roster().executes(index) {
                 // A node that this one has not seen serving may have been away for any time.
@@ -231,7 +229,10 @@ impl CatchUp {
     /// Continues to drop the items that no witness can confirm.
     pub(super) fn drop_unconfirmed(&mut self) {
         if let Some(witnesses) = &mut self.witnesses {
-            self.shared.cluster.sync_counters.count_dropped(witnesses.step(&self.shared.store));
+            self.shared
+                .cluster
+                .sync_counters
+                .count_dropped(witnesses.step(&self.shared.store, &self.shared.cluster));
         }
     }
 

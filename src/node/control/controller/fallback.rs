@@ -128,9 +128,7 @@ impl Fallback {
             self.shared.cluster.stale.note_served(self.serving.iter().copied());
         }
         if change.is_first {
-            // Writes in flight may be a little older.
-            let store = &self.shared.store;
-            store.forgotten().note_keys_from(store.delivered_until(self.shared.now()));
+            self.shared.store.forgotten().note_keys_from(self.shared.cluster.in_sync_until());
         }
         if self.is_primary {
             takeover.hold_back(&change.taken_over);

@@ -3,13 +3,15 @@
 //!
 //! Normally the other owners confirm a returning node's items in a slot sync. But they may have died
 //! since, or have lost their memory. Any old item may then have been overwritten, so the node drops
-//! them. It also counts the past of such a slot as forgotten, so that no third copy brings it back.
+//! them. It also counts the past of such a slot as lost, so that no third copy brings it back.
+//! But the others may only be out of reach, and if they have served all along, they keep their items.
 
+use crate::peers::cluster_peers::ClusterPeers;
 use crate::peers::slots::SlotSet;
 use ringcached_cluster::ClusterView;
 use ringcached_protocol::item::{Timestamp, Version};
 use ringcached_ring::NodeId;
-use ringcached_store::{FullWalk, Store};
+use ringcached_store::{FullWalk, PurgeAction, Store};
 use std::collections::BTreeSet;
 
 /// Maximum store regions that one step scans: about a millisecond.
@@ -112,7 +114,7 @@ impl Witnesses {
             if is_lost && !self.lost.contains(slot) {
                 self.lost.insert(slot);
                 // Another owner may be back with a warm file, and have items that these replaced.
-                store.forgotten().raise(slot, self.newest);
+                store.forgotten().lose_history(slot, self.newest);
                 found += 1;
             }
         }
@@ -124,12 +126,27 @@ impl Witnesses {
     }
 
     /// Continues to drop old items, and returns how many it has dropped.
-    pub(super) fn step(&mut self, store: &Store) -> u64 {
+    pub(super) fn step(&mut self, store: &Store, cluster: &ClusterPeers) -> u64 {
+        if !self.is_dropping() {
+            return 0;
+        }
+        // The other owners may still have the values that this node overwrote without them.
+        let missed = cluster.stale.missed_by_any();
+        let in_sync_until = cluster.in_sync_until();
+        store.forgotten().note_keys_from(in_sync_until);
+        let decide = |slot, version| {
+            if version > self.newest || !self.lost.contains(slot) {
+                PurgeAction::Keep
+            } else if version >= in_sync_until && missed.contains(slot) {
+                PurgeAction::Forget
+            } else {
+                PurgeAction::Remove
+            }
+        };
         let mut dropped = 0;
         for _ in 0..SCANS_MAX {
             let Some(walk) = &mut self.walk else { break };
-            let is_kept = |slot, version| version > self.newest || !self.lost.contains(slot);
-            let purged = store.purge(walk, is_kept);
+            let purged = store.purge(walk, decide);
             dropped += purged.items as u64;
             if !purged.more {
                 self.walk = None;
@@ -138,11 +155,11 @@ impl Witnesses {
         dropped
     }
 
-    /// Counts everything from before this node began to catch up as forgotten in the slots without
+    /// Counts everything from before this node began to catch up as lost in the slots without
     /// a witness. That has to wait until it serves, or it would ignore the items of fallback nodes.
     pub(super) fn finish(self, store: &Store) {
         let missed_until = Version::start_of(store.version_time(self.since));
-        self.lost.iter().for_each(|slot| store.forgotten().inherit(slot, missed_until, None));
+        self.lost.iter().for_each(|slot| store.forgotten().lose_history(slot, missed_until));
     }
 
     /// Whether the node still has items that it must neither serve nor send.
