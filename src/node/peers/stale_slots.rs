@@ -315,13 +315,6 @@ impl StaleSlots {
         stale.map(|(&node, copies)| (node, copies.snapshot().slots)).collect()
     }
 
-    /// The slots in which any node has missed a write.
-    pub(crate) fn missed_by_any(&self) -> SlotSet {
-        let mut slots = SlotSet::default();
-        self.copies.load().values().for_each(|copies| slots.insert_all(&copies.snapshot().missed));
-        slots
-    }
-
     /// The nodes whose sync may begin.
     pub(crate) fn due(&self, now: Timestamp) -> Vec<NodeId> {
         let is_due = |copies: &StaleCopies| {

@@ -8,6 +8,7 @@ use crate::harness::snapshot::Snapshot;
 use crate::harness::world::{World, id};
 use crate::scenarios::catch_up::stat;
 use crate::scenarios::circuit_breaker::key_owned_by;
+use crate::scenarios::replica_reads::owners;
 use crate::{FIVE, THREE};
 use ringcached_cluster::NodeState;
 use ringcached_node::Transfers;
@@ -233,6 +234,29 @@ fn the_writes_of_a_minority_reach_copies_that_are_added_while_the_partition_heal
     });
 }
 
+#[test]
+fn a_hot_replica_is_not_refilled_with_what_the_minority_has_overwritten() {
+    let mut world = with_writes_in_the_minority(ABSENCE_MS, "default,copies=hot");
+    // Reads are reported to the replicas once half of the memory is in use.
+    let large = "x".repeat(10_000);
+    for from in (1000..8500).step_by(100) {
+        write(&mut world, 0, from..from + 100, |key| format!("set {key} 0 0 10000\r\n{large}\r\n"));
+    }
+    control_transfers(&world, [AWAY], Transfers::pause);
+    world.heal();
+    advance(&mut world, 3000);
+    world.stall_link(AWAY, 0);
+    control_transfers(&world, [AWAY], Transfers::resume);
+    let reads: Vec<String> = CHANGED.map(|number| format!("get key-{number}\r\n")).collect();
+    for _ in 0..20 {
+        ask(&mut world, &mut Client::new(0), &reads.concat());
+        advance(&mut world, 200);
+    }
+    world.resume_link(AWAY, 0);
+    wait_until_settled(&mut world, 1, "at the end");
+    assert_eq!(old_copies(&world, CHANGED), 0);
+}
+
 /// A new node reaches both sides, and tells the minority that it owns nothing any more.
 #[test]
 fn a_minority_keeps_its_writes_if_it_hears_of_the_ring_before_it_meets_the_owners() {
@@ -271,11 +295,31 @@ fn the_majority_keeps_the_items_that_an_isolated_node_has_dropped() {
 }
 
 #[test]
-fn a_node_that_nobody_hears_costs_no_items() {
+fn a_replica_that_drops_its_items_still_knows_what_its_minority_overwrote() {
+    let mut world = World::new(1, &FIVE);
+    wait_until_settled(&mut world, 1, "at the start");
+    let mut keys = UNCHANGED.map(|number| format!("key-{number}"));
+    let key = keys.find(|key| owners(&world, key).starts_with(&[3, 4])).unwrap();
+    ask(&mut world, &mut Client::new(0), &format!("set {key} 0 0 3\r\nold\r\n"));
+    world.partition(|node| node >= 3);
+    advance(&mut world, 8000);
+    let reply = ask(&mut world, &mut Client::new(3), &format!("set {key} 0 0 3\r\nnew\r\n"));
+    assert_eq!(reply, "STORED\r\n");
+    world.kill(3);
+    world.stall(4, 6000);
+    advance(&mut world, 16_000);
+    world.heal();
+    wait_until_settled(&mut world, 1, "at the end");
+    assert_eq!(ask(&mut world, &mut Client::new(0), &format!("get {key}\r\n")), "END\r\n");
+}
+
+#[test]
+fn a_node_that_nobody_hears_costs_no_older_items() {
     for cut_ms in [12_000, 20_000, 45_000] {
         let mut world = World::new(1, &THREE);
         wait_until_settled(&mut world, 1, "at the start");
         write(&mut world, 0, UNCHANGED, |key| format!("set {key} 0 0 3\r\nold\r\n"));
+        advance(&mut world, 15_000);
         world.cut(AWAY, 0);
         world.cut(AWAY, 1);
         advance(&mut world, cut_ms);

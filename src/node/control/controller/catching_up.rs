@@ -229,10 +229,9 @@ impl CatchUp {
     /// Continues to drop the items that no witness can confirm.
     pub(super) fn drop_unconfirmed(&mut self) {
         if let Some(witnesses) = &mut self.witnesses {
-            self.shared
-                .cluster
-                .sync_counters
-                .count_dropped(witnesses.step(&self.shared.store, &self.shared.cluster));
+            self.shared.cluster.sync_counters.count_dropped(
+                witnesses.step(&self.shared.store, self.shared.cluster.in_sync_until()),
+            );
         }
     }
 

@@ -6,7 +6,6 @@
 //! them. It also counts the past of such a slot as lost, so that no third copy brings it back.
 //! But the others may only be out of reach, and if they have served all along, they keep their items.
 
-use crate::peers::cluster_peers::ClusterPeers;
 use crate::peers::slots::SlotSet;
 use ringcached_cluster::ClusterView;
 use ringcached_protocol::item::{Timestamp, Version};
@@ -126,18 +125,16 @@ impl Witnesses {
     }
 
     /// Continues to drop old items, and returns how many it has dropped.
-    pub(super) fn step(&mut self, store: &Store, cluster: &ClusterPeers) -> u64 {
+    pub(super) fn step(&mut self, store: &Store, in_sync_until: Version) -> u64 {
         if !self.is_dropping() {
             return 0;
         }
-        // The other owners may still have the values that this node overwrote without them.
-        let missed = cluster.stale.missed_by_any();
-        let in_sync_until = cluster.in_sync_until();
+        // The other owners may have missed the later writes, and still have the values that those replaced.
         store.forgotten().note_keys_from(in_sync_until);
         let decide = |slot, version| {
             if version > self.newest || !self.lost.contains(slot) {
                 PurgeAction::Keep
-            } else if version >= in_sync_until && missed.contains(slot) {
+            } else if version >= in_sync_until {
                 PurgeAction::Forget
             } else {
                 PurgeAction::Remove
