@@ -26,6 +26,18 @@ pub enum MemberEvent {
     },
 }
 
+impl MemberEvent {
+    /// The other node that the event is about.
+    #[must_use]
+    pub fn node(&self) -> Option<NodeId> {
+        match self {
+            Self::NodeInfo(info) => Some(info.node),
+            Self::Alive(notice) | Self::Suspect(notice) | Self::Down(notice) => Some(notice.node),
+            Self::Renewed { .. } => None,
+        }
+    }
+}
+
 /// The liveness of a node, and where the information comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LivenessNotice {

@@ -138,8 +138,8 @@ impl Forgotten {
         raise(if is_served { &self.served } else { &self.later }, slot, version);
     }
 
-    /// Records that this node cannot tell what was written to a slot up to a version, because no other owner
-    /// was there to confirm it. That says nothing against an owner which turns out to have served all along.
+    /// Records that this node cannot tell what was written to a slot up to a version, because those who knew
+    /// seem to be gone. That says nothing against an owner which turns out to have served all along.
     pub fn lose_history(&self, slot: u32, until: Version) {
         raise(&self.lost, slot, until);
         if let Some(hints) = self.hints() {

@@ -313,6 +313,40 @@ fn a_replica_that_drops_its_items_still_knows_what_its_minority_overwrote() {
     assert_eq!(ask(&mut world, &mut Client::new(0), &format!("get {key}\r\n")), "END\r\n");
 }
 
+/// The majority has never heard of the node's new generation, so it does not take it for down.
+#[test]
+fn a_node_that_has_rejoined_within_a_minority_catches_up_when_the_partition_heals() {
+    let faults: [fn(&mut World); 3] = [
+        |world| world.cut(4, 3),
+        |world| world.stall(4, 5000),
+        |world| {
+            world.kill(4);
+            world.start(4, true);
+        },
+    ];
+    for (number, fault) in faults.into_iter().enumerate() {
+        for seed in 1..=2 {
+            let mut world = World::new(seed, &Plan { nodes: 5, ..THREE });
+            wait_until_settled(&mut world, seed, "at the start");
+            write(&mut world, 0, 0..UNCHANGED.end, |key| format!("set {key} 0 0 3\r\nold\r\n"));
+            advance(&mut world, 15_000);
+            world.partition(|node| node >= 3);
+            advance(&mut world, 8000);
+            fault(&mut world);
+            advance(&mut world, 15_000);
+            write(&mut world, 0, CHANGED, |key| format!("set {key} 0 0 3\r\nnew\r\n"));
+            let in_majority =
+                |world: &World| [0, 1, 2].map(|it| old_copies_on(world, it, UNCHANGED));
+            let before = in_majority(&world);
+            world.heal();
+            advance(&mut world, 3000);
+            wait_until_settled(&mut world, seed, "at the end");
+            assert_eq!(old_copies(&world, CHANGED), 0, "fault {number}, seed {seed}");
+            assert_eq!(in_majority(&world), before, "fault {number}, seed {seed}");
+        }
+    }
+}
+
 #[test]
 fn a_node_that_nobody_hears_costs_no_older_items() {
     for cut_ms in [12_000, 20_000, 45_000] {

@@ -11,12 +11,12 @@ use std::mem;
 
 /// The peers that are being told of the writes. The writes themselves are in the store.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Backlog {
+pub(super) struct PartitionBacklog {
     ring: u64,
     serving: Vec<NodeId>,
 }
 
-impl Backlog {
+impl PartitionBacklog {
     /// The caller starts a sync of each live peer.
     pub(super) fn begin(known: &Knowledge) -> Self {
         Self { ring: known.ring_fingerprint(), serving: known.membership().serving_others() }

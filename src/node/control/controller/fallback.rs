@@ -138,7 +138,7 @@ impl Fallback {
             self.late.clear();
         } else if known.has_majority(Member::is_live) {
             for slot in self.take_lost_slots(view, me) {
-                self.shared.store.forgotten().inherit(slot, self.began, None);
+                self.shared.store.forgotten().lose_history(slot, self.began);
             }
         }
         if change.has_ended {

@@ -195,6 +195,20 @@ impl Knowledge {
             && !self.membership.has_serving_peer()
     }
 
+    /// Whether a peer that has just appeared shows that this node began to serve on the minority side of a
+    /// partition. Gossip finds no dispute then, because nobody has declared its present generation down.
+    pub(super) fn reveals_partition(&self, peer: NodeId) -> bool {
+        let serves = |node| self.membership.is_live(node) && self.membership.can_execute(node);
+        let was_first = |info: &NodeInfo| info.serves_since < self.info().serves_since;
+        let is_on_this_side = |member: &Member| {
+            member.current_info().is_some_and(|it| it.node != peer && serves(it.node))
+        };
+        self.lifecycle().executes()
+            && serves(peer)
+            && self.members().current_info(peer).is_some_and(was_first)
+            && !self.has_majority(is_on_this_side)
+    }
+
     /// Whether another node serves or knows a ring.
     pub(super) fn is_cluster_known(&self) -> bool {
         let mut syncs = self.lifecycle().join().into_iter().flat_map(Join::synced_by);

@@ -285,7 +285,15 @@ impl Controller {
             self.shared.apply_flush(info.flush_floor);
             found_older_cluster = self.reconciler.known().reveals_older_cluster(info);
         }
+        let membership = self.reconciler.known().membership();
+        let stranger = event.node().filter(|&node| {
+            !membership.is_live(node) || self.members().current_info(node).is_none()
+        });
         self.reconciler.apply_event(event, now, &mut self.out)?;
+        if stranger.is_some_and(|node| self.reconciler.known().reveals_partition(node)) {
+            self.follower.doubt_ring();
+            return self.reconciler.rejoin(&mut self.out);
+        }
         if !found_older_cluster {
             return Ok(());
         }

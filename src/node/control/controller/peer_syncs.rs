@@ -1,6 +1,6 @@
 //! Decides which peers this node syncs, and when. [`SlotSync`] does the syncing.
 
-use super::backlog::Backlog;
+use super::backlog::PartitionBacklog;
 use super::effects::EffectQueue;
 use super::knowledge::Knowledge;
 use super::lifecycle::Lifecycle;
@@ -27,7 +27,7 @@ pub(super) struct PeerSyncs {
     sync: SlotSync,
     /// Peers that this node has begun to sync, with their generations.
     begun: BTreeMap<NodeId, u64>,
-    backlog: Option<Backlog>,
+    backlog: Option<PartitionBacklog>,
 }
 
 /// What the syncs need to know of the join and of ring changes.
@@ -83,7 +83,7 @@ impl PeerSyncs {
 
     /// Notes that this node may have taken writes while others continued without it.
     pub(super) fn begin_backlog(&mut self, known: &Knowledge) {
-        self.backlog = known.own().has_served().then(|| Backlog::begin(known));
+        self.backlog = known.own().has_served().then(|| PartitionBacklog::begin(known));
     }
 
     /// Whether some owner may not have heard of those writes yet.

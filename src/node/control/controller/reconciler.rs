@@ -243,10 +243,15 @@ impl Reconciler {
         generation: u64,
         out: &mut EffectQueue,
     ) -> Result<(), RingError> {
-        self.catch_up.note_own_absence(&self.known);
         self.known.own_mut().set_generation(generation);
         self.catch_up.note_new_generation();
         self.known.membership_mut().make_down_refutable();
+        self.rejoin(out)
+    }
+
+    /// Joins again in the present generation, because others have continued without this node.
+    pub(super) fn rejoin(&mut self, out: &mut EffectQueue) -> Result<(), RingError> {
+        self.catch_up.note_own_absence(&self.known);
         // The nodes that continued must receive the writes that this node accepted.
         self.syncs.forget_begun();
         self.syncs.begin_backlog(&self.known);
