@@ -214,6 +214,13 @@ impl StaleSlots {
         absences.entry(node).or_insert(since);
     }
 
+    /// Notes that the absent nodes which still do not serve may have missed writes of any age.
+    pub(crate) fn backdate_absences(&self, serves: impl Fn(NodeId) -> bool) {
+        for (_, since) in self.absences.locked().iter_mut().filter(|(node, _)| !serves(**node)) {
+            *since = Version::ZERO;
+        }
+    }
+
     /// Whether a node is away, or has not been synced since.
     pub(crate) fn is_absent(&self, node: NodeId) -> bool {
         self.absences.locked().contains_key(&node)

@@ -3,11 +3,13 @@
 
 use crate::harness::client::Client;
 use crate::harness::conditions::Conditions;
-use crate::harness::run::{Plan, advance, ask, wait_until, wait_until_settled};
+use crate::harness::faults::{Faults, Kind};
+use crate::harness::run::{Plan, advance, ask, run, wait_until, wait_until_settled};
 use crate::harness::snapshot::Snapshot;
 use crate::harness::world::{World, id};
 use crate::scenarios::catch_up::stat;
 use crate::scenarios::circuit_breaker::key_owned_by;
+use crate::scenarios::minority_partition::Cut;
 use crate::scenarios::replica_reads::owners;
 use crate::{FIVE, THREE};
 use ringcached_cluster::NodeState;
@@ -345,6 +347,13 @@ fn a_node_that_has_rejoined_within_a_minority_catches_up_when_the_partition_heal
             assert_eq!(in_majority(&world), before, "fault {number}, seed {seed}");
         }
     }
+}
+
+/// With this seed, one of them owns slots again while the other is still offering its items.
+#[test]
+fn two_nodes_that_return_from_a_long_partition_give_each_other_no_old_values() {
+    let faults = Faults::of(Kind::Minority(2, Cut::Long));
+    run(1, &Plan { faults, conditions: Conditions::Expiring, ..FIVE }).check_nothing_lost();
 }
 
 #[test]

@@ -75,6 +75,11 @@ impl CatchUp {
             if let Some(witnesses) = self.witnesses.take() {
                 witnesses.finish(&self.shared.store);
                 self.shared.store.forgotten().thaw();
+                // A node that was in sync with this one has missed whatever this one had missed.
+                self.shared
+                    .cluster
+                    .stale
+                    .backdate_absences(|node| self.router.replica().executes(node));
             }
             self.shared.cluster.stale.note_served(self.router.replica().slots_of(known.me()));
         }
