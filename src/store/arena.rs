@@ -205,6 +205,12 @@ impl Segment {
         self.last_at.store(clock, Ordering::Relaxed);
     }
 
+    /// When the present use of the segment began, by the clock of its stripe's groups.
+    #[inline]
+    pub(super) fn opened_at(&self) -> u64 {
+        self.first_at.load(Ordering::Relaxed)
+    }
+
     /// About when the record at this word was appended.
     pub(super) fn appended_at(&self, word: u32) -> u64 {
         let [first, last] = [&self.first_at, &self.last_at].map(|at| at.load(Ordering::Relaxed));

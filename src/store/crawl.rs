@@ -15,6 +15,10 @@ use std::sync::atomic::Ordering;
 /// seconds.
 const TABLES_CHECKED: usize = 64;
 
+/// Segments that one step passes at most, even if it can skip them all. A large store, or one with many
+/// namespaces, has hundreds of thousands, and skipping one takes a few cache misses.
+const SEGMENTS_CHECKED: u32 = 4096;
+
 impl Store {
     /// Removes expired and flushed items, continuing where the last call stopped, and evicts what
     /// exceeds a lowered limit.
@@ -28,7 +32,8 @@ impl Store {
         crawler.table = self.shared.index.rebuild_tables(crawler.table, TABLES_CHECKED);
         let mut step = Crawled { looked_at: self.evict_excess(now, records_max), finished: false };
         step.looked_at += self.trim_excess(now, records_max / 2);
-        while step.looked_at < records_max {
+        let end = crawler.from.segment + SEGMENTS_CHECKED;
+        while step.looked_at < records_max && crawler.from.segment < end {
             if crawler.from.segment >= self.shared.arena.numbers() {
                 crawler.from = WalkPosition::default();
                 self.sweep_prefix_floors(now);

@@ -1,9 +1,8 @@
-//! Decides what becomes of the oldest record of a queue. The caller says which queue, and when.
+//! Decides what becomes of the oldest records of a queue. The caller says which queue, and when.
 
 use super::arena::SEGMENT_WORDS;
-use super::eviction_order::EvictionOrder;
+use super::eviction_order::{EvictionOrder, EvictionRun};
 use super::log::{LiveRecord, RecordLog};
-use super::queue::Front;
 use super::queue_id::{GroupId, QueueId, QueueKind};
 use super::record::Record;
 use super::shared::StoreShared;
@@ -26,13 +25,14 @@ pub(super) struct EvictionScan {
     rescued_bytes: usize,
 }
 
-/// The result of one step of eviction or compaction.
-#[derive(PartialEq, Eq)]
-pub(super) enum ReclaimStep {
-    /// This many words were scanned.
-    Scanned(usize),
-    /// There is nothing to scan, or nothing may be evicted.
-    Stuck,
+/// The part of a run that was scanned.
+#[derive(Clone, Copy, Default)]
+pub(super) struct ScanProgress {
+    pub(super) records: u64,
+    /// The words that those took in their segment.
+    pub(super) segment_words: usize,
+    /// The words that they took with their large values.
+    pub(super) words: usize,
 }
 
 impl EvictionScan {
@@ -60,28 +60,36 @@ impl EvictionScan {
         }
     }
 
-    /// Handles the oldest record of a queue, or takes out a segment that has none left.
+    /// Handles the first record of a run, and more until the run or the segment ends, or the group becomes
+    /// protected. Returns none if the queue has no segment.
     pub(super) fn step(
         &mut self,
         log: &mut RecordLog,
-        queue: QueueId,
+        run: EvictionRun,
         shared: &StoreShared,
         now: Timestamp,
-    ) -> ReclaimStep {
-        match log.scan(queue) {
-            Front::Record((number, segment), word) => {
-                let words = Record::at(&segment, word).words();
-                if let Some(live) = LiveRecord::at(shared, number, &segment, word) {
-                    self.evict_or_keep(log, shared, live, queue, now);
-                }
-                ReclaimStep::Scanned(words)
+    ) -> Option<ScanProgress> {
+        let ((number, segment), mut word) = log.queue(run.queue).front()?;
+        let mut progress = ScanProgress::default();
+        while word < segment.filled() {
+            let record = Record::at(&segment, word);
+            let words = record.words();
+            if let Some(live) = LiveRecord::at(shared, number, &segment, word) {
+                progress.words += record.large_value().map_or(0, |_| record.value_len() / 4);
+                self.evict_or_keep(log, shared, live, run.queue, now);
             }
-            Front::Empty(segment) => {
-                log.emptied(shared, segment);
-                ReclaimStep::Scanned(0)
+            word += words as u32;
+            progress.records += 1;
+            progress.segment_words += words;
+            progress.words += words;
+            if progress.words >= run.words
+                || log.retention().protects(run.queue.group, &shared.usage)
+            {
+                break;
             }
-            Front::Nothing => ReclaimStep::Stuck,
         }
+        log.advance_scan(shared, run.queue, word);
+        Some(progress)
     }
 
     fn evict_or_keep(
@@ -133,7 +141,10 @@ pub(super) fn queue_with_garbage(
     now: Timestamp,
 ) -> Option<QueueId> {
     let is_needed = |record: Record<'_>| !record.is_dead() && !shared.is_expired(record, now);
-    let queues = [group.own(), group.spare()]
-        .map(|it| [QueueKind::Small, QueueKind::Main].map(|kind| it.queue(kind)));
-    queues.into_iter().flatten().find(|&queue| log.queue(queue).has_free_step(is_needed))
+    let in_group = |id: GroupId| {
+        let group = log.groups().get(id).filter(|it| it.has_item_segments())?;
+        let has_garbage = |kind| group.queue(kind).has_free_step(is_needed).then(|| id.queue(kind));
+        has_garbage(QueueKind::Small).or_else(|| has_garbage(QueueKind::Main))
+    };
+    in_group(group.own()).or_else(|| in_group(group.spare()))
 }

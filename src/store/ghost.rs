@@ -17,10 +17,11 @@ pub(super) struct GhostKeys {
 
 impl GhostKeys {
     /// Grows the capacity to about `keys`. Growing forgets all remembered keys.
+    #[inline]
     pub(super) fn reach(&mut self, keys: usize) {
-        let buckets = (keys / WAYS).next_power_of_two();
+        let buckets = (keys / WAYS).max(1);
         if buckets > self.buckets.len() {
-            self.buckets = vec![[0; WAYS]; buckets].into_boxed_slice();
+            self.buckets = vec![[0; WAYS]; buckets.next_power_of_two()].into_boxed_slice();
         }
     }
 
@@ -31,8 +32,8 @@ impl GhostKeys {
     pub(super) fn remember(&mut self, hash: KeyHash) {
         let fingerprint = fingerprint(hash);
         if let Some(bucket) = self.bucket(hash) {
-            bucket.rotate_right(1);
-            bucket[0] = fingerprint;
+            let [first, second, third, _] = *bucket;
+            *bucket = [fingerprint, first, second, third];
         }
     }
 

@@ -20,6 +20,8 @@ pub(super) struct Groups {
     live_words: usize,
     /// Words appended so far. It is the clock by which records of different queues are compared.
     clock: u64,
+    /// When the rules last changed that say which group a record belongs in.
+    regrouped_at: u64,
 }
 
 /// The queues of one group, and what they hold.
@@ -48,8 +50,14 @@ impl Groups {
     #[inline]
     pub(super) fn get_mut(&mut self, id: GroupId) -> &mut ItemGroup {
         if id.index() >= self.all.len() {
-            self.all.resize_with(id.index() + 1, ItemGroup::default);
+            return self.add(id);
         }
+        &mut self.all[id.index()]
+    }
+
+    #[cold]
+    fn add(&mut self, id: GroupId) -> &mut ItemGroup {
+        self.all.resize_with(id.index() + 1, ItemGroup::default);
         &mut self.all[id.index()]
     }
 
@@ -61,8 +69,21 @@ impl Groups {
         (0..self.all.len()).map(GroupId::at)
     }
 
-    pub(super) fn queue_ids(&self) -> impl Iterator<Item = QueueId> + use<> {
-        self.ids().flat_map(|group| QueueKind::ALL.map(|kind| group.queue(kind)))
+    /// The queues that have a segment.
+    pub(super) fn queues(&self) -> impl Iterator<Item = &Queue> {
+        self.all.iter().flat_map(|group| &group.queues).filter(|queue| queue.len() > 0)
+    }
+
+    /// Notes that any record written so far may now belong in another group.
+    pub(super) fn note_regrouping(&mut self) {
+        self.clock += 1;
+        self.regrouped_at = self.clock;
+    }
+
+    /// Whether all records of a segment are known to belong in its group.
+    #[inline]
+    pub(super) fn is_sorted(&self, segment: &Segment) -> bool {
+        segment.opened_at() >= self.regrouped_at
     }
 
     #[inline]
@@ -127,6 +148,11 @@ impl ItemGroup {
     #[inline]
     pub(super) fn queue(&self, kind: QueueKind) -> &Queue {
         &self.queues[kind as usize]
+    }
+
+    #[inline]
+    pub(super) fn has_item_segments(&self) -> bool {
+        self.queue(QueueKind::Small).len() + self.queue(QueueKind::Main).len() > 0
     }
 
     pub(super) fn live_words(&self) -> usize {

@@ -6,6 +6,7 @@
 //! stripe, so only one thread at a time changes a key. No lock is held across a blocking call.
 
 mod arena;
+mod compaction;
 mod compose;
 mod config;
 mod crawl;

@@ -16,7 +16,7 @@ use super::group::{Groups, ItemGroup};
 use super::index::{BYTES_PER_ITEM, ENTRY_BYTES};
 use super::large_values::SharedValue;
 use super::misses::MissReason;
-use super::queue::{Front, NumberedSegment, Queue};
+use super::queue::{NumberedSegment, Queue, SparseSegment};
 use super::queue_id::{GroupId, QueueId, QueueKind};
 use super::record::{KeyRoom, NewRecord, Record};
 use super::retention::Retention;
@@ -117,6 +117,7 @@ impl RecordLog {
 
     pub(super) fn set_retention(&mut self, shared: &StoreShared, retention: Arc<Retention>) {
         self.retention = retention;
+        self.groups.note_regrouping();
         for id in self.groups.ids() {
             self.groups.get_mut(id).publish(id, &shared.usage);
         }
@@ -141,14 +142,17 @@ impl RecordLog {
     /// its slot have changed since it was written.
     #[inline]
     pub(super) fn home_of(&self, shared: &StoreShared, live: LiveRecord<'_>) -> GroupId {
-        if self.retention.is_plain() && live.segment.queue().group == GroupId::DEFAULT {
-            return GroupId::DEFAULT;
+        if self.groups.is_sorted(live.segment) || live.record.is_tombstone() {
+            return live.segment.queue().group;
         }
-        if live.record.is_tombstone() {
-            return QueueId::TOMBSTONES.group;
-        }
-        let slot = || shared.digests.slot(live.hash);
-        self.retention.group_of(live.record.key(&mut KeyRoom::new()), live.record.flags(), slot)
+        self.look_up_home(shared, live)
+    }
+
+    #[inline(never)]
+    fn look_up_home(&self, shared: &StoreShared, live: LiveRecord<'_>) -> GroupId {
+        let flags = live.record.flags();
+        let namespace = self.retention.namespace_of(live.record.key(&mut KeyRoom::new()), flags);
+        self.retention.group_of(namespace, shared.digests.slot(live.hash))
     }
 
     /// Adds an item of `bytes` to the account of its group if `sign` is 1, and takes it out if it is -1.
@@ -312,9 +316,22 @@ impl RecordLog {
 
     /// Removes an item or a tombstone.
     pub(super) fn remove(&mut self, shared: &StoreShared, hash: KeyHash, place: Place) {
+        if let Some(segment) = shared.arena.segment(place.segment) {
+            self.remove_record(shared, hash, &segment, Record::at(&segment, place.word));
+        }
+    }
+
+    #[inline]
+    fn remove_record(
+        &mut self,
+        shared: &StoreShared,
+        hash: KeyHash,
+        segment: &Segment,
+        record: Record<'_>,
+    ) {
         shared.index.remove(hash);
         self.entries -= 1;
-        if let Some(entry) = self.retire(shared, place) {
+        if let Some(entry) = self.retire_record(shared, segment, record) {
             shared.digests.toggle(hash, entry);
             self.items -= 1;
         }
@@ -344,7 +361,7 @@ impl RecordLog {
     /// Evicts an item from its queue, and counts it.
     #[inline]
     pub(super) fn evict(&mut self, shared: &StoreShared, live: LiveRecord<'_>, queue: QueueId) {
-        let LiveRecord { place, record, hash, .. } = live;
+        let LiveRecord { segment, record, hash, .. } = live;
         if queue.kind == QueueKind::Small && queue.group.is_spare() {
             self.note_missing_replica(hash);
         } else if queue.kind == QueueKind::Small {
@@ -363,15 +380,24 @@ impl RecordLog {
         shared.misses.note_removal(hash, MissReason::Evicted);
         self.counts.evicted += 1;
         self.counts.evicted_unfetched += u64::from(!record.is_fetched());
-        self.remove(shared, hash, place);
+        self.remove_record(shared, hash, segment, record);
     }
 
     /// Marks a record as dead that is no longer in the index, and frees its large value. Returns
     /// the digest state of the record, unless it was a tombstone.
     fn retire(&mut self, shared: &StoreShared, place: Place) -> Option<DigestEntry> {
         let segment = shared.arena.segment(place.segment)?;
-        let record = Record::at(&segment, place.word);
-        self.kill(&segment, record);
+        self.retire_record(shared, &segment, Record::at(&segment, place.word))
+    }
+
+    #[inline]
+    fn retire_record(
+        &mut self,
+        shared: &StoreShared,
+        segment: &Segment,
+        record: Record<'_>,
+    ) -> Option<DigestEntry> {
+        self.kill(segment, record);
         if let Some(number) = record.large_value() {
             self.free_large_value(shared, number);
         }
@@ -383,6 +409,7 @@ impl RecordLog {
     }
 
     /// Marks a record as dead. Its large value stays, because a copy of the record may refer to it.
+    #[inline]
     fn kill(&mut self, segment: &Segment, record: Record<'_>) {
         record.mark_dead();
         self.groups.note_dead(segment, record.words());
@@ -499,11 +526,20 @@ impl RecordLog {
 
     /// Frees segments without live records, except for a few that will be needed soon.
     pub(super) fn drop_empty(&mut self, shared: &StoreShared) {
-        for queue in self.groups.queue_ids() {
-            let is_unused = self.groups.get_mut(queue.group).live_words() == 0;
-            let take =
-                |it: &mut Queue| if is_unused { it.take_first() } else { it.take_emptiest(1) };
-            while let Some(segment) = self.groups.change(queue, take) {
+        for group in self.groups.ids() {
+            if self.groups.get_mut(group).live_words() > 0 {
+                continue;
+            }
+            for kind in QueueKind::ALL {
+                while let Some(segment) = self.groups.change(group.queue(kind), Queue::take_first) {
+                    self.emptied(shared, segment);
+                }
+            }
+        }
+        let mut empty = Vec::new();
+        self.groups.queues().for_each(|queue| queue.find_sparse(1, &mut empty));
+        for sparse in empty {
+            if let Some(segment) = self.take_sparse(sparse) {
                 self.emptied(shared, segment);
             }
         }
@@ -566,18 +602,17 @@ impl RecordLog {
         self.groups.queue(queue)
     }
 
-    /// Advances the eviction scan of a queue.
+    /// Advances the eviction scan of a queue to this word of its first segment.
     #[inline]
-    pub(super) fn scan(&mut self, queue: QueueId) -> Front {
-        self.groups.change(queue, Queue::step)
+    pub(super) fn advance_scan(&mut self, shared: &StoreShared, queue: QueueId, word: u32) {
+        if let Some(segment) = self.groups.change(queue, |queue| queue.advance_to(word)) {
+            self.emptied(shared, segment);
+        }
     }
 
-    /// Takes the emptiest segment out of its queue, if its live words are fewer than `below`.
-    pub(super) fn take_emptiest(&mut self, below: u32) -> Option<NumberedSegment> {
-        let fewest = |queue| Some((self.queue(queue).fewest_live()?, queue));
-        let (_, queue) =
-            self.groups.queue_ids().filter_map(fewest).min_by_key(|&(live, _)| live)?;
-        self.groups.change(queue, |queue| queue.take_emptiest(below))
+    /// Takes a segment out of its queue, unless the eviction scan has reached it.
+    pub(super) fn take_sparse(&mut self, sparse: SparseSegment) -> Option<NumberedSegment> {
+        self.groups.change(sparse.queue(), |queue| queue.take_sparse(sparse))
     }
 
     #[inline]
@@ -599,7 +634,7 @@ impl RecordLog {
     pub(super) fn add_to(&self, figures: &mut StoreStats) {
         let counts = &self.counts;
         let item_bytes = self.live_words() * 4 + self.large_bytes + self.items * BYTES_PER_ITEM;
-        let queued: usize = self.groups.queue_ids().map(|id| self.queue(id).len()).sum();
+        let queued: usize = self.groups.queues().map(Queue::len).sum();
         figures.items += self.items as u64;
         figures.total_items += counts.total;
         figures.bytes += item_bytes as u64;

@@ -79,7 +79,10 @@ impl MissTracker {
         let bucket = self.bucket(hash);
         let mut entries = entries_of(bucket);
         let known = entries.iter().position(|&entry| is_of(entry, hash));
-        entries[..=known.unwrap_or(WAYS - 1)].rotate_right(1);
+        // `rotate_right` would call `memmove`, which costs several times as much.
+        for at in (1..WAYS).rev().filter(|&at| known.is_none_or(|known| at <= known)) {
+            entries[at] = entries[at - 1];
+        }
         entries[0] = fingerprint(hash) << REASON_BITS | reason as u16;
         bucket.store(bytemuck::cast(entries), Ordering::Relaxed);
     }

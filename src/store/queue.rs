@@ -2,9 +2,12 @@
 //! the first, oldest first.
 
 use super::arena::{SEGMENT_WORDS, Segment};
+use super::queue_id::QueueId;
 use super::record::Record;
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 /// A segment and its number.
 pub(super) type NumberedSegment = (u32, Arc<Segment>);
@@ -19,30 +22,24 @@ pub(super) struct Queue {
     cursor: u32,
 }
 
-/// A segment that is being compacted. It is no longer in its queue.
-#[derive(Debug)]
-pub(super) struct Victim {
-    pub(super) segment: NumberedSegment,
-    pub(super) cursor: u32,
+/// A segment that had few live records when it was found. It may have been evicted since.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct SparseSegment {
+    queue: QueueId,
+    number: u32,
+    generation: u32,
+    fullness: u32,
 }
 
-impl Victim {
-    pub(super) fn words_left(&self) -> usize {
-        (self.segment.1.filled() - self.cursor) as usize
+impl SparseSegment {
+    pub(super) fn queue(&self) -> QueueId {
+        self.queue
     }
-}
 
-/// Words scanned between two searches for a segment to compact.
-pub(super) const VICTIM_SEARCH_WORDS: usize = SEGMENT_WORDS / 8;
-
-/// The result of one step of the eviction scan.
-pub(super) enum Front {
-    /// The record in this segment at this word.
-    Record(NumberedSegment, u32),
-    /// A segment that was scanned to its end, and is no longer in the queue.
-    Empty(NumberedSegment),
-    /// The queue has no segments.
-    Nothing,
+    /// Its live words, scaled to a segment of [`SEGMENT_WORDS`].
+    pub(super) fn fullness(&self) -> u32 {
+        self.fullness
+    }
 }
 
 impl Queue {
@@ -70,18 +67,23 @@ impl Queue {
         self.segments.push_back(segment);
     }
 
-    /// Advances the scan by one record, or takes out the first segment if it was scanned to its
-    /// end.
-    pub(super) fn step(&mut self) -> Front {
-        let Some((number, segment)) = self.segments.front().cloned() else {
-            return Front::Nothing;
-        };
-        if self.cursor < segment.filled() {
-            let word = self.cursor;
-            self.cursor += Record::at(&segment, word).words() as u32;
-            return Front::Record((number, segment), word);
-        }
-        self.take_first().map_or(Front::Nothing, Front::Empty)
+    /// The first segment, and the word at which the scan continues.
+    #[inline]
+    pub(super) fn front(&self) -> Option<(NumberedSegment, u32)> {
+        Some((self.segments.front()?.clone(), self.cursor))
+    }
+
+    /// Words of the first segment that were not scanned yet.
+    #[inline]
+    pub(super) fn front_words(&self) -> usize {
+        self.segments.front().map_or(0, |(_, segment)| (segment.filled() - self.cursor) as usize)
+    }
+
+    /// Advances the scan to this word of the first segment, and takes the segment out if that is its end.
+    #[inline]
+    pub(super) fn advance_to(&mut self, word: u32) -> Option<NumberedSegment> {
+        self.cursor = word;
+        if self.front_words() == 0 { self.take_first() } else { None }
     }
 
     /// Takes out the first segment, which must have no live records.
@@ -93,10 +95,29 @@ impl Queue {
         Some(first)
     }
 
-    /// Takes out the segment with the smallest live part, if its live words are fewer than `below`.
-    pub(super) fn take_emptiest(&mut self, below: u32) -> Option<NumberedSegment> {
-        let (at, live) = self.emptiest()?;
-        if live >= below {
+    /// Adds the segments whose [fullness](SparseSegment::fullness) is less than `below`. One without dead
+    /// records is left out: its copy might be no fuller, and would be compacted again without end.
+    pub(super) fn find_sparse(&self, below: u32, found: &mut Vec<SparseSegment>) {
+        self.segments.range(self.removable()).for_each(|(number, segment)| {
+            let scaled = segment.live() as usize * SEGMENT_WORDS;
+            if scaled < below as usize * segment.words.len()
+                && segment.live() < segment.filled().max(1)
+            {
+                found.push(SparseSegment {
+                    queue: segment.queue(),
+                    number: *number,
+                    generation: segment.generation.load(Ordering::Relaxed),
+                    fullness: (scaled / segment.words.len()) as u32,
+                });
+            }
+        });
+    }
+
+    /// Takes out a segment, unless the scan has reached it since it was found.
+    pub(super) fn take_sparse(&mut self, sparse: SparseSegment) -> Option<NumberedSegment> {
+        let at = self.segments.iter().position(|(number, _)| *number == sparse.number)?;
+        let generation = self.segments[at].1.generation.load(Ordering::Relaxed);
+        if generation != sparse.generation || !self.removable().contains(&at) {
             return None;
         }
         let segment = self.segments.remove(at)?;
@@ -104,31 +125,18 @@ impl Queue {
         Some(segment)
     }
 
-    /// The live words of the segment with the smallest live part, scaled to a segment of
-    /// [`SEGMENT_WORDS`].
-    pub(super) fn fewest_live(&self) -> Option<u32> {
-        self.emptiest().map(|(_, live)| live)
+    /// All segments but the last, which is being filled, and the first while it is being scanned.
+    fn removable(&self) -> Range<usize> {
+        let last = self.segments.len().saturating_sub(1);
+        usize::from(self.cursor > 0).min(last)..last
     }
 
-    /// The segment with the smallest live part. The last segment is excluded because it is being
-    /// filled, and the first while it is being scanned. So is one without dead records: its copy might
-    /// be no fuller, and would be compacted again without end.
-    fn emptiest(&self) -> Option<(usize, u32)> {
-        let last = self.segments.len().checked_sub(1)?;
-        let first = usize::from(self.cursor > 0);
-        let middle = self.segments.iter().enumerate().take(last).skip(first);
-        let middle = middle.filter(|(_, (_, it))| it.live() < it.filled().max(1));
-        let scaled = |segment: &Segment| {
-            (segment.live() as usize * SEGMENT_WORDS / segment.words.len()) as u32
-        };
-        middle.map(|(at, (_, segment))| (at, scaled(segment))).min_by_key(|&(_, live)| live)
-    }
-
-    /// About when the next record of the scan was appended. A segment that is scanned to its end counts
-    /// as the oldest of all, because it can be freed at no cost.
-    pub(super) fn front_appended_at(&self) -> Option<u64> {
+    /// About when the record was appended that is this many words ahead of the scan, or the last one of the
+    /// first segment if that comes sooner.
+    #[inline]
+    pub(super) fn appended_at(&self, words_ahead: usize) -> Option<u64> {
         let (_, segment) = self.segments.front()?;
-        Some(if self.cursor < segment.filled() { segment.appended_at(self.cursor) } else { 0 })
+        Some(segment.appended_at(self.cursor + words_ahead.min(self.front_words()) as u32))
     }
 
     /// Whether the scan can take a step without coming to a record that `is_needed`.

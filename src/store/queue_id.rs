@@ -3,7 +3,7 @@
 use ringcached_namespace::NamespaceId;
 
 /// One queue of a stripe.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct QueueId {
     pub(super) group: GroupId,
     pub(super) kind: QueueKind,
@@ -15,7 +15,7 @@ impl QueueId {
 }
 
 /// The queues of a group.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub(super) enum QueueKind {
     /// New items.
@@ -32,7 +32,7 @@ impl QueueKind {
 
 /// One of the two groups of a namespace. The spare one has the replicas, if the namespace does not ask
 /// for all copies. Its own group has everything else.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct GroupId(u8);
 
 impl GroupId {

@@ -19,11 +19,12 @@
 //! exactly as much.
 
 use super::arena::{SEGMENT_BYTES, SEGMENT_WORDS, SMALL_SEGMENT_WORDS};
-use super::eviction_scan::{EvictionScan, ReclaimStep, queue_with_garbage};
-use super::log::{LiveRecord, RecordLog, SEGMENTS_BYTES_MIN};
-use super::queue::{NumberedSegment, VICTIM_SEARCH_WORDS, Victim};
+use super::compaction::Compactor;
+use super::eviction_order::{EvictionPlan, EvictionRun};
+use super::eviction_scan::{EvictionScan, ScanProgress, queue_with_garbage};
+use super::log::{RecordLog, SEGMENTS_BYTES_MIN};
+use super::queue::NumberedSegment;
 use super::queue_id::{GroupId, QueueId};
-use super::record::Record;
 use super::shared::StoreShared;
 use ringcached_protocol::item::Timestamp;
 
@@ -39,17 +40,13 @@ const TOMBSTONES_PART: usize = 20;
 /// takes the next tombstones.
 const TOMBSTONE_SEGMENTS_MIN: usize = 2;
 
-/// Segments are compacted while more than this part of all words is dead (1 / 8). Only segments
-/// less than three quarters live qualify: copying more would cost more than it frees.
-const DEAD_PART: usize = 8;
-const WORTH_COPYING: u32 = SEGMENT_WORDS as u32 / 4 * 3;
-
 /// Dead words that a stripe may have while memory is free. Up to this number, or up to half of its
 /// words if that is more, it takes new segments instead of compacting.
 const DEAD_WORDS_FREE: usize = 2 * SEGMENT_WORDS;
 
-/// Words of one queue that are scanned before the next is chosen, because a choice looks at all groups.
-const RUN_WORDS: usize = 1 << 11;
+/// Small writes leave their part of the scan to a later one until this many words are due, because each step
+/// has a fixed cost. A step of this size takes about ten microseconds for small items.
+const STEP_WORDS: usize = 1 << 11;
 
 /// Words scanned for each word written.
 const SCANNED_PER_WRITTEN_WORD: usize = 3;
@@ -71,16 +68,17 @@ const SHED_WORDS: usize = SEGMENT_WORDS / 4;
 const FAR_OVER_BYTES: usize = 2 * SEGMENT_BYTES;
 
 /// Decides when a stripe's log has to make room, and which records are evicted or copied for it.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Reclaimer {
-    victim: Option<Victim>,
-    /// Words scanned since the last search for a segment to compact.
-    scanned_words: usize,
+    compactor: Compactor,
+    /// Words that recent writes have left to be scanned.
+    words_due: usize,
     /// While the stripe exceeds its share, each search for room continues the last one, until a segment
     /// is freed. Otherwise each search would keep all records.
     scan: EvictionScan,
-    /// The queue that is being scanned, and the words left until the next one is chosen.
-    run: Option<(QueueId, usize)>,
+    plan: EvictionPlan,
+    /// What is left of the plan's current run.
+    run: Option<EvictionRun>,
     debt: Option<EvictionDebt>,
 }
 
@@ -102,17 +100,16 @@ enum ReclaimReason {
     Fragmented,
 }
 
-impl Reclaimer {
-    pub(super) fn new() -> Self {
-        Self {
-            victim: None,
-            scanned_words: VICTIM_SEARCH_WORDS,
-            scan: EvictionScan::default(),
-            run: None,
-            debt: None,
-        }
-    }
+/// The result of one step of eviction or compaction.
+#[derive(PartialEq, Eq)]
+enum ReclaimStep {
+    /// This many words were scanned.
+    Scanned(usize),
+    /// There is nothing to scan, or nothing may be evicted.
+    Stuck,
+}
 
+impl Reclaimer {
     /// Returns a segment of the queue with room for a record of this length. It evicts or compacts
     /// if necessary, and returns none if nothing may be evicted.
     pub(super) fn segment_with_room(
@@ -173,7 +170,8 @@ impl Reclaimer {
                     return None;
                 }
             } else if self.has_many_dead(log)
-                && self.step(log, shared, ReclaimReason::Fragmented, now) != ReclaimStep::Stuck
+                && self.step(log, shared, ReclaimReason::Fragmented, STEP_WORDS, now)
+                    != ReclaimStep::Stuck
             {
                 continue;
             }
@@ -204,7 +202,7 @@ impl Reclaimer {
         if self.should_give_up(shared, rescue_limit) {
             return ReclaimStep::Stuck;
         }
-        self.step(log, shared, ReclaimReason::Full, now)
+        self.step(log, shared, ReclaimReason::Full, STEP_WORDS, now)
     }
 
     /// Leaves it to the other stripes to evict what a write takes beyond its namespace's maximum.
@@ -264,7 +262,7 @@ impl Reclaimer {
                 self.scan.begin_search();
                 continue;
             }
-            match self.step(log, shared, ReclaimReason::Full, now) {
+            match self.step(log, shared, ReclaimReason::Full, 0, now) {
                 ReclaimStep::Scanned(scanned) => words += scanned,
                 ReclaimStep::Stuck => break,
             }
@@ -290,7 +288,8 @@ impl Reclaimer {
                 return bytes;
             }
             if !log.give_back_spare(shared)
-                && self.step(log, shared, ReclaimReason::Full, now) == ReclaimStep::Stuck
+                && self.step(log, shared, ReclaimReason::Full, STEP_WORDS, now)
+                    == ReclaimStep::Stuck
             {
                 break;
             }
@@ -306,19 +305,13 @@ impl Reclaimer {
 
     /// Whether a segment is being compacted, and so is in none of the log's queues.
     pub(super) fn is_compacting(&self) -> bool {
-        self.victim.is_some()
+        self.compactor.has_victim()
     }
 
     /// Whether the stripe has too many dead records to take more memory, even if some is free.
     fn has_many_dead(&self, log: &RecordLog) -> bool {
         let free = if log.is_small() { 2 * SMALL_SEGMENT_WORDS } else { DEAD_WORDS_FREE };
-        self.dead_words(log) > log.live_words().max(free)
-    }
-
-    /// Words of dead records.
-    fn dead_words(&self, log: &RecordLog) -> usize {
-        let filled = log.queued_words() + self.victim.as_ref().map_or(0, Victim::words_left);
-        filled.saturating_sub(log.live_words())
+        self.compactor.dead_words(log) > log.live_words().max(free)
     }
 
     /// Scans ahead of need, in proportion to the words written.
@@ -332,6 +325,11 @@ impl Reclaimer {
         if log.has_spare() {
             return;
         }
+        self.words_due += words * SCANNED_PER_WRITTEN_WORD;
+        if self.words_due < STEP_WORDS {
+            return;
+        }
+        let mut words_due = std::mem::take(&mut self.words_due);
         let reason = if is_full(log, shared) {
             ReclaimReason::Full
         } else if self.has_many_dead(log) {
@@ -339,14 +337,10 @@ impl Reclaimer {
         } else {
             return;
         };
-        let mut words_due = words * SCANNED_PER_WRITTEN_WORD;
         while words_due > 0 && !log.has_spare() {
-            match self.step(log, shared, reason, now) {
+            match self.step(log, shared, reason, words_due, now) {
                 ReclaimStep::Scanned(words) => words_due = words_due.saturating_sub(words.max(1)),
-                ReclaimStep::Stuck => {
-                    self.scanned_words += words;
-                    return;
-                }
+                ReclaimStep::Stuck => return self.compactor.note_scanned(words_due),
             }
         }
     }
@@ -365,150 +359,110 @@ impl Reclaimer {
                 self.scan.begin_search();
                 continue;
             }
-            match self.step(log, shared, ReclaimReason::Full, now) {
+            match self.step(log, shared, ReclaimReason::Full, words_due, now) {
                 ReclaimStep::Scanned(words) => words_due = words_due.saturating_sub(words.max(1)),
                 ReclaimStep::Stuck => return,
             }
         }
     }
 
-    /// Evicts, keeps or copies one record.
+    /// Evicts, keeps or copies records of up to about `words` words, and at least one.
     fn step(
         &mut self,
         log: &mut RecordLog,
         shared: &StoreShared,
         reason: ReclaimReason,
+        words: usize,
         now: Timestamp,
     ) -> ReclaimStep {
-        if self.victim.is_none() {
-            self.choose_victim(log, shared);
-        }
-        match self.victim.take() {
-            Some(victim) => self.compact(log, shared, victim, now),
-            None if reason == ReclaimReason::Full => self.scan_oldest(log, shared, now),
-            None => ReclaimStep::Stuck,
-        }
+        let scanned = match self.compactor.step(log, shared, words, now) {
+            None if reason == ReclaimReason::Full => self
+                .scan_oldest(log, shared, words, now)
+                .map(|progress| progress.segment_words)
+                .inspect(|&words| self.compactor.note_scanned(words)),
+            compacted => compacted,
+        };
+        scanned.map_or(ReclaimStep::Stuck, ReclaimStep::Scanned)
     }
 
-    /// Searches for a segment to compact, at most once for every [`VICTIM_SEARCH_WORDS`] words
-    /// scanned.
-    fn choose_victim(&mut self, log: &mut RecordLog, shared: &StoreShared) {
-        if shared.evicts && self.scanned_words < VICTIM_SEARCH_WORDS.min(log.live_words() / 8) {
-            return;
-        }
-        self.scanned_words = 0;
-        if self.dead_words(log) <= log.queued_words() / DEAD_PART {
-            return;
-        }
-        let segment = log.take_emptiest(WORTH_COPYING);
-        self.victim = segment.map(|segment| Victim { segment, cursor: 0 });
-    }
-
-    fn compact(
-        &mut self,
-        log: &mut RecordLog,
-        shared: &StoreShared,
-        mut victim: Victim,
-        now: Timestamp,
-    ) -> ReclaimStep {
-        let (number, segment) = victim.segment.clone();
-        if victim.cursor >= segment.filled() || segment.live() == 0 {
-            log.emptied(shared, (number, segment));
-            // Search for the next one at once: others may be as empty.
-            self.scanned_words = VICTIM_SEARCH_WORDS;
-            return ReclaimStep::Scanned(0);
-        }
-        let words = Record::at(&segment, victim.cursor).words();
-        if let Some(live) = LiveRecord::at(shared, number, &segment, victim.cursor) {
-            if shared.is_removable(live.record, now) {
-                log.remove_expired(shared, live.hash, live.place, live.record);
-            } else {
-                // The crawler may have passed the segment that it moves to.
-                let home = log.home_of(shared, live);
-                log.relocate(shared, live, home.queue(segment.queue().kind), live.record.uses());
-            }
-        }
-        victim.cursor += words as u32;
-        self.victim = Some(victim);
-        ReclaimStep::Scanned(words)
-    }
-
-    /// Considers the oldest record for eviction, in the queue that exceeds its part.
+    /// Considers the oldest records for eviction, in the queue that exceeds its part.
     fn scan_oldest(
         &mut self,
         log: &mut RecordLog,
         shared: &StoreShared,
+        words: usize,
         now: Timestamp,
-    ) -> ReclaimStep {
-        let all = log.queued_words();
+    ) -> Option<ScanProgress> {
+        let tombstones = log.queue(QueueId::TOMBSTONES);
+        let tombstone = EvictionRun::of_one_record(QueueId::TOMBSTONES);
         if !shared.evicts {
             // Only tombstones make room: losing one is better than refusing a write.
-            return if log.queue(QueueId::TOMBSTONES).len() >= TOMBSTONE_SEGMENTS_MIN {
-                self.scan_queue(log, QueueId::TOMBSTONES, shared, now)
-            } else {
-                ReclaimStep::Stuck
-            };
+            let has_enough = tombstones.len() >= TOMBSTONE_SEGMENTS_MIN;
+            return self.scan.step(log, has_enough.then_some(tombstone)?, shared, now);
         }
-        let memory = all + log.large_bytes() / 4;
-        if log.queue(QueueId::TOMBSTONES).words() > memory / TOMBSTONES_PART {
-            match self.scan_queue(log, QueueId::TOMBSTONES, shared, now) {
-                ReclaimStep::Stuck => {}
-                scanned @ ReclaimStep::Scanned(_) => return scanned,
-            }
+        let tombstone_words = tombstones.words();
+        let kept_words = (log.queued_words() + log.large_bytes() / 4) / TOMBSTONES_PART;
+        if tombstone_words > kept_words {
+            let words = words.min(tombstone_words - kept_words);
+            return self.scan.step(log, EvictionRun { words, ..tombstone }, shared, now);
         }
-        let Some(queue) = self.next_queue(log, shared) else {
+        let Some(run) = self.next_run(log, shared, now) else {
             shared.memory.note_protected(log.stripe());
             // Protected records are never scanned, so only compaction frees the dead ones among them.
-            self.scanned_words += VICTIM_SEARCH_WORDS / 16;
-            return if may_borrow(shared)
-                && log.groups().live_words() > log.queue(QueueId::TOMBSTONES).words()
-            {
-                ReclaimStep::Stuck
+            self.compactor.note_scanned(STEP_WORDS);
+            let leaves_it_to_others = may_borrow(shared) && log.live_words() > tombstone_words;
+            return if leaves_it_to_others {
+                None
             } else {
-                self.scan_queue(log, QueueId::TOMBSTONES, shared, now)
+                self.scan.step(log, tombstone, shared, now)
             };
         };
-        // Flushed items must not push the new ones of their namespace out of its minimum.
-        let has_min = log.retention().quota(queue.group).min > 0;
-        let garbage = has_min.then(|| queue_with_garbage(log, shared, queue.group, now)).flatten();
-        let large_bytes = log.large_bytes();
-        let step = self.scan_queue(log, garbage.unwrap_or(queue), shared, now);
-        if let (Some((_, left)), ReclaimStep::Scanned(words)) = (&mut self.run, &step) {
-            *left = left.saturating_sub(words + (large_bytes - log.large_bytes()) / 4);
-        }
-        step
+        let part = EvictionRun { words: words.min(run.words), ..run };
+        let progress = self.scan.step(log, part, shared, now)?;
+        self.plan.note_scanned(progress.segment_words);
+        self.run = (progress.words < run.words)
+            .then(|| EvictionRun { words: run.words - progress.words, ..run });
+        Some(progress)
     }
 
-    /// The queue of items that has to make room for the store, if any may.
-    fn next_queue(&mut self, log: &RecordLog, shared: &StoreShared) -> Option<QueueId> {
-        if let Some((queue, 1..)) = self.run
-            && log.queue(queue).len() > 0
-            && !log.retention().protects(queue.group, &shared.usage)
-        {
-            return Some(queue);
-        }
-        let order = self.scan.order(log, shared);
-        let [evictable, protected] = order.evictable_and_protected_bytes();
-        let share = shared.memory.per_stripe(shared.memory.limit());
-        // That is more than namespaces can reserve, so some other stripe has less.
-        let is_crowded = protected > share / 5 * 4 && evictable < share / UNPROTECTED_PART;
-        let queue = order.for_store().filter(|_| !is_crowded || !may_borrow(shared))?;
-        self.run = Some((queue, RUN_WORDS.min(log.queue(queue).words() / 4)));
-        Some(queue)
-    }
-
-    fn scan_queue(
+    /// The items that have to make room for the store, if any may.
+    fn next_run(
         &mut self,
-        log: &mut RecordLog,
-        queue: QueueId,
+        log: &RecordLog,
         shared: &StoreShared,
         now: Timestamp,
-    ) -> ReclaimStep {
-        let step = self.scan.step(log, queue, shared, now);
-        if let ReclaimStep::Scanned(words) = step {
-            self.scanned_words += words;
+    ) -> Option<EvictionRun> {
+        if let Some(run) = self.run.take()
+            && log.queue(run.queue).len() > 0
+            && !log.retention().protects(run.queue.group, &shared.usage)
+        {
+            return Some(run);
         }
-        step
+        let run = self
+            .plan
+            .next_run(self.scan.order(log, shared))
+            .or_else(|| self.replan(log, shared))?;
+        // Flushed items must not push the new ones of their namespace out of its minimum.
+        let group = run.queue.group;
+        let has_min = log.retention().quota(group).min > 0;
+        let garbage = has_min.then(|| queue_with_garbage(log, shared, group, now)).flatten();
+        Some(garbage.map_or(run, EvictionRun::of_one_record))
+    }
+
+    /// Makes a new plan, and returns its first run.
+    #[inline(never)]
+    fn replan(&mut self, log: &RecordLog, shared: &StoreShared) -> Option<EvictionRun> {
+        let order = self.scan.order(log, shared);
+        let survey = order.survey();
+        let share = shared.memory.per_stripe(shared.memory.limit());
+        // That is more than namespaces can reserve, so some other stripe has less.
+        let is_crowded = survey.protected_bytes > share / 5 * 4
+            && survey.evictable_bytes < share / UNPROTECTED_PART;
+        if is_crowded && may_borrow(shared) {
+            return None;
+        }
+        self.plan = order.plan(&survey);
+        self.plan.next_run(order)
     }
 }
 

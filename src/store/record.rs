@@ -412,9 +412,15 @@ impl<'a> Record<'a> {
 
     /// Copies the record to other words, with a new use count.
     pub(super) fn copy_to(&self, to: &[AtomicU32], uses: u32) {
-        for (to, from) in to.iter().zip(&self.words[..self.words()]) {
+        let copy = |(to, from): (&AtomicU32, &AtomicU32)| {
             to.store(from.load(Ordering::Relaxed), Ordering::Relaxed);
+        };
+        let (to_blocks, to_rest) = to[..self.words()].as_chunks::<16>();
+        let (blocks, rest) = self.words[..self.words()].as_chunks::<16>();
+        for (to, from) in to_blocks.iter().zip(blocks) {
+            to.iter().zip(from).for_each(copy);
         }
+        to_rest.iter().zip(rest).for_each(copy);
         let access = self.word(1) & !USES | uses;
         to[1].store(access, Ordering::Relaxed);
     }

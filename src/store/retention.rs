@@ -22,7 +22,6 @@ pub(super) struct Retention {
     /// For each slot, whether another node is its primary and is going to stay so.
     replica_slots: Arc<[bool]>,
     quotas: [Quota; NAMESPACE_IDS],
-    limits_ttls: bool,
 }
 
 /// The memory of one namespace in this store.
@@ -72,8 +71,7 @@ impl Retention {
                 },
             };
         }
-        let limits_ttls = table.list().iter().any(|it| it.policy().ttl_s_max.is_some());
-        Self { table, replica_slots, quotas, limits_ttls }
+        Self { table, replica_slots, quotas }
     }
 
     pub(super) fn table(&self) -> &NamespaceTable {
@@ -89,24 +87,16 @@ impl Retention {
         self.replica_slots.get(slot) == Some(&true)
     }
 
-    /// Whether all items but the locks belong in one group.
     #[inline]
-    pub(super) fn is_plain(&self) -> bool {
-        !self.table.has_prefixes() && self.replica_slots.is_empty()
+    pub(super) fn namespace_of(&self, key: Key<'_>, flags: u32) -> NamespaceId {
+        self.table.of_item(key.bytes(), flags)
     }
 
     /// The group of an item.
     #[inline]
-    pub(super) fn group_of(
-        &self,
-        key: Key<'_>,
-        flags: u32,
-        slot: impl FnOnce() -> usize,
-    ) -> GroupId {
-        let namespace = self.table.of_item(key.bytes(), flags);
-        let is_spare = !self.replica_slots.is_empty()
-            && self.table.policy(namespace).copies != Copies::All
-            && self.is_replica_of(slot());
+    pub(super) fn group_of(&self, namespace: NamespaceId, slot: usize) -> GroupId {
+        let is_spare =
+            self.is_replica_of(slot) && self.table.policy(namespace).copies != Copies::All;
         if is_spare { GroupId::of(namespace).spare() } else { GroupId::of(namespace) }
     }
 
@@ -134,15 +124,15 @@ impl Retention {
         groups.filter(|&group| self.quota(group).max.is_some_and(|max| usage.of(group) > max))
     }
 
+    /// Cuts an expiry that an item is given now to what its namespace allows.
     #[inline]
-    pub(super) fn limits_ttls(&self) -> bool {
-        self.limits_ttls
-    }
-
-    /// The latest expiry that an item may be given now.
-    #[inline]
-    pub(super) fn latest_expiry(&self, key: Key<'_>, flags: u32, now: Timestamp) -> Expiry {
-        let ttl_s_max = self.table.policy(self.table.of_item(key.bytes(), flags)).ttl_s_max;
-        ttl_s_max.map_or(Expiry::Never, |ttl_s| Expiry::after(ttl_s, now))
+    pub(super) fn limit_expiry(
+        &self,
+        namespace: NamespaceId,
+        expiry: Expiry,
+        now: Timestamp,
+    ) -> Expiry {
+        let latest = self.table.policy(namespace).ttl_s_max.map(|ttl_s| Expiry::after(ttl_s, now));
+        latest.filter(|latest| latest.is_before(expiry)).unwrap_or(expiry)
     }
 }

@@ -21,7 +21,7 @@ use super::record::{INLINE_VALUE_BYTES_MAX, NewRecord, Payload, Record};
 use super::retention::Retention;
 use super::shared::StoreShared;
 use super::trim::Trim;
-use ringcached_namespace::WhenFull;
+use ringcached_namespace::{NamespaceId, WhenFull};
 use ringcached_protocol::item::{
     Effect, ExistingItem, Expiry, HashedKey, ItemDraft, LOCK_FLAGS, Meta, NewValue, Op, Outcome,
     RecacheState, ReplicatedBody, ReplicatedItem, StoreMode, StoreOp, Timestamp,
@@ -59,6 +59,16 @@ pub(super) struct StoreRequest<'a> {
     pub(super) is_copy: bool,
 }
 
+/// A draft with all that the stripe has worked out for it.
+struct PreparedItem<'a> {
+    draft: &'a ItemDraft<'a>,
+    value: &'a [u8],
+    /// That of the draft, or the latest that the namespace allows.
+    expiry: Expiry,
+    version: Version,
+    namespace: NamespaceId,
+}
+
 impl Stripe {
     /// Creates an empty stripe.
     pub(super) fn new(number: u32, config: &StoreConfig, retention: Arc<Retention>) -> Self {
@@ -67,7 +77,7 @@ impl Stripe {
             item_bytes_max: config.item_bytes_max,
             clock: VersionClock::new(config.node),
             log: RecordLog::new(number, retention),
-            reclaimer: Reclaimer::new(),
+            reclaimer: Reclaimer::default(),
             scratch: Vec::new(),
         }
     }
@@ -80,17 +90,16 @@ impl Stripe {
         op: &Op<'_>,
         visit: impl FnOnce(Outcome, Option<&StoredItem<'_>>) -> R,
     ) -> R {
-        let present = self.find(shared, request, matches!(op, Op::Arithmetic(_)));
+        let entry = shared.index.place(request.key.hash);
+        let is_numeric = matches!(op, Op::Arithmetic(_));
+        let present = entry.and_then(|place| self.item_at(shared, request, place, is_numeric));
         if let Op::Store(StoreOp { mode: StoreMode::Import, compare, .. }) = *op
             && let Some(refusal) =
                 shared.import_refusal(request.key, Version(compare.unwrap_or_default()))
         {
             return visit(refusal, None);
         }
-        let mut ruling = decide(op, present.as_ref().map(|present| &present.old), request.now);
-        if self.log.retention().limits_ttls() {
-            self.limit_ttl(request, present.as_ref(), &mut ruling.effect);
-        }
+        let ruling = decide(op, present.as_ref().map(|present| &present.old), request.now);
         match ruling.effect {
             Effect::Leave | Effect::Remove
                 if shared.keeps_tombstones()
@@ -105,7 +114,7 @@ impl Stripe {
                 let version = self.clock.next_version(shared.version_time(request.now), |least| {
                     shared.grant_counts(least)
                 });
-                match self.write_tombstone(shared, request, version) {
+                match self.write_tombstone(shared, request, entry, version) {
                     Some(Written { segment, word }) => {
                         visit(ruling.outcome, Some(&shared.stored_item(Record::at(&segment, word))))
                     }
@@ -121,14 +130,14 @@ impl Stripe {
                 visit(ruling.outcome, None)
             }
             Effect::Amend { expiry, recache: lease } => {
-                let ends_sooner = |it: &ExistingRecord| expiry.is_before(it.old.meta.expiry);
-                let present = match present {
-                    Some(present) if shared.keeps_tombstones() && ends_sooner(&present) => {
-                        self.shorten_life(shared, request, &present, expiry, lease)
-                    }
-                    present => self.amend(shared, request, present, expiry, lease),
-                };
+                let present = present.and_then(|it| self.touch(shared, request, it, expiry, lease));
                 show(shared, present.as_ref(), request, op, ruling.outcome, visit)
+            }
+            Effect::Write(_)
+                if present.is_none()
+                    && self.collides_with_protected(shared, request.key, entry) =>
+            {
+                visit(Outcome::NoRoom, None)
             }
             Effect::Write(draft) => match self.write(shared, request, present.as_ref(), &draft) {
                 Ok(written) => {
@@ -145,35 +154,41 @@ impl Stripe {
         }
     }
 
-    /// Cuts the expiry that an operation gives its item to what the namespace allows.
-    #[inline(never)]
-    fn limit_ttl(
-        &self,
+    /// Changes the expiry and the recache state of an item, as a client has asked.
+    fn touch(
+        &mut self,
+        shared: &StoreShared,
         request: StoreRequest<'_>,
-        present: Option<&ExistingRecord>,
-        effect: &mut Effect<'_>,
-    ) {
-        let (expiry, flags) = match (effect, present) {
-            (Effect::Write(draft), _) => (&mut draft.expiry, draft.flags),
-            (Effect::Amend { expiry, .. }, Some(present)) if *expiry != present.old.meta.expiry => {
-                (expiry, present.old.meta.flags)
-            }
-            _ => return,
-        };
-        let latest = self.log.retention().latest_expiry(request.key.key, flags, request.now);
-        if latest.is_before(*expiry) {
-            *expiry = latest;
+        present: ExistingRecord,
+        mut expiry: Expiry,
+        lease: RecacheState,
+    ) -> Option<ExistingRecord> {
+        let old = present.old.meta;
+        if expiry != old.expiry {
+            let retention = self.log.retention();
+            let namespace = retention.namespace_of(request.key.key, old.flags);
+            expiry = retention.limit_expiry(namespace, expiry, request.now);
+        }
+        if shared.keeps_tombstones() && expiry.is_before(old.expiry) {
+            self.shorten_life(shared, request, &present, expiry, lease)
+        } else {
+            self.amend(shared, request, Some(present), expiry, lease)
         }
     }
 
     /// The item of a key. An expired or flushed one is removed.
-    fn find(
+    fn find(&mut self, shared: &StoreShared, request: StoreRequest<'_>) -> Option<ExistingRecord> {
+        self.item_at(shared, request, shared.index.place(request.key.hash)?, false)
+    }
+
+    /// Like [`Stripe::find`], for a key whose index entry points to `place`.
+    fn item_at(
         &mut self,
         shared: &StoreShared,
         StoreRequest { key: HashedKey { key, hash }, now, .. }: StoreRequest<'_>,
+        place: Place,
         numeric: bool,
     ) -> Option<ExistingRecord> {
-        let place = shared.index.place(hash)?;
         let segment = shared.arena.segment(place.segment)?;
         let record = Record::at(&segment, place.word);
         if !record.has_key(key) {
@@ -219,9 +234,11 @@ impl Stripe {
         let draft = ItemDraft { flags, expiry, cas: Some(cas), lease, value: NewValue::Kept };
         let mut buffer = Vec::new();
         let value = compose(shared, Some(present.place), draft.value, &mut buffer);
-        if self.write_value(shared, request, Some(present), &draft, value, version).is_err() {
+        let namespace = self.log.retention().namespace_of(request.key.key, flags);
+        let item = PreparedItem { draft: &draft, value, expiry, version, namespace };
+        if self.write_value(shared, request, Some(present), &item).is_err() {
             // There is no room for the longer record, and the search for it may have moved the old one.
-            let present = self.find(shared, request, false);
+            let present = self.find(shared, request);
             return self.amend(shared, request, present, expiry, lease);
         }
         Some(ExistingRecord { place: shared.index.place(request.key.hash)?, ..*present })
@@ -273,10 +290,13 @@ impl Stripe {
         };
         drop(segment);
         shared.count_moved();
+        let retention = self.log.retention();
+        let namespace = retention.namespace_of(request.key.key, meta.flags);
+        let group = retention.group_of(namespace, shared.digests.slot(request.key.hash));
         let room = self.reclaimer.segment_with_room(
             &mut self.log,
             shared,
-            present.queue,
+            group.queue(present.queue.kind),
             new.words(),
             request.now,
         );
@@ -306,13 +326,16 @@ impl Stripe {
         let version = self
             .clock
             .next_version(shared.version_time(request.now), |least| shared.grant_counts(least));
+        let namespace = self.log.retention().namespace_of(request.key.key, draft.flags);
+        let expiry = self.log.retention().limit_expiry(namespace, draft.expiry, request.now);
+        let item = |value| PreparedItem { draft, value, expiry, version, namespace };
         if let NewValue::Bytes(value) = draft.value {
-            return self.write_value(shared, request, present, draft, value, version);
+            return self.write_value(shared, request, present, &item(value));
         }
         let mut scratch = std::mem::take(&mut self.scratch);
         let place = present.map(|present| present.place);
         let value = compose(shared, place, draft.value, &mut scratch);
-        let written = self.write_value(shared, request, present, draft, value, version);
+        let written = self.write_value(shared, request, present, &item(value));
         self.scratch = scratch;
         // Free a large buffer: later values may be small.
         if self.scratch.capacity() > SCRATCH_BYTES_KEPT {
@@ -326,10 +349,9 @@ impl Stripe {
         shared: &StoreShared,
         request: StoreRequest<'_>,
         present: Option<&ExistingRecord>,
-        draft: &ItemDraft<'_>,
-        value: &[u8],
-        version: Version,
+        item: &PreparedItem<'_>,
     ) -> Result<Written, Outcome> {
+        let PreparedItem { draft, value, expiry, version, namespace } = *item;
         let StoreRequest { key: HashedKey { key, hash }, now, large_value: received, .. } = request;
         let is_large = value.len() > INLINE_VALUE_BYTES_MAX;
         let len = value.len();
@@ -337,7 +359,7 @@ impl Stripe {
         let mut new = NewRecord {
             key,
             version,
-            expiry: draft.expiry,
+            expiry,
             flags: draft.flags,
             cas: draft.cas,
             recache: draft.lease,
@@ -358,10 +380,10 @@ impl Stripe {
             self.log.counts_mut().total += u64::from(same.is_none());
             return Ok(written);
         }
-        let group = self.log.retention().group_of(key, draft.flags, || shared.digests.slot(hash));
-        if present.is_none() && self.collides_with_protected(shared, request.key)
-            || self.log.retention().quota(group).max.is_some()
-                && !self.admit(shared, request, present, group, new.charge())
+        let group = self.log.retention().group_of(namespace, shared.digests.slot(hash));
+        if let Some(max) = self.log.retention().quota(group).max
+            && shared.usage.of(group) + new.charge() > max
+            && !self.admit(shared, request, present, group, new.charge())
         {
             return Err(Outcome::NoRoom);
         }
@@ -435,21 +457,22 @@ impl Stripe {
         true
     }
 
-    /// Whether a record for this key would take the index entry of another key's protected item.
+    /// Whether a record for this key would take over an index entry that points to another key's protected item.
     #[inline]
-    fn collides_with_protected(&self, shared: &StoreShared, key: HashedKey<'_>) -> bool {
-        let retention = self.log.retention();
-        let is_protected = |place: Place| {
+    fn collides_with_protected(
+        &self,
+        shared: &StoreShared,
+        key: HashedKey<'_>,
+        entry: Option<Place>,
+    ) -> bool {
+        entry.is_some_and(|place| {
             shared.arena.segment(place.segment).is_some_and(|segment| {
                 let record = Record::at(&segment, place.word);
                 !record.is_tombstone()
+                    && self.log.retention().protects(segment.queue().group, &shared.usage)
                     && !record.has_key(key.key)
-                    && retention.protects(segment.queue().group, &shared.usage)
             })
-        };
-        let may_protect =
-            self.log.groups().ids().len() > 1 || retention.quota(GroupId::DEFAULT).is_bounded;
-        may_protect && shared.index.place(key.hash).is_some_and(is_protected)
+        })
     }
 
     /// Makes room for a large value and keeps it. Returns its number, or none if there is no room.
@@ -472,9 +495,10 @@ impl Stripe {
         &mut self,
         shared: &StoreShared,
         request: StoreRequest<'_>,
+        entry: Option<Place>,
         version: Version,
     ) -> Option<Written> {
-        if self.collides_with_protected(shared, request.key) {
+        if self.collides_with_protected(shared, request.key, entry) {
             return None;
         }
         let new = NewRecord {
@@ -531,7 +555,7 @@ impl Stripe {
             (_, Some(_)) if local == Version::ZERO && may_be_replaced() => MergeOutcome::Outdated,
             (Ordering::Equal, Some(body)) if !tombstone => {
                 // The local copy has expired, but a `touch` may have extended the other one.
-                let Some(present) = self.find(shared, request, false) else {
+                let Some(present) = self.find(shared, request) else {
                     if !source.has_current_expiry {
                         return MergeOutcome::Outdated;
                     }
@@ -587,7 +611,7 @@ impl Stripe {
         request: StoreRequest<'_>,
         version: Version,
     ) -> MergeOutcome {
-        match self.write_tombstone(shared, request, version) {
+        match self.write_tombstone(shared, request, shared.index.place(request.key.hash), version) {
             Some(_) => MergeOutcome::Stored,
             None => MergeOutcome::NoRoom,
         }
@@ -621,7 +645,11 @@ impl Stripe {
         if item_bytes(request.key.bytes().len(), body.value.len()) > self.item_bytes_max {
             return MergeOutcome::NoRoom;
         }
-        let present = self.find(shared, request, false);
+        let entry = shared.index.place(request.key.hash);
+        let present = entry.and_then(|place| self.item_at(shared, request, place, false));
+        if present.is_none() && self.collides_with_protected(shared, request.key, entry) {
+            return MergeOutcome::NoRoom;
+        }
         let draft = ItemDraft {
             flags: body.flags,
             expiry: copied.expiry,
@@ -629,9 +657,14 @@ impl Stripe {
             lease: body.lease,
             value: NewValue::Bytes(body.value),
         };
-        let present = present.as_ref();
-        let version = copied.version;
-        match self.write_value(shared, request, present, &draft, body.value, version) {
+        let item = PreparedItem {
+            draft: &draft,
+            value: body.value,
+            expiry: copied.expiry,
+            version: copied.version,
+            namespace: self.log.retention().namespace_of(request.key.key, body.flags),
+        };
+        match self.write_value(shared, request, present.as_ref(), &item) {
             Ok(_) => MergeOutcome::Stored,
             Err(_) => MergeOutcome::NoRoom,
         }
@@ -656,7 +689,7 @@ impl Stripe {
     /// Removes the item that a reader found expired or flushed, unless it has changed since.
     pub(super) fn clear_expired(&mut self, shared: &StoreShared, request: StoreRequest<'_>) {
         let before = *self.log.counts_mut();
-        if self.find(shared, request, false).is_none() {
+        if self.find(shared, request).is_none() {
             let (version, is_tombstone) = shared.version_of(request.key);
             // The item is too young to be removed.
             self.log.counts_mut().reads_expired +=

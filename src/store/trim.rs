@@ -1,10 +1,16 @@
 //! Evicts from a namespace that is at its maximum, in one stripe.
 
+use super::eviction_order::EvictionRun;
 use super::eviction_scan::{EvictionScan, queue_with_garbage};
 use super::log::RecordLog;
 use super::queue_id::GroupId;
 use super::shared::StoreShared;
 use ringcached_protocol::item::Timestamp;
+
+/// A trim evicts this part of what the namespace may have in the stripe (1 / 32), up to a limit, even if it
+/// needs less. The next few writes then find room without one.
+const RUN_PART: usize = 32;
+const RUN_BYTES_MAX: usize = 16 << 10;
 
 /// How far a namespace is to be trimmed in one stripe.
 #[derive(Clone, Copy)]
@@ -43,6 +49,7 @@ impl Trim {
         let even_part = shared.memory.per_stripe(max.saturating_sub(bytes - pending_bytes));
         let kept_here = even_part.saturating_sub(pending_bytes);
         let before = log.groups().namespace_bytes(group);
+        let words = (even_part / RUN_PART).min(RUN_BYTES_MAX) / 4;
         let mut scan = EvictionScan::default();
         let mut looked_at = 0;
         let is_enough = loop {
@@ -53,12 +60,14 @@ impl Trim {
             }
             let may_evict =
                 shared.evicts && (here > kept_here || log.retention().never_evicts(group.own()));
-            let oldest = || scan.order(log, shared).for_namespace(group).filter(|_| may_evict);
-            let Some(queue) = queue_with_garbage(log, shared, group, now).or_else(oldest) else {
+            let run = if let Some(queue) = queue_with_garbage(log, shared, group, now) {
+                EvictionRun::of_one_record(queue)
+            } else if may_evict && let Some(queue) = scan.order(log, shared).for_namespace(group) {
+                EvictionRun { queue, words: words.min(log.queue(queue).words() / 2) }
+            } else {
                 break false;
             };
-            scan.step(log, queue, shared, now);
-            looked_at += 1;
+            looked_at += scan.step(log, run, shared, now).map_or(0, |it| it.records).max(1);
         };
         Trimmed { looked_at, is_enough }
     }
