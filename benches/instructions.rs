@@ -10,6 +10,7 @@ use ringcached_net::{ConnectionHandler, Next, Output};
 use ringcached_node::Settings;
 use ringcached_node::testing::{Session, Shared, SharedView};
 use ringcached_protocol::item::Timestamp;
+use ringcached_random::Random;
 use ringcached_ring::{Batch, Layout, Node, NodeId, Ring};
 use ringcached_store::{Store, StoreConfig};
 use std::hint::black_box;
@@ -77,6 +78,8 @@ fn serve(case: &str, count: usize, namespaces: usize) {
         "mg16" => (16, |key| [b"mg ", key, b" v\r\n"].concat()),
         "set16" => (16, set),
         "get100" => (BATCH, |keys| [b"get", keys, b"\r\n"].concat()),
+        "evict16" => return requests_when_full(single_node(namespaces), count, write_new_key),
+        "churn16" => return requests_when_full(single_node(namespaces), count, use_skewed_key),
         _ => exit_with_error("no such case", case),
     };
     requests(single_node(namespaces), count, depth, write);
@@ -105,9 +108,7 @@ const ITEMS: usize = 1000;
 /// Answers requests in batches of `depth` and discards the answers. A depth of [`BATCH`] means multigets.
 /// All requests are written beforehand.
 fn requests(node: Shared, count: usize, depth: usize, write: WriteRequest) {
-    let names: Vec<Vec<u8>> = (0..ITEMS)
-        .map(|item| format!("{}{item:04}", prefix(item % NAMESPACES)).into_bytes())
-        .collect();
+    let names: Vec<Vec<u8>> = (0..ITEMS).map(|item| name(item).into_bytes()).collect();
     let mut session = Session::new(&Arc::new(node), 0);
     let mut out = Output::default();
     for name in &names {
@@ -126,12 +127,51 @@ fn requests(node: Shared, count: usize, depth: usize, write: WriteRequest) {
     }
 }
 
+/// Answers requests in batches of 16, after enough others to fill the memory more than once.
+fn requests_when_full(node: Shared, count: usize, write: fn(&mut Random) -> Vec<u8>) {
+    const DEPTH: usize = 16;
+    const WARM_UP: usize = 150_000;
+    let mut random = Random::new(1);
+    let batch = |_| [(); DEPTH].map(|()| write(&mut random)).concat();
+    let texts: Vec<Vec<u8>> = (0..(WARM_UP + LOOKUPS_MAX) / DEPTH).map(batch).collect();
+    let mut session = Session::new(&Arc::new(node), 0);
+    let mut out = Output::default();
+    for text in &texts[..(WARM_UP + count) / DEPTH] {
+        answer(&mut session, black_box(text), &mut out);
+    }
+}
+
+fn write_new_key(random: &mut Random) -> Vec<u8> {
+    set_any_size(&name(random.word() as u32 as usize), random)
+}
+
+/// Reads or overwrites a key. That leaves records to be promoted and compacted, as well as evicted.
+fn use_skewed_key(random: &mut Random) -> Vec<u8> {
+    let keys = 1 << (10 + random.word() % 11);
+    let key = name((random.word() % keys) as usize);
+    if random.word().is_multiple_of(3) {
+        format!("get {key}\r\n").into_bytes()
+    } else {
+        set_any_size(&key, random)
+    }
+}
+
+fn set_any_size(key: &str, random: &mut Random) -> Vec<u8> {
+    static VALUE: [u8; 2000] = [b'x'; 2000];
+    let len = 100 + random.word() as usize % 1900;
+    [format!("set {key} 0 600 {len}\r\n").as_bytes(), &VALUE[..len], b"\r\n"].concat()
+}
+
 #[inline(never)]
 fn answer(session: &mut Session, text: &[u8], out: &mut Output) {
     let progress = session.answer(text, out);
     assert!(progress.used == text.len() && progress.next == Next::Read);
     black_box(&*out);
     out.clear();
+}
+
+fn name(item: usize) -> String {
+    format!("{}{item:04}", prefix(item % NAMESPACES))
 }
 
 fn prefix(namespace: usize) -> String {
@@ -144,8 +184,9 @@ fn single_node(namespaces: usize) -> Shared {
     let layout = Layout::default();
     let ring = Ring::new(&layout, &[Node::new(NodeId(1))]).expect("within the limits");
     let config = StoreConfig {
-        memory: 64 << 20,
-        item_bytes_max: 1 << 20,
+        // That makes two stripes, each as large as those of a 1 GB node.
+        memory: 32 << 20,
+        item_bytes_max: 4 << 20,
         seed: layout.seed,
         slot_bits: layout.slot_bits,
         node: 1,

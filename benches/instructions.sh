@@ -10,8 +10,8 @@ shopt -s inherit_errexit
 cd "$(dirname "$0")/.."
 
 readonly RECORD=benches/instructions.txt
-readonly CASES=(hash_only primary owners3 view batch100 get1 get16 mg16 set16 get100
-    get1_ns get16_ns mg16_ns set16_ns get100_ns)
+readonly CASES=(hash_only primary owners3 view batch100 get1 get16 mg16 set16 get100 evict16 churn16
+    get1_ns get16_ns mg16_ns set16_ns get100_ns evict16_ns churn16_ns)
 readonly LOOKUPS=100000
 readonly MORE_PERCENT_MAX=2
 
@@ -34,12 +34,12 @@ build() {
 # instructions CASE LOOKUPS: those of a whole run, start-up included.
 instructions() {
     local output
-    if ! output=$(env CASE="$1" LOOKUPS="$2" valgrind --tool=callgrind \
-        --callgrind-out-file=/dev/null "$program" 2>&1); then
+    if ! output=$(env CASE="$1" LOOKUPS="$2" valgrind --tool=cachegrind --cache-sim=no \
+        --cachegrind-out-file=/dev/null "$program" 2>&1); then
         printf '%s\n' "$output" >&2
         return 1
     fi
-    awk '/Collected :/ { print $4; found = 1 } END { exit !found }' <<<"$output"
+    awk '/I +refs:/ { gsub(",", ""); print $4; found = 1 } END { exit !found }' <<<"$output"
 }
 
 # per_lookup CASE: what a run with lookups takes more than a run without.
