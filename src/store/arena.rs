@@ -3,6 +3,7 @@
 //! A segment holds records of any size. Space freed by one workload therefore serves any other, and
 //! value sizes cause no fragmentation.
 
+use super::pages::{PAGE_WORDS, PAGES_MAX, PagePool, Pages};
 use super::queue_id::{GroupId, QueueId, QueueKind};
 use prefetch_index::prefetch_index;
 use ringcached_protocol::item::Expiry;
@@ -11,41 +12,44 @@ use std::ops::Deref;
 use std::sync::atomic::{AtomicU8, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, RwLockReadGuard};
 
-/// Words of the largest segment. With its header a segment is 256 KiB, so the position of a record
-/// fits into 16 bits.
-pub(super) const SEGMENT_WORDS: usize = (1 << WORD_BITS) - HEAD_WORDS;
-const WORD_BITS: u32 = 16;
+/// Words of the largest segment. That is 256 KiB, so the position of a record fits into 16 bits.
+pub(super) const SEGMENT_WORDS: usize = PAGES_MAX * PAGE_WORDS;
+const WORD_BITS: u32 = SEGMENT_WORDS.ilog2();
 
-/// Words of a small segment, for stripes with few items. With its header it is 8 KiB.
-pub(super) const SMALL_SEGMENT_WORDS: usize = (1 << 11) - HEAD_WORDS;
+/// Words of a small segment, for stripes with few items.
+pub(super) const SMALL_SEGMENT_WORDS: usize = 2 * PAGE_WORDS;
 
-/// Words left for the allocator's header, so that a segment fills whole pages.
-const HEAD_WORDS: usize = 16;
-const PAGE_WORDS: usize = 1 << 10;
+/// What a segment takes beside its pages. The constant is for its reference counts and its entry in a queue.
+const HEADER_BYTES: usize = size_of::<Segment>() + size_of::<Slot>() + 64;
 
 /// Bytes of the largest segment, with its header.
-pub(super) const SEGMENT_BYTES: usize = (SEGMENT_WORDS + HEAD_WORDS) * 4;
+pub(super) const SEGMENT_BYTES: usize = SEGMENT_WORDS * 4 + HEADER_BYTES;
 
 /// Words of a segment for records of this size. The segment holds as many as fit and wastes less
 /// than a page at its end.
 pub(super) fn segment_words(record_words: usize) -> usize {
     let filled = SEGMENT_WORDS / record_words * record_words;
-    (filled + HEAD_WORDS).next_multiple_of(PAGE_WORDS) - HEAD_WORDS
+    filled.next_multiple_of(PAGE_WORDS)
 }
 
 /// Words of a segment for records of this size, in a group with this many live words. Each queue leaves
 /// about one segment unused at its two ends, and a stripe may have hundreds of queues. So their
 /// segments grow with what they hold.
 pub(super) fn proportional_segment_words(record_words: usize, live_words: usize) -> usize {
-    const WORDS_MIN: usize = 1 << 9;
     const PART: usize = 32;
+    const WASTED_PART: usize = 6;
     // The room that a record does not fit into is lost, so a segment should hold several.
     let for_records = (live_words / 8).clamp(record_words, 8 * record_words);
-    let words = for_records.max(1 << (live_words / PART).max(WORDS_MIN).ilog2());
-    if words >= SEGMENT_WORDS {
-        segment_words(record_words)
-    } else {
-        words / record_words * record_words
+    let wanted =
+        for_records.max(1 << (live_words / PART).max(PAGE_WORDS).ilog2()).min(SEGMENT_WORDS);
+    let mut records = wanted / record_words;
+    loop {
+        // Less than a page is left over, so this ends at six pages at the latest.
+        let words = (records * record_words).next_multiple_of(PAGE_WORDS);
+        if words % record_words <= words / WASTED_PART {
+            return words;
+        }
+        records += 1;
     }
 }
 
@@ -87,7 +91,7 @@ impl Place {
 /// - A segment is reused only after none of its records is in the index.
 #[derive(Debug)]
 pub(super) struct Segment {
-    pub(super) words: Box<[AtomicU32]>,
+    pub(super) words: Pages,
     /// The number of the owning stripe.
     pub(super) stripe: u32,
     /// Words written so far.
@@ -111,10 +115,9 @@ pub(super) struct Segment {
 }
 
 impl Segment {
-    fn new(stripe: u32, words: usize) -> Self {
+    fn new(stripe: u32, words: Pages) -> Self {
         Self {
-            // The system provides zeroed pages lazily: unwritten words take no resident memory.
-            words: bytemuck::zeroed_slice_box(words),
+            words,
             stripe,
             filled: AtomicU32::new(0),
             live: AtomicU32::new(0),
@@ -130,7 +133,7 @@ impl Segment {
 
     /// Bytes that the segment takes, with its header.
     pub(super) fn bytes(&self) -> usize {
-        (self.words.len() + HEAD_WORDS) * 4
+        self.words.len() * 4 + HEADER_BYTES
     }
 
     /// Whether a record of this many words still fits.
@@ -242,6 +245,7 @@ const BLOCKS: usize = (1 << 24) / BLOCK;
 pub(super) struct Arena {
     blocks: Box<[OnceLock<Box<[Slot]>>]>,
     numbers: Mutex<Numbers>,
+    pages: Arc<PagePool>,
 }
 
 /// The segment numbers in use.
@@ -274,7 +278,16 @@ impl SegmentGuard<'_> {
 
 impl Arena {
     pub(super) fn new() -> Self {
-        Self { blocks: (0..BLOCKS).map(|_| OnceLock::new()).collect(), numbers: Mutex::default() }
+        Self {
+            blocks: (0..BLOCKS).map(|_| OnceLock::new()).collect(),
+            numbers: Mutex::default(),
+            pages: PagePool::new(),
+        }
+    }
+
+    /// Sets how many freed pages stay resident, for a store with this many bytes of memory.
+    pub(super) fn limit_kept_pages(&self, store_bytes: u64) {
+        self.pages.limit(store_bytes);
     }
 
     /// Numbers handed out so far; all segments have smaller ones.
@@ -287,7 +300,7 @@ impl Arena {
         let number = self.number()?;
         let block = self.blocks[number as usize / BLOCK]
             .get_or_init(|| (0..BLOCK).map(|_| RwLock::new(None)).collect());
-        let segment = Arc::new(Segment::new(stripe, words));
+        let segment = Arc::new(Segment::new(stripe, self.pages.take(words.div_ceil(PAGE_WORDS))));
         let mut slot =
             block[number as usize % BLOCK].write().unwrap_or_else(PoisonError::into_inner);
         *slot = Some(Arc::clone(&segment));
@@ -327,7 +340,7 @@ impl Arena {
         let Some(segment) = self.segment(place.segment) else { return };
         // An ordinary load would have to finish before the segment is unlocked.
         for line in 0..LINES_PREFETCHED {
-            prefetch_index(&segment.words, place.word as usize + line * LINE_WORDS);
+            prefetch_index(&*segment.words, place.word as usize + line * LINE_WORDS);
         }
     }
 

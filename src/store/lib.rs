@@ -32,6 +32,7 @@ mod merge;
 mod misses;
 mod namespaces;
 mod overwrite;
+mod pages;
 mod pool;
 mod prefix_floors;
 mod purge;
@@ -699,6 +700,7 @@ impl Store {
     /// by step.
     pub fn limit_memory(&self, bytes: u64) {
         self.shared.pool.limit(bytes);
+        self.shared.arena.limit_kept_pages(bytes);
         self.shared.memory.set_limit(bytes);
         self.change_retention(None, None);
     }

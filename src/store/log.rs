@@ -29,8 +29,6 @@ use std::sync::Arc;
 const COPYING_PART: usize = 64;
 
 /// A stripe with fewer live words than this (64 KiB) uses small segments, of which two may be dead.
-/// They take at most a fiftieth of the smallest share, because the allocator may keep their memory
-/// after they are freed.
 const SMALL_STRIPE_WORDS: usize = 1 << 14;
 
 /// Bytes of the fewest segments that a stripe works with.

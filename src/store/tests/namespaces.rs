@@ -133,6 +133,39 @@ fn a_namespace_within_its_minimum_loses_nothing_to_bulk_writers() {
 }
 
 #[test]
+fn many_small_minimums_hold_items_that_fit_badly_into_pages() {
+    let definitions: Vec<_> = (0..64).map(|it| format!("n{it},prefix={it}:,min=352k")).collect();
+    for len in [1400, 2100, 4100, 8200, 16_400] {
+        let tenants = Tenants::new(&definitions.join(" "));
+        let items = (352 << 10) / (len as u64 + 60);
+        // The second round leaves dead records behind.
+        for len in [len, len - 8] {
+            (0..64).for_each(|it| tenants.fill(&format!("{it}:"), 0..items, len));
+            tenants.flood("bulk:", 3000);
+        }
+        let kept: u64 = (0..64).map(|it| tenants.count(&format!("{it}:"), 0..items)).sum();
+        assert_eq!(kept, 64 * items, "{len}");
+        tenants.assert_within_limit();
+    }
+}
+
+#[test]
+fn busy_and_quiet_namespaces_keep_their_items_equally_long() {
+    let tenants = Tenants::new("busy,prefix=b: quiet,prefix=q: large,prefix=l:");
+    let writers = [("b:", 1, 1000), ("q:", 50, 1000), ("l:", 400, 100_000), ("other:", 2, 500)];
+    for step in 0..80_000 {
+        for (prefix, _, len) in writers.into_iter().filter(|(_, every, _)| step % every == 0) {
+            tenants.set(prefix, step, len);
+        }
+    }
+    let steps_kept = writers.map(|(prefix, every, _)| every * tenants.count(prefix, 0..80_000));
+    assert!(
+        steps_kept.iter().all(|it| it.abs_diff(steps_kept[0]) < steps_kept[0] / 5),
+        "{steps_kept:?}"
+    );
+}
+
+#[test]
 fn an_unused_minimum_is_lent_and_what_exceeds_it_can_be_taken() {
     let tenants = Tenants::new("kept,prefix=k:,min=16m");
     tenants.flood("a:", 1000);
@@ -262,6 +295,19 @@ fn a_change_applies_to_the_items_that_are_there() {
     assert!((MIB..=2 * MIB).contains(&tenants.stats("other").bytes));
     assert_eq!(tenants.stats("default").items, tenants.count("k:", 0..15_000));
     assert!(tenants.stats("default").items > 10_000, "{:?}", tenants.stats("default"));
+}
+
+#[test]
+fn an_item_that_is_touched_after_a_change_is_protected_by_its_new_namespace() {
+    let mut tenants = Tenants::new("");
+    tenants.fill("k:", 0..5000, 1000);
+    tenants.change_to("kept,prefix=k:,min=20m");
+    let touch = Op::Touch(Expiry::after(100, tenants.cache.now));
+    for number in 0..5000 {
+        tenants.cache.apply(key("k:", number).as_bytes(), &touch);
+    }
+    tenants.fill("other:", 0..60_000, 1000);
+    assert_eq!(tenants.count("k:", 0..5000), 5000);
 }
 
 #[test]

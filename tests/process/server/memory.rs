@@ -2,6 +2,7 @@
 
 use crate::support::node::Node;
 use std::fs;
+use std::io::Write;
 
 const LIMIT_MB: u64 = 64;
 
@@ -30,6 +31,27 @@ fn large_values_of_changing_sizes_stay_within_the_limit() {
     write(1500, 3_000, 2_000);
     let taken = node.peak_kb() - empty;
     assert!(taken < LIMIT_MB * 1024 * 11 / 10, "{taken} kB are taken at -m {LIMIT_MB}");
+}
+
+#[test]
+fn memory_that_many_namespaces_give_up_is_not_kept_twice() {
+    let namespaces: Vec<_> = (0..32).map(|it| format!("--namespace n{it},prefix={it}:")).collect();
+    let node =
+        Node::start("many-namespaces", &format!("-m {LIMIT_MB} -t 2 {}", namespaces.join(" ")));
+    let mut client = node.connect();
+    let empty = node.peak_kb();
+    // Small segments fill the memory, and then have to make way for large values.
+    for (count, least) in [(16_000, 3000), (400, 200_000)] {
+        for number in 0..count {
+            let value = "x".repeat(least + number * 7919 % 3000);
+            let set =
+                format!("set {}:{number} 0 0 {} noreply\r\n{value}\r\n", number % 32, value.len());
+            client.0.get_mut().write_all(set.as_bytes()).unwrap();
+        }
+    }
+    client.ask("mn\r\n", "MN\r\n");
+    let taken = node.peak_kb() - empty;
+    assert!(taken < LIMIT_MB * 1024 * 23 / 20, "{taken} kB are taken at -m {LIMIT_MB}");
 }
 
 #[test]
