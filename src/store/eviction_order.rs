@@ -54,7 +54,8 @@ impl EvictionRun {
 #[derive(Debug, Default)]
 pub(super) struct EvictionPlan {
     /// The one on top has the current run, so its age may be out of date.
-    queues: BinaryHeap<Reverse<(u64, QueueId)>>,
+    queues: BinaryHeap<Reverse<(u64, GroupId)>>,
+    kind: QueueKind,
     tier: EvictionTier,
     is_overdue: bool,
     /// The words of segments that may still be scanned by this plan.
@@ -102,14 +103,14 @@ impl EvictionOrder<'_> {
         let mut queues = Vec::with_capacity(survey.groups);
         for (id, group) in self.groups.iter() {
             if group.queue(kind).len() > 0 && self.is_evictable_in(tier, id) {
-                queues.extend(run_appended_at(group, kind).map(|at| Reverse((at, id.queue(kind)))));
+                queues.extend(run_appended_at(group, kind).map(|at| Reverse((at, id))));
             }
         }
         // The queues must not shrink so far that the choice between small and main becomes wrong.
         let words = survey.words[tier as usize];
         let words_max = (words[kind as usize] / 4).min(words.iter().sum::<usize>() / 32).max(1);
         let words_left = words_max.min(survey.groups * PLANNED_WORDS_PER_GROUP);
-        EvictionPlan { queues: queues.into(), tier, is_overdue: self.is_overdue, words_left }
+        EvictionPlan { queues: queues.into(), kind, tier, is_overdue: self.is_overdue, words_left }
     }
 
     /// The next queue when a namespace is at its maximum.
@@ -166,15 +167,15 @@ impl EvictionPlan {
         }
         loop {
             let mut oldest = self.queues.peek_mut()?;
-            let Reverse((planned_at, queue)) = *oldest;
-            let group = order.groups.get(queue.group)?;
-            let at = run_appended_at(group, queue.kind);
-            match at.filter(|_| order.is_evictable_in(self.tier, queue.group)) {
+            let Reverse((planned_at, id)) = *oldest;
+            let group = order.groups.get(id)?;
+            let at = run_appended_at(group, self.kind);
+            match at.filter(|_| order.is_evictable_in(self.tier, id)) {
                 None => _ = PeekMut::pop(oldest),
-                Some(at) if at > planned_at => *oldest = Reverse((at, queue)),
+                Some(at) if at > planned_at => *oldest = Reverse((at, id)),
                 Some(_) => {
-                    let words = run_words(group, queue.kind).min(self.words_left);
-                    return Some(EvictionRun { queue, words });
+                    let words = run_words(group, self.kind).min(self.words_left);
+                    return Some(EvictionRun { queue: id.queue(self.kind), words });
                 }
             }
         }

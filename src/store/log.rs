@@ -467,7 +467,7 @@ impl RecordLog {
     ) -> bool {
         while let Some((_, segment)) = self.spare.last() {
             let wanted = self.next_segment_words(queue, words);
-            if segment.has_room(words) && segment.words.len().abs_diff(wanted) <= wanted / 3 {
+            if segment.has_room(words) && segment.words.len().abs_diff(wanted) <= wanted / 2 {
                 return true;
             }
             self.give_back_spare(shared);

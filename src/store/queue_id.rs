@@ -3,7 +3,7 @@
 use ringcached_namespace::NamespaceId;
 
 /// One queue of a stripe.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct QueueId {
     pub(super) group: GroupId,
     pub(super) kind: QueueKind,
@@ -15,10 +15,11 @@ impl QueueId {
 }
 
 /// The queues of a group.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[repr(u8)]
 pub(super) enum QueueKind {
     /// New items.
+    #[default]
     Small,
     /// Items that were read while in the small queue.
     Main,

@@ -80,6 +80,7 @@ pub(super) struct NewRecord<'a> {
 
 impl NewRecord<'_> {
     /// Length of the record in words.
+    #[inline]
     pub(super) fn words(&self) -> usize {
         let value = match self.payload {
             Payload::Inline(value) => value.len(),

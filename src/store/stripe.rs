@@ -381,9 +381,11 @@ impl Stripe {
             return Ok(written);
         }
         let group = self.log.retention().group_of(namespace, shared.digests.slot(hash));
+        let words = new.words();
+        let bytes = new.charge();
         if let Some(max) = self.log.retention().quota(group).max
-            && shared.usage.of(group) + new.charge() > max
-            && !self.admit(shared, request, present, group, new.charge())
+            && shared.usage.of(group) + bytes > max
+            && !self.admit(shared, request, present, group, bytes)
         {
             return Err(Outcome::NoRoom);
         }
@@ -395,7 +397,7 @@ impl Stripe {
             None => self.log.queue_for_new(group, hash),
         });
         let Some(segment) =
-            self.reclaimer.segment_with_room(&mut self.log, shared, queue, new.words(), now)
+            self.reclaimer.segment_with_room(&mut self.log, shared, queue, words, now)
         else {
             if let Payload::Large { number, .. } = new.payload {
                 self.log.free_large_value(shared, number);
