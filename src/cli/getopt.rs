@@ -4,7 +4,6 @@
 //! Grafana's Helm charts pass `"-m 8192"` as a single argument, for example. Only memcached's own
 //! options get this treatment, so a typo in one of ringcached's is still an error.
 
-use crate::serve::megabytes;
 use clap::Command;
 use ringcached_terminal::units;
 use std::ffi::{OsStr, OsString};
@@ -191,7 +190,7 @@ impl ValueSyntax {
         match self {
             Self::None | Self::Text => None,
             // Units such as `4g` and `1GiB` are ours, and mean what they say.
-            Self::Megabytes if has_unit && megabytes(text).is_ok() => None,
+            Self::Megabytes if has_unit && units::bytes(text).is_ok() => None,
             Self::Size if units::bytes(text).is_ok() => None,
             Self::Number | Self::Megabytes => atoi(text),
             Self::NumberOrZero => {

@@ -15,6 +15,7 @@ mod options;
 mod reach;
 mod ring;
 mod secret;
+mod secret_source;
 mod serve;
 mod terminal_mode;
 mod top;

@@ -45,7 +45,7 @@ pub(super) use status::{STATUS_EXIT_CODES, members, status};
 pub(super) use token::{TokenArgs, admin_token};
 pub(super) use watch::{WatchArgs, watch};
 
-use super::serve;
+use super::secret_source;
 use axum::http::Method;
 use clap::Args;
 use http::{AdminCredentials, AdminResponse};
@@ -119,7 +119,7 @@ impl AdminArgs {
     }
 
     fn credentials(&self) -> Result<AdminCredentials, CliError> {
-        let keyring = serve::secret(self.secret_file.as_deref())?;
+        let keyring = secret_source::keyring(self.secret_file.as_deref())?;
         let is_rotating = keyring.as_ref().is_some_and(|it| it.secrets().accepted().count() > 1);
         let token =
             keyring.map(|keyring| AdminTokens::of_keyring(&keyring).token(TokenScope::Full));

@@ -1,7 +1,7 @@
 //! `admin-token`: prints the token that other HTTP clients, such as `curl`, need for the admin
 //! port.
 
-use crate::serve;
+use crate::secret_source;
 use clap::Args;
 use ringcached_admin::{AdminTokens, TokenScope};
 use ringcached_terminal::{CliError, Exit, output};
@@ -26,7 +26,7 @@ pub(crate) struct TokenArgs {
 /// Prints the token and nothing else.
 pub(crate) fn admin_token(args: &TokenArgs) -> Result<Exit, CliError> {
     // The secret takes precedence over the cluster's name, as in a node that has both.
-    let tokens = match (serve::secret(args.secret_file.as_deref())?, &args.cluster) {
+    let tokens = match (secret_source::keyring(args.secret_file.as_deref())?, &args.cluster) {
         (Some(secret), _) => AdminTokens::of_keyring(&secret),
         (None, Some(name)) => AdminTokens::of_name(name),
         // An error here is clearer than a token that every node refuses.

@@ -1,7 +1,7 @@
 //! Converts the admin flags to the admin port's address and its rules for access.
 
 use super::args::{ClusterArgs, ListenOrOff, ServeArgs};
-use super::cluster::SECRET_VARIABLE;
+use crate::secret_source::SECRET_VARIABLE;
 use ringcached_admin::{ADMIN_PORT, AdminAccess, AdminListener, AdminTokens, LocalAccess};
 use ringcached_node::{PrefixListener, ServerConfig, TakenPort};
 use ringcached_terminal::CliError;

@@ -449,7 +449,7 @@ pub(crate) struct InertArgs {
 }
 
 /// Parses a memory size as memcached does: a plain number means megabytes.
-pub(crate) fn megabytes(text: &str) -> Result<u64, String> {
+fn megabytes(text: &str) -> Result<u64, String> {
     let is_plain = text.bytes().all(|byte| byte.is_ascii_digit());
     if is_plain { units::bytes(&format!("{text}m")) } else { units::bytes(text) }
 }

@@ -1,24 +1,16 @@
 //! Converts the cluster flags to a cluster configuration.
 
 use super::args::{CaModeName, ClusterArgs, ListenOrOff, ProfileName, ServeArgs};
+use crate::secret_source::SECRET_VARIABLE;
 use ringcached_node::ClusterConfig;
 use ringcached_ring::{COPIES_MAX, NODES_MAX, Node};
 use ringcached_terminal::CliError;
+use ringcached_transport::Keyring;
 use ringcached_transport::gossip::{GossipConfig, Seed};
 use ringcached_transport::peers::{CaMode, PeerCertificates, PeerFiles};
-use ringcached_transport::{Keyring, KeyringText};
 use ringcached_wire::CLUSTER_NAME_BYTES_MAX;
-use std::env;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
-
-/// Environment variable for the secret, as an alternative to a file.
-pub(crate) const SECRET_VARIABLE: &str = "RINGCACHED_SECRET";
-
-/// Environment variable for `--secret-file`, which commands read as well: those in a node's container
-/// then need no option.
-const SECRET_FILE_VARIABLE: &str = "RINGCACHED_SECRET_FILE";
 
 const NODES_BEYOND: usize = NODES_MAX + 1;
 
@@ -192,23 +184,6 @@ pub(super) fn min_nodes_for_writes(
         )),
         _ => Ok(least),
     }
-}
-
-/// The file with the cluster's secret: the one that was named, or the one in the environment.
-pub(super) fn secret_file(named: Option<&Path>) -> Option<PathBuf> {
-    let variable = env::var_os(SECRET_FILE_VARIABLE).filter(|path| !path.is_empty());
-    named.map(Path::to_owned).or(variable.map(PathBuf::from))
-}
-
-/// The cluster's secret, from the file or the environment.
-pub(crate) fn secret(file: Option<&Path>) -> Result<Option<Keyring>, CliError> {
-    let text = match (secret_file(file), env::var(SECRET_VARIABLE)) {
-        (Some(path), _) => KeyringText::read(&path),
-        (None, Ok(text)) => KeyringText::parse(&text),
-        (None, Err(env::VarError::NotPresent)) => return Ok(None),
-        (None, Err(why)) => return Err(CliError::usage(format!("{SECRET_VARIABLE}: {why}"))),
-    };
-    Ok(Some(Keyring::new(&text.map_err(CliError::usage)?)))
 }
 
 /// Opens the certificates signed by the operator's own authority, which need all three files.

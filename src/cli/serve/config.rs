@@ -11,6 +11,7 @@ use super::secrets::UsersFile;
 use crate::options::unknown_variables;
 use crate::ring::cluster::NAME_BYTES_MAX;
 use crate::ring::node_id;
+use crate::secret_source;
 use ringcached_cluster::ReadFrom;
 use ringcached_namespace::{DEFAULT_NAMESPACE, NamespaceList};
 use ringcached_net::ClientTimeouts;
@@ -73,7 +74,7 @@ impl ServePlan {
         let asked = args.port.is_some() || addresses::names_a_port(&args.listen);
         let node = node(args)?;
         // The secret is read only once, because its file may be a pipe.
-        let secret = super::cluster::secret(args.cluster.secret_file.as_deref())?;
+        let secret = secret_source::keyring(args.cluster.secret_file.as_deref())?;
         let (cluster, no_peers) = match super::cluster::config(args, node, secret.as_ref())? {
             PeerPlan::Some(cluster) => (Some(*cluster), None),
             PeerPlan::Off => (None, None),
@@ -118,7 +119,7 @@ impl ServePlan {
         if config.cluster.is_some() && secret.as_ref().is_some_and(|secret| !secret.has_seed()) {
             warnings.push(NO_SEED.to_owned());
         }
-        let secret_file = super::cluster::secret_file(args.cluster.secret_file.as_deref());
+        let secret_file = secret_source::secret_file(args.cluster.secret_file.as_deref());
         let secret_file = secret_file.zip(secret).and_then(|(path, it)| SecretFile::new(path, it));
         Ok(Self { config, admin, no_peers, users, secret_file, warnings, remarks })
     }

@@ -17,8 +17,7 @@ mod secrets;
 mod signals;
 mod users_file;
 
-pub(crate) use args::{ServeArgs, megabytes};
-pub(crate) use cluster::secret;
+pub(crate) use args::ServeArgs;
 pub(crate) use notify::report_failure;
 
 use crate::getopt::CommandLine;
