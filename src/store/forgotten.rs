@@ -127,9 +127,7 @@ impl Forgotten {
     /// Records a forgotten version without its key.
     pub fn raise(&self, slot: u32, version: Version) {
         self.raise_highest(slot, version);
-        if let Some(hints) = self.hints() {
-            hints.note_unknown_writes(slot, version, None);
-        }
+        self.note_unknown_writes(slot, version, None);
     }
 
     #[inline]
@@ -142,9 +140,7 @@ impl Forgotten {
     /// seem to be gone. That says nothing against an owner which turns out to have served all along.
     pub fn lose_history(&self, slot: u32, until: Version) {
         raise(&self.lost, slot, until);
-        if let Some(hints) = self.hints() {
-            hints.note_unknown_writes(slot, until, None);
-        }
+        self.note_unknown_writes(slot, until, None);
     }
 
     /// The version up to which the history of a slot is lost; zero if it is not.
@@ -158,8 +154,12 @@ impl Forgotten {
     pub fn inherit(&self, slot: u32, version: Version, known_to: Option<NodeId>) {
         let is_frozen = self.frozen_at.load(Ordering::Relaxed) != NOT_FROZEN;
         raise(if is_frozen { &self.later } else { &self.served }, slot, version);
+        self.note_unknown_writes(slot, version, known_to);
+    }
+
+    fn note_unknown_writes(&self, slot: u32, until: Version, known_to: Option<NodeId>) {
         if let Some(hints) = self.hints() {
-            hints.note_unknown_writes(slot, version, known_to);
+            hints.note_unknown_writes(slot, until, known_to);
         }
     }
 

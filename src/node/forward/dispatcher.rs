@@ -19,7 +19,6 @@ use ringcached_wire::{Execute, ForwardedRequest, Reply, Role};
 use smallvec::SmallVec;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
-use std::sync::atomic::Ordering;
 use std::task::Waker;
 
 /// Some calls of a batch.
@@ -155,9 +154,9 @@ impl Dispatcher {
         {
             return;
         }
-        let since_ms = cluster.in_sync_until_ms.load(Ordering::Relaxed);
+        let since = cluster.in_sync_until();
         router.shared().store.find(hash, router.now(), |key, item| {
-            if item.meta().version.unix_ms() >= since_ms {
+            if item.meta().version >= since {
                 self.offers.borrow_mut().add_unconfirmed(primary, key.bytes(), item);
             }
         });
