@@ -330,14 +330,15 @@ impl Reclaimer {
             return;
         }
         let mut words_due = std::mem::take(&mut self.words_due);
-        let reason = if is_full(log, shared) {
-            ReclaimReason::Full
-        } else if self.has_many_dead(log) {
-            ReclaimReason::Fragmented
-        } else {
-            return;
-        };
         while words_due > 0 && !log.has_spare() {
+            // A large value takes only a few words here, but its eviction may free all that is needed.
+            let reason = if is_full(log, shared) {
+                ReclaimReason::Full
+            } else if self.has_many_dead(log) {
+                ReclaimReason::Fragmented
+            } else {
+                return;
+            };
             match self.step(log, shared, reason, words_due, now) {
                 ReclaimStep::Scanned(words) => words_due = words_due.saturating_sub(words.max(1)),
                 ReclaimStep::Stuck => return self.compactor.note_scanned(words_due),
