@@ -46,9 +46,7 @@ pub(super) fn proportional_segment_words(record_words: usize, live_words: usize)
     loop {
         // Less than a page is left over, so this ends at six pages at the latest.
         let words = (records * record_words).next_multiple_of(PAGE_WORDS);
-        let wasted = words % record_words;
-        // In a tiny group, the unused end of a larger segment would waste more than all its segments do.
-        if wasted <= words / WASTED_PART || wasted * live_words <= words * words {
+        if words % record_words <= words / WASTED_PART {
             return words;
         }
         records += 1;

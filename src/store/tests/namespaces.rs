@@ -166,6 +166,18 @@ fn busy_and_quiet_namespaces_keep_their_items_equally_long() {
 }
 
 #[test]
+fn one_write_evicts_only_a_few_large_values() {
+    let tenants = Tenants::new("small,prefix=s:,min=25%");
+    tenants.fill("s:", 0..6000, 1000);
+    for number in 0..2000 {
+        let before = tenants.stats("default").evicted;
+        tenants.set("large:", number, 70_000);
+        let evicted = tenants.stats("default").evicted - before;
+        assert!(evicted <= 24, "write {number} evicted {evicted}");
+    }
+}
+
+#[test]
 fn an_unused_minimum_is_lent_and_what_exceeds_it_can_be_taken() {
     let tenants = Tenants::new("kept,prefix=k:,min=16m");
     tenants.flood("a:", 1000);
@@ -306,7 +318,7 @@ fn an_item_that_is_touched_after_a_change_is_protected_by_its_new_namespace() {
     for number in 0..5000 {
         tenants.cache.apply(key("k:", number).as_bytes(), &touch);
     }
-    tenants.fill("other:", 0..60_000, 1000);
+    tenants.flood("other:", 1000);
     assert_eq!(tenants.count("k:", 0..5000), 5000);
 }
 
