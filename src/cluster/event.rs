@@ -26,18 +26,6 @@ pub enum MemberEvent {
     },
 }
 
-impl MemberEvent {
-    /// The other node that the event is about.
-    #[must_use]
-    pub fn node(&self) -> Option<NodeId> {
-        match self {
-            Self::NodeInfo(info) => Some(info.node),
-            Self::Alive(notice) | Self::Suspect(notice) | Self::Down(notice) => Some(notice.node),
-            Self::Renewed { .. } => None,
-        }
-    }
-}
-
 /// The liveness of a node, and where the information comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LivenessNotice {
@@ -60,6 +48,8 @@ pub enum Cause {
     NoAnswer,
     /// The node's machine reports that its process has ended, so it executes nothing any more.
     ProcessEnded,
+    /// The node began to serve on the other side of a partition, and has to catch up.
+    ServedApart,
     /// Another node sent the information.
     ReportedBy(NodeId),
     /// Another process uses the same node name.
@@ -74,6 +64,9 @@ impl std::fmt::Display for Cause {
             Self::Itself => f.write_str("reported by the node itself"),
             Self::NoAnswer => f.write_str("it did not answer"),
             Self::ProcessEnded => f.write_str("its process has ended"),
+            Self::ServedApart => {
+                f.write_str("it began to serve while it was cut off, and has to catch up")
+            }
             Self::ReportedBy(node) => write!(f, "reported by node {node}"),
             Self::DuplicateName => f.write_str("another process uses its node name"),
             Self::Withdrew(why) => write!(f, "it has withdrawn, because {why}"),

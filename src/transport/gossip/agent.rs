@@ -150,9 +150,9 @@ impl Agent {
         self.detector.set_claim(claim);
     }
 
-    /// Declares a node down because its process has ended, without waiting for the failure
-    /// detector. If the node still runs, a dispute follows.
-    pub fn process_ended(&mut self, node: NodeId, generation: u64, now: Duration) {
+    /// Declares a node down without waiting for the failure detector. If the node still runs, a dispute
+    /// follows.
+    pub fn declare_down(&mut self, node: NodeId, generation: u64, now: Duration) {
         self.effects.now = now;
         let known =
             self.detector.find_member(node).filter(|known| known.identity.generation == generation);

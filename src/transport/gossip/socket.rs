@@ -6,7 +6,7 @@ use super::duplicate_id::IdInUse;
 use super::seal::{DATAGRAM_BYTES_MAX, Rejection, Seal, SealRefusal};
 use super::seeds::{Seed, SeedsFound, look_up};
 use ringcached_cluster::{MemberEvent, NodeInfo, PartitionClaim};
-use ringcached_ring::NodeId;
+use ringcached_ring::{NODES_MAX, NodeId};
 use ringcached_wire::gossip::Identity;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -18,8 +18,8 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-/// Commands of the node that may wait for the gossip task.
-const COMMANDS_MAX: usize = 64;
+/// Commands of the node that may wait for the gossip task. When a partition heals, there can be one for each member.
+const COMMANDS_MAX: usize = 2 * NODES_MAX;
 
 /// Datagrams read from the socket before timers are checked: as many as the kernel's buffer may
 /// hold after a stall.
@@ -63,7 +63,7 @@ pub enum GossipReport {
 #[derive(Debug)]
 enum GossipCommand {
     Greet(Identity),
-    Ended(NodeId, u64),
+    DeclareDown(NodeId, u64),
     Leave,
 }
 
@@ -178,9 +178,9 @@ impl Gossip {
         let _ = self.commands.try_send(GossipCommand::Greet(to));
     }
 
-    /// Reports that the process of this generation of another node has ended.
-    pub fn ended(&self, node: NodeId, generation: u64) {
-        let _ = self.commands.try_send(GossipCommand::Ended(node, generation));
+    /// Declares this generation of another node down, without waiting for the failure detector.
+    pub fn declare_down(&self, node: NodeId, generation: u64) {
+        let _ = self.commands.try_send(GossipCommand::DeclareDown(node, generation));
     }
 
     /// Tells the other nodes that this one leaves, and ends gossip.
@@ -268,8 +268,8 @@ impl<R: FnMut(GossipReport)> GossipTask<R> {
         let now = self.started.elapsed();
         match command {
             GossipCommand::Greet(to) => self.agent.greet(*to, now),
-            GossipCommand::Ended(node, generation) => {
-                self.agent.process_ended(*node, *generation, now);
+            GossipCommand::DeclareDown(node, generation) => {
+                self.agent.declare_down(*node, *generation, now);
             }
             GossipCommand::Leave => self.agent.leave(now),
         }

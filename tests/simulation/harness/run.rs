@@ -4,7 +4,7 @@ use crate::checkers::history::{Batch, History};
 use crate::harness::client::{BatchResult, Client};
 use crate::harness::cold_keys::{CREATION_ROUNDS, ColdKeys};
 use crate::harness::conditions::Conditions;
-use crate::harness::faults::{Fault, Faults, Kind};
+use crate::harness::faults::{Fault, Faults, GRACE_MS, Kind};
 use crate::harness::filler::Filler;
 use crate::harness::requests::Request;
 use crate::harness::workload::{Mix, Workload};
@@ -25,6 +25,7 @@ pub(crate) struct Plan {
     pub(crate) read_from: ReadFrom,
     /// A node that sees fewer serving nodes takes no writes.
     pub(crate) min_nodes_for_writes: usize,
+    pub(crate) grace_ms: u64,
     /// Whether only the owners of a key serve it.
     pub(crate) strict_quorum: bool,
     pub(crate) deadline_ms: u64,
@@ -43,6 +44,7 @@ impl Plan {
         write_ack: WriteAck::All,
         read_from: ReadFrom::Nearest,
         min_nodes_for_writes: 0,
+        grace_ms: GRACE_MS,
         strict_quorum: false,
         deadline_ms: 5000,
         clients: 6,

@@ -1,7 +1,7 @@
 //! The nodes, the packets and frames between them, and the clock.
 
 use crate::harness::conditions::Conditions;
-use crate::harness::faults::{GRACE_MS, Kind};
+use crate::harness::faults::Kind;
 use crate::harness::incompatible_nodes::Incompatibility;
 use crate::harness::namespaces::options_for;
 use crate::harness::run::Plan;
@@ -58,6 +58,7 @@ pub(crate) struct World {
     write_ack: WriteAck,
     read_from: ReadFrom,
     min_nodes_for_writes: usize,
+    grace_ms: u64,
     strict_quorum: bool,
     deadline_ms: u64,
     zones: usize,
@@ -251,6 +252,7 @@ impl World {
             write_ack: plan.write_ack,
             read_from: plan.read_from,
             min_nodes_for_writes: plan.min_nodes_for_writes,
+            grace_ms: plan.grace_ms,
             strict_quorum: plan.strict_quorum,
             deadline_ms: plan.deadline_ms,
             zones: plan.zones,
@@ -381,7 +383,7 @@ impl World {
         let seeds: Vec<SocketAddr> = (0..others).map(address).collect();
         let config = ControllerConfig {
             layout,
-            grace: Duration::from_millis(GRACE_MS),
+            grace: Duration::from_millis(self.grace_ms),
             seeds: Seeds {
                 addresses: seeds.iter().copied().collect(),
                 unresolved: 0,
@@ -808,8 +810,8 @@ impl World {
                 match effect {
                     ControlEffect::GossipInfo(info) => up.agent.set_info(info.clone(), since),
                     ControlEffect::Claim(claim) => up.agent.set_claim(*claim, since),
-                    ControlEffect::Ended(instance) => {
-                        up.agent.process_ended(instance.node, instance.generation, since);
+                    ControlEffect::DeclareDown(instance) => {
+                        up.agent.declare_down(instance.node, instance.generation, since);
                     }
                     ControlEffect::Greet(lost) => up.agent.greet(*lost, since),
                     _ => {}

@@ -356,6 +356,62 @@ fn two_nodes_that_return_from_a_long_partition_give_each_other_no_old_values() {
     run(1, &Plan { faults, conditions: Conditions::Expiring, ..FIVE }).check_nothing_lost();
 }
 
+/// Each of these faults gives a node a generation that the other side has never declared down.
+fn heal_after_faults_on_both_sides(seed: u64, restarted: &[usize], stalled: &[usize]) {
+    const EXPIRED: Range<usize> = 300..400;
+    let mut world = World::new(seed, &Plan { nodes: 5, grace_ms: 900_000, ..THREE });
+    wait_until_settled(&mut world, seed, "at the start");
+    write(&mut world, 0, 0..EXPIRED.end, |key| format!("set {key} 0 0 3\r\nold\r\n"));
+    advance(&mut world, 15_000);
+    world.partition(|node| node >= 3);
+    advance(&mut world, 12_000);
+    write(&mut world, 0, EXPIRED, short_lived);
+    for &node in restarted {
+        let snapshot = world.snapshot_of(node);
+        world.kill(node);
+        world.start_with(node, true, &snapshot);
+        advance(&mut world, 12_000);
+    }
+    for &node in stalled {
+        world.stall(node, 5000);
+        advance(&mut world, 15_000);
+    }
+    write(&mut world, 0, CHANGED, |key| format!("set {key} 0 0 3\r\nnew\r\n"));
+    let in_majority = |world: &World| [0, 1, 2].map(|it| old_copies_on(world, it, UNCHANGED));
+    let before = in_majority(&world);
+    world.heal();
+    if seed.is_multiple_of(2) {
+        // At first, the minority reaches only one node.
+        for (one, other) in [(0, 3), (0, 4), (1, 3), (1, 4)] {
+            world.cut(one, other);
+            world.cut(other, one);
+        }
+        advance(&mut world, 12_000);
+        world.heal();
+    }
+    advance(&mut world, 3000);
+    wait_until_settled(&mut world, seed, "at the end");
+    let case = format!("seed {seed}, restarted {restarted:?}, stalled {stalled:?}");
+    assert_eq!([CHANGED, EXPIRED].map(|keys| old_copies(&world, keys)), [0, 0], "{case}");
+    let after = in_majority(&world);
+    // A restarted node cannot tell which of the items that it had to drop were written in the minority.
+    let has_kept_all = after.iter().zip(before).all(|(&after, before)| after >= before);
+    assert!(has_kept_all || !restarted.is_empty(), "{case}: {before:?}, then {after:?}");
+}
+
+#[test]
+fn a_minority_catches_up_although_nodes_of_both_sides_have_new_generations() {
+    heal_after_faults_on_both_sides(1, &[], &[4, 3, 0, 1, 2]);
+    heal_after_faults_on_both_sides(12, &[], &[4, 3, 2]);
+}
+
+#[test]
+fn two_returning_owners_do_not_hand_each_other_what_fallback_nodes_have_overwritten() {
+    for seed in 3..=4 {
+        heal_after_faults_on_both_sides(seed, &[4], &[3, 1, 2]);
+    }
+}
+
 #[test]
 fn a_node_that_nobody_hears_costs_no_older_items() {
     for cut_ms in [12_000, 20_000, 45_000] {

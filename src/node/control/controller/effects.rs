@@ -31,8 +31,8 @@ pub enum ControlEffect {
     Forget(NodeId),
     /// Gossip this node info to the cluster.
     GossipInfo(NodeInfo),
-    /// Tell gossip that the process of this generation has ended.
-    Ended(NodeGeneration),
+    /// Tell gossip that this generation of a node is down.
+    DeclareDown(NodeGeneration),
     /// Show this partition claim to nodes that consider this one down.
     Claim(PartitionClaim),
     /// Send a gossip announce to this lost node, which may have restarted and know no other node.

@@ -11,11 +11,12 @@ use super::own_state::OwnState;
 use crate::peer_server::executor::SyncedBy;
 use crate::shared::Shared;
 use ringcached_cluster::{
-    AppliedRings, Capability, ClusterId, ClusterSettings, ClusterView, Member, Members, NodeInfo,
-    NodeState, RingState, RingTables, choose_coordinator,
+    AppliedRings, Capability, ClusterId, ClusterSettings, ClusterView, Member, MemberEvent,
+    Members, NodeInfo, NodeState, RingState, RingTables, choose_coordinator,
 };
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::{Layout, NodeId, RingError};
+use ringcached_wire::NodeGeneration;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -195,18 +196,40 @@ impl Knowledge {
             && !self.membership.has_serving_peer()
     }
 
-    /// Whether a peer that has just appeared shows that this node began to serve on the minority side of a
-    /// partition. Gossip finds no dispute then, because nobody has declared its present generation down.
-    pub(super) fn reveals_partition(&self, peer: NodeId) -> bool {
-        let serves = |node| self.membership.is_live(node) && self.membership.can_execute(node);
-        let was_first = |info: &NodeInfo| info.serves_since < self.info().serves_since;
-        let is_on_this_side = |member: &Member| {
-            member.current_info().is_some_and(|it| it.node != peer && serves(it.node))
+    /// The peer that an event is about, if it serves without this node having seen it join.
+    ///
+    /// Every live owner has to accept a node before it serves, so there was a partition between the two. Gossip
+    /// finds no dispute if the peer has stalled or restarted meanwhile, because its generation is new.
+    pub(super) fn serving_stranger(&self, event: &MemberEvent) -> Option<NodeGeneration> {
+        let info = match event {
+            MemberEvent::NodeInfo(info) => info,
+            MemberEvent::Alive(notice) | MemberEvent::Suspect(notice) => {
+                let info = self.members().find(notice.node)?.info.as_ref();
+                info.filter(|info| info.generation == notice.generation)?
+            }
+            MemberEvent::Down(_) | MemberEvent::Renewed { .. } => return None,
         };
-        self.lifecycle().executes()
-            && serves(peer)
-            && self.members().current_info(peer).is_some_and(was_first)
-            && !self.has_majority(is_on_this_side)
+        let NodeInfo { node, generation, state, .. } = *info;
+        let is_new = self.members().find(node).is_none_or(|known| {
+            known.generation < generation
+                || known.generation == generation
+                    && known.is_live()
+                    && known.current_info().is_none()
+        });
+        let is_stranger = is_new
+            && node != self.me()
+            && Capability::of(state) == Capability::Executes
+            && self.lifecycle().executes();
+        is_stranger.then_some(NodeGeneration { node, generation })
+    }
+
+    /// Whether this node and the peers that serve with it are a majority without `stranger`.
+    pub(super) fn outnumbers(&self, stranger: NodeId) -> bool {
+        self.has_majority(|member| {
+            let serves =
+                |info: &NodeInfo| info.node != stranger && self.membership.can_execute(info.node);
+            member.is_live() && member.current_info().is_some_and(serves)
+        })
     }
 
     /// Whether another node serves or knows a ring.

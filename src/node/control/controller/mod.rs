@@ -73,8 +73,8 @@ use reachability::UnlinkedPeers;
 use reconciler::Reconciler;
 use ring_follower::RingFollower;
 use ringcached_cluster::{
-    BuiltRings, HeldSecrets, Incompatibility, MemberChange, MemberChangeKind, MemberEvent, Members,
-    NodeInfo, NodeState, RingBuild, SecretId, Seeds,
+    BuiltRings, Cause, HeldSecrets, Incompatibility, LivenessNotice, MemberChange,
+    MemberChangeKind, MemberEvent, Members, NodeInfo, NodeState, RingBuild, SecretId, Seeds,
 };
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::{Layout, NodeId, RingError};
@@ -280,20 +280,36 @@ impl Controller {
             self.follower.doubt_ring();
             return self.reconciler.rejoin_after_partition(generation, &mut self.out);
         }
+        if let Some(stranger) = self.reconciler.known().serving_stranger(event) {
+            self.meet_stranger(stranger, now)?;
+        }
+        self.apply_event(event, now)
+    }
+
+    /// Makes the minority catch up, before either side counts the other as being in sync.
+    fn meet_stranger(&mut self, stranger: NodeGeneration, now: Timestamp) -> Result<(), RingError> {
+        let NodeGeneration { node, generation } = stranger;
+        let known = self.reconciler.known();
+        if !known.outnumbers(node) {
+            self.follower.doubt_ring();
+            return self.reconciler.rejoin(&mut self.out);
+        }
+        // A node outside the ring is asked for nothing. After a stall, it is this node that has missed the join.
+        if !known.owns(node) || !self.shared.cluster.may_execute(now) {
+            return Ok(());
+        }
+        self.out.push(ControlEffect::DeclareDown(stranger));
+        let notice = LivenessNotice { node, generation, incarnation: 0, cause: Cause::ServedApart };
+        self.reconciler.apply_event(&MemberEvent::Down(notice), now, &mut self.out)
+    }
+
+    fn apply_event(&mut self, event: &MemberEvent, now: Timestamp) -> Result<(), RingError> {
         let mut found_older_cluster = false;
         if let MemberEvent::NodeInfo(info) = event {
             self.shared.apply_flush(info.flush_floor);
             found_older_cluster = self.reconciler.known().reveals_older_cluster(info);
         }
-        let membership = self.reconciler.known().membership();
-        let stranger = event.node().filter(|&node| {
-            !membership.is_live(node) || self.members().current_info(node).is_none()
-        });
         self.reconciler.apply_event(event, now, &mut self.out)?;
-        if stranger.is_some_and(|node| self.reconciler.known().reveals_partition(node)) {
-            self.follower.doubt_ring();
-            return self.reconciler.rejoin(&mut self.out);
-        }
         if !found_older_cluster {
             return Ok(());
         }
@@ -445,7 +461,7 @@ impl Controller {
         if is_shutting_down {
             self.reconciler.note_shutdown(NodeGeneration { node, generation: info.generation });
         }
-        self.handle_event(&MemberEvent::NodeInfo(info), now)?;
+        self.apply_event(&MemberEvent::NodeInfo(info), now)?;
         let barrier = if is_shutting_down {
             // Gossip may have been faster.
             self.reconciler.publish(&mut self.out)?;

@@ -67,7 +67,7 @@ impl ExitProbes {
             // Gossip may have reported the node as down before, without knowing that its process
             // has ended.
             reconciler.takeover_mut().note_exit(node);
-            out.push(ControlEffect::Ended(ended));
+            out.push(ControlEffect::DeclareDown(ended));
         }
         Ok(())
     }

@@ -245,12 +245,12 @@ impl Reconciler {
     ) -> Result<(), RingError> {
         self.known.own_mut().set_generation(generation);
         self.catch_up.note_new_generation();
-        self.known.membership_mut().make_down_refutable();
         self.rejoin(out)
     }
 
     /// Joins again in the present generation, because others have continued without this node.
     pub(super) fn rejoin(&mut self, out: &mut EffectQueue) -> Result<(), RingError> {
+        self.known.membership_mut().make_down_refutable();
         self.catch_up.note_own_absence(&self.known);
         // The nodes that continued must receive the writes that this node accepted.
         self.syncs.forget_begun();

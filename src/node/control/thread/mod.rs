@@ -592,7 +592,9 @@ impl ControlLoop {
                     self.bulk.end_older_links(node, generation);
                 }
                 ControlEffect::Greet(lost) => self.gossip.greet(lost),
-                ControlEffect::Ended(ended) => self.gossip.ended(ended.node, ended.generation),
+                ControlEffect::DeclareDown(peer) => {
+                    self.gossip.declare_down(peer.node, peer.generation);
+                }
                 ControlEffect::Claim(claim) => self.gossip.set_claim(claim),
                 ControlEffect::Forget(node) => {
                     self.all_lanes().for_each(|lane| lane.forget(node));
