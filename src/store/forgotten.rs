@@ -75,12 +75,6 @@ impl Forgotten {
         load(&self.with_keys, slot).max(load(&self.served, slot))
     }
 
-    /// The highest version that was forgotten or inherited during a freeze.
-    #[must_use]
-    pub fn highest_while_frozen(&self, slot: u32) -> Version {
-        load(&self.later, slot)
-    }
-
     /// Whether the noted keys prove that no forgotten write has replaced an item, although its
     /// version is not above [`Forgotten::highest_served`].
     #[must_use]

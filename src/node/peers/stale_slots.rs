@@ -162,6 +162,11 @@ impl Doubts {
         Self { has_carried_on: true, ..self }
     }
 
+    /// For a node that may have missed writes from before its absence began, because this one has too.
+    pub(crate) fn of_any_age(self) -> Self {
+        Self { absent_since: Some(Version::ZERO), ..self }
+    }
+
     /// The version up to which neither node may know what was written to a slot.
     pub(crate) fn lost_until(&self, slot: u32, forgotten: &Forgotten) -> Version {
         if self.has_carried_on { Version::ZERO } else { forgotten.lost_until(slot) }

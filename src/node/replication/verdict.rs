@@ -49,21 +49,17 @@ pub(crate) fn judge_list(
     let copies_added_at = router.shared().namespaces.copies_added_at();
     let is_ahead_of_sender = router.cluster().is_about_to_serve.load(Ordering::SeqCst)
         && !router.replica().executes(from);
-    let doubts = router.replica().doubts(from);
-    let are_both_behind = !router.replica().executes(me) && !router.replica().executes(from);
-    let may_have_just_dropped = |item: &ListedItem| {
-        let slot = store.slot(item.hash);
-        are_both_behind
-            && doubts.has_served(slot)
-            && item.version <= store.forgotten().highest_while_frozen(slot)
-    };
+    let mut doubts = router.replica().doubts(from);
+    if !router.replica().executes(me) && !router.replica().executes(from) {
+        // A fallback node may have told this one to drop an old item, and not the sender yet.
+        doubts = doubts.of_any_age();
+    }
     let judge = Judge {
         was_spared: &|item| item.version <= copies_added_at || is_taking_over(item.hash),
         is_sender_behind: &|slot| is_ahead_of_sender || router.replica().catches_up_on(from, slot),
-        may_have_just_dropped: &may_have_just_dropped,
         store,
         sender: from,
-        doubts: &doubts,
+        doubts,
         is_periodic: message.is_periodic,
         is_nearly_full: store.is_nearly_full(),
         is_sender_current: !router.replica().is_syncing(from),
@@ -114,15 +110,13 @@ pub(crate) fn note_forgotten(
 struct Judge<'a> {
     store: &'a Store,
     sender: NodeId,
-    doubts: &'a Doubts,
+    doubts: Doubts,
     is_periodic: bool,
     is_nearly_full: bool,
     /// Whether this node may have done without an item because of its namespace, and needs it now.
     was_spared: &'a dyn Fn(&ListedItem) -> bool,
     /// Whether the sender is catching up on a slot that an owner serves, or is about to.
     is_sender_behind: &'a dyn Fn(u32) -> bool,
-    /// Whether a node that serves may have told this one to drop an item, and not the sender yet.
-    may_have_just_dropped: &'a dyn Fn(&ListedItem) -> bool,
     /// Whether the sender has seen all changes of expiry.
     is_sender_current: bool,
     floor: Version,
@@ -138,7 +132,6 @@ impl Judge<'_> {
         match self.store.find(hash, self.now, |_, item| listed(hash, item, self.now)) {
             Some(mine) if self.is_older(&mine, theirs) => Verdict::Newer,
             Some(_) => Verdict::Held,
-            None if (self.may_have_just_dropped)(theirs) => Verdict::Forgotten,
             None if self.has_never_had(theirs) => Verdict::Newer,
             None => self.verdict_without_copy(theirs),
         }

@@ -223,11 +223,12 @@ impl Knowledge {
         is_stranger.then_some(NodeGeneration { node, generation })
     }
 
-    /// Whether this node and the peers that serve with it are a majority without `stranger`.
-    pub(super) fn outnumbers(&self, stranger: NodeId) -> bool {
+    /// Whether this node and the peers that serve with it are a majority.
+    pub(super) fn has_serving_majority(&self, without: Option<NodeId>) -> bool {
         self.has_majority(|member| {
-            let serves =
-                |info: &NodeInfo| info.node != stranger && self.membership.can_execute(info.node);
+            let serves = |info: &NodeInfo| {
+                Some(info.node) != without && self.membership.can_execute(info.node)
+            };
             member.is_live() && member.current_info().is_some_and(serves)
         })
     }

@@ -290,12 +290,17 @@ impl Controller {
     fn meet_stranger(&mut self, stranger: NodeGeneration, now: Timestamp) -> Result<(), RingError> {
         let NodeGeneration { node, generation } = stranger;
         let known = self.reconciler.known();
-        if !known.outnumbers(node) {
+        // Otherwise any majority has declared this node down, and gossip settles that. But it may just as well
+        // be the last survivor, and the stranger an empty node that has started a cluster of its own.
+        if !self.reconciler.has_had_majority() {
             self.follower.doubt_ring();
             return self.reconciler.rejoin(&mut self.out);
         }
         // A node outside the ring is asked for nothing. After a stall, it is this node that has missed the join.
-        if !known.owns(node) || !self.shared.cluster.may_execute(now) {
+        if !known.has_serving_majority(Some(node))
+            || !known.owns(node)
+            || !self.shared.cluster.may_execute(now)
+        {
             return Ok(());
         }
         self.out.push(ControlEffect::DeclareDown(stranger));

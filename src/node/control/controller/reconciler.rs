@@ -48,6 +48,8 @@ pub(super) struct Reconciler {
     known: Knowledge,
     /// Work that must end before the lifecycle goes on.
     begun_work: Option<Barrier>,
+    /// Whether a majority has served together with this node since it last began to.
+    has_had_majority: bool,
     view: ViewPublisher,
     status: StatusBoard,
     takeover: Takeover,
@@ -77,6 +79,7 @@ impl Reconciler {
             router: Rc::clone(router),
             known,
             begun_work: None,
+            has_had_majority: false,
             view: ViewPublisher::new(shared),
             status: StatusBoard::new(shared),
             takeover: Takeover::new(shared, router, config.detection_time),
@@ -90,6 +93,10 @@ impl Reconciler {
 
     pub(super) fn known(&self) -> &Knowledge {
         &self.known
+    }
+
+    pub(super) fn has_had_majority(&self) -> bool {
+        self.has_had_majority
     }
 
     pub(super) fn router(&self) -> &Router {
@@ -124,6 +131,8 @@ impl Reconciler {
 
     /// Builds and publishes the view from all that is known.
     pub(super) fn publish(&mut self, out: &mut EffectQueue) -> Result<(), RingError> {
+        self.has_had_majority = self.known.lifecycle().executes()
+            && (self.has_had_majority || self.known.has_serving_majority(None));
         self.view.update_write_quorum(&self.known, out);
         self.view.update_partition_claim(&self.known, out);
         let view = self.known.build_view()?;
