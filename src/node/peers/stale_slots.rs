@@ -231,6 +231,11 @@ impl StaleSlots {
         self.absences.locked().contains_key(&node)
     }
 
+    /// Whether [`StaleSlots::is_absent`] holds for any of these nodes.
+    pub(crate) fn is_any_absent(&self, is_among: impl Fn(NodeId) -> bool) -> bool {
+        self.absences.locked().keys().copied().any(is_among)
+    }
+
     /// Ends the absences of the nodes that serve again, and that this node has synced.
     pub(crate) fn end_absences(&self, serves: impl Fn(NodeId) -> bool) {
         self.absences.locked().retain(|&node, _| !(serves(node) && self.is_synced(node)));

@@ -50,7 +50,10 @@ pub(crate) fn judge_list(
     let is_ahead_of_sender = router.cluster().is_about_to_serve.load(Ordering::SeqCst)
         && !router.replica().executes(from);
     let mut doubts = router.replica().doubts(from);
-    if !router.replica().executes(me) && !router.replica().executes(from) {
+    let executes = |node| router.replica().executes(node);
+    // Just after a partition, a sender from the same side may still seem to serve.
+    let may_be_behind = || !executes(from) || router.cluster().stale.is_any_absent(executes);
+    if !executes(me) && may_be_behind() {
         // A fallback node may have told this one to drop an old item, and not the sender yet.
         doubts = doubts.of_any_age();
     }
