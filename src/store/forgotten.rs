@@ -29,6 +29,8 @@ pub struct Forgotten {
     /// Later versions. Its pages stay untouched on a node that never has to catch up.
     later: Box<[AtomicU64]>,
     frozen_at: AtomicU64,
+    /// See [`Forgotten::highest_discarded`].
+    discarded: Box<[AtomicU64]>,
     /// See [`Forgotten::lose_history`].
     lost: Box<[AtomicU64]>,
     /// Versions whose keys are in `keys`. They are not in `served`.
@@ -50,6 +52,7 @@ impl Forgotten {
         Self {
             served: bytemuck::zeroed_slice_box(1 << slot_bits),
             later: bytemuck::zeroed_slice_box(1 << slot_bits),
+            discarded: bytemuck::zeroed_slice_box(1 << slot_bits),
             lost: bytemuck::zeroed_slice_box(1 << slot_bits),
             frozen_at: AtomicU64::new(NOT_FROZEN),
             with_keys: bytemuck::zeroed_slice_box(1 << slot_bits),
@@ -73,6 +76,12 @@ impl Forgotten {
     #[must_use]
     pub fn highest_served(&self, slot: u32) -> Version {
         load(&self.with_keys, slot).max(load(&self.served, slot))
+    }
+
+    /// The highest version that was dropped as unconfirmed during the present freeze.
+    #[must_use]
+    pub fn highest_discarded(&self, slot: u32) -> Version {
+        load(&self.discarded, slot)
     }
 
     /// Whether the noted keys prove that no forgotten write has replaced an item, although its
@@ -122,6 +131,14 @@ impl Forgotten {
             keys.insert(hash);
         }
         raise(&self.with_keys, slot, version);
+    }
+
+    /// Like [`Forgotten::add`], for an item that another node could not confirm.
+    pub(super) fn add_discarded(&self, hash: KeyHash, slot: u32, version: Version) {
+        self.add(hash, slot, version);
+        if self.frozen_at.load(Ordering::Relaxed) != NOT_FROZEN {
+            raise(&self.discarded, slot, version);
+        }
     }
 
     /// Records a forgotten version without its key.
@@ -185,22 +202,27 @@ impl Forgotten {
             if later > load(&self.served, slot) {
                 raise(&self.served, slot, later);
             }
+            reset(&self.discarded, slot);
         }
     }
 
     /// Starts anew in a slot that this node no longer owns.
     pub fn clear(&self, slot: u32) {
-        for words in [&self.served, &self.later, &self.with_keys, &self.lost] {
-            // A store into a word that is zero already would take a page of memory.
-            if load(words, slot) != Version::ZERO {
-                words[slot as usize].store(0, Ordering::Release);
-            }
+        for words in [&self.served, &self.later, &self.with_keys, &self.lost, &self.discarded] {
+            reset(words, slot);
         }
     }
 }
 
 fn load(words: &[AtomicU64], slot: u32) -> Version {
     Version(words.get(slot as usize).map_or(0, |word| word.load(Ordering::Acquire)))
+}
+
+fn reset(words: &[AtomicU64], slot: u32) {
+    // A store into a word that is zero already would take a page of memory.
+    if load(words, slot) != Version::ZERO {
+        words[slot as usize].store(0, Ordering::Release);
+    }
 }
 
 #[inline]

@@ -227,7 +227,7 @@ impl Store {
             segment.is_some_and(|segment| Record::at(&segment, place.word).version() == version)
         };
         let Some(place) = self.shared.index.place(hash).filter(has_version) else { return false };
-        self.shared.forgotten.add(hash, self.slot(hash), version);
+        self.shared.forgotten.add_discarded(hash, self.slot(hash), version);
         stripe.log_mut().remove(&self.shared, hash, place);
         true
     }

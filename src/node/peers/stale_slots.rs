@@ -162,11 +162,6 @@ impl Doubts {
         Self { has_carried_on: true, ..self }
     }
 
-    /// For a node that may have missed writes from before its absence began, because this one has too.
-    pub(crate) fn of_any_age(self) -> Self {
-        Self { absent_since: Some(Version::ZERO), ..self }
-    }
-
     /// The version up to which neither node may know what was written to a slot.
     pub(crate) fn lost_until(&self, slot: u32, forgotten: &Forgotten) -> Version {
         if self.has_carried_on { Version::ZERO } else { forgotten.lost_until(slot) }
@@ -229,11 +224,6 @@ impl StaleSlots {
     /// Whether a node is away, or has not been synced since.
     pub(crate) fn is_absent(&self, node: NodeId) -> bool {
         self.absences.locked().contains_key(&node)
-    }
-
-    /// Whether [`StaleSlots::is_absent`] holds for any of these nodes.
-    pub(crate) fn is_any_absent(&self, is_among: impl Fn(NodeId) -> bool) -> bool {
-        self.absences.locked().keys().copied().any(is_among)
     }
 
     /// Ends the absences of the nodes that serve again, and that this node has synced.

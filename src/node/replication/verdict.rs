@@ -49,20 +49,12 @@ pub(crate) fn judge_list(
     let copies_added_at = router.shared().namespaces.copies_added_at();
     let is_ahead_of_sender = router.cluster().is_about_to_serve.load(Ordering::SeqCst)
         && !router.replica().executes(from);
-    let mut doubts = router.replica().doubts(from);
-    let executes = |node| router.replica().executes(node);
-    // Just after a partition, a sender from the same side may still seem to serve.
-    let may_be_behind = || !executes(from) || router.cluster().stale.is_any_absent(executes);
-    if !executes(me) && may_be_behind() {
-        // A fallback node may have told this one to drop an old item, and not the sender yet.
-        doubts = doubts.of_any_age();
-    }
     let judge = Judge {
         was_spared: &|item| item.version <= copies_added_at || is_taking_over(item.hash),
         is_sender_behind: &|slot| is_ahead_of_sender || router.replica().catches_up_on(from, slot),
         store,
         sender: from,
-        doubts,
+        doubts: router.replica().doubts(from),
         is_periodic: message.is_periodic,
         is_nearly_full: store.is_nearly_full(),
         is_sender_current: !router.replica().is_syncing(from),
@@ -159,7 +151,9 @@ impl Judge<'_> {
             // The sender expects a judgement, because it has heard that this node serves.
             forgotten.highest(slot)
         } else {
-            self.doubts.up_to(slot, forgotten)
+            // The sender may be from the same side of a partition, and still have what a fallback node has just
+            // told this one to drop.
+            self.doubts.up_to(slot, forgotten).max(forgotten.highest_discarded(slot))
         }
     }
 

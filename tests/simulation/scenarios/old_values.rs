@@ -410,7 +410,7 @@ fn two_returning_owners_do_not_hand_each_other_what_fallback_nodes_have_overwrit
     for seed in 3..=4 {
         heal_after_faults_on_both_sides(seed, &[4], &[3, 1, 2]);
     }
-    heal_after_faults_on_both_sides(9, &[], &[4, 0, 1, 2]);
+    heal_after_faults_on_both_sides(13, &[], &[4, 0, 1, 2]);
 }
 
 #[test]
