@@ -25,7 +25,7 @@ const KEPT_PART: u64 = 256;
 const RESERVED_WORDS: usize = 8 << 20;
 
 /// A piece of address space. Its length is a power of two, and it is aligned to that.
-type Extent = &'static [AtomicU32];
+type PageExtent = &'static [AtomicU32];
 const EXTENT_SIZES: usize = PAGES_MAX.ilog2() as usize + 1;
 
 /// The unused extents of all stores in the process. None of their pages is resident.
@@ -37,7 +37,7 @@ static ADDRESS_SPACE: Mutex<AddressSpace> =
 pub(super) struct Pages {
     /// The part of the extent that may be written.
     words: &'static [AtomicU32],
-    extent: Extent,
+    extent: PageExtent,
     pool: Arc<PagePool>,
 }
 
@@ -48,13 +48,13 @@ pub(super) struct PagePool(Mutex<KeptPages>);
 #[derive(Debug)]
 struct KeptPages {
     /// Indexed by the number of resident pages.
-    extents: [Vec<Extent>; PAGES_MAX + 1],
+    extents: [Vec<PageExtent>; PAGES_MAX + 1],
     pages: usize,
     pages_max: usize,
 }
 
 /// Extents, indexed by the logarithm of their number of pages.
-struct AddressSpace([Vec<Extent>; EXTENT_SIZES]);
+struct AddressSpace([Vec<PageExtent>; EXTENT_SIZES]);
 
 impl Deref for Pages {
     type Target = [AtomicU32];
@@ -109,17 +109,17 @@ impl Drop for PagePool {
 }
 
 impl KeptPages {
-    fn keep(&mut self, extent: Extent, pages: usize) {
+    fn keep(&mut self, extent: PageExtent, pages: usize) {
         self.extents[pages].push(extent);
         self.pages += pages;
     }
 
-    fn take(&mut self, pages: usize) -> Option<Extent> {
+    fn take(&mut self, pages: usize) -> Option<PageExtent> {
         self.extents[pages].pop().inspect(|_| self.pages -= pages)
     }
 
     /// If too many pages are kept, takes an extent of the size that has most of them.
-    fn take_excess(&mut self) -> Option<Extent> {
+    fn take_excess(&mut self) -> Option<PageExtent> {
         if self.pages <= self.pages_max {
             return None;
         }
@@ -128,11 +128,11 @@ impl KeptPages {
 }
 
 impl AddressSpace {
-    fn of_size(&mut self, pages: usize) -> &mut Vec<Extent> {
+    fn of_size(&mut self, pages: usize) -> &mut Vec<PageExtent> {
         &mut self.0[pages.ilog2() as usize]
     }
 
-    fn take(&mut self, pages: usize) -> Extent {
+    fn take(&mut self, pages: usize) -> PageExtent {
         self.of_size(pages).pop().unwrap_or_else(|| {
             let larger = if pages < PAGES_MAX { self.take(PAGES_MAX) } else { reserve() };
             let (first, rest) = larger.split_at(pages * PAGE_WORDS);

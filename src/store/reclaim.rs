@@ -77,7 +77,7 @@ pub(super) struct Reclaimer {
     /// is freed. Otherwise each search would keep all records.
     scan: EvictionScan,
     plan: EvictionPlan,
-    /// What is left of the plan's current run.
+    /// The rest of the plan's current run.
     run: Option<EvictionRun>,
     debt: Option<EvictionDebt>,
 }
