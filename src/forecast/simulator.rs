@@ -12,8 +12,8 @@ use std::collections::BTreeMap;
 const SCENARIOS: usize = SizingScenario::ALL.len();
 
 /// A node follows this many keys at most, depending on its memory. Each takes about 250 bytes besides
-/// its name. With fewer, the smallest miniature would hold under 200 items.
-const KEYS_OF_SMALL_NODE: usize = 1 << 12;
+/// its name. With fewer, the smallest miniature would hold under 300 items.
+const KEYS_OF_SMALL_NODE: usize = 6 << 10;
 const KEYS_OF_LARGE_NODE: usize = 1 << 14;
 const LARGE_NODE_BYTES: u64 = 256 << 20;
 
