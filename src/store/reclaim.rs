@@ -45,7 +45,7 @@ const TOMBSTONE_SEGMENTS_MIN: usize = 2;
 const DEAD_WORDS_FREE: usize = 2 * SEGMENT_WORDS;
 
 /// Small writes leave their part of the scan to a later one until this many words are due, because each step
-/// has a fixed cost. A step of this size takes about ten microseconds for small items.
+/// has a fixed cost.
 const STEP_WORDS: usize = 1 << 11;
 
 /// Words scanned for each word written.
@@ -98,15 +98,6 @@ enum ReclaimReason {
     Full,
     /// Memory is free, but too many of the stripe's records are dead.
     Fragmented,
-}
-
-/// The result of one step of eviction or compaction.
-#[derive(PartialEq, Eq)]
-enum ReclaimStep {
-    /// This many words were scanned.
-    Scanned(usize),
-    /// There is nothing to scan, or nothing may be evicted.
-    Stuck,
 }
 
 impl Reclaimer {
@@ -163,15 +154,14 @@ impl Reclaimer {
             let has_paid =
                 freed_segment && log.claimed_bytes() + 2 * SEGMENT_BYTES <= claimed_before;
             if is_full(log, shared) && !may_add_tombstones(log, queue) && !has_paid {
-                if self.search(log, shared, rescue_limit, now) != ReclaimStep::Stuck {
+                if self.search(log, shared, rescue_limit, now).is_some() {
                     continue;
                 }
                 if !may_borrow(shared) {
                     return None;
                 }
             } else if self.has_many_dead(log)
-                && self.step(log, shared, ReclaimReason::Fragmented, STEP_WORDS, now)
-                    != ReclaimStep::Stuck
+                && self.step(log, shared, ReclaimReason::Fragmented, STEP_WORDS, now).is_some()
             {
                 continue;
             }
@@ -198,9 +188,9 @@ impl Reclaimer {
         shared: &StoreShared,
         rescue_limit: usize,
         now: Timestamp,
-    ) -> ReclaimStep {
+    ) -> Option<usize> {
         if self.should_give_up(shared, rescue_limit) {
-            return ReclaimStep::Stuck;
+            return None;
         }
         self.step(log, shared, ReclaimReason::Full, STEP_WORDS, now)
     }
@@ -233,7 +223,7 @@ impl Reclaimer {
                 continue;
             }
             let is_below_share = may_exceed_limit(log, shared, bytes);
-            if is_below_share || self.search(log, shared, rescue_limit, now) == ReclaimStep::Stuck {
+            if is_below_share || self.search(log, shared, rescue_limit, now).is_none() {
                 // Even if this value is refused, so that there is room for the next one.
                 self.debt.get_or_insert_default().over_limit_bytes += bytes;
                 let is_empty = log.live_words() == 0;
@@ -262,10 +252,8 @@ impl Reclaimer {
                 self.scan.begin_search();
                 continue;
             }
-            match self.step(log, shared, ReclaimReason::Full, 0, now) {
-                ReclaimStep::Scanned(scanned) => words += scanned,
-                ReclaimStep::Stuck => break,
-            }
+            let Some(scanned) = self.step(log, shared, ReclaimReason::Full, 0, now) else { break };
+            words += scanned;
             checked += 1;
         }
         checked
@@ -288,8 +276,7 @@ impl Reclaimer {
                 return bytes;
             }
             if !log.give_back_spare(shared)
-                && self.step(log, shared, ReclaimReason::Full, STEP_WORDS, now)
-                    == ReclaimStep::Stuck
+                && self.step(log, shared, ReclaimReason::Full, STEP_WORDS, now).is_none()
             {
                 break;
             }
@@ -340,8 +327,8 @@ impl Reclaimer {
                 return;
             };
             match self.step(log, shared, reason, words_due, now) {
-                ReclaimStep::Scanned(words) => words_due = words_due.saturating_sub(words.max(1)),
-                ReclaimStep::Stuck => return self.compactor.note_scanned(words_due),
+                Some(words) => words_due = words_due.saturating_sub(words.max(1)),
+                None => return self.compactor.note_scanned(words_due),
             }
         }
     }
@@ -361,13 +348,14 @@ impl Reclaimer {
                 continue;
             }
             match self.step(log, shared, ReclaimReason::Full, words_due, now) {
-                ReclaimStep::Scanned(words) => words_due = words_due.saturating_sub(words.max(1)),
-                ReclaimStep::Stuck => return,
+                Some(words) => words_due = words_due.saturating_sub(words.max(1)),
+                None => return,
             }
         }
     }
 
-    /// Evicts, keeps or copies records of up to about `words` words, and at least one.
+    /// Evicts, keeps or copies records of up to about `words` words, and at least one. Returns the words
+    /// that it scanned, or none if it is stuck because nothing may be evicted.
     fn step(
         &mut self,
         log: &mut RecordLog,
@@ -375,15 +363,14 @@ impl Reclaimer {
         reason: ReclaimReason,
         words: usize,
         now: Timestamp,
-    ) -> ReclaimStep {
-        let scanned = match self.compactor.step(log, shared, words, now) {
+    ) -> Option<usize> {
+        match self.compactor.step(log, shared, words, now) {
             None if reason == ReclaimReason::Full => self
                 .scan_oldest(log, shared, words, now)
                 .map(|progress| progress.segment_words)
                 .inspect(|&words| self.compactor.note_scanned(words)),
             compacted => compacted,
-        };
-        scanned.map_or(ReclaimStep::Stuck, ReclaimStep::Scanned)
+        }
     }
 
     /// Considers the oldest records for eviction, in the queue that exceeds its part.
