@@ -141,3 +141,26 @@ impl Store {
         (checked, (word < segment.filled()).then_some(word))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::{NOW, TestCache};
+    use ringcached_namespace::NamespaceList;
+
+    #[test]
+    fn a_step_is_bounded_even_if_it_skips_every_segment() {
+        let cache = TestCache::new(1 << 30);
+        // Many namespaces have many small segments.
+        let namespaces: Vec<String> = (0..60).map(|it| format!("n{it},prefix={it}:")).collect();
+        cache.store.set_namespaces(&namespaces.join(" ").parse::<NamespaceList>().unwrap().into());
+        while cache.store.crawler.locked().regrouping_rounds > 0 {
+            cache.store.crawl(NOW, u64::MAX);
+        }
+        for number in (0..).take_while(|_| cache.store.shared.arena.numbers() <= SEGMENTS_CHECKED) {
+            cache.set(format!("{}:{number}", number % 60).as_bytes(), &[0; 1000]);
+        }
+        let steps = [(); 2].map(|()| cache.store.crawl(NOW, u64::MAX));
+        assert_eq!(steps.map(|step| (step.looked_at, step.finished)), [(0, false), (0, true)]);
+    }
+}
