@@ -6,8 +6,7 @@ use ringcached_node::BULK_TURN_ROOM_BYTES;
 use ringcached_store::INLINE_VALUE_BYTES_MAX;
 use ringcached_transport::peers::LINK_PIECE_BYTES;
 
-/// Maps large blocks one by one, so that freed segments, index tables and large values go back to
-/// the system.
+/// Maps large blocks one by one, so that freed index tables and large values go back to the system.
 ///
 /// glibc starts like that, but stops after the first such block is freed. Later blocks of that size
 /// come from a heap, where free memory stays resident. Measured resident memory:
