@@ -71,6 +71,7 @@ fn show(node: &[OsString], is_running: bool) -> Result<(), CliError> {
     table.words("option", |it| it.arg.get_long().map(str::to_owned));
     table.words("value", |it: &NodeOption<'_>| match &it.values[..] {
         [] => "-".to_owned(),
+        values if values.iter().any(|value| value.contains(',')) => values.join(" "),
         values => values.join(","),
     });
     table.words("from", |it| it.origin.to_string());
