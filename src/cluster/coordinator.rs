@@ -1,7 +1,7 @@
 //! What the coordinator of ring changes decides beside the next phase: whether it still leads, and
 //! which nodes should own slots.
 
-use super::{Members, NodeInfo, NodeState, RingPhase, RingState};
+use super::{Liveness, Member, Members, NodeInfo, NodeState, RingPhase, RingState};
 use ringcached_ring::{Node, NodeId};
 use std::collections::BTreeMap;
 
@@ -106,25 +106,35 @@ impl RingState {
         let added =
             added.filter(|info| matches!(info.state, NodeState::Joining | NodeState::Synced));
         let joining = joining.chain(added).map(NodeInfo::ring_node);
-        before.iter().filter_map(|node| input.staying(node)).chain(joining).collect()
+        // A node that started after another one went down does not know since when it is down.
+        // So it waits for a full grace period before that node loses its slots.
+        let keeps_forgotten = input.started_lately || self.may_regain_majority(input);
+        let staying = |node: &Node| match members.find(node.id) {
+            _ if node.id == input.me.node => unless_leaving(input.me),
+            None => keeps_forgotten.then_some(*node),
+            Some(member) if !member.is_compatible() => None,
+            Some(member) => member.info.as_ref().map_or(Some(*node), unless_leaving),
+        };
+        before.iter().filter_map(staying).chain(joining).collect()
+    }
+
+    /// Whether the live nodes are no majority, but would be with those whose grace period is still running.
+    /// If they began to remove an owner now, they would split off as a minority for good.
+    fn may_regain_majority(&self, input: &OwnerInput<'_>) -> bool {
+        let has_majority = |counts: fn(&Member) -> bool| {
+            self.is_majority(|node| {
+                let member = input.members.find(node).filter(|member| member.is_compatible());
+                node == input.me.node || member.is_some_and(counts)
+            })
+        };
+        self.phase == RingPhase::Settled
+            && !has_majority(|member| member.liveness == Liveness::Alive)
+            && has_majority(|_| true)
     }
 }
 
-impl OwnerInput<'_> {
-    /// A present owner, if it should stay one.
-    fn staying(&self, node: &Node) -> Option<Node> {
-        let stays = |info: &NodeInfo| (info.state != NodeState::Leaving).then(|| info.ring_node());
-        if node.id == self.me.node {
-            return stays(self.me);
-        }
-        match self.members.find(node.id) {
-            // A node that started after another one went down does not know since when it is down.
-            // So it waits for a full grace period before that node loses its slots.
-            None => self.started_lately.then_some(*node),
-            Some(member) if !member.is_compatible() => None,
-            Some(member) => member.info.as_ref().map_or(Some(*node), stays),
-        }
-    }
+fn unless_leaving(info: &NodeInfo) -> Option<Node> {
+    (info.state != NodeState::Leaving).then(|| info.ring_node())
 }
 
 #[cfg(test)]

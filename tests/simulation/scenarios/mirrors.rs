@@ -250,15 +250,18 @@ fn a_read_gets_the_value_if_its_mirror_has_another_one_under_that_version() {
         ask(&mut world, &mut Client::new(reader), READ);
     }
     assert!(sum_counter(&world, |sums| sums.reads_revalidated) > 0);
-    let now = world.now_at(primary);
-    let shared = &world.nodes[primary].up.as_ref().unwrap().shared;
-    let store = &shared.store;
-    let hash = shared.view.reader().view().hash(b"hot");
-    let key = HashedKey { key: Key::new(b"hot").unwrap(), hash };
-    let version = store.find(key.hash, now, |_, item| item.meta().version).unwrap();
-    assert!(store.discard(key.hash, version));
-    let body = ReplicatedBody { flags: 0, cas: 1, lease: RecacheState::default(), value: b"2" };
-    store.merge(key, now, &ReplicatedItem { version, expiry: Expiry::Never, body: Some(body) });
+    // The read may be hedged, so either owner can answer it.
+    for owner in owners(&world, "hot") {
+        let now = world.now_at(owner);
+        let shared = &world.nodes[owner].up.as_ref().unwrap().shared;
+        let store = &shared.store;
+        let hash = shared.view.reader().view().hash(b"hot");
+        let key = HashedKey { key: Key::new(b"hot").unwrap(), hash };
+        let version = store.find(key.hash, now, |_, item| item.meta().version).unwrap();
+        assert!(store.discard(key.hash, version));
+        let body = ReplicatedBody { flags: 0, cas: 1, lease: RecacheState::default(), value: b"2" };
+        store.merge(key, now, &ReplicatedItem { version, expiry: Expiry::Never, body: Some(body) });
+    }
     assert_eq!(ask(&mut world, &mut Client::new(reader), READ), NEW);
 }
 

@@ -106,6 +106,7 @@ fn requests_fail_fast_when_all_owners_are_down() {
     wait_until(&mut world, "the end of the grace period", |world| {
         world.nodes[0].up.as_ref().unwrap().controller.members().is_empty()
     });
+    wait_until_settled(&mut world, 1, "after the ring change");
     let stored = ask(&mut world, &mut Client::new(0), &format!("set {key} 0 0 1\r\ny\r\n"));
     assert_eq!(stored, "STORED\r\n");
 }
