@@ -48,7 +48,7 @@ pub enum Cause {
     NoAnswer,
     /// The node's machine reports that its process has ended, so it executes nothing any more.
     ProcessEnded,
-    /// The node began to serve on the other side of a partition, and has to catch up.
+    /// The node began to serve on the other side of a partition.
     ServedApart,
     /// Another node sent the information.
     ReportedBy(NodeId),
@@ -64,9 +64,7 @@ impl std::fmt::Display for Cause {
             Self::Itself => f.write_str("reported by the node itself"),
             Self::NoAnswer => f.write_str("it did not answer"),
             Self::ProcessEnded => f.write_str("its process has ended"),
-            Self::ServedApart => {
-                f.write_str("it began to serve while it was cut off, and has to catch up")
-            }
+            Self::ServedApart => f.write_str("it began to serve on the other side of a partition"),
             Self::ReportedBy(node) => write!(f, "reported by node {node}"),
             Self::DuplicateName => f.write_str("another process uses its node name"),
             Self::Withdrew(why) => write!(f, "it has withdrawn, because {why}"),

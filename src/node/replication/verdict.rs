@@ -47,11 +47,16 @@ pub(crate) fn judge_list(
             })
     };
     let copies_added_at = router.shared().namespaces.copies_added_at();
-    let is_ahead_of_sender = router.cluster().is_about_to_serve.load(Ordering::SeqCst)
-        && !router.replica().executes(from);
+    let is_about_to_serve = router.cluster().is_about_to_serve.load(Ordering::SeqCst);
+    let is_ahead_of_sender = is_about_to_serve && !router.replica().executes(from);
+    let is_catching_up = !is_about_to_serve && !router.replica().executes(me);
+    let is_former_owner = router.view(|view| view.roster().index_on_read_ring(from).is_none());
     let judge = Judge {
         was_spared: &|item| item.version <= copies_added_at || is_taking_over(item.hash),
         is_sender_behind: &|slot| is_ahead_of_sender || router.replica().catches_up_on(from, slot),
+        leaves_to_owner: &|slot| {
+            is_catching_up && is_former_owner && router.replica().catches_up_on(from, slot)
+        },
         store,
         sender: from,
         doubts: router.replica().doubts(from),
@@ -112,6 +117,9 @@ struct Judge<'a> {
     was_spared: &'a dyn Fn(&ListedItem) -> bool,
     /// Whether the sender is catching up on a slot that an owner serves, or is about to.
     is_sender_behind: &'a dyn Fn(u32) -> bool,
+    /// Whether only an owner that serves the slot can tell if the sender's items are current. It passes on
+    /// those that are.
+    leaves_to_owner: &'a dyn Fn(u32) -> bool,
     /// Whether the sender has seen all changes of expiry.
     is_sender_current: bool,
     floor: Version,
@@ -127,6 +135,7 @@ impl Judge<'_> {
         match self.store.find(hash, self.now, |_, item| listed(hash, item, self.now)) {
             Some(mine) if self.is_older(&mine, theirs) => Verdict::Newer,
             Some(_) => Verdict::Held,
+            None if (self.leaves_to_owner)(self.store.slot(hash)) => Verdict::Held,
             None if self.has_never_had(theirs) => Verdict::Newer,
             None => self.verdict_without_copy(theirs),
         }
@@ -264,6 +273,18 @@ mod tests {
         assert!(shared.store.discard(item.hash, item.version));
         let older = ListedItem { version: Version(10), ..item };
         assert_eq!(verdict(&router, older, false), Verdict::Forgotten);
+    }
+
+    #[test]
+    fn a_returning_node_takes_missed_writes_but_nothing_as_old_as_it_has_dropped() {
+        let (shared, router, item) = node_with_item();
+        let forgotten = shared.store.forgotten();
+        forgotten.freeze(item.version);
+        forgotten.inherit(shared.store.slot(item.hash), Version(30), None);
+        assert!(shared.store.discard(item.hash, item.version));
+        assert_eq!(verdict(&router, item, false), Verdict::Forgotten);
+        let missed = ListedItem { version: Version(25), ..item };
+        assert_eq!(verdict(&router, missed, false), Verdict::Missing);
     }
 
     #[test]

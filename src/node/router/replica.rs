@@ -79,6 +79,20 @@ impl<'a> LocalReplica<'a> {
         self.router.view(|view| view.slots_kept_by(self.router.me()).into_iter().collect())
     }
 
+    /// The slots that this node owns and shares with none of the given peers.
+    pub(crate) fn own_slots_without(self, is_given: impl Fn(NodeId) -> bool) -> SlotSet {
+        self.router.view(|view| {
+            let Some(me) = view.roster().index_of(self.router.me()) else {
+                return SlotSet::default();
+            };
+            let given: Vec<bool> = view.nodes().iter().copied().map(is_given).collect();
+            let slots = (0..).zip(view.read_table().slots()).filter(|(_, owners)| {
+                owners.contains(me) && !owners.iter().any(|index| given[usize::from(index)])
+            });
+            slots.map(|(slot, _)| slot).collect()
+        })
+    }
+
     /// Whether this node stores any item.
     pub(crate) fn has_items(self) -> bool {
         self.router.shared.store.stats().items > 0

@@ -353,8 +353,9 @@ impl Agent {
     /// Handles the message of a node that has declared this one down: the node with the lesser
     /// claim rejoins.
     fn answer_dispute(&mut self, by: Identity, of: &Identity, theirs: PartitionClaim) {
-        let is_over = *of != self.detector.me() || self.detector.reported().is_outdated(&by);
-        if is_over || !self.participation.is_running() {
+        // In a tie, the other node rejoins at once, and the news of that may overtake its answer.
+        let is_outdated = self.detector.reported().is_outdated(&by) && !self.claim.is_tie(theirs);
+        if *of != self.detector.me() || is_outdated || !self.participation.is_running() {
             return;
         }
         let order = self.claim.compare(&by, theirs, self.detector.reported(), self.effects.now);
@@ -487,6 +488,7 @@ impl Agent {
     }
 
     fn put_info(&mut self, info: NodeInfo) {
+        self.claim.note_own_info(&info);
         let info = self.infos.set_own(NodeInfo { generation: self.generation(), ..info });
         self.detector.attach_info(&info);
     }

@@ -240,10 +240,12 @@ impl FailureDetector {
         let _ = self.swim.apply_many(once(Member::alive(member)), false, effects);
     }
 
-    /// Declares a member down without a suspicion, and tells the others.
+    /// Declares a member down without a suspicion. Only a majority tells the others: a minority's rumour could
+    /// cost the other side its claim.
     pub(super) fn declare_down(&mut self, member: SwimMember, effects: &mut Effects) {
         let down = Member::new(member.identity, member.incarnation, State::Down);
-        let _ = self.swim.apply_many(once(down), true, effects);
+        let spreads = self.ledger.lock().spreads_deaths;
+        let _ = self.swim.apply_many(once(down), spreads, effects);
     }
 
     /// Forgets a member that is down.

@@ -5,11 +5,12 @@
 //! and only the side with the lesser claim rejoins.
 //!
 //! A node may learn that it was declared down by a node that it has not declared down itself.
-//! Usually it stalled, and then it rejoins. It disputes only if it did not stall, has a majority
+//! Usually it stalled, and then it rejoins. It disputes only if it did not stall
 //! and has the greater claim. So a node that merely lost its own connections cannot remove others.
+//! If it did not stall and neither of them has a majority, both rejoin.
 
 use super::reported::ReportedMembers;
-use ringcached_cluster::{ClusterId, PartitionClaim};
+use ringcached_cluster::{ClusterId, NodeInfo, PartitionClaim};
 use ringcached_wire::gossip::{GossipMessage, Identity};
 use std::cmp::Ordering;
 use std::time::Duration;
@@ -21,15 +22,21 @@ pub(super) struct OwnClaim {
     /// Set after a stall of this node. Until this time its claim may be outdated, because others
     /// may have taken over its slots.
     uncertain_until: Duration,
+    /// Whether this process may have taken writes.
+    has_served: bool,
 }
 
 impl OwnClaim {
     pub(super) fn new() -> Self {
-        Self { claim: PartitionClaim::NEWCOMER, uncertain_until: Duration::ZERO }
+        Self { claim: PartitionClaim::NEWCOMER, uncertain_until: Duration::ZERO, has_served: false }
     }
 
     pub(super) fn set(&mut self, claim: PartitionClaim) {
         self.claim = claim;
+    }
+
+    pub(super) fn note_own_info(&mut self, info: &NodeInfo) {
+        self.has_served = info.serves_since > 0;
     }
 
     /// Distrusts the claim for a while, because this node has stalled.
@@ -39,6 +46,12 @@ impl OwnClaim {
 
     pub(super) fn has_majority(&self) -> bool {
         self.claim.has_majority
+    }
+
+    /// Whether neither node has a majority of their cluster. Either may have had one until recently.
+    /// A node that has never served simply gives way, because the other one has missed no writes of it.
+    pub(super) fn is_tie(&self, theirs: PartitionClaim) -> bool {
+        self.has_served && self.claim == theirs && !theirs.has_majority
     }
 
     /// The cluster whose ring this node follows, if any.
@@ -66,7 +79,8 @@ impl OwnClaim {
         let has_not_stalled = now >= self.uncertain_until;
         match self.claim.cmp(&theirs) {
             order if reported.is_down(by) => order,
-            Ordering::Greater if has_not_stalled && self.has_majority() => Ordering::Greater,
+            Ordering::Greater if has_not_stalled => Ordering::Greater,
+            Ordering::Equal if has_not_stalled && self.is_tie(theirs) => Ordering::Equal,
             _ => Ordering::Less,
         }
     }
@@ -155,6 +169,21 @@ mod tests {
         assert!(!world.down.iter().any(|&(_, node)| others > one && node != 1), "{:?}", world.down);
         world.renewed.sort_unstable();
         world.renewed
+    }
+
+    #[test]
+    fn without_a_majority_a_node_makes_its_accuser_rejoin_only_if_it_may_have_taken_writes() {
+        let accuser = Identity::new(NodeId(2), 1, address(2));
+        let order = |claim: &OwnClaim| {
+            claim.compare(&accuser, MINORITY, &ReportedMembers::default(), Duration::ZERO)
+        };
+        let mut claim = OwnClaim::new();
+        claim.set(MINORITY);
+        assert_eq!(order(&claim), Ordering::Less, "it has never served");
+        claim.note_own_info(&NodeInfo { serves_since: 1, ..info(1) });
+        assert_eq!(order(&claim), Ordering::Equal);
+        claim.doubt_until(Duration::from_secs(1));
+        assert_eq!(order(&claim), Ordering::Less, "it has stalled");
     }
 
     #[test]

@@ -413,6 +413,70 @@ fn two_returning_owners_do_not_hand_each_other_what_fallback_nodes_have_overwrit
     heal_after_faults_on_both_sides(13, &[], &[4, 0, 1, 2]);
 }
 
+/// Leaves no side with a majority, and some keys with owners in the minority only.
+fn heal_after_a_crash_in_the_majority(seed: u64, plan: &Plan) {
+    let last_of_majority = plan.nodes / 2;
+    let mut world = World::new(seed, &Plan { grace_ms: 900_000, ..*plan });
+    wait_until_settled(&mut world, seed, "at the start");
+    write(&mut world, 0, CHANGED, |key| format!("set {key} 0 0 3\r\nold\r\n"));
+    world.partition(|node| node > last_of_majority);
+    advance(&mut world, 12_000);
+    write(&mut world, 0, CHANGED, |key| format!("delete {key}\r\n"));
+    world.kill(last_of_majority);
+    advance(&mut world, 3000);
+    world.heal();
+    advance(&mut world, 15_000);
+    assert_eq!(old_copies(&world, CHANGED), 0, "seed {seed}");
+}
+
+#[test]
+fn a_crash_in_the_majority_brings_no_deleted_item_back() {
+    for seed in 0..8 {
+        heal_after_a_crash_in_the_majority(seed, &THREE);
+    }
+}
+
+#[test]
+fn two_owners_of_a_minority_do_not_confirm_each_others_items() {
+    heal_after_a_crash_in_the_majority(1, &FIVE);
+}
+
+#[test]
+fn two_owners_that_have_outlived_the_majority_confirm_each_others_items() {
+    let mut world = World::new(1, &Plan { grace_ms: 900_000, ..FIVE });
+    wait_until_settled(&mut world, 1, "at the start");
+    write(&mut world, 0, CHANGED, |key| format!("set {key} 0 0 3\r\nold\r\n"));
+    let mut keys: Vec<String> = CHANGED.map(|key| format!("key-{key}")).collect();
+    keys.retain(|key| [3, 4].iter().all(|node| owners(&world, key).contains(node)));
+    assert!(!keys.is_empty());
+    (0..3).for_each(|node| world.kill(node));
+    advance(&mut world, 12_000);
+    write(&mut world, 4, CHANGED, |key| format!("set {key} 0 0 3\r\nnew\r\n"));
+    world.stall(3, 5000);
+    advance(&mut world, 20_000);
+    for key in keys {
+        assert_eq!(
+            ask(&mut world, &mut Client::new(3), &format!("mg {key} v\r\n")),
+            "VA 3\r\nnew\r\n"
+        );
+    }
+}
+
+#[test]
+fn a_majority_does_not_split_off_because_a_node_stalls_as_the_grace_period_ends() {
+    let mut world = World::new(1, &Plan { nodes: 5, ..THREE });
+    wait_until_settled(&mut world, 1, "at the start");
+    world.partition(|node| node >= 3);
+    advance(&mut world, 25_000);
+    world.stall(2, 15_000);
+    advance(&mut world, 14_000);
+    let has_owner_in_minority = |world: &World| {
+        CHANGED.flat_map(|key| owners(world, &format!("key-{key}"))).any(|node| node >= 3)
+    };
+    assert!(has_owner_in_minority(&world));
+    wait_until(&mut world, "new owners", |world| !has_owner_in_minority(world));
+}
+
 #[test]
 fn a_node_that_nobody_hears_costs_no_older_items() {
     for cut_ms in [12_000, 20_000, 45_000] {

@@ -2,7 +2,7 @@
 
 use crate::harness::client::Client;
 use crate::harness::incompatible_nodes::Incompatibility;
-use crate::harness::run::{Plan, ask, wait_until_settled};
+use crate::harness::run::{Plan, advance, ask, wait_until, wait_until_settled};
 use crate::harness::world::{World, id};
 use ringcached_cluster::{Cause, LivenessNotice, MemberEvent, NodeState};
 
@@ -163,4 +163,28 @@ fn a_majority_with_matching_settings_starts_the_cluster() {
     check_only_two_of_three_start(|world| {
         world.nodes[1].incompatibility = Some(Incompatibility::VirtualNodes);
     });
+}
+
+#[test]
+fn the_last_survivor_keeps_its_items_when_it_meets_an_empty_cluster() {
+    let mut world =
+        World::new(1, &Plan { nodes: 3, copies: 3, grace_ms: 900_000, ..Plan::DEFAULT });
+    wait_until_settled(&mut world, 1, "at the start");
+    set(&mut world, 0, "key", "kept");
+    world.kill(1);
+    world.kill(2);
+    advance(&mut world, 8000);
+    world.stall(0, 5000);
+    world.partition(|node| node == 1);
+    advance(&mut world, 15_000);
+    world.start(1, false);
+    wait_until(&mut world, "a second cluster", |world| node_state(world) == NodeState::Serving);
+
+    world.heal();
+    for _ in 0..15_000 {
+        world.step();
+        let survivor = world.nodes[0].up.as_ref().unwrap();
+        assert_eq!(survivor.controller.info().state, NodeState::Serving);
+    }
+    assert_eq!([0, 1].map(|node| value(&mut world, node, "key")), ["kept"; 2]);
 }

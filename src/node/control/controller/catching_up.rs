@@ -12,7 +12,7 @@ use ringcached_cluster::{ClusterView, Member, Members};
 use ringcached_protocol::item::{Timestamp, Version};
 use ringcached_ring::NodeId;
 use ringcached_wire::NodeGeneration;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -28,6 +28,8 @@ pub(super) struct CatchUp {
     /// Peers that have told the present generation of this node that they have never served, each
     /// with its own generation.
     never_served: BTreeMap<NodeId, u64>,
+    /// Peers that have served in a minority together with this node, and so have missed the same writes.
+    fellows: BTreeSet<NodeId>,
 }
 
 impl CatchUp {
@@ -38,6 +40,7 @@ impl CatchUp {
             witnesses: None,
             idle_peers: BTreeMap::new(),
             never_served: BTreeMap::new(),
+            fellows: BTreeSet::new(),
         }
     }
 
@@ -113,7 +116,14 @@ impl CatchUp {
         // After a stall, news is about the time in which this node was away.
         if known.lifecycle().executes() && cluster.may_execute(self.shared.now()) {
             // In a minority, the nodes that seem down are those that have continued.
-            let has_majority = known.has_majority(Member::is_live);
+            let has_majority = known.has_majority(|member| known.is_on_own_side(member));
+            if has_majority {
+                self.fellows.clear();
+            } else if !known.has_majority(Member::is_live) {
+                self.fellows
+                    .retain(|&node| known.members().find(node).is_some_and(Member::is_live));
+                self.fellows.extend(known.membership().serving_others());
+            }
             let idle_peer = |(index, &node): (u16, &NodeId)| {
                 let peer = if has_majority || view.roster().keeps_copies(index) {
                     let last = LastService::of(known.members(), node);
@@ -151,6 +161,7 @@ impl CatchUp {
     /// Forgets a node that is no longer a member.
     pub(super) fn forget(&mut self, node: NodeId) {
         self.never_served.remove(&node);
+        self.fellows.remove(&node);
     }
 
     /// What another node knows of the writes that this one has missed. Gossip is no proof that a node
@@ -217,8 +228,11 @@ impl CatchUp {
     ) {
         let is_joining = known.lifecycle().join().is_some();
         let Some(mut witnesses) = self.witnesses.take_if(|_| is_joining) else { return };
+        let doubted = self.doubted_fellows(known);
+        doubted.iter().for_each(|&node| witnesses.remove(node));
         let memory = |node| match self.memory_of(node, known.members()) {
             OwnerMemory::Unknown if !may_answer(node) => OwnerMemory::Gone,
+            OwnerMemory::Kept if doubted.contains(&node) => OwnerMemory::Idle,
             memory => memory,
         };
         let store = &self.shared.store;
@@ -229,6 +243,15 @@ impl CatchUp {
             let percent = (slots as usize * 100).div_ceil(store.slots() as usize);
             out.push(ControlEffect::LogUnconfirmed(percent));
         }
+    }
+
+    /// The fellows, if there turns out to be another side. Without one, the other nodes have simply died.
+    fn doubted_fellows(&self, known: &Knowledge) -> BTreeSet<NodeId> {
+        let has_other_side = known.membership().live_others().into_iter().any(|node| {
+            !self.fellows.contains(&node)
+                && self.memory_of(node, known.members()) == OwnerMemory::Kept
+        });
+        if has_other_side { self.fellows.clone() } else { BTreeSet::new() }
     }
 
     /// Continues to drop the items that no witness can confirm.

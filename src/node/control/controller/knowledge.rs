@@ -17,7 +17,7 @@ use ringcached_cluster::{
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::{Layout, NodeId, RingError};
 use ringcached_wire::NodeGeneration;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -33,6 +33,8 @@ pub(super) struct Knowledge {
     detection_time: Duration,
     own: OwnState,
     membership: Membership,
+    /// The peers that have been live ever since this node last had a majority.
+    last_majority: BTreeSet<NodeId>,
     applied: Option<AppliedRings>,
     /// A ring of this node alone, used until it knows another one.
     alone: Option<AppliedRings>,
@@ -53,6 +55,7 @@ impl Knowledge {
             detection_time: config.detection_time,
             membership: Membership::new(info.node, started, config.grace),
             own: OwnState::new(info, started),
+            last_majority: BTreeSet::new(),
             applied: None,
             alone: None,
             tables: RingTables::default(),
@@ -196,7 +199,7 @@ impl Knowledge {
             && !self.membership.has_serving_peer()
     }
 
-    /// The peer that an event is about, if it serves without this node having seen it join.
+    /// The owner that an event is about, if it serves without this node having seen it join.
     ///
     /// Every live owner has to accept a node before it serves, so there was a partition between the two. Gossip
     /// finds no dispute if the peer has stalled or restarted meanwhile, because its generation is new.
@@ -218,19 +221,55 @@ impl Knowledge {
         });
         let is_stranger = is_new
             && node != self.me()
+            && self.owns(node)
             && Capability::of(state) == Capability::Executes
             && self.lifecycle().executes();
         is_stranger.then_some(NodeGeneration { node, generation })
     }
 
-    /// Whether this node and the peers that serve with it are a majority.
-    pub(super) fn has_serving_majority(&self, without: Option<NodeId>) -> bool {
-        self.has_majority(|member| {
-            let serves = |info: &NodeInfo| {
-                Some(info.node) != without && self.membership.can_execute(info.node)
-            };
-            member.is_live() && member.current_info().is_some_and(serves)
-        })
+    /// Whether a ring was made by nodes that this side has removed during a partition, and that have split off.
+    pub(super) fn is_ring_of_minority(&self, theirs: &RingState) -> bool {
+        let has_split_off = |mine: &RingState| {
+            theirs.cluster.is_split_of(mine.cluster)
+                && !mine.has(theirs.coordinator)
+                && !theirs.has(self.me())
+        };
+        self.lifecycle().executes() && self.rings().is_some_and(has_split_off)
+    }
+
+    /// Whether a peer serves with this node, or has begun to catch up with a majority that includes this node.
+    /// Any other live peer may have just come over from the other side of a partition.
+    pub(super) fn is_on_own_side(&self, member: &Member) -> bool {
+        let has_joined = |info: &NodeInfo| {
+            self.membership.can_execute(info.node) || self.last_majority.contains(&info.node)
+        };
+        member.is_live() && member.info.as_ref().is_some_and(has_joined)
+    }
+
+    /// Call this after the members or the lifecycle have changed.
+    pub(super) fn update_own_side(&mut self) {
+        let live = self.membership.live_others();
+        if !self.lifecycle().executes() {
+            self.last_majority.clear();
+        } else if self.has_majority(|member| self.is_on_own_side(member)) {
+            self.last_majority = live.into_iter().collect();
+        } else {
+            self.last_majority.retain(|node| live.contains(node));
+        }
+    }
+
+    /// Whether a peer executes, and began to do so before this node.
+    pub(super) fn has_served_longer(&self, node: NodeId) -> bool {
+        let is_senior = |info: &NodeInfo| info.serves_since < self.info().serves_since;
+        self.membership.can_execute(node)
+            && self.members().current_info(node).is_some_and(is_senior)
+    }
+
+    /// The other owners that are catching up.
+    pub(super) fn joining_owners(&self) -> Vec<NodeId> {
+        let mut others = self.membership.live_others();
+        others.retain(|&node| self.membership.is_joining(node) && self.owns(node));
+        others
     }
 
     /// Whether another node serves or knows a ring.
@@ -284,6 +323,11 @@ impl Knowledge {
             _ => self.membership.live_others(),
         };
         self.membership.generations(&peers)
+    }
+
+    pub(super) fn has_info_of_all_live_peers(&self) -> bool {
+        let mut others = self.members().iter().filter(|&(node, _)| node != self.me());
+        others.all(|(_, member)| !member.is_live() || member.current_info().is_some())
     }
 
     /// Whether there is a node whose info is missing, or that only peers have heard of. It may be

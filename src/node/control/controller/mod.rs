@@ -73,8 +73,8 @@ use reachability::UnlinkedPeers;
 use reconciler::Reconciler;
 use ring_follower::RingFollower;
 use ringcached_cluster::{
-    BuiltRings, Cause, HeldSecrets, Incompatibility, LivenessNotice, MemberChange,
-    MemberChangeKind, MemberEvent, Members, NodeInfo, NodeState, RingBuild, SecretId, Seeds,
+    BuiltRings, Cause, HeldSecrets, Incompatibility, MemberChange, MemberChangeKind, MemberEvent,
+    Members, NodeInfo, NodeState, RingBuild, SecretId, Seeds,
 };
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::{Layout, NodeId, RingError};
@@ -280,32 +280,14 @@ impl Controller {
             self.follower.doubt_ring();
             return self.reconciler.rejoin_after_partition(generation, &mut self.out);
         }
-        if let Some(stranger) = self.reconciler.known().serving_stranger(event) {
-            self.meet_stranger(stranger, now)?;
+        // If this node has just stalled, it may simply have missed the join.
+        if let Some(stranger) = self.reconciler.known().serving_stranger(event)
+            && self.shared.cluster.may_execute(now)
+        {
+            // That starts a dispute, which decides who has to catch up.
+            self.reconciler.declare_down(stranger, Cause::ServedApart, now, &mut self.out)?;
         }
         self.apply_event(event, now)
-    }
-
-    /// Makes the minority catch up, before either side counts the other as being in sync.
-    fn meet_stranger(&mut self, stranger: NodeGeneration, now: Timestamp) -> Result<(), RingError> {
-        let NodeGeneration { node, generation } = stranger;
-        let known = self.reconciler.known();
-        // Otherwise any majority has declared this node down, and gossip settles that. But it may just as well
-        // be the last survivor, and the stranger an empty node that has started a cluster of its own.
-        if !self.reconciler.has_had_majority() {
-            self.follower.doubt_ring();
-            return self.reconciler.rejoin(&mut self.out);
-        }
-        // A node outside the ring is asked for nothing. After a stall, it is this node that has missed the join.
-        if !known.has_serving_majority(Some(node))
-            || !known.owns(node)
-            || !self.shared.cluster.may_execute(now)
-        {
-            return Ok(());
-        }
-        self.out.push(ControlEffect::DeclareDown(stranger));
-        let notice = LivenessNotice { node, generation, incarnation: 0, cause: Cause::ServedApart };
-        self.reconciler.apply_event(&MemberEvent::Down(notice), now, &mut self.out)
     }
 
     fn apply_event(&mut self, event: &MemberEvent, now: Timestamp) -> Result<(), RingError> {
@@ -421,6 +403,12 @@ impl Controller {
         match message {
             ControlMessage::SyncDone(announced, by) => {
                 self.reconciler.note_synced_by(node, announced, by);
+            }
+            ControlMessage::ApplyPhase(Some(_), rings)
+                if self.reconciler.known().is_ring_of_minority(&rings) =>
+            {
+                let peer = NodeGeneration { node, generation: link.generation() };
+                self.reconciler.declare_down(peer, Cause::ServedApart, now, &mut self.out)?;
             }
             ControlMessage::ApplyPhase(Some(call), rings) => {
                 self.follower.handle_phase(link, call, rings, &mut self.reconciler, &mut self.out);

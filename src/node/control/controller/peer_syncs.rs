@@ -28,6 +28,8 @@ pub(super) struct PeerSyncs {
     /// Peers that this node has begun to sync, with their generations.
     begun: BTreeMap<NodeId, u64>,
     backlog: Option<PartitionBacklog>,
+    /// When this node last had a backlog.
+    returned_at: Timestamp,
 }
 
 /// What the syncs need to know of the join and of ring changes.
@@ -55,6 +57,7 @@ impl PeerSyncs {
             sync: SlotSync::new(Rc::clone(router), now),
             begun: BTreeMap::new(),
             backlog: None,
+            returned_at: Timestamp::default(),
         }
     }
 
@@ -105,9 +108,24 @@ impl PeerSyncs {
 
     /// Starts the syncs of the owners that catch up again, because they own other slots now.
     pub(super) fn restart_catch_ups(&mut self, known: &Knowledge) {
-        for node in known.membership().live_others() {
-            if known.membership().is_joining(node) && known.owns(node) {
-                self.sync_peer(node, known);
+        for node in known.joining_owners() {
+            self.sync_peer(node, known);
+        }
+    }
+
+    /// Sends the owners that are still catching up what this node has received since it synced them.
+    /// Fallback nodes stop doing that as soon as one owner serves, so it is up to the first.
+    pub(super) fn pass_on_catch_up(&mut self, known: &Knowledge) {
+        let joining = known.joining_owners();
+        if joining.is_empty() {
+            return;
+        }
+        let resumed = self.router.replica().own_slots_without(|node| known.has_served_longer(node));
+        for node in joining {
+            let mut slots = self.router.replica().slots_of(node);
+            slots.retain(|&slot| resumed.contains(slot));
+            if !slots.is_empty() {
+                self.transfer(node, slots);
             }
         }
     }
@@ -170,7 +188,7 @@ impl PeerSyncs {
         now: Timestamp,
         out: &mut EffectQueue,
     ) {
-        self.advance_backlog(input, known);
+        self.advance_backlog(input, known, now);
         self.sync.step(now, out);
         self.sync.step_check(input.is_settled, now, out);
         if !input.awaits_seeds {
@@ -188,8 +206,9 @@ impl PeerSyncs {
         }
     }
 
-    fn advance_backlog(&mut self, input: SyncInput, known: &Knowledge) {
+    fn advance_backlog(&mut self, input: SyncInput, known: &Knowledge, now: Timestamp) {
         let Some(backlog) = &mut self.backlog else { return };
+        self.returned_at = now;
         for node in backlog.update(known) {
             self.sync.schedule_sync(node, self.router.replica().slots_of(node));
         }
@@ -205,9 +224,10 @@ impl PeerSyncs {
             && *known.lifecycle() == Lifecycle::Serving
             && known.members().iter().all(|(_, member)| member.liveness == Liveness::Alive)
             && self.sync.is_idle();
-        if are_in_sync {
-            // A partition that has just begun, and the copies lost in it, are detected later.
-            let detection_ms = 2 * self.detection_time.as_millis() as u64 + CALL_MS;
+        // A partition that has just begun, and the copies lost in it, are detected later. So is a peer that was cut
+        // off together with this node, and has yet to notice.
+        let detection_ms = 2 * self.detection_time.as_millis() as u64 + CALL_MS;
+        if are_in_sync && now >= self.returned_at.after_ms(detection_ms) {
             let until_ms =
                 self.shared.store.version_time(now).unix_ms().saturating_sub(detection_ms);
             self.shared.cluster.in_sync_until_ms.fetch_max(until_ms, Ordering::Relaxed);

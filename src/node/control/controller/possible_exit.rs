@@ -3,11 +3,11 @@
 //! A closed connection and a refused port may also come from a proxy or a firewall. So the node is
 //! probed once more over QUIC, and only a node that does not answer counts as down.
 
-use super::effects::{ControlEffect, EffectQueue};
+use super::effects::EffectQueue;
 use super::reconciler::Reconciler;
 use super::transmit::{Answers, ControlCall};
 use crate::peers::ClusterPeers;
-use ringcached_cluster::{Cause, LivenessNotice, MemberEvent};
+use ringcached_cluster::Cause;
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::RingError;
 use ringcached_wire::NodeGeneration;
@@ -60,14 +60,10 @@ impl ExitProbes {
             if !is_current || probe.is_accepted() {
                 continue;
             }
-            let cause = Cause::ProcessEnded;
-            let down =
-                MemberEvent::Down(LivenessNotice { node, generation, incarnation: 0, cause });
-            reconciler.apply_event(&down, now, out)?;
+            reconciler.declare_down(ended, Cause::ProcessEnded, now, out)?;
             // Gossip may have reported the node as down before, without knowing that its process
             // has ended.
             reconciler.takeover_mut().note_exit(node);
-            out.push(ControlEffect::DeclareDown(ended));
         }
         Ok(())
     }

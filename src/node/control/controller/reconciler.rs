@@ -26,8 +26,9 @@ use crate::router::Router;
 use crate::shared::Shared;
 use crate::users::KeyPrefixes;
 use ringcached_cluster::{
-    AppliedRings, Fitness, HeldSecrets, Incompatibility, Member, MemberChange, MemberChangeKind,
-    MemberEvent, NodeInfo, Primaries, RingPhase, RingState, SecretId,
+    AppliedRings, Cause, Fitness, HeldSecrets, Incompatibility, LivenessNotice, Member,
+    MemberChange, MemberChangeKind, MemberEvent, NodeInfo, Primaries, RingPhase, RingState,
+    SecretId,
 };
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::{NodeId, RingError};
@@ -48,8 +49,6 @@ pub(super) struct Reconciler {
     known: Knowledge,
     /// Work that must end before the lifecycle goes on.
     begun_work: Option<Barrier>,
-    /// Whether a majority has served together with this node since it last began to.
-    has_had_majority: bool,
     view: ViewPublisher,
     status: StatusBoard,
     takeover: Takeover,
@@ -79,7 +78,6 @@ impl Reconciler {
             router: Rc::clone(router),
             known,
             begun_work: None,
-            has_had_majority: false,
             view: ViewPublisher::new(shared),
             status: StatusBoard::new(shared),
             takeover: Takeover::new(shared, router, config.detection_time),
@@ -93,10 +91,6 @@ impl Reconciler {
 
     pub(super) fn known(&self) -> &Knowledge {
         &self.known
-    }
-
-    pub(super) fn has_had_majority(&self) -> bool {
-        self.has_had_majority
     }
 
     pub(super) fn router(&self) -> &Router {
@@ -131,8 +125,7 @@ impl Reconciler {
 
     /// Builds and publishes the view from all that is known.
     pub(super) fn publish(&mut self, out: &mut EffectQueue) -> Result<(), RingError> {
-        self.has_had_majority = self.known.lifecycle().executes()
-            && (self.has_had_majority || self.known.has_serving_majority(None));
+        self.known.update_own_side();
         self.view.update_write_quorum(&self.known, out);
         self.view.update_partition_claim(&self.known, out);
         let view = self.known.build_view()?;
@@ -214,6 +207,7 @@ impl Reconciler {
             LifecycleEffect::SyncPeers => self.syncs.sync_all(&self.known),
             LifecycleEffect::TakeSlots => {
                 self.catch_up.note_serving(&self.known);
+                self.syncs.pass_on_catch_up(&self.known);
                 self.purging.request(Receivers::Live);
                 // One owner may have given this node the last write of a failed primary, which the
                 // others lack. If that owner is giving up the slot, only this node can pass it on.
@@ -314,6 +308,21 @@ impl Reconciler {
     ) -> Result<(), RingError> {
         let changes = self.known.membership_mut().apply(event, now);
         self.apply_member_changes(changes, out)
+    }
+
+    /// Declares a node down here and in gossip, without waiting for the failure detector.
+    pub(super) fn declare_down(
+        &mut self,
+        peer: NodeGeneration,
+        cause: Cause,
+        now: Timestamp,
+        out: &mut EffectQueue,
+    ) -> Result<(), RingError> {
+        let NodeGeneration { node, generation } = peer;
+        let notice = LivenessNotice { node, generation, incarnation: 0, cause };
+        self.apply_event(&MemberEvent::Down(notice), now, out)?;
+        out.push(ControlEffect::DeclareDown(peer));
+        Ok(())
     }
 
     /// Forgets the nodes that have been down for longer than the grace period.

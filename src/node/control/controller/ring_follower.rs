@@ -33,8 +33,7 @@ pub(super) struct RingFollower {
     shared: Arc<Shared>,
     layout: Layout,
     pending: Option<PendingPhase>,
-    /// Others continued without this node during a partition, and have sent it no ring since.
-    may_be_outdated: bool,
+    trust: RingTrust,
     build: BackgroundBuild,
     /// Coordinators that wait for the message that this node has finished a phase.
     waiting_coordinators: BTreeMap<NodeId, WaitingCoordinator>,
@@ -47,6 +46,17 @@ pub(super) struct RingFollower {
     is_refused: bool,
     /// The nodes to which this one must transfer slots in this change.
     receivers: BTreeSet<NodeId>,
+}
+
+/// Whether the rest of the cluster may have another ring.
+#[derive(Debug, PartialEq, Eq)]
+enum RingTrust {
+    Current,
+    /// Others continued without this node during a partition.
+    Doubted {
+        /// The coordinators that have sent a ring since. Those that don't serve may be from the same side.
+        senders: BTreeSet<NodeId>,
+    },
 }
 
 /// A ring that this node applies as soon as it may.
@@ -92,7 +102,7 @@ impl RingFollower {
             shared: Arc::clone(shared),
             layout,
             pending: None,
-            may_be_outdated: false,
+            trust: RingTrust::Current,
             build: BackgroundBuild::Idle,
             waiting_coordinators: BTreeMap::new(),
             applied_at: Timestamp::default(),
@@ -120,12 +130,12 @@ impl RingFollower {
     }
 
     pub(super) fn may_be_outdated(&self) -> bool {
-        self.may_be_outdated
+        self.trust != RingTrust::Current
     }
 
-    /// Notes that other nodes may have a newer ring, until a coordinator sends one.
+    /// Notes that other nodes may have a newer ring, until a serving coordinator sends one.
     pub(super) fn doubt_ring(&mut self) {
-        self.may_be_outdated = true;
+        self.trust = RingTrust::Doubted { senders: BTreeSet::new() };
     }
 
     /// Bootstraps a cluster with these nodes, which include this one.
@@ -167,7 +177,9 @@ impl RingFollower {
             out.reply(link, ControlReply::Refuse(call));
             return out.reply(link, ControlReply::NewerRing(rings.unwrap_or_default()));
         }
-        self.may_be_outdated = false;
+        if let RingTrust::Doubted { senders } = &mut self.trust {
+            senders.insert(link.node());
+        }
         let version = theirs.version();
         let asked_at = self.shared.now();
         let waiting =
@@ -286,7 +298,17 @@ impl RingFollower {
     pub(super) fn advance(&mut self, reconciler: &mut Reconciler, out: &mut EffectQueue) {
         self.barrier.take_if(|barrier| barrier.is_over(&self.shared.cluster));
         reconciler.advance_purge();
+        self.update_trust(reconciler.known());
         self.answer_coordinators(reconciler, out);
+    }
+
+    fn update_trust(&mut self, known: &Knowledge) {
+        if let RingTrust::Doubted { senders } = &self.trust
+            && senders.iter().any(|&sender| known.membership().can_execute(sender))
+            && known.has_info_of_all_live_peers()
+        {
+            self.trust = RingTrust::Current;
+        }
     }
 
     fn answer_coordinators(&mut self, reconciler: &Reconciler, out: &mut EffectQueue) {

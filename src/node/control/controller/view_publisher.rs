@@ -4,7 +4,7 @@
 use super::effects::{ControlEffect, EffectQueue};
 use super::knowledge::Knowledge;
 use crate::shared::Shared;
-use ringcached_cluster::{Capability, ClusterView, Liveness, NodeState, PartitionClaim};
+use ringcached_cluster::{Capability, ClusterView, Liveness, Member, NodeState, PartitionClaim};
 use ringcached_protocol::memcache::ChangeNotice;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -40,9 +40,14 @@ impl ViewPublisher {
     pub(super) fn update_partition_claim(&mut self, known: &Knowledge, out: &mut EffectQueue) {
         let Some(cluster) = known.rings().map(|rings| rings.cluster) else { return };
         // A suspected node may already be on the other side.
-        let has_majority = known.has_majority(|member| member.liveness == Liveness::Alive);
-        self.shared.cluster.leases.in_minority.store(!has_majority, Ordering::Relaxed);
-        let has_majority = has_majority && known.lifecycle().executes();
+        let is_alive = |member: &Member| member.liveness == Liveness::Alive;
+        let in_minority = !known.has_majority(is_alive);
+        self.shared.cluster.leases.in_minority.store(in_minority, Ordering::Relaxed);
+        let is_new = |member: &Member| member.current_info().is_some_and(|it| it.serves_since == 0);
+        let has_majority = known.lifecycle().executes()
+            && known.has_majority(|member| {
+                is_alive(member) && (known.is_on_own_side(member) || is_new(member))
+            });
         let claim = PartitionClaim { cluster, has_majority };
         if self.claim != claim {
             self.claim = claim;

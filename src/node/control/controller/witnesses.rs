@@ -86,6 +86,11 @@ impl Witnesses {
         self.synced_by.insert(node);
     }
 
+    /// Notes that a node has missed the same writes as this one.
+    pub(super) fn remove(&mut self, node: NodeId) {
+        self.synced_by.remove(&node);
+    }
+
     /// Finds the slots of `me` without a witness, and begins to drop their old items. Returns
     /// how many there are, or zero if the node has no old items.
     pub(super) fn find_lost_slots(
