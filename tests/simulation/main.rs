@@ -18,19 +18,23 @@ use harness::run::{Plan, run};
 use harness::workload::Mix;
 use ringcached_cluster::ReadFrom;
 use scenarios::minority_partition::Cut;
+use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+
+fn seeds() -> Range<u64> {
+    let range = std::env::var("SIMULATION_SEEDS").unwrap_or_else(|_| "0..1".to_owned());
+    let (from, to) = range.split_once("..").expect("SIMULATION_SEEDS=FROM..TO");
+    from.parse().unwrap()..to.parse().unwrap()
+}
 
 /// Runs a check for each seed. A failing seed does not stop the others.
 fn for_each_seed(test: &str, plan: &Plan, check: impl Fn(History)) {
-    let range = std::env::var("SIMULATION_SEEDS").unwrap_or_else(|_| "0..1".to_owned());
-    let (from, to) = range.split_once("..").expect("SIMULATION_SEEDS=FROM..TO");
-    let seeds = from.parse::<u64>().unwrap()..to.parse().unwrap();
     let conditions = |seed| conditions_of(test, plan, seed);
     let fails = |&seed: &u64| {
         let plan = Plan { conditions: conditions(seed), mix: mix_of(plan), ..*plan };
         catch_unwind(AssertUnwindSafe(|| check(run(seed, &plan)))).is_err()
     };
-    let failed: Vec<u64> = seeds.filter(fails).collect();
+    let failed: Vec<u64> = seeds().filter(fails).collect();
     let Some(&first) = failed.first() else { return };
     panic!(
         "seeds {failed:?} fail; again: SIMULATION_SEEDS={first}..{} SIMULATION_CONDITIONS={} \

@@ -5,6 +5,7 @@ pub(crate) mod circuit_breaker;
 pub(crate) mod clock_skew;
 pub(crate) mod deadline;
 mod failover;
+mod faults_in_partition;
 pub(crate) mod get_and_touch;
 pub(crate) mod graceful_stop;
 pub(crate) mod hand_over;

@@ -1,0 +1,193 @@
+//! Random stalls and restarts on both sides of a partition. Whatever the majority overwrites, deletes or
+//! flushes in between must not come back when the network heals.
+
+use crate::harness::client::Client;
+use crate::harness::conditions::Conditions;
+use crate::harness::filler::Filler;
+use crate::harness::run::{Plan, advance, ask, wait_until_settled};
+use crate::harness::world::World;
+use crate::seeds;
+
+/// The clusters that the seeds take turns with.
+const CLUSTERS: [Plan; 3] = [
+    Plan { nodes: 5, copies: 2, ..Plan::DEFAULT },
+    Plan { nodes: 3, copies: 2, ..Plan::DEFAULT },
+    Plan { nodes: 5, copies: 3, ..Plan::DEFAULT },
+];
+
+/// Each round changes keys of its own, and is followed by a fault.
+const ROUNDS: usize = 4;
+const KEYS: usize = 12;
+
+/// Their minimums keep the old values alive in a full node, until they could do harm.
+const NAMESPACES: &str = "one,prefix=one:,copies=1,min=2% hot,prefix=hot:,copies=hot,min=2% \
+                          all,prefix=all:,min=2%";
+const PREFIXES: [&str; 4] = ["one:", "hot:", "all:", "default:"];
+
+/// Long enough for either side to notice a fault and carry on.
+const RECOVERY_MS: u64 = 12_000;
+const STALL_MS: u64 = 5000;
+
+#[derive(Clone, Copy, Debug)]
+enum Invalidation {
+    Overwrite,
+    Expire,
+    Delete,
+    Flush,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Outage {
+    Stall,
+    WarmRestart,
+    ColdRestart,
+}
+
+impl Invalidation {
+    const ALL: [Self; 4] = [Self::Overwrite, Self::Expire, Self::Delete, Self::Flush];
+
+    fn prefixes(self, round: usize) -> impl Iterator<Item = String> {
+        PREFIXES.into_iter().map(move |prefix| format!("{prefix}{round}:{self:?}:"))
+    }
+
+    fn keys(self, round: usize) -> impl Iterator<Item = String> {
+        self.prefixes(round).flat_map(|prefix| (0..KEYS).map(move |key| format!("{prefix}{key}")))
+    }
+
+    fn requests(self, round: usize) -> Vec<String> {
+        let keys = self.keys(round);
+        match self {
+            Self::Overwrite => keys.map(|key| format!("ms {key} 3\r\nnew\r\n")).collect(),
+            Self::Expire => keys.map(|key| format!("ms {key} 3 T1\r\nnew\r\n")).collect(),
+            Self::Delete => keys.map(|key| format!("md {key}\r\n")).collect(),
+            Self::Flush => {
+                self.prefixes(round).map(|it| format!("flush_prefix {it}\r\n")).collect()
+            }
+        }
+    }
+}
+
+impl Outage {
+    const ALL: [Self; 3] = [Self::Stall, Self::WarmRestart, Self::ColdRestart];
+
+    fn inflict(self, world: &mut World, node: usize) {
+        match self {
+            Self::Stall => {
+                world.stall(node, STALL_MS);
+                advance(world, STALL_MS);
+            }
+            Self::WarmRestart => {
+                let snapshot = world.snapshot_of(node);
+                world.kill(node);
+                world.start_with(node, true, &snapshot);
+            }
+            Self::ColdRestart => {
+                world.kill(node);
+                world.start(node, true);
+            }
+        }
+        advance(world, RECOVERY_MS);
+    }
+}
+
+fn all_keys() -> impl Iterator<Item = String> {
+    (0..ROUNDS).flat_map(|round| Invalidation::ALL.into_iter().flat_map(move |it| it.keys(round)))
+}
+
+fn send(world: &mut World, node: usize, requests: &[String]) -> String {
+    let replies = ask(world, &mut Client::new(node), &requests.concat());
+    assert_eq!(replies.lines().find(|line| line.contains("ERROR")), None, "{}", world.describe());
+    replies
+}
+
+/// Makes the majority evict, if its memory is small.
+fn fill(world: &mut World, filler: &mut Filler) {
+    if world.conditions.is_full() {
+        for _ in 0..50 {
+            ask(world, &mut Client::new(0), &filler.write_and_read(10));
+        }
+    }
+}
+
+fn heal(world: &mut World, majority: usize) {
+    world.heal();
+    if world.random.below(2) == 0 {
+        // At first, the minority reaches only one node.
+        for one in 1..majority {
+            for other in majority..world.nodes.len() {
+                world.cut(one, other);
+                world.cut(other, one);
+            }
+        }
+        advance(world, RECOVERY_MS);
+        world.heal();
+    }
+    advance(world, 3000);
+}
+
+fn keys_with_old_values(world: &mut World, node: usize) -> Vec<String> {
+    let requests: Vec<String> = all_keys().map(|key| format!("mg {key} k f\r\n")).collect();
+    let replies = send(world, node, &requests);
+    let keys = replies.lines().filter_map(|line| line.strip_prefix("HD k")?.strip_suffix(" f1"));
+    keys.map(str::to_owned).collect()
+}
+
+fn check(seed: u64, conditions: Conditions) {
+    let grace_ms = if seed % 4 == 3 { Plan::DEFAULT.grace_ms } else { 900_000 };
+    let plan = Plan { conditions, grace_ms, ..CLUSTERS[seed as usize % CLUSTERS.len()] };
+    let nodes = plan.nodes;
+    let majority = nodes / 2 + 1;
+    let mut world = World::new(seed, &plan);
+    wait_until_settled(&mut world, seed, "at the start");
+    if conditions == Conditions::Namespaces {
+        world.set_namespaces(0, NAMESPACES);
+    }
+    let mut filler = Filler::new();
+    fill(&mut world, &mut filler);
+    // Only old values have client flags.
+    let writes: Vec<String> = all_keys().map(|key| format!("ms {key} 3 F1\r\nold\r\n")).collect();
+    send(&mut world, 0, &writes);
+    assert!(keys_with_old_values(&mut world, 0).len() > writes.len() / 2);
+    advance(&mut world, RECOVERY_MS);
+
+    world.partition(|node| node >= majority);
+    advance(&mut world, RECOVERY_MS);
+    let mut outages = Vec::new();
+    for round in 0..ROUNDS {
+        for invalidation in Invalidation::ALL {
+            send(&mut world, 0, &invalidation.requests(round));
+        }
+        fill(&mut world, &mut filler);
+        let outage = Outage::ALL[world.random.below(Outage::ALL.len())];
+        let node = world.random.below(nodes);
+        outage.inflict(&mut world, node);
+        outages.push((outage, node));
+    }
+    // Then neither side has a majority. With several nodes on a side, old values can return in that case:
+    // see "Exceptions" in docs/consistency.md.
+    let crashed = (nodes == 3 && seed % 5 < 3).then_some(majority - 1);
+    if let Some(node) = crashed {
+        world.kill(node);
+        advance(&mut world, STALL_MS);
+    }
+    heal(&mut world, majority);
+    if let Some(node) = crashed {
+        advance(&mut world, RECOVERY_MS);
+        world.start(node, true);
+    }
+    wait_until_settled(&mut world, seed, &format!("after {outages:?}"));
+    for node in 0..nodes {
+        let old = keys_with_old_values(&mut world, node);
+        assert!(old.is_empty(), "seed {seed}, {outages:?}: node-{node} returns old {old:?}");
+    }
+}
+
+#[test]
+fn no_old_value_returns() {
+    seeds().for_each(|seed| check(seed, Conditions::Expiring));
+}
+
+#[test]
+fn no_old_value_returns_with_full_memory_and_namespaces() {
+    seeds().for_each(|seed| check(seed, Conditions::Namespaces));
+}
