@@ -191,3 +191,10 @@ fn no_old_value_returns() {
 fn no_old_value_returns_with_full_memory_and_namespaces() {
     seeds().for_each(|seed| check(seed, Conditions::Namespaces));
 }
+
+#[test]
+fn no_old_value_returns_with_seeds_that_have_found_bugs() {
+    check(303, Conditions::Expiring);
+    check(307, Conditions::Expiring);
+    check(387, Conditions::Namespaces);
+}
