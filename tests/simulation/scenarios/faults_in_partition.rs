@@ -134,7 +134,7 @@ fn keys_with_old_values(world: &mut World, node: usize) -> Vec<String> {
 
 fn check(seed: u64, conditions: Conditions) {
     let grace_ms = if seed % 4 == 3 { Plan::DEFAULT.grace_ms } else { 900_000 };
-    let plan = Plan { conditions, grace_ms, ..CLUSTERS[seed as usize % CLUSTERS.len()] };
+    let plan = Plan { grace_ms, conditions, ..CLUSTERS[seed as usize % CLUSTERS.len()] };
     let nodes = plan.nodes;
     let majority = nodes / 2 + 1;
     let mut world = World::new(seed, &plan);

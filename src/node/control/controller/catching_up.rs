@@ -229,7 +229,9 @@ impl CatchUp {
         let is_joining = known.lifecycle().join().is_some();
         let Some(mut witnesses) = self.witnesses.take_if(|_| is_joining) else { return };
         let doubted = self.doubted_fellows(known);
-        doubted.iter().for_each(|&node| witnesses.remove(node));
+        for &node in &doubted {
+            witnesses.remove(node);
+        }
         let memory = |node| match self.memory_of(node, known.members()) {
             OwnerMemory::Unknown if !may_answer(node) => OwnerMemory::Gone,
             OwnerMemory::Kept if doubted.contains(&node) => OwnerMemory::Idle,
