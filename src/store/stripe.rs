@@ -554,7 +554,10 @@ impl Stripe {
         let may_be_replaced =
             || shared.forgotten.highest(slot) >= version.max(source.current_until);
         let outcome = match (version.cmp(&local), copied.body) {
-            (_, Some(_)) if local == Version::ZERO && may_be_replaced() => MergeOutcome::Outdated,
+            // A tombstone may be from before writes that this store has missed.
+            (_, Some(_)) if (local == Version::ZERO || tombstone) && may_be_replaced() => {
+                MergeOutcome::Outdated
+            }
             (Ordering::Equal, Some(body)) if !tombstone => {
                 // The local copy has expired, but a `touch` may have extended the other one.
                 let Some(present) = self.find(shared, request) else {

@@ -132,7 +132,13 @@ impl Judge<'_> {
             return Verdict::Held;
         }
         let hash = theirs.hash;
-        match self.store.find(hash, self.now, |_, item| listed(hash, item, self.now)) {
+        let mine = self.store.find(hash, self.now, |_, item| listed(hash, item, self.now));
+        // A returning node has its items confirmed, but not its tombstones. So an older one doesn't prove that
+        // nothing has been written since.
+        let proves_nothing = |mine: &ListedItem| {
+            mine.is_tombstone && !theirs.is_tombstone && mine.version < theirs.version
+        };
+        match mine.filter(|mine| !proves_nothing(mine)) {
             Some(mine) if self.is_older(&mine, theirs) => Verdict::Newer,
             Some(_) => Verdict::Held,
             None if (self.leaves_to_owner)(self.store.slot(hash)) => Verdict::Held,
@@ -208,6 +214,7 @@ mod tests {
     use crate::shared::Shared;
     use crate::test_nodes::{START_MS, node_of};
     use ringcached_protocol::item::{Expiry, Key, RecacheState, ReplicatedBody, ReplicatedItem};
+    use ringcached_store::{CopySource, MergeOutcome};
     use std::sync::Arc;
     use std::sync::atomic::AtomicU64;
 
@@ -285,6 +292,23 @@ mod tests {
         assert_eq!(verdict(&router, item, false), Verdict::Forgotten);
         let missed = ListedItem { version: Version(25), ..item };
         assert_eq!(verdict(&router, missed, false), Verdict::Missing);
+    }
+
+    #[test]
+    fn an_older_tombstone_does_not_vouch_for_an_item() {
+        let (shared, router, item) = node_with_item();
+        let key = router.hashed(Key::new(b"key").unwrap());
+        let tombstone = ReplicatedItem { version: Version(24), expiry: Expiry::Never, body: None };
+        shared.store.merge(key, NOW, &tombstone);
+        shared.store.forgotten().inherit(shared.store.slot(item.hash), Version(30), None);
+        shared.cluster.stale.begin_absence(OTHER, Version(26));
+        let version = Version(25);
+        assert_eq!(verdict(&router, ListedItem { version, ..item }, false), Verdict::Forgotten);
+
+        let body = ReplicatedBody { flags: 0, cas: 1, lease: RecacheState::default(), value: b"v" };
+        let copied = ReplicatedItem { version, body: Some(body), ..tombstone };
+        let source = CopySource { current_until: Version(26), has_current_expiry: true };
+        assert_eq!(shared.store.merge_from(key, NOW, &copied, source), MergeOutcome::Outdated);
     }
 
     #[test]
