@@ -232,9 +232,14 @@ impl CatchUp {
         for &node in &doubted {
             witnesses.remove(node);
         }
+        let reachable = known.required_syncs(self.shared.now());
         let memory = |node| match self.memory_of(node, known.members()) {
             OwnerMemory::Unknown if !may_answer(node) => OwnerMemory::Gone,
             OwnerMemory::Kept if doubted.contains(&node) => OwnerMemory::Idle,
+            // This node is going to serve without having heard what that one knows.
+            OwnerMemory::Kept if !may_answer(node) && !reachable.contains(&node) => {
+                OwnerMemory::Gone
+            }
             memory => memory,
         };
         let store = &self.shared.store;
