@@ -1035,6 +1035,14 @@ fn flags_override_variables_which_override_the_file() {
 }
 
 #[test]
+fn config_show_keeps_namespaces_apart() {
+    let mut command = program();
+    command.args(["config", "show", "--namespace", "a,prefix=a:", "--namespace", "b,prefix=b:"]);
+    let text = Run::from(command.output().unwrap()).answer();
+    assert!(text.contains("a,prefix=a: b,prefix=b:"), "{text}");
+}
+
+#[test]
 fn config_file_errors_are_shown() {
     let cases = [
         (
