@@ -7,13 +7,25 @@
 //! A node may learn that it was declared down by a node that it has not declared down itself.
 //! Usually it stalled, and then it rejoins. It disputes only if it did not stall
 //! and has the greater claim. So a node that merely lost its own connections cannot remove others.
-//! If it did not stall and neither of them has a majority, both rejoin.
+//!
+//! If neither node has a majority, one that has had a majority without the other wins. Failing that,
+//! both rejoin.
 
 use super::reported::ReportedMembers;
 use ringcached_cluster::{ClusterId, NodeInfo, PartitionClaim};
+use ringcached_ring::NodeId;
 use ringcached_wire::gossip::{GossipMessage, Identity};
 use std::cmp::Ordering;
+use std::collections::BTreeSet;
 use std::time::Duration;
+
+/// How strong a node is in a dispute with one particular peer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Standing {
+    pub(super) claim: PartitionClaim,
+    /// Whether the node has lost a majority that had carried on without that peer.
+    pub(super) had_majority: bool,
+}
 
 /// This node's side in disputes.
 #[derive(Debug)]
@@ -24,15 +36,37 @@ pub(super) struct OwnClaim {
     uncertain_until: Duration,
     /// Whether this process may have taken writes.
     has_served: bool,
+    /// If this node has lost its majority, the peers that may have belonged to it.
+    lost_majority: Option<BTreeSet<NodeId>>,
 }
 
 impl OwnClaim {
     pub(super) fn new() -> Self {
-        Self { claim: PartitionClaim::NEWCOMER, uncertain_until: Duration::ZERO, has_served: false }
+        Self {
+            claim: PartitionClaim::NEWCOMER,
+            uncertain_until: Duration::ZERO,
+            has_served: false,
+            lost_majority: None,
+        }
     }
 
-    pub(super) fn set(&mut self, claim: PartitionClaim) {
+    pub(super) fn set(&mut self, claim: PartitionClaim, recently_live: BTreeSet<NodeId>) {
+        if claim.has_majority || claim.cluster != self.claim.cluster {
+            self.lost_majority = None;
+        } else if self.claim.has_majority {
+            self.lost_majority = Some(recently_live);
+        }
         self.claim = claim;
+    }
+
+    /// Notes that others have carried on without this node, so that its past counts for nothing.
+    pub(super) fn note_rejoin(&mut self) {
+        self.lost_majority = None;
+    }
+
+    fn against(&self, peer: &Identity) -> Standing {
+        let had_majority = self.lost_majority.as_ref().is_some_and(|it| !it.contains(&peer.node()));
+        Standing { claim: self.claim, had_majority }
     }
 
     pub(super) fn note_own_info(&mut self, info: &NodeInfo) {
@@ -48,10 +82,10 @@ impl OwnClaim {
         self.claim.has_majority
     }
 
-    /// Whether neither node has a majority of their cluster. Either may have had one until recently.
+    /// Whether neither node has a majority of their cluster, and their past decides nothing either.
     /// A node that has never served simply gives way, because the other one has missed no writes of it.
-    pub(super) fn is_tie(&self, theirs: PartitionClaim) -> bool {
-        self.has_served && self.claim == theirs && !theirs.has_majority
+    pub(super) fn is_tie(&self, peer: &Identity, theirs: Standing) -> bool {
+        self.has_served && self.against(peer) == theirs && !self.has_majority()
     }
 
     /// The cluster whose ring this node follows, if any.
@@ -62,9 +96,15 @@ impl OwnClaim {
 
     /// The message that tells a node that this one has declared it down, and with which claim.
     pub(super) fn notice(&self, from: Identity, of: Identity) -> GossipMessage<'static> {
-        let PartitionClaim { cluster: ClusterId { generation, founder }, has_majority } =
-            self.claim;
-        GossipMessage::Dispute { from, of, founded: (generation, founder.0), has_majority }
+        let Standing { claim, had_majority } = self.against(&of);
+        let PartitionClaim { cluster: ClusterId { generation, founder }, has_majority } = claim;
+        GossipMessage::Dispute {
+            from,
+            of,
+            founded: (generation, founder.0),
+            has_majority,
+            had_majority,
+        }
     }
 
     /// Compares this claim with that of a node that has declared this one down. The lesser side has
@@ -72,15 +112,15 @@ impl OwnClaim {
     pub(super) fn compare(
         &self,
         by: &Identity,
-        theirs: PartitionClaim,
+        theirs: Standing,
         reported: &ReportedMembers,
         now: Duration,
     ) -> Ordering {
         let has_not_stalled = now >= self.uncertain_until;
-        match self.claim.cmp(&theirs) {
+        match self.against(by).cmp(&theirs) {
             order if reported.is_down(by) => order,
             Ordering::Greater if has_not_stalled => Ordering::Greater,
-            Ordering::Equal if has_not_stalled && self.is_tie(theirs) => Ordering::Equal,
+            Ordering::Equal if has_not_stalled && self.is_tie(by, theirs) => Ordering::Equal,
             _ => Ordering::Less,
         }
     }
@@ -92,7 +132,6 @@ mod tests {
     use super::super::{Agent, GossipConfig};
     use super::*;
     use ringcached_cluster::MemberEvent;
-    use ringcached_ring::NodeId;
     use std::collections::BTreeMap;
 
     const FOUNDED: ClusterId = ClusterId { generation: 1, founder: NodeId(1) };
@@ -175,15 +214,34 @@ mod tests {
     fn without_a_majority_a_node_makes_its_accuser_rejoin_only_if_it_may_have_taken_writes() {
         let accuser = Identity::new(NodeId(2), 1, address(2));
         let order = |claim: &OwnClaim| {
-            claim.compare(&accuser, MINORITY, &ReportedMembers::default(), Duration::ZERO)
+            let theirs = Standing { claim: MINORITY, had_majority: false };
+            claim.compare(&accuser, theirs, &ReportedMembers::default(), Duration::ZERO)
         };
         let mut claim = OwnClaim::new();
-        claim.set(MINORITY);
+        claim.set(MINORITY, BTreeSet::new());
         assert_eq!(order(&claim), Ordering::Less, "it has never served");
         claim.note_own_info(&NodeInfo { serves_since: 1, ..info(1) });
         assert_eq!(order(&claim), Ordering::Equal);
         claim.doubt_until(Duration::from_secs(1));
         assert_eq!(order(&claim), Ordering::Less, "it has stalled");
+    }
+
+    #[test]
+    fn a_lost_majority_beats_only_a_minority_that_it_had_done_without() {
+        let order = |own: &OwnClaim, node, claim| {
+            let accuser = Identity::new(NodeId(node), 1, address(node));
+            let theirs = Standing { claim, had_majority: false };
+            own.compare(&accuser, theirs, &ReportedMembers::default(), Duration::ZERO)
+        };
+        let mut own = OwnClaim::new();
+        own.note_own_info(&NodeInfo { serves_since: 1, ..info(1) });
+        own.set(MAJORITY, [NodeId(2), NodeId(3)].into());
+        own.set(MINORITY, [NodeId(2)].into());
+        assert_eq!(order(&own, 3, MINORITY), Ordering::Greater);
+        assert_eq!(order(&own, 3, MAJORITY), Ordering::Less);
+        assert_eq!(order(&own, 2, MINORITY), Ordering::Equal, "they lost it together");
+        own.note_rejoin();
+        assert_eq!(order(&own, 3, MINORITY), Ordering::Equal);
     }
 
     #[test]

@@ -43,6 +43,16 @@ enum Outage {
     ColdRestart,
 }
 
+/// What happens to a node that the majority can't spare, just before the network heals.
+#[derive(Clone, Copy, Debug)]
+enum Ending {
+    Nothing,
+    /// It stays down until the sides have merged.
+    Crash,
+    /// It has yet to catch up.
+    Stall,
+}
+
 impl Invalidation {
     const ALL: [Self; 4] = [Self::Overwrite, Self::Expire, Self::Delete, Self::Flush];
 
@@ -86,7 +96,6 @@ impl Outage {
                 world.start(node, true);
             }
         }
-        advance(world, RECOVERY_MS);
     }
 }
 
@@ -132,7 +141,7 @@ fn keys_with_old_values(world: &mut World, node: usize) -> Vec<String> {
     keys.map(str::to_owned).collect()
 }
 
-fn check(seed: u64, conditions: Conditions) {
+fn check(seed: u64, conditions: Conditions, ending: Ending) {
     let grace_ms = if seed % 4 == 3 { Plan::DEFAULT.grace_ms } else { 900_000 };
     let plan = Plan { grace_ms, conditions, ..CLUSTERS[seed as usize % CLUSTERS.len()] };
     let nodes = plan.nodes;
@@ -161,19 +170,24 @@ fn check(seed: u64, conditions: Conditions) {
         let outage = Outage::ALL[world.random.below(Outage::ALL.len())];
         let node = world.random.below(nodes);
         outage.inflict(&mut world, node);
+        advance(&mut world, RECOVERY_MS);
         outages.push((outage, node));
     }
-    // Then neither side has a majority. With several nodes on a side, old values can return in that case:
-    // see "Exceptions" in docs/consistency.md.
-    let crashed = (nodes == 3 && seed % 5 < 3).then_some(majority - 1);
-    if let Some(node) = crashed {
-        world.kill(node);
-        advance(&mut world, STALL_MS);
-    }
-    heal(&mut world, majority);
-    if let Some(node) = crashed {
-        advance(&mut world, RECOVERY_MS);
-        world.start(node, true);
+    match ending {
+        Ending::Nothing => heal(&mut world, majority),
+        Ending::Crash => {
+            world.kill(majority - 1);
+            advance(&mut world, STALL_MS);
+            heal(&mut world, majority);
+            advance(&mut world, RECOVERY_MS);
+            world.start(majority - 1, true);
+        }
+        Ending::Stall => {
+            let overlap_ms = world.random.below(2000) as u64;
+            world.stall(majority - 1, STALL_MS + overlap_ms);
+            advance(&mut world, STALL_MS);
+            heal(&mut world, majority);
+        }
     }
     wait_until_settled(&mut world, seed, &format!("after {outages:?}"));
     for node in 0..nodes {
@@ -184,17 +198,30 @@ fn check(seed: u64, conditions: Conditions) {
 
 #[test]
 fn no_old_value_returns() {
-    seeds().for_each(|seed| check(seed, Conditions::Expiring));
+    seeds().for_each(|seed| check(seed, Conditions::Expiring, Ending::Nothing));
 }
 
 #[test]
 fn no_old_value_returns_with_full_memory_and_namespaces() {
-    seeds().for_each(|seed| check(seed, Conditions::Namespaces));
+    seeds().for_each(|seed| check(seed, Conditions::Namespaces, Ending::Nothing));
+}
+
+#[test]
+fn no_old_value_returns_if_a_crash_ends_the_majority() {
+    seeds().for_each(|seed| check(seed, Conditions::Namespaces, Ending::Crash));
+}
+
+#[test]
+fn no_old_value_returns_if_a_stall_ends_the_majority() {
+    seeds().for_each(|seed| check(seed, Conditions::Namespaces, Ending::Stall));
 }
 
 #[test]
 fn no_old_value_returns_with_seeds_that_have_found_bugs() {
-    check(303, Conditions::Expiring);
-    check(307, Conditions::Expiring);
-    check(387, Conditions::Namespaces);
+    check(303, Conditions::Expiring, Ending::Nothing);
+    check(307, Conditions::Expiring, Ending::Crash);
+    check(387, Conditions::Namespaces, Ending::Nothing);
+    check(2, Conditions::Namespaces, Ending::Crash);
+    check(4, Conditions::Namespaces, Ending::Stall);
+    check(150, Conditions::Namespaces, Ending::Stall);
 }

@@ -185,7 +185,7 @@ impl Knowledge {
         })
     }
 
-    /// Whether this node serves alone, and this info is the first news of an older node that serves.
+    /// Whether this node serves alone, and this info is the first news of an older node that serves by another ring.
     /// Then it has bootstrapped a second cluster by mistake, and must join the first one.
     pub(super) fn reveals_older_cluster(&self, info: &NodeInfo) -> bool {
         let is_new = self.members().find(info.node).is_none_or(|known| {
@@ -193,6 +193,7 @@ impl Knowledge {
         });
         self.info().state == NodeState::Serving
             && info.node != self.me()
+            && !self.owns(info.node)
             && is_new
             && Capability::of(info.state) == Capability::Executes
             && info.generation < self.info().generation
