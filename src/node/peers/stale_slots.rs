@@ -10,7 +10,7 @@ use ringcached_protocol::item::{Timestamp, Version};
 use ringcached_ring::{NODES_MAX, NodeId};
 use ringcached_store::Forgotten;
 use ringcached_sync::{Locked, Published};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
 /// Milliseconds between two attempts to sync a node.
@@ -29,6 +29,8 @@ pub(crate) struct StaleSlots {
     copies: Published<BTreeMap<NodeId, Arc<StaleCopies>>>,
     /// Nodes that have been away, each with the lowest version that it may have missed.
     absences: Mutex<BTreeMap<NodeId, Version>>,
+    /// Nodes that were known to be behind when this one last served.
+    left_behind: Mutex<BTreeSet<NodeId>>,
     /// The slots that this node has served, and has not purged since. In other slots, the lack of an
     /// item means nothing.
     served: Mutex<Arc<SlotSet>>,
@@ -219,6 +221,15 @@ impl StaleSlots {
         for (_, since) in self.absences.locked().iter_mut().filter(|(node, _)| !serves(**node)) {
             *since = Version::ZERO;
         }
+    }
+
+    pub(crate) fn set_left_behind(&self, nodes: BTreeSet<NodeId>) {
+        *self.left_behind.locked() = nodes;
+    }
+
+    /// If such a node serves now, it may be doing so in a minority.
+    pub(crate) fn was_left_behind(&self, node: NodeId) -> bool {
+        self.left_behind.locked().contains(&node)
     }
 
     /// Whether a node is away, or has not been synced since.

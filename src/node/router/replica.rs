@@ -142,8 +142,10 @@ impl<'a> LocalReplica<'a> {
 
     /// What a node may have missed of the writes that this one has had.
     pub(crate) fn doubts(self, node: NodeId) -> Doubts {
-        let doubts = self.router.cluster().stale.doubts(node);
-        let is_witness = self.executes(node) && !self.executes(self.router.me());
+        let stale = &self.router.cluster().stale;
+        let doubts = stale.doubts(node);
+        let is_witness =
+            self.executes(node) && !self.executes(self.router.me()) && !stale.was_left_behind(node);
         if is_witness { doubts.of_witness() } else { doubts }
     }
 

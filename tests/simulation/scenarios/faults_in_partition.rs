@@ -183,7 +183,8 @@ fn check(seed: u64, conditions: Conditions, ending: Ending) {
             world.start(majority - 1, true);
         }
         Ending::Stall => {
-            let overlap_ms = world.random.below(2000) as u64;
+            // The node may also be the first to reach the minority.
+            let overlap_ms = world.random.below(if seed % 7 < 2 { 100 } else { 2000 }) as u64;
             world.stall(majority - 1, STALL_MS + overlap_ms);
             advance(&mut world, STALL_MS);
             heal(&mut world, majority);
@@ -224,4 +225,5 @@ fn no_old_value_returns_with_seeds_that_have_found_bugs() {
     check(2, Conditions::Namespaces, Ending::Crash);
     check(4, Conditions::Namespaces, Ending::Stall);
     check(150, Conditions::Namespaces, Ending::Stall);
+    check(234, Conditions::Namespaces, Ending::Stall);
 }

@@ -135,6 +135,8 @@ impl CatchUp {
             };
             let idle = (0..).zip(view.nodes()).filter(|&(index, _)| !view.roster().executes(index));
             self.idle_peers = idle.filter_map(idle_peer).collect();
+            let behind = self.idle_peers.iter().filter(|(_, peer)| !peer.is_out_of_sight);
+            cluster.stale.set_left_behind(behind.map(|(&node, _)| node).collect());
         }
     }
 
