@@ -51,6 +51,15 @@ pub(crate) fn judge_list(
     let is_ahead_of_sender = is_about_to_serve && !router.replica().executes(from);
     let is_catching_up = !is_about_to_serve && !router.replica().executes(me);
     let is_former_owner = router.view(|view| view.roster().index_on_read_ring(from).is_none());
+    let doubts = router.replica().doubts(from);
+    let dropped_up_to = |slot| {
+        let discarded = store.forgotten().highest_discarded(slot);
+        if is_catching_up {
+            discarded.max(doubts.lost_until(slot, store.forgotten()))
+        } else {
+            discarded
+        }
+    };
     let judge = Judge {
         was_spared: &|item| item.version <= copies_added_at || is_taking_over(item.hash),
         is_sender_behind: &|slot| is_ahead_of_sender || router.replica().catches_up_on(from, slot),
@@ -59,7 +68,8 @@ pub(crate) fn judge_list(
         },
         store,
         sender: from,
-        doubts: router.replica().doubts(from),
+        doubts: &doubts,
+        dropped_up_to: &dropped_up_to,
         is_periodic: message.is_periodic,
         is_nearly_full: store.is_nearly_full(),
         is_sender_current: !router.replica().is_syncing(from),
@@ -110,7 +120,9 @@ pub(crate) fn note_forgotten(
 struct Judge<'a> {
     store: &'a Store,
     sender: NodeId,
-    doubts: Doubts,
+    doubts: &'a Doubts,
+    /// The version up to which this node has just dropped items that a witness doubted, or that had no witness.
+    dropped_up_to: &'a dyn Fn(u32) -> Version,
     is_periodic: bool,
     is_nearly_full: bool,
     /// Whether this node may have done without an item because of its namespace, and needs it now.
@@ -166,9 +178,8 @@ impl Judge<'_> {
             // The sender expects a judgement, because it has heard that this node serves.
             forgotten.highest(slot)
         } else {
-            // The sender may be from the same side of a partition, and still have what a fallback node has just
-            // told this one to drop.
-            self.doubts.up_to(slot, forgotten).max(forgotten.highest_discarded(slot))
+            // The sender may be from the same side of a partition, and still have what this node has just dropped.
+            self.doubts.up_to(slot, forgotten).max((self.dropped_up_to)(slot))
         }
     }
 

@@ -223,7 +223,7 @@ fn no_old_value_returns_with_seeds_that_have_found_bugs() {
     check(307, Conditions::Expiring, Ending::Crash);
     check(387, Conditions::Namespaces, Ending::Nothing);
     check(2, Conditions::Namespaces, Ending::Crash);
-    check(4, Conditions::Namespaces, Ending::Stall);
-    check(150, Conditions::Namespaces, Ending::Stall);
-    check(234, Conditions::Namespaces, Ending::Stall);
+    for seed in [4, 101, 150, 197, 234] {
+        check(seed, Conditions::Namespaces, Ending::Stall);
+    }
 }

@@ -22,12 +22,17 @@ impl PartitionBacklog {
         Self { ring: known.ring_fingerprint(), serving: known.membership().serving_others() }
     }
 
-    /// Returns the peers that need another sync, because they serve other slots than before.
+    /// Returns the peers that need another sync, because they serve other slots than before, or have lost
+    /// an owner that was to fill them.
     pub(super) fn update(&mut self, known: &Knowledge) -> Vec<NodeId> {
         let before = mem::replace(self, Self::begin(known));
         let has_changed =
             |node: &NodeId| self.ring != before.ring || !before.serving.contains(node);
-        self.serving.iter().copied().filter(has_changed).collect()
+        let mut peers: Vec<NodeId> = self.serving.iter().copied().filter(has_changed).collect();
+        if before.serving.iter().any(|node| !self.serving.contains(node)) {
+            peers.extend(known.joining_owners());
+        }
+        peers
     }
 
     pub(super) fn has_reached_serving_peers(&self, known: &Knowledge, stale: &StaleSlots) -> bool {
