@@ -223,7 +223,7 @@ fn no_old_value_returns_with_seeds_that_have_found_bugs() {
     check(307, Conditions::Expiring, Ending::Crash);
     check(387, Conditions::Namespaces, Ending::Nothing);
     check(2, Conditions::Namespaces, Ending::Crash);
-    for seed in [4, 101, 150, 197, 234] {
+    for seed in [4, 101, 150, 197, 234, 1463] {
         check(seed, Conditions::Namespaces, Ending::Stall);
     }
 }

@@ -228,6 +228,17 @@ impl Knowledge {
         is_stranger.then_some(NodeGeneration { node, generation })
     }
 
+    /// The peer that gossip reports as live, if this node declared it down before gossip had heard of it.
+    /// Unless gossip agrees, the peer is never told, and never rejoins.
+    pub(super) fn down_except_in_gossip(&self, event: &MemberEvent) -> Option<NodeGeneration> {
+        let (MemberEvent::Alive(notice) | MemberEvent::Suspect(notice)) = event else {
+            return None;
+        };
+        let member = self.members().find(notice.node)?;
+        (member.generation == notice.generation && member.is_down_for_good())
+            .then_some(NodeGeneration { node: notice.node, generation: notice.generation })
+    }
+
     /// Whether a ring was made by nodes that this side has removed during a partition, and that have split off.
     pub(super) fn is_ring_of_minority(&self, theirs: &RingState) -> bool {
         let has_split_off = |mine: &RingState| {
