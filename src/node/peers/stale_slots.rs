@@ -29,7 +29,7 @@ pub(crate) struct StaleSlots {
     copies: Published<BTreeMap<NodeId, Arc<StaleCopies>>>,
     /// Nodes that have been away, each with the lowest version that it may have missed.
     absences: Mutex<BTreeMap<NodeId, Version>>,
-    /// Nodes that were known to be behind when this one last served.
+    /// Nodes that were down when this one last served, if it had a majority then.
     left_behind: Mutex<BTreeSet<NodeId>>,
     /// The slots that this node has served, and has not purged since. In other slots, the lack of an
     /// item means nothing.

@@ -135,7 +135,9 @@ impl CatchUp {
             };
             let idle = (0..).zip(view.nodes()).filter(|&(index, _)| !view.roster().executes(index));
             self.idle_peers = idle.filter_map(idle_peer).collect();
-            let behind = self.idle_peers.iter().filter(|(_, peer)| !peer.is_out_of_sight);
+            let behind = self.idle_peers.iter().filter(|&(&node, peer)| {
+                !peer.is_out_of_sight && !known.membership().is_live(node)
+            });
             cluster.stale.set_left_behind(behind.map(|(&node, _)| node).collect());
         }
     }
@@ -235,12 +237,16 @@ impl CatchUp {
             witnesses.remove(node);
         }
         let reachable = known.required_syncs(self.shared.now());
+        let is_idle = |node| {
+            let peer = self.idle_peers.get(&node);
+            peer.is_some_and(|it| !it.is_out_of_sight && it.is_still_idle(known.members(), node))
+        };
         let memory = |node| match self.memory_of(node, known.members()) {
             OwnerMemory::Unknown if !may_answer(node) => OwnerMemory::Gone,
             OwnerMemory::Kept if doubted.contains(&node) => OwnerMemory::Idle,
             // This node is going to serve without having heard what that one knows.
             OwnerMemory::Kept if !may_answer(node) && !reachable.contains(&node) => {
-                OwnerMemory::Gone
+                if is_idle(node) { OwnerMemory::Idle } else { OwnerMemory::Gone }
             }
             memory => memory,
         };
