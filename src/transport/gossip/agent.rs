@@ -3,7 +3,7 @@
 use super::admission::Admission;
 use super::config::GossipConfig;
 use super::detector::{FailureDetector, GossipNews, StateChange};
-use super::dispute::{OwnClaim, Standing};
+use super::dispute::{OwnClaim, PeerClaim};
 use super::duplicate_id::{IdGuard, IdInUse, must_stop};
 use super::effects::{Effects, Task};
 use super::exchange::InfoExchange;
@@ -286,7 +286,7 @@ impl Agent {
             } => {
                 let founded = ClusterId { generation, founder: NodeId(by) };
                 let claim = PartitionClaim { cluster: founded, has_majority };
-                self.answer_dispute(from, &of, Standing { claim, had_majority });
+                self.answer_dispute(from, &of, PeerClaim { claim, had_majority });
             }
             GossipMessage::IdInUse { by, of } if of == me && takes_part => {
                 let state = self.infos.own_state();
@@ -362,7 +362,7 @@ impl Agent {
 
     /// Handles the message of a node that has declared this one down: the node with the lesser
     /// claim rejoins.
-    fn answer_dispute(&mut self, by: Identity, of: &Identity, theirs: Standing) {
+    fn answer_dispute(&mut self, by: Identity, of: &Identity, theirs: PeerClaim) {
         // In a tie, the other node rejoins at once, and the news of that may overtake its answer.
         let is_outdated =
             self.detector.reported().is_outdated(&by) && !self.claim.is_tie(&by, theirs);

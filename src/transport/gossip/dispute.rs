@@ -21,7 +21,7 @@ use std::time::Duration;
 
 /// How strong a node is in a dispute with one particular peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Standing {
+pub(super) struct PeerClaim {
     pub(super) claim: PartitionClaim,
     /// Whether the node has lost a majority that had carried on without that peer.
     pub(super) had_majority: bool,
@@ -64,9 +64,9 @@ impl OwnClaim {
         self.lost_majority = None;
     }
 
-    fn against(&self, peer: &Identity) -> Standing {
+    fn against(&self, peer: &Identity) -> PeerClaim {
         let had_majority = self.lost_majority.as_ref().is_some_and(|it| !it.contains(&peer.node()));
-        Standing { claim: self.claim, had_majority }
+        PeerClaim { claim: self.claim, had_majority }
     }
 
     pub(super) fn note_own_info(&mut self, info: &NodeInfo) {
@@ -84,7 +84,7 @@ impl OwnClaim {
 
     /// Whether neither node has a majority of their cluster, and their past decides nothing either.
     /// A node that has never served simply gives way, because the other one has missed no writes of it.
-    pub(super) fn is_tie(&self, peer: &Identity, theirs: Standing) -> bool {
+    pub(super) fn is_tie(&self, peer: &Identity, theirs: PeerClaim) -> bool {
         self.has_served && self.against(peer) == theirs && !self.has_majority()
     }
 
@@ -96,7 +96,7 @@ impl OwnClaim {
 
     /// The message that tells a node that this one has declared it down, and with which claim.
     pub(super) fn notice(&self, from: Identity, of: Identity) -> GossipMessage<'static> {
-        let Standing { claim, had_majority } = self.against(&of);
+        let PeerClaim { claim, had_majority } = self.against(&of);
         let PartitionClaim { cluster: ClusterId { generation, founder }, has_majority } = claim;
         GossipMessage::Dispute {
             from,
@@ -112,7 +112,7 @@ impl OwnClaim {
     pub(super) fn compare(
         &self,
         by: &Identity,
-        theirs: Standing,
+        theirs: PeerClaim,
         reported: &ReportedMembers,
         now: Duration,
     ) -> Ordering {
@@ -214,7 +214,7 @@ mod tests {
     fn without_a_majority_a_node_makes_its_accuser_rejoin_only_if_it_may_have_taken_writes() {
         let accuser = Identity::new(NodeId(2), 1, address(2));
         let order = |claim: &OwnClaim| {
-            let theirs = Standing { claim: MINORITY, had_majority: false };
+            let theirs = PeerClaim { claim: MINORITY, had_majority: false };
             claim.compare(&accuser, theirs, &ReportedMembers::default(), Duration::ZERO)
         };
         let mut claim = OwnClaim::new();
@@ -230,7 +230,7 @@ mod tests {
     fn a_lost_majority_beats_only_a_minority_that_it_had_done_without() {
         let order = |own: &OwnClaim, node, claim| {
             let accuser = Identity::new(NodeId(node), 1, address(node));
-            let theirs = Standing { claim, had_majority: false };
+            let theirs = PeerClaim { claim, had_majority: false };
             own.compare(&accuser, theirs, &ReportedMembers::default(), Duration::ZERO)
         };
         let mut own = OwnClaim::new();
