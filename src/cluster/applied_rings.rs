@@ -4,6 +4,7 @@ use super::checking::{CheckedPlan, PlanFlaw};
 use super::plan::{SlotSource, TransferPlan};
 use super::rings::{RingPhase, RingState};
 use ringcached_ring::{Layout, Node, NodeId, Ring, RingError};
+use std::sync::{Arc, OnceLock};
 
 /// The rings that a node follows. Building a ring takes milliseconds, so it happens once per ring
 /// phase.
@@ -13,6 +14,8 @@ pub struct AppliedRings {
     pub(super) read_ring: Ring,
     /// The ring that only gets writes, during a ring change.
     pub(super) write_only_ring: Option<Ring>,
+    /// Shared by all phases of one change, and by all attempts at it.
+    checked_plan: Arc<OnceLock<Result<CheckedPlan, PlanFlaw>>>,
 }
 
 impl AppliedRings {
@@ -42,7 +45,9 @@ impl AppliedRings {
         let write_only_ring = is_changing
             .then(|| ring(rings.write_only_nodes(), rings.write_only_settings().copies))
             .transpose()?;
-        Ok(Self { rings, read_ring, write_only_ring })
+        let same_change = known.filter(|it| it.rings.is_same_change(&rings));
+        let checked_plan = same_change.map(|it| Arc::clone(&it.checked_plan)).unwrap_or_default();
+        Ok(Self { rings, read_ring, write_only_ring, checked_plan })
     }
 
     /// These rings as announced by another coordinator, in its epoch.
@@ -91,6 +96,16 @@ impl AppliedRings {
     pub fn check(&self, plan: TransferPlan) -> Result<CheckedPlan, PlanFlaw> {
         let (before, after) = self.change();
         plan.check(before, after, |node| self.slot_source(node))
+    }
+
+    /// The checked plan of this change. The first call takes as long as building a ring.
+    pub(super) fn checked_plan(&self) -> Result<&CheckedPlan, PlanFlaw> {
+        self.checked_plan.get_or_init(|| self.check(self.plan()?)).as_ref().map_err(|&flaw| flaw)
+    }
+
+    /// Whether the plan that another phase needs has been made already.
+    pub(super) fn has_plan_of(&self, other: &RingState) -> bool {
+        self.rings.is_same_change(other) && self.checked_plan.get().is_some()
     }
 
     /// The rings before and after the change.

@@ -33,14 +33,15 @@ pub struct BuiltRings {
 }
 
 impl RingBuild {
-    /// Whether a build needs almost no time, because the rings are known or trivial.
+    /// Whether a build needs almost no time, because its rings and its plan are known or trivial.
     #[must_use]
     pub fn is_quick(known: Option<&AppliedRings>, rings: &RingState) -> bool {
         let read = rings.read_nodes();
         let write_only = rings.write_only_nodes();
         let is_alone = read.len() <= 1 && write_only.len() <= 1;
-        rings.phase != RingPhase::Fill
-            && (is_alone || known.is_some_and(|it| it.has_rings_of(rings)))
+        let needs_plan =
+            rings.phase == RingPhase::Fill && !known.is_some_and(|it| it.has_plan_of(rings));
+        !needs_plan && (is_alone || known.is_some_and(|it| it.has_rings_of(rings)))
     }
 
     /// Builds the rings, and the transfer plan if one is needed.
@@ -50,8 +51,7 @@ impl RingBuild {
         let applied = AppliedRings::after(self.known.as_ref(), &self.layout, self.rings);
         let transfers = match &applied {
             Ok(applied) if rings.phase == RingPhase::Fill => {
-                let checked = applied.plan().and_then(|plan| applied.check(plan));
-                checked.map(|checked| checked.transfers_from(self.me))
+                applied.checked_plan().map(|plan| plan.transfers_from(self.me))
             }
             _ => Ok(Vec::new()),
         };
@@ -116,6 +116,21 @@ mod tests {
         }
         assert!(is_quick(&ring_build(None, RingPhase::Settled, &[1], &[1])));
         assert!(!is_quick(&ring_build(None, RingPhase::Write, &[1], &[1, 2])));
+    }
+
+    #[test]
+    fn a_retry_reuses_the_plan_unless_the_participants_have_changed() {
+        let of = |known, phase| ring_build(known, phase, &[1, 2], &[1, 2, 3]);
+        let first = of(None, RingPhase::Fill).build();
+        let hand_over = of(first.applied.ok(), RingPhase::HandOver).build();
+        let write = of(hand_over.applied.ok(), RingPhase::Write).build();
+        let mut retry = of(write.applied.ok(), RingPhase::Fill);
+        assert!(is_quick(&retry));
+        assert_eq!(retry.clone().build().transfers, first.transfers);
+
+        retry.rings.participants[1].is_complete = false;
+        assert!(!is_quick(&retry));
+        assert_ne!(retry.build().transfers, first.transfers);
     }
 
     #[test]

@@ -318,7 +318,7 @@ impl RingState {
         version(self) == version(other) && self.is_same_change(other)
     }
 
-    fn is_same_change(&self, other: &Self) -> bool {
+    pub(super) fn is_same_change(&self, other: &Self) -> bool {
         self.old == other.old
             && self.new == other.new
             && self.old_settings == other.old_settings
