@@ -19,8 +19,7 @@ const PHASE_WAIT_NAMES_MAX: usize = 10;
 pub(super) struct NodeLog {
     /// What was last logged of each node.
     logged: BTreeMap<NodeId, LoggedNode>,
-    /// A ring change is under way.
-    is_ring_changing: bool,
+    ring_phase: RingPhase,
 }
 
 /// What the log last said of a node.
@@ -39,7 +38,7 @@ impl NodeLog {
     /// Starts with what the first lines of the program have said: that this node serves, if it does
     /// at once.
     pub(super) fn new(info: &NodeInfo) -> Self {
-        let mut log = Self { logged: BTreeMap::new(), is_ring_changing: false };
+        let mut log = Self { logged: BTreeMap::new(), ring_phase: RingPhase::Settled };
         if info.state == NodeState::Serving {
             log.is_new_state(info);
         }
@@ -114,12 +113,16 @@ impl NodeLog {
         }
     }
 
-    /// Logs a phase of a ring change. Operators need its beginning and its end only.
+    /// Logs a phase of a ring change. Operators need only its beginning, its setbacks and its end.
     pub(super) fn log_ring_phase(&mut self, phase: RingPhase, epoch: u64) {
-        let has_begun = std::mem::replace(&mut self.is_ring_changing, phase != RingPhase::Settled);
+        let before = std::mem::replace(&mut self.ring_phase, phase);
+        let has_begun = before != RingPhase::Settled;
         match phase {
             RingPhase::Write if !has_begun => {
                 info!("ring change started: keys are moving to new owners");
+            }
+            RingPhase::Write if before == RingPhase::HandOver => {
+                info!("ring change delayed: a node did not finish the hand-over in time; retrying");
             }
             RingPhase::Settled if has_begun => info!("ring change done"),
             _ => debug!(epoch, "ring phase: {phase}"),
