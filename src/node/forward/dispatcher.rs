@@ -87,6 +87,9 @@ impl Dispatcher {
 
     /// Asks a node to execute the open requests for a key.
     pub(super) fn ask(&self, key: KeyRequests, node: NodeId, role: Role) -> Attempt {
+        if node != self.me() {
+            self.offer_own_copy(node, key.hash());
+        }
         let target = CallTarget { node, role, only_reads: self.requests.only_reads(key) };
         let mut unsent = self.unsent.borrow_mut();
         let at = unsent.iter().position(|call| call.target() == target).unwrap_or_else(|| {
@@ -106,10 +109,7 @@ impl Dispatcher {
         match primary {
             _ if !self.requests.has_open(key) => None,
             Primary::Me => Some(self.ask(key, self.me(), Role::Primary)),
-            Primary::Other(node) => {
-                self.offer_own_copy(node, key.hash());
-                Some(self.ask(key, node, Role::Primary))
-            }
+            Primary::Other(node) => Some(self.ask(key, node, Role::Primary)),
             Primary::NoneYet | Primary::OwnersDown => None,
         }
     }
@@ -143,13 +143,13 @@ impl Dispatcher {
         })
     }
 
-    /// Sends this node's copy of an item ahead, if the primary's may be stale. After a network
+    /// Sends this node's copy of an item ahead, if the other node's may be stale. After a network
     /// partition, for example, the other side then continues from what was written on this one.
-    fn offer_own_copy(&self, primary: NodeId, hash: KeyHash) {
+    fn offer_own_copy(&self, to: NodeId, hash: KeyHash) {
         let router = &*self.router;
         let cluster = router.cluster();
         // While this node catches up, the others may not be marked as stale yet.
-        if !cluster.stale.has(primary, router.view(|it| it.slot(hash)))
+        if !cluster.stale.has(to, router.view(|it| it.slot(hash)))
             && router.replica().executes(self.me())
         {
             return;
@@ -157,7 +157,7 @@ impl Dispatcher {
         let since = cluster.in_sync_until();
         router.shared().store.find(hash, router.now(), |key, item| {
             if item.meta().version >= since {
-                self.offers.borrow_mut().add_unconfirmed(primary, key.bytes(), item);
+                self.offers.borrow_mut().add_unconfirmed(to, key.bytes(), item);
             }
         });
         if self.offers.borrow().is_full() {

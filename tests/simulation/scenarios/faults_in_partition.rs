@@ -6,6 +6,7 @@ use crate::harness::conditions::Conditions;
 use crate::harness::filler::Filler;
 use crate::harness::run::{Plan, advance, ask, wait_until_settled};
 use crate::harness::world::World;
+use crate::scenarios::replica_reads::owners;
 use crate::seeds;
 
 /// The clusters that the seeds take turns with.
@@ -215,6 +216,40 @@ fn no_old_value_returns_if_a_crash_ends_the_majority() {
 #[test]
 fn no_old_value_returns_if_a_stall_ends_the_majority() {
     seeds().for_each(|seed| check(seed, Conditions::Namespaces, Ending::Stall));
+}
+
+/// While the sides merge, some keys have no primary, and another owner answers their reads.
+#[test]
+fn an_owner_in_the_minority_reads_its_own_writes_throughout_the_heal() {
+    const WRITER: usize = 4;
+    for seed in seeds() {
+        let plan = Plan { grace_ms: 900_000, conditions: Conditions::Expiring, ..CLUSTERS[0] };
+        let mut world = World::new(seed, &plan);
+        wait_until_settled(&mut world, seed, "at the start");
+        let mut keys: Vec<String> = Invalidation::Overwrite.keys(0).collect();
+        keys.retain(|key| owners(&world, key).contains(&WRITER));
+        let writes = |value: &str| -> Vec<String> {
+            keys.iter().map(|key| format!("ms {key} 3\r\n{value}\r\n")).collect()
+        };
+        send(&mut world, 0, &writes("old"));
+        world.partition(|node| node >= 3);
+        advance(&mut world, RECOVERY_MS);
+        send(&mut world, WRITER, &writes("new"));
+        advance(&mut world, RECOVERY_MS);
+
+        world.heal();
+        let reads: String = keys.iter().flat_map(|key| ["mg ", key, " v\r\n"]).collect();
+        let until_ms = world.now_ms() + RECOVERY_MS;
+        while world.now_ms() < until_ms {
+            let replies = ask(&mut world, &mut Client::new(WRITER), &reads);
+            assert!(
+                replies.contains("new") && !replies.contains("old"),
+                "seed {seed}: {replies:?}"
+            );
+            advance(&mut world, 5);
+        }
+        assert!(world.is_settled(), "seed {seed}: {}", world.describe());
+    }
 }
 
 #[test]
