@@ -213,20 +213,24 @@ impl CatchUp {
 
     /// Looks for slots without a witness, while nodes that seem down may still answer.
     pub(super) fn check_witnesses(&mut self, known: &Knowledge, out: &mut EffectQueue) {
-        self.find_lost_slots(|_| true, known, out);
+        self.find_lost_slots(|_| SyncOutlook::MayArrive, known, out);
     }
 
     /// Looks for slots without a witness, and no longer counts on nodes that have not answered. A
     /// peer whose sync this node still waits for will answer before this node serves.
     pub(super) fn give_up_on_silent_witnesses(&mut self, known: &Knowledge, out: &mut EffectQueue) {
-        let mut awaited = known.required_syncs(self.shared.now());
-        awaited.retain(|&node| !known.is_synced_by(node));
-        self.find_lost_slots(|node| awaited.contains(&node), known, out);
+        let reachable = known.required_syncs(self.shared.now());
+        let outlook = |node| match (reachable.contains(&node), known.is_synced_by(node)) {
+            (false, _) => SyncOutlook::Unreachable,
+            (true, false) => SyncOutlook::MayArrive,
+            (true, true) => SyncOutlook::Arrived,
+        };
+        self.find_lost_slots(outlook, known, out);
     }
 
     fn find_lost_slots(
         &mut self,
-        may_answer: impl Fn(NodeId) -> bool,
+        outlook: impl Fn(NodeId) -> SyncOutlook,
         known: &Knowledge,
         out: &mut EffectQueue,
     ) {
@@ -236,17 +240,16 @@ impl CatchUp {
         for &node in &doubted {
             witnesses.remove(node);
         }
-        let reachable = known.required_syncs(self.shared.now());
-        let is_idle = |node| {
+        let is_surely_idle = |node| {
             let peer = self.idle_peers.get(&node);
             peer.is_some_and(|it| !it.is_out_of_sight && it.is_still_idle(known.members(), node))
         };
         let memory = |node| match self.memory_of(node, known.members()) {
-            OwnerMemory::Unknown if !may_answer(node) => OwnerMemory::Gone,
+            OwnerMemory::Unknown if outlook(node) != SyncOutlook::MayArrive => OwnerMemory::Gone,
             OwnerMemory::Kept if doubted.contains(&node) => OwnerMemory::Idle,
             // This node is going to serve without having heard what that one knows.
-            OwnerMemory::Kept if !may_answer(node) && !reachable.contains(&node) => {
-                if is_idle(node) { OwnerMemory::Idle } else { OwnerMemory::Gone }
+            OwnerMemory::Kept if outlook(node) == SyncOutlook::Unreachable => {
+                if is_surely_idle(node) { OwnerMemory::Idle } else { OwnerMemory::Gone }
             }
             memory => memory,
         };
@@ -293,6 +296,14 @@ fn has_heard_of_all_live_nodes(known: &Knowledge) -> bool {
         serving.iter().any(|&node| known.synced_by(node).is_some())
     };
     has_list && !known.has_unknown_owners()
+}
+
+/// Whether a peer's sync reaches this node before it serves again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum SyncOutlook {
+    Arrived,
+    MayArrive,
+    Unreachable,
 }
 
 /// A peer that did not execute when this node last knew of it for certain.
