@@ -286,8 +286,7 @@ impl Controller {
         {
             // That starts a dispute, which decides who has to catch up.
             self.reconciler.declare_down(stranger, Cause::ServedApart, now, &mut self.out)?;
-        }
-        if let Some(peer) = self.reconciler.known().down_except_in_gossip(event) {
+        } else if let Some(peer) = self.reconciler.known().down_except_in_gossip(event) {
             self.out.push(ControlEffect::DeclareDown(peer));
         }
         self.apply_event(event, now)
