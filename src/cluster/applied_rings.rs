@@ -4,7 +4,7 @@ use super::checking::{CheckedPlan, PlanFlaw};
 use super::plan::{SlotSource, TransferPlan};
 use super::rings::{RingPhase, RingState};
 use ringcached_ring::{Layout, Node, NodeId, Ring, RingError};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 /// The rings that a node follows. Building a ring takes milliseconds, so it happens once per ring
 /// phase.
@@ -14,8 +14,8 @@ pub struct AppliedRings {
     pub(super) read_ring: Ring,
     /// The ring that only gets writes, during a ring change.
     pub(super) write_only_ring: Option<Ring>,
-    /// Shared by all phases of one change, and by all attempts at it.
-    checked_plan: Arc<OnceLock<Result<CheckedPlan, PlanFlaw>>>,
+    /// Made in the first fill phase of a change, and kept in case the change has to be retried.
+    checked_plan: Option<Arc<CheckedPlan>>,
 }
 
 impl AppliedRings {
@@ -46,7 +46,7 @@ impl AppliedRings {
             .then(|| ring(rings.write_only_nodes(), rings.write_only_settings().copies))
             .transpose()?;
         let same_change = known.filter(|it| it.rings.is_same_change(&rings));
-        let checked_plan = same_change.map(|it| Arc::clone(&it.checked_plan)).unwrap_or_default();
+        let checked_plan = same_change.and_then(|it| it.checked_plan.clone());
         Ok(Self { rings, read_ring, write_only_ring, checked_plan })
     }
 
@@ -99,13 +99,17 @@ impl AppliedRings {
     }
 
     /// The checked plan of this change. The first call takes as long as building a ring.
-    pub(super) fn checked_plan(&self) -> Result<&CheckedPlan, PlanFlaw> {
-        self.checked_plan.get_or_init(|| self.check(self.plan()?)).as_ref().map_err(|&flaw| flaw)
+    pub(super) fn checked_plan(&mut self) -> Result<&CheckedPlan, PlanFlaw> {
+        let plan = match self.checked_plan.take() {
+            Some(plan) => plan,
+            None => Arc::new(self.check(self.plan()?)?),
+        };
+        Ok(self.checked_plan.insert(plan))
     }
 
     /// Whether the plan that another phase needs has been made already.
     pub(super) fn has_plan_of(&self, other: &RingState) -> bool {
-        self.rings.is_same_change(other) && self.checked_plan.get().is_some()
+        self.rings.is_same_change(other) && self.checked_plan.is_some()
     }
 
     /// The rings before and after the change.

@@ -48,8 +48,8 @@ impl RingBuild {
     #[must_use]
     pub fn build(self) -> BuiltRings {
         let rings = self.rings.clone();
-        let applied = AppliedRings::after(self.known.as_ref(), &self.layout, self.rings);
-        let transfers = match &applied {
+        let mut applied = AppliedRings::after(self.known.as_ref(), &self.layout, self.rings);
+        let transfers = match &mut applied {
             Ok(applied) if rings.phase == RingPhase::Fill => {
                 applied.checked_plan().map(|plan| plan.transfers_from(self.me))
             }
