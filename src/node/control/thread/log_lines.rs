@@ -122,7 +122,7 @@ impl NodeLog {
                 info!("ring change started: keys are moving to new owners");
             }
             RingPhase::Write if before == RingPhase::HandOver => {
-                info!("ring change delayed: a node did not finish the hand-over in time; retrying");
+                info!("ring change delayed: the hand-over did not finish and will be retried");
             }
             RingPhase::Settled if has_begun => info!("ring change done"),
             _ => debug!(epoch, "ring phase: {phase}"),
