@@ -292,6 +292,10 @@ impl History {
         !self.delayed_flushes.is_empty()
     }
 
+    pub(crate) fn has_flushes(&self) -> bool {
+        !self.flushes.is_empty()
+    }
+
     /// Marks delayed flushes as done once they are due.
     pub(crate) fn complete_due_flushes(&mut self, now_ms: u64) {
         let due = |&(by, _): &(u64, usize)| by <= now_ms;

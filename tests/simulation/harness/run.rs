@@ -254,7 +254,10 @@ impl<'a> Run<'a> {
         if conditions != Conditions::Ample && !has_expired {
             self.history.impossible.push("nothing expired".to_owned());
         }
-        if has_grown(|stats| stats.evicted) != conditions.is_full() {
+        // Flushes can keep the nodes from filling up a second time.
+        let has_evicted = has_grown(|stats| stats.evicted)
+            || self.history.has_flushes() && before.iter().any(|stats| stats.evicted > 0);
+        if has_evicted != conditions.is_full() {
             self.history.impossible.push("only full nodes evict, and they must".to_owned());
         }
     }
