@@ -1,6 +1,7 @@
-//! The Helm chart in `docs/deploy/helm`.
+//! The Helm chart in `bin/deploy/helm`.
 
-use crate::support::node::{path, program};
+use crate::support::folder::Folder;
+use crate::support::program::program;
 use crate::tools::{ROOT, output, require};
 use serde_json::json;
 use std::fs;
@@ -10,16 +11,15 @@ use yaml_rust2::{Yaml, YamlLoader};
 
 /// The manifest for `kubectl` is what the chart makes.
 #[test]
-#[ignore = "needs helm"]
 fn the_chart_renders_the_manifest() {
     require("helm");
-    let manifest = fs::read_to_string(Path::new(ROOT).join("docs/deploy/kubernetes.yaml")).unwrap();
+    let manifest = fs::read_to_string(Path::new(ROOT).join("bin/deploy/kubernetes.yaml")).unwrap();
     let command = manifest.lines().find_map(|line| line.strip_prefix("#   helm ")).unwrap();
     let arguments: Vec<&str> = command.split_whitespace().collect();
     let made = output("helm", &arguments);
     let objects = |text: &str| YamlLoader::load_from_str(text).unwrap();
     assert!(objects(&made) == objects(&manifest), "regenerate it: helm {command}");
-    output("helm", &["lint", "--strict", "docs/deploy/helm"]);
+    output("helm", &["lint", "--strict", "bin/deploy/helm"]);
     let mut command = Command::new("helm");
     command.args(arguments).args(["--set", "options.memory=2048"]).current_dir(ROOT);
     let refused = String::from_utf8(command.output().unwrap().stderr).unwrap();
@@ -27,16 +27,15 @@ fn the_chart_renders_the_manifest() {
 }
 
 #[test]
-#[ignore = "needs helm"]
 fn the_values_of_the_loki_guide_are_valid() {
     require("helm");
+    let folder = Folder::new();
     let guide = Path::new(ROOT).join("docs/guides/loki-mimir-thanos.md");
     let guide = fs::read_to_string(guide).unwrap();
     let (text, _) = guide.split_once("```yaml\n").unwrap().1.split_once("```").unwrap();
-    let values = path("loki-values.yaml");
-    fs::write(&values, text).unwrap();
+    let values = folder.write("loki-values.yaml", text);
     let secret = "secret=correct horse battery staple";
-    let chart = ["template", "ringcached", "docs/deploy/helm", "--set", secret, "--values"];
+    let chart = ["template", "ringcached", "bin/deploy/helm", "--set", secret, "--values"];
     let made = output("helm", &[&chart[..], &[values.to_str().unwrap()]].concat());
     let objects = YamlLoader::load_from_str(&made).unwrap();
     let set = objects.iter().find(|it| it["kind"].as_str() == Some("StatefulSet")).unwrap();
@@ -52,10 +51,9 @@ fn the_values_of_the_loki_guide_are_valid() {
 
 /// The loader refuses a chart that writes a key twice.
 #[test]
-#[ignore = "needs helm"]
 fn the_chart_merges_its_values() {
     require("helm");
-    let values = path("values.yaml");
+    let folder = Folder::new();
     let text = "\
 options: { verbose: 2, drain-timeout: 1.5h, strict-quorum: true, disable-cas: false }
 service: { ports: [{ port: 11311 }], selector: { pool: a } }
@@ -67,9 +65,9 @@ pod:
   topologySpreadConstraints: []
   volumes: [{ name: data }]
 ";
-    fs::write(&values, text).unwrap();
+    let values = folder.write("values.yaml", text);
     let secret = "secret=correct horse battery staple";
-    let chart = ["template", "ringcached", "docs/deploy/helm", "--set", secret, "--values"];
+    let chart = ["template", "ringcached", "bin/deploy/helm", "--set", secret, "--values"];
     let render = |more: &[&str]| {
         let values = [values.to_str().unwrap()];
         let made = output("helm", &[&chart, &values[..], more].concat());
@@ -108,21 +106,19 @@ pod:
 }
 
 #[test]
-#[ignore = "needs helm"]
 fn clients_stay_in_their_zone_unless_that_is_turned_off() {
     require("helm");
-    let chart = ["template", "ringcached", "docs/deploy/helm", "--set", "existingSecret=shared"];
+    let chart = ["template", "ringcached", "bin/deploy/helm", "--set", "existingSecret=shared"];
     assert!(output("helm", &chart).contains("trafficDistribution: PreferClose"));
     let off = [&chart[..], &["--set", "service.trafficDistribution=null"]].concat();
     assert!(!output("helm", &off).contains("PreferClose"));
 }
 
 #[test]
-#[ignore = "needs helm"]
 fn each_release_has_its_own_cluster_name() {
     require("helm");
     let name = |release: &str, namespace: &str| {
-        let chart = ["template", release, "docs/deploy/helm", "--set", "existingSecret=shared"];
+        let chart = ["template", release, "bin/deploy/helm", "--set", "existingSecret=shared"];
         let made = output("helm", &[&chart[..], &["--namespace", namespace]].concat());
         let mut lines = made.lines().skip_while(|line| !line.ends_with("RINGCACHED_CLUSTER"));
         lines.nth(1).unwrap().split('"').nth(1).unwrap().to_owned()
@@ -133,12 +129,11 @@ fn each_release_has_its_own_cluster_name() {
 }
 
 #[test]
-#[ignore = "needs helm"]
 fn an_application_gets_a_port_of_the_service() {
     require("helm");
     let values =
         "existingSecret=shared,prefixPorts.shop.port=11311,prefixPorts.shop.prefixes={a:,b:}";
-    let made = output("helm", &["template", "ringcached", "docs/deploy/helm", "--set", values]);
+    let made = output("helm", &["template", "ringcached", "bin/deploy/helm", "--set", values]);
     let arguments = ["- \"--prefix-listen=11311=a:\"", "- \"--prefix-listen=11311=b:\""];
     let ports = ["containerPort: 11311", "port: 11311", "targetPort: shop"];
     for expected in arguments.into_iter().chain(ports) {
@@ -147,13 +142,13 @@ fn an_application_gets_a_port_of_the_service() {
 }
 
 #[test]
-#[ignore = "needs helm and promtool"]
 fn the_autoscaler_follows_the_forecast() {
     require("helm");
     require("promtool");
+    let folder = Folder::new();
     let values = "existingSecret=shared,autoscaling.enabled=true";
     let made =
-        output("helm", &["template", "cache", "docs/deploy/helm", "-n", "shop", "--set", values]);
+        output("helm", &["template", "cache", "bin/deploy/helm", "-n", "shop", "--set", values]);
     let objects = YamlLoader::load_from_str(&made).unwrap();
     let scaler = objects.iter().find(|it| it["kind"].as_str() == Some("ScaledObject")).unwrap();
     let query = scaler["spec"]["triggers"][0]["metadata"]["query"].as_str().unwrap();
@@ -185,17 +180,15 @@ fn the_autoscaler_follows_the_forecast() {
             "promql_expr_test": [{ "expr": query, "eval_time": "20m", "exp_samples": samples }],
         })
     });
-    let file = path("autoscaling-test.json");
-    fs::write(&file, json!({ "tests": tests }).to_string()).unwrap();
+    let file = folder.write("autoscaling-test.json", json!({ "tests": tests }).to_string());
     output("promtool", &["test", "rules", file.to_str().unwrap()]);
 }
 
 #[test]
-#[ignore = "needs helm"]
 fn each_namespace_becomes_an_option() {
     require("helm");
     let values = r"existingSecret=shared,options.namespace={a\,prefix=a:,default\,copies=hot}";
-    let made = output("helm", &["template", "ringcached", "docs/deploy/helm", "--set", values]);
+    let made = output("helm", &["template", "ringcached", "bin/deploy/helm", "--set", values]);
     for expected in ["- \"--namespace=a,prefix=a:\"", "- \"--namespace=default,copies=hot\""] {
         assert!(made.lines().any(|line| line.trim() == expected), "{expected}: {made}");
     }

@@ -1,46 +1,45 @@
 //! The files of a release: what `bin/package` makes, and what an operator gets from it.
 
-use crate::support::node::{path, program, secret_file};
+use crate::support::folder::Folder;
+use crate::support::program::{program, program_path};
 use crate::tools::{ROOT, output, require};
 use serde_json::Value;
 use std::env::consts::ARCH;
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 
 const DEBIAN_ARCH: &str = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
 
 /// Makes a release and returns its folder. It packages a stub script that calls the program,
 /// because the debug build is large.
-fn release(name: &str) -> PathBuf {
+fn release() -> Folder {
     for tool in ["python3", "dpkg-deb", "git"] {
         require(tool);
     }
-    let folder = path(name);
-    let _ = fs::remove_dir_all(&folder);
-    fs::create_dir_all(&folder).unwrap();
+    let folder = Folder::new();
     let stub = folder.join("stand-in");
-    fs::write(&stub, format!("#!/bin/sh\nexec {} \"$@\"\n", env!("CARGO_BIN_EXE_ringcached")))
-        .unwrap();
+    fs::write(&stub, format!("#!/bin/sh\nexec {} \"$@\"\n", program_path().display())).unwrap();
     fs::set_permissions(&stub, Permissions::from_mode(0o755)).unwrap();
     fs::write(folder.join("ringcached-bench"), "#!/bin/sh\n").unwrap();
     let script = Path::new(ROOT).join("bin/package");
     let stub = stub.to_str().unwrap();
-    let to = folder.to_str().unwrap();
+    let to = folder.path().to_str().unwrap();
     output(script, &["--program", stub, "--output", to]);
     folder
 }
 
 #[test]
-#[ignore = "needs python3, dpkg-deb, git and tar"]
 fn a_release_has_all_its_parts() {
     require("tar");
-    let folder = release("release");
+    let folder = release();
     let version = env!("CARGO_PKG_VERSION");
     let name = format!("ringcached-{version}-{ARCH}-linux");
-    let sums =
-        Command::new("sha256sum").args(["--check", "SHA256SUMS"]).current_dir(&folder).output();
+    let sums = Command::new("sha256sum")
+        .args(["--check", "SHA256SUMS"])
+        .current_dir(folder.path())
+        .output();
     let sums = String::from_utf8(sums.unwrap().stdout).unwrap();
     assert_eq!(sums.matches(": OK\n").count(), 4, "{sums}");
 
@@ -66,10 +65,10 @@ fn a_release_has_all_its_parts() {
         .map(|it| it["name"].as_str().unwrap())
         .collect();
     assert!(crates.contains(&"tokio") && crates.contains(&"ring"), "{crates:?}");
-    assert!(!crates.contains(&"proptest") && !crates.contains(&"anchorhash"), "{crates:?}");
+    assert!(!crates.contains(&"proptest") && !crates.contains(&"hashring"), "{crates:?}");
 
     // The build is reproducible.
-    let again = release("release-again");
+    let again = release();
     let package = format!("ringcached_{version}_{DEBIAN_ARCH}.deb");
     for file in [format!("{name}.tar.gz"), package] {
         assert!(fs::read(folder.join(&file)).unwrap().len() > 1000);
@@ -83,10 +82,9 @@ fn a_release_has_all_its_parts() {
 }
 
 #[test]
-#[ignore = "needs python3, dpkg-deb, git and systemd-analyze"]
 fn the_debian_package_can_be_configured_and_run() {
     require("systemd-analyze");
-    let folder = release("debian");
+    let folder = release();
     let version = env!("CARGO_PKG_VERSION");
     let package = folder.join(format!("ringcached_{version}_{DEBIAN_ARCH}.deb"));
     let package = package.to_str().unwrap();
@@ -107,7 +105,7 @@ fn the_debian_package_can_be_configured_and_run() {
     check_options(&options);
     // As for a cluster, at addresses that this machine has.
     let text = text.replace("10.0.0.", "127.0.0.");
-    let secret = secret_file("debian").display().to_string();
+    let secret = folder.secret_file().display().to_string();
     let text = text.replace("/etc/ringcached/secret", &secret);
     // Commented-out options have no space after the `#`, but explanations do.
     let on = |line: &str| {
@@ -136,7 +134,7 @@ fn the_debian_package_can_be_configured_and_run() {
 }
 
 /// Configures the extracted package like dpkg, on a machine that has the user.
-fn configure(folder: &Path) {
+fn configure(folder: &Folder) {
     let root = format!("DPKG_ROOT={}", folder.join("root").display());
     let script = folder.join("control/postinst");
     let run = "getent() { :; }; systemctl() { :; }; . \"$0\"";

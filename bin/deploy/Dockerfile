@@ -1,4 +1,4 @@
-# bin/package && docker build -t ringcached:0.1.0 -f docs/deploy/Dockerfile target/package
+# bin/package && docker build -t ringcached:0.1.0 -f bin/deploy/Dockerfile target/package
 FROM scratch
 COPY ringcached /ringcached
 USER 65532:65532

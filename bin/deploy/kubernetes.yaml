@@ -1,7 +1,7 @@
 # A cluster of three nodes for `kubectl apply -f`. Point `image` at your registry, and create the secret first:
 #   ringcached secret new | kubectl create secret generic ringcached --from-file=secret=/dev/stdin
 # This file is generated from the Helm chart:
-#   helm template ringcached docs/deploy/helm --namespace default --set existingSecret=ringcached
+#   helm template ringcached bin/deploy/helm --namespace default --set existingSecret=ringcached
 ---
 # During a node drain, pods are evicted one at a time.
 apiVersion: policy/v1
