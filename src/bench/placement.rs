@@ -73,8 +73,6 @@ pub enum Family {
     Numbered,
     /// A score of every node for every key; the best score wins.
     Rendezvous,
-    /// Several probes per key of a ring with one point per node.
-    MultiProbe,
 }
 
 /// The description of one algorithm.

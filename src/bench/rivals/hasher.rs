@@ -21,14 +21,6 @@ impl BuildHasher for Seeded {
 #[derive(Clone, Copy)]
 pub(super) struct Xxh3(u64);
 
-impl Xxh3 {
-    /// Creates a hasher that has already hashed a key.
-    #[cfg(feature = "rivals")]
-    pub(super) fn of(key: &[u8], seed: u64) -> Self {
-        Self(xxh3_64_with_seed(key, seed))
-    }
-}
-
 impl Hasher for Xxh3 {
     fn write(&mut self, bytes: &[u8]) {
         self.0 = xxh3_64_with_seed(bytes, self.0);
@@ -40,7 +32,6 @@ impl Hasher for Xxh3 {
 }
 
 /// A key that is hashed in one write. A slice would write its length too.
-#[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct RivalKey<'a>(pub(super) &'a [u8]);
 
 impl Hash for RivalKey<'_> {

@@ -1,15 +1,11 @@
 //! The algorithms that ringcached's ring is compared with. Ketama, rendezvous and Maglev are written
 //! here, because their crates are needlessly slow, which would flatter our ring. The feature
-//! `rivals` adds the other crates that a Rust programmer might choose.
+//! `rivals` adds three well-known ring crates: hashring, pingora-ketama and conhash.
 //!
 //! Every adapter shows its crate at its best. The adapter uses this crate's hash if the other crate
 //! accepts one, and passes keys without copying. It stores a node's index in the other crate's
 //! result, so a lookup costs only that crate's own work. `build` refuses setups that the crate does
 //! not support. Nothing here measures anything.
-//!
-//! Left out: lfchring 0.1.3. Dropping its ring frees neither the virtual nodes nor the nodes, and a
-//! clone of its ring panics at the first lookup. The crate is also unsound: replaced states are
-//! dropped later and maybe on another thread, yet its nodes need be neither `Send` nor `'static`.
 
 mod fit;
 mod hasher;

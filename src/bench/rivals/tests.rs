@@ -142,9 +142,8 @@ fn leaving_moves_only_its_keys() {
     let keys = keys(20_000);
     let mut after = before.clone();
     let left = after.nodes.swap_remove(3).id;
-    let named = |algorithm: &&Algorithm| {
-        matches!(algorithm.family, Family::VnodeRing | Family::Rendezvous | Family::MultiProbe)
-    };
+    let named =
+        |algorithm: &&Algorithm| matches!(algorithm.family, Family::VnodeRing | Family::Rendezvous);
     for algorithm in all().filter(named) {
         let old = primaries(algorithm, &before, &keys);
         let new = primaries(algorithm, &after, &keys);

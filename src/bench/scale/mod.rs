@@ -278,18 +278,21 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "full suite"]
     fn a_tenth_that_dies_at_once_is_missed_by_all() {
         let outcome = comes_to_one_view(ScaleEvent::Deaths, Duration::from_secs(15));
         assert!(outcome.to_move.unwrap().copies.moved > 0);
     }
 
     #[test]
+    #[ignore = "full suite"]
     fn a_zone_that_is_lost_is_missed_by_all() {
         let outcome = comes_to_one_view(ScaleEvent::Zone, Duration::from_secs(40));
         assert!(outcome.to_move.unwrap().copies.moved > 0);
     }
 
     #[test]
+    #[ignore = "full suite"]
     fn a_rolling_restart_moves_nothing() {
         let outcome = comes_to_one_view(ScaleEvent::Restart, Duration::from_secs(5));
         assert_eq!(outcome.to_move.unwrap().copies.moved, 0);

@@ -6,7 +6,7 @@ use std::hash::{Hash, Hasher};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// One node. Only the name is hashed, so the order of the list does not influence the placement.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy)]
 pub(super) struct HashedMember {
     /// A hash of the node's id and the seed, so that the seed also affects crates without a seed of
     /// their own.

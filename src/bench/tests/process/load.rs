@@ -338,6 +338,7 @@ mod time {
     }
 
     #[test]
+    #[ignore = "full suite"]
     fn duration_ends_the_run() {
         let server = Server::start(Behavior::Correct);
         let metrics = server.metrics("--duration 1s --warm-up 1s --connections 2");
@@ -495,6 +496,7 @@ mod output {
     }
 
     #[test]
+    #[ignore = "full suite"]
     fn client_cpu_is_reported_however_the_run_ends() {
         let server = Server::start(Behavior::Correct);
         for run_length in ["--requests 20k", "--warm-up 500 --requests 20k", "--duration 1s"] {
@@ -531,9 +533,8 @@ mod output {
 
     #[test]
     fn load_runs_over_a_unix_socket() {
-        let path = format!("{}/bench-{}.sock", env!("CARGO_TARGET_TMPDIR"), std::process::id());
-        // A killed run leaves its file, and its process ID may be reused.
-        let _ = std::fs::remove_file(&path);
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("socket");
         let listener = UnixListener::bind(&path).unwrap();
         let state = Arc::new(ServerState::default());
         let server_state = Arc::clone(&state);
@@ -542,8 +543,7 @@ mod output {
                 serve(stream.try_clone().unwrap(), stream, Behavior::Correct, &server_state);
             }
         });
-        let run = bench(&format!("--server unix:{path} --requests 100 -o json"));
-        std::fs::remove_file(&path).unwrap();
+        let run = bench(&format!("--server unix:{} --requests 100 -o json", path.display()));
         assert_eq!((run.code, &run.metrics()["operations"]), (0, &100.into()), "{run:?}");
     }
 

@@ -4,8 +4,8 @@ use ringcached_ring::Layout;
 use serde_json::Value;
 use std::fs;
 use std::io::Write;
-use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
+use tempfile::TempDir;
 
 /// The algorithms of every build.
 const ALGORITHMS: [&str; 6] =
@@ -20,12 +20,12 @@ fn command(options: &str) -> Command {
     for (name, value) in quick.into_iter().filter(|(name, _)| !options.contains(name)) {
         command.args([name, value]);
     }
-    command.current_dir(env!("CARGO_TARGET_TMPDIR"));
     command
 }
 
 fn run(options: &str) -> Output {
-    command(options).output().expect("the program starts")
+    let folder = TempDir::new().unwrap();
+    command(options).current_dir(&folder).output().expect("the program starts")
 }
 
 fn stdout(output: &Output) -> String {
@@ -54,16 +54,10 @@ fn refusal(options: &str) -> String {
     stderr(&output)
 }
 
-fn empty_folder(name: &str) -> PathBuf {
-    let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("ring-{name}"));
-    let _ = fs::remove_dir_all(&folder);
-    fs::create_dir_all(&folder).unwrap();
-    folder
-}
-
 #[test]
+#[ignore = "full suite"]
 fn a_default_run_prints_a_table_and_a_verdict_and_draws_charts() {
-    let folder = empty_folder("default");
+    let folder = TempDir::new().unwrap();
     let text = stdout(&command("--rounds 1").current_dir(&folder).output().unwrap());
     assert!(text.lines().all(|line| line.chars().count() <= 100), "{text}");
     assert!(!text.contains('\u{1b}'), "{text}");
@@ -76,7 +70,8 @@ fn a_default_run_prints_a_table_and_a_verdict_and_draws_charts() {
         assert!(prose.contains(words), "{words}: {text}");
     }
     for chart in ["overview", "load", "lookup", "balance", "join", "leave"] {
-        let svg = fs::read_to_string(folder.join(format!("ring-charts/{chart}.svg"))).expect(chart);
+        let svg = fs::read_to_string(folder.path().join(format!("ring-charts/{chart}.svg")))
+            .expect(chart);
         assert!(svg.ends_with("</svg>\n") && !svg.contains("NaN"), "{chart}");
         assert!(ALGORITHMS.iter().all(|name| svg.contains(&format!(">{name}"))), "{chart}");
     }
@@ -84,12 +79,12 @@ fn a_default_run_prints_a_table_and_a_verdict_and_draws_charts() {
 
 #[test]
 fn scripts_get_no_charts_unless_they_ask() {
-    let folder = empty_folder("no-charts");
+    let folder = TempDir::new().unwrap();
     for options in ["-o json", "-o csv", "--no-svg"] {
         let mut command = command(&format!("--nodes 3 --algo jump {options}"));
         stdout(&command.current_dir(&folder).output().unwrap());
     }
-    assert_eq!(fs::read_dir(folder).unwrap().count(), 0);
+    assert_eq!(fs::read_dir(&folder).unwrap().count(), 0);
 }
 
 #[test]
@@ -103,6 +98,7 @@ fn defaults_are_those_of_the_server() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn movement_is_what_the_literature_predicts() {
     let rows = rows("--nodes 41 --keys 100k --scenario join,leave,zone-loss,resize --zones 4");
     let row = |name| rows.iter().find(|row| row["algorithm"] == name).unwrap();
@@ -128,6 +124,7 @@ fn only_the_algorithms_that_use_a_parameter_get_a_row_for_each_value() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn the_same_seed_gives_the_same_results() {
     assert_eq!(rows("--nodes 10 --seed 7"), rows("--nodes 10 --seed 7"));
     assert_ne!(rows("--nodes 10 --seed 7"), rows("--nodes 10 --seed 8"));
@@ -149,13 +146,13 @@ fn popular_keys_overload_a_node() {
 
 #[test]
 fn keys_come_from_a_file_or_from_stdin() {
-    let folder = empty_folder("keys");
-    fs::write(folder.join("a<b.txt"), "user:1\n".repeat(3)).unwrap();
+    let folder = TempDir::new().unwrap();
+    fs::write(folder.path().join("a<b.txt"), "user:1\n".repeat(3)).unwrap();
     let mut from_file = command("--nodes 1,4 --rounds 1 --keys-file a<b.txt");
     let text = stdout(&from_file.current_dir(&folder).output().unwrap());
     assert!(text.starts_with("3 requests for 1 key from a<b.txt"), "{text}");
     assert_eq!(text.matches("+300.0%").count(), ALGORITHMS.len(), "one node gets all: {text}");
-    let svg = fs::read_to_string(folder.join("ring-charts/overview.svg")).unwrap();
+    let svg = fs::read_to_string(folder.path().join("ring-charts/overview.svg")).unwrap();
     assert!(svg.contains("a&lt;b.txt") && !svg.contains("NaN"), "{svg}");
 
     let mut piped = command("--nodes 4 --no-svg --keys-file -");
@@ -230,12 +227,13 @@ fn algorithms_without_weights_are_skipped() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn the_commands_of_the_page_run() {
     let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/ring-benchmark.md");
     let page = fs::read_to_string(page).unwrap();
     let commands: Vec<&str> = page.split("```sh\nringcached-bench ring").skip(1).collect();
     assert!(commands.len() > 1);
-    let folder = empty_folder("page");
+    let folder = TempDir::new().unwrap();
     for text in commands {
         // The page's numbers of keys and clusters would take a minute.
         let words: Vec<&str> = text.lines().next().unwrap().split_whitespace().collect();

@@ -17,6 +17,7 @@ fn rows(output: &Output) -> Vec<Value> {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn each_size_and_event_has_a_row() {
     let output = run("--nodes 12,30 --events join,zone --repeat 2 -o json \
         --check one_view_s<30,false_deaths<=0,moved<=1.1");
@@ -44,16 +45,16 @@ fn failed_checks_timeouts_and_unknown_events_are_reported() {
 
 #[test]
 fn charts_are_drawn_for_each_size() {
-    let folder = std::env::temp_dir().join(format!("ringcached-scale-{}", std::process::id()));
+    let folder = tempfile::tempdir().unwrap();
+    let charts = folder.path().join("charts");
     let options = "--nodes 12,30 --events deaths --repeat 1 --svg";
-    let drawn = run(&format!("{options} {}", folder.display()));
+    let drawn = run(&format!("{options} {}", charts.display()));
     assert!(drawn.status.success(), "{}", String::from_utf8_lossy(&drawn.stderr));
     for name in
         ["scale-convergence-12", "scale-convergence-30", "scale-traffic-30", "scale-one-view"]
     {
-        let text = std::fs::read_to_string(folder.join(format!("{name}.svg"))).expect(name);
+        let text = std::fs::read_to_string(charts.join(format!("{name}.svg"))).expect(name);
         assert!(text.trim_end().ends_with("</svg>") && text.contains("deaths"), "{name}");
         assert!(!text.contains("NaN"), "{name}");
     }
-    std::fs::remove_dir_all(folder).unwrap();
 }
