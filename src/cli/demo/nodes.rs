@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use std::process::{self, Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 use std::{env, fmt, fs, io};
+use tempfile::TempDir;
 
 /// A limit for someone who holds down a key, because each node is a process with its own memory.
 pub(super) const NODES_MAX: usize = 10;
@@ -24,13 +25,13 @@ const NODE_FLAGS: &str =
 pub(super) struct DemoNodes {
     memory_mb: u32,
     copies: u8,
-    /// For ready files and logs.
-    directory: PathBuf,
     /// The oldest node comes first.
     running: Vec<DemoNode>,
     /// The names of the nodes that have died and not been restarted.
     dead: Vec<String>,
     names_used: u32,
+    /// For ready files and logs. It comes last, so that it outlives the nodes.
+    directory: TempDir,
 }
 
 /// What a node writes to its ready file.
@@ -62,10 +63,8 @@ pub(super) enum DemoRefusal {
 
 impl DemoNodes {
     pub(super) fn new(memory_mb: u32, copies: u8) -> io::Result<Self> {
-        let directory = env::temp_dir().join(format!("ringcached-demo-{}", process::id()));
-        // This fails if the directory exists, because another user may have created it.
-        fs::create_dir(&directory)?;
-        Ok(Self { memory_mb, copies, directory, running: vec![], dead: vec![], names_used: 0 })
+        let directory = TempDir::with_prefix("ringcached-demo-")?;
+        Ok(Self { memory_mb, copies, running: vec![], dead: vec![], names_used: 0, directory })
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -136,7 +135,7 @@ impl DemoNodes {
         if self.running.len() >= NODES_MAX {
             return Err(DemoRefusal::TooManyNodes);
         }
-        let ready_file = self.directory.join(name);
+        let ready_file = self.directory.path().join(name);
         // A node that was killed has left its ready file behind.
         let _ = fs::remove_file(&ready_file);
         let log = fs::File::create(ready_file.with_extension("log"))?;
@@ -164,14 +163,6 @@ impl DemoNodes {
         // In a group of its own, the node doesn't get the Ctrl-C that is meant for the demo.
         command.stdin(Stdio::null()).stdout(Stdio::null()).process_group(0);
         Ok(command)
-    }
-}
-
-impl Drop for DemoNodes {
-    fn drop(&mut self) {
-        self.running.clear();
-        // The user may have deleted the directory already.
-        let _ = fs::remove_dir_all(&self.directory);
     }
 }
 

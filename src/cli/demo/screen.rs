@@ -2,7 +2,7 @@
 //! place. Anywhere else, the status is printed once a second.
 
 use crate::terminal_mode::TerminalMode;
-use ratatui::crossterm::terminal;
+use crossterm::terminal;
 use ringcached_terminal::output;
 use rustix::process::getpgrp;
 use rustix::termios::tcgetpgrp;

@@ -1,15 +1,17 @@
 //! `top`: a live view of a cluster in the terminal.
 
+mod screen;
 mod view;
 
 use super::operator::status::write_status;
 use super::operator::{AdminArgs, Operator, tables};
 use clap::Args;
-use ratatui::DefaultTerminal;
-use ratatui::crossterm::event::{self, Event, KeyCode, KeyEvent, KeyModifiers};
+use crossterm::event::{self, Event, KeyCode, KeyEvent, KeyEventKind, KeyModifiers};
+use crossterm::terminal;
 use ringcached_report::{ClusterReport, Traffic};
 use ringcached_terminal::output::{self, Format};
 use ringcached_terminal::{CliError, Exit, units};
+use screen::Screen;
 use std::collections::VecDeque;
 use std::io::{self, IsTerminal};
 use std::sync::mpsc::{Receiver, sync_channel};
@@ -64,12 +66,7 @@ pub(crate) fn run(args: &TopArgs) -> Result<Exit, CliError> {
         }
     });
     let has_colours = std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
-    let shown = sigterm_thread().and_then(|sigterm| {
-        let mut terminal = ratatui::try_init()?;
-        follow(&mut terminal, TopState::new(report, has_colours), &reports, &sigterm)
-    });
-    ratatui::restore();
-    shown.map_err(CliError::output)?;
+    follow(TopState::new(report, has_colours), &reports).map_err(CliError::output)?;
     Ok(Exit::Ok)
 }
 
@@ -83,19 +80,20 @@ fn sigterm_thread() -> io::Result<JoinHandle<()>> {
 }
 
 fn follow(
-    terminal: &mut DefaultTerminal,
     mut state: TopState,
     reports: &Receiver<Result<ClusterReport, CliError>>,
-    sigterm: &JoinHandle<()>,
 ) -> io::Result<()> {
+    let sigterm = sigterm_thread()?;
+    let mut screen = Screen::open()?;
     while !sigterm.is_finished() {
-        terminal.draw(|frame| view::draw(frame, &state))?;
-        if event::poll(POLL_INTERVAL)?
-            && let Event::Key(key) = event::read()?
-            && key.is_press()
-            && !state.press(key)
-        {
-            return Ok(());
+        let (width, height) = terminal::size()?;
+        screen.show(view::draw(&state, width.into(), height.into()))?;
+        if event::poll(POLL_INTERVAL)? {
+            match event::read()? {
+                Event::Key(key) if key.kind == KeyEventKind::Press && !state.press(key) => break,
+                Event::Resize(..) => screen.invalidate(),
+                _ => {}
+            }
         }
         for report in reports.try_iter() {
             state.update(report);

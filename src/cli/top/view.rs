@@ -1,13 +1,11 @@
-//! Draws the screen of `top`.
+//! Lays out the screen of `top`.
 
+use super::screen::ScreenLine;
 use super::{ORDERS, PANELS, TopState};
+use crate::help;
 use crate::operator::status::{describe, summary, verdict};
 use crate::operator::tables::{self, hit_ratio};
-use ratatui::Frame;
-use ratatui::layout::{Constraint, Layout, Rect};
-use ratatui::style::{Color, Modifier, Style, Stylize};
-use ratatui::text::{Line, Span};
-use ratatui::widgets::{Paragraph, RenderDirection, Sparkline, Wrap};
+use crossterm::style::{Color, ContentStyle, Stylize};
 use ringcached_report::{ClusterReport, Health, NodeReport, Severity, Traffic};
 use ringcached_terminal::numbers;
 use ringcached_terminal::output::{self, Format};
@@ -24,73 +22,81 @@ A star marks the node you asked. KEYS is the share of all keys that a node
 holds. OPS/S and HIT RATIO count the requests that it executes for clients of
 any node; P99 is what its own clients see. Wider terminals show more columns.";
 
-/// Draws everything for the size of the terminal.
-pub(super) fn draw(frame: &mut Frame<'_>, state: &TopState) {
-    let area = frame.area();
-    let problems = problems(state);
-    let width = usize::from(area.width.max(20));
-    // Words that do not fit wrap earlier than single characters would.
-    let wrapped = problems.iter().map(|line| line.width().div_ceil(width * 9 / 10));
-    let problems_height = wrapped.sum::<usize>().min(usize::from(area.height / 4)) as u16;
-    let members = members(state, width);
-    let rest = area.height.saturating_sub(problems_height + 7);
-    let members_max = if state.shows_help { 0 } else { rest.div_ceil(2) };
-    let members_height = (members.len() as u16).min(members_max);
-    let lengths = [1, problems_height, 5, members_height].map(Constraint::Length);
-    let lengths = lengths.into_iter().chain([Constraint::Fill(1), Constraint::Length(1)]);
-    let [head, problems_area, totals, members_area, panel, keys] =
-        Layout::vertical(lengths).areas(area);
-    frame.render_widget(headline(state), head);
-    frame.render_widget(Paragraph::new(problems).wrap(Wrap { trim: false }), problems_area);
-    draw_totals(frame, state, totals);
-    frame.render_widget(Paragraph::new(members), members_area);
-    draw_panel(frame, state, panel);
+/// The bars of a chart, by their height in eighths.
+const BARS: [char; 9] = [' ', '▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
+
+/// Columns between two charts.
+const CHART_GAP: usize = 2;
+
+/// Returns a line for each row of a terminal of this size.
+pub(super) fn draw(state: &TopState, width: usize, height: usize) -> Vec<ScreenLine> {
+    let keys_row = height.saturating_sub(1);
+    let mut lines = vec![headline(state)];
+    lines.extend(problems(state, width).into_iter().take(height / 4));
+    lines.extend(totals(state, width));
+    if !state.shows_help {
+        let half = keys_row.saturating_sub(lines.len()).div_ceil(2);
+        lines.extend(members(state, width).into_iter().take(half));
+    }
+    lines.extend(panel(state, width, keys_row.saturating_sub(lines.len())));
+    lines.resize(keys_row, ScreenLine::default());
+    lines.push(keys(state));
+    lines.into_iter().map(|line| line.fit(width)).collect()
+}
+
+fn keys(state: &TopState) -> ScreenLine {
     let order = ORDERS[state.order].1;
     let pause = if state.is_paused { "PAUSED" } else { "pause" };
     let text = format!("q quit  s sort: {order}  arrows scroll  Tab next table  p {pause}  ? help");
-    frame.render_widget(Line::from(text).dim(), keys);
+    text.dim().into()
 }
 
-fn headline(state: &TopState) -> Line<'static> {
+fn headline(state: &TopState) -> ScreenLine {
     let report = &state.report;
     let colour = match report.health {
-        Health::Healthy => Color::Green,
-        Health::Rebalancing => Color::Cyan,
-        Health::Degraded => Color::Yellow,
-        Health::Critical => Color::Red,
+        Health::Healthy => Color::DarkGreen,
+        Health::Rebalancing => Color::DarkCyan,
+        Health::Degraded => Color::DarkYellow,
+        Health::Critical => Color::DarkRed,
     };
-    let verdict = Span::styled(verdict(report.health), tint(state, colour)).bold();
-    Line::from(vec![verdict, "  ".into(), summary(report).into()])
+    let verdict = tint(state, colour).apply(verdict(report.health).to_owned()).bold();
+    ScreenLine::from_iter([verdict, format!("  {}", summary(report)).stylize()])
 }
 
 /// A colour, if the user wants colours.
-fn tint(state: &TopState, colour: Color) -> Style {
-    if state.has_colours { Style::new().fg(colour) } else { Style::new() }
+fn tint(state: &TopState, colour: Color) -> ContentStyle {
+    if state.has_colours { ContentStyle::new().with(colour) } else { ContentStyle::new() }
 }
 
-fn problems(state: &TopState) -> Vec<Line<'static>> {
-    let error = state.error.as_ref().map(|error| {
-        let text = format!("  showing old data: {}", output::escape_invisible(error));
-        Line::styled(text, tint(state, Color::Red))
-    });
-    let problems = state.report.problems.iter().map(|problem| {
+fn problems(state: &TopState, width: usize) -> Vec<ScreenLine> {
+    let mut lines = Vec::new();
+    if let Some(error) = &state.error {
+        let text = format!("showing old data: {}", output::escape_invisible(error));
+        lines.extend(paragraph(&text, tint(state, Color::DarkRed), width));
+    }
+    for problem in &state.report.problems {
         let style = match problem.severity {
-            Severity::Notice => Style::new(),
-            Severity::Warning => tint(state, Color::Yellow),
-            Severity::Critical => tint(state, Color::Red),
+            Severity::Notice => ContentStyle::new(),
+            Severity::Warning => tint(state, Color::DarkYellow),
+            Severity::Critical => tint(state, Color::DarkRed),
         };
-        Line::styled(format!("  {}", describe(problem)), style)
-    });
-    error.into_iter().chain(problems).collect()
+        lines.extend(paragraph(&describe(problem), style, width));
+    }
+    lines
+}
+
+/// Indents a text, and wraps it between words.
+fn paragraph(text: &str, style: ContentStyle, width: usize) -> Vec<ScreenLine> {
+    let lines = help::wrap(text, width.saturating_sub(2));
+    lines.iter().map(|line| style.apply(format!("  {line}")).into()).collect()
 }
 
 /// A figure that a chart shows. None if it is missing.
 type ChartedFigure = fn(&Traffic) -> Option<f64>;
 
 /// The traffic of all clients with small charts, and the sums of all nodes.
-fn draw_totals(frame: &mut Frame<'_>, state: &TopState, area: Rect) {
+fn totals(state: &TopState, width: usize) -> [ScreenLine; 5] {
     let ClusterReport { traffic, .. } = &state.report;
-    let [_, labels, charts, sums, reads] = Layout::vertical([Constraint::Length(1); 5]).areas(area);
     let percent = |share: Option<f64>| share.map_or("-".to_owned(), numbers::percent);
     let requests = numbers::thousands(traffic.requests_per_s.round() as u64);
     let p99 = traffic.p99_s.map_or("-".to_owned(), numbers::latency);
@@ -101,21 +107,33 @@ fn draw_totals(frame: &mut Frame<'_>, state: &TopState, area: Rect) {
         ("p99", p99, |traffic| traffic.p99_s),
         ("traffic", format!("{clients}/s"), |traffic| Some(traffic.bytes_per_s)),
     ];
-    let columns = Layout::horizontal([Constraint::Fill(1); 4]).spacing(2);
-    let labels: [Rect; 4] = columns.areas(labels);
-    let charts: [Rect; 4] = columns.areas(charts);
-    for ((label, value, figure), (text, chart)) in
-        figures.into_iter().zip(labels.into_iter().zip(charts))
-    {
-        let text_line = vec![format!("{label} ").dim(), value.bold()];
-        frame.render_widget(Line::from(text_line), text);
-        let values = state.history.iter().map(|it| figure(it).map(|value| (value * 1e6) as u64));
-        let newest_right = RenderDirection::RightToLeft;
-        let chart_line = Sparkline::default().data(values).direction(newest_right);
-        frame.render_widget(chart_line.style(tint(state, Color::Cyan)), chart);
+    let column_width = (width + CHART_GAP) / figures.len();
+    let mut labels = ScreenLine::default();
+    let mut charts = ScreenLine::default();
+    for (label, value, figure) in figures {
+        let label = ScreenLine::from_iter([format!("{label} ").dim(), value.bold()]);
+        labels.append(label.fit(column_width));
+        let values: Vec<f64> =
+            state.history.iter().map(|traffic| figure(traffic).unwrap_or(0.0)).collect();
+        let chart = sparkline(&values, column_width.saturating_sub(CHART_GAP));
+        charts
+            .append(ScreenLine::from(tint(state, Color::DarkCyan).apply(chart)).fit(column_width));
     }
-    frame.render_widget(Line::from(sums_of(&state.report)), sums);
-    frame.render_widget(Line::from(read_sources(traffic)), reads);
+    [
+        ScreenLine::default(),
+        labels,
+        charts,
+        sums_of(&state.report).into(),
+        read_sources(traffic).into(),
+    ]
+}
+
+/// A chart that is one line high, with the first value on the right.
+fn sparkline(values: &[f64], width: usize) -> String {
+    let highest = values.iter().copied().fold(f64::MIN_POSITIVE, f64::max);
+    let bar = |value: &f64| BARS[(value / highest * 8.0) as usize];
+    let bars: String = values.iter().take(width).rev().map(bar).collect();
+    format!("{bars:>width$}")
 }
 
 /// How many reads were answered by the node that they arrived at, and from which copy.
@@ -151,7 +169,7 @@ fn sums_of(report: &ClusterReport) -> String {
 }
 
 /// The heading and the members below it, from the first one that is not scrolled away.
-fn members(state: &TopState, width: usize) -> Vec<Line<'static>> {
+fn members(state: &TopState, width: usize) -> Vec<ScreenLine> {
     let mut table = tables::members(&state.report);
     table.sort_by(ORDERS[state.order].0);
     let mut lines = lines(&table, width);
@@ -160,17 +178,13 @@ fn members(state: &TopState, width: usize) -> Vec<Line<'static>> {
 }
 
 /// A table with a reversed heading over the whole width.
-fn lines(table: &output::TextTable, width: usize) -> Vec<Line<'static>> {
-    let lines = table.lines(Format::Table, width).into_iter();
-    let mut lines: Vec<Line<'static>> = lines.map(Line::from).collect();
-    if let Some(heading) = lines.first_mut() {
-        *heading =
-            Line::from(format!("{:width$}", heading.to_string())).add_modifier(Modifier::REVERSED);
-    }
-    lines
+fn lines(table: &output::TextTable, width: usize) -> Vec<ScreenLine> {
+    let mut lines = table.lines(Format::Table, width).into_iter();
+    let heading = lines.next().map(|heading| format!("{heading:width$}").reverse().into());
+    heading.into_iter().chain(lines.map(ScreenLine::from)).collect()
 }
 
-fn draw_panel(frame: &mut Frame<'_>, state: &TopState, area: Rect) {
+fn panel(state: &TopState, width: usize, height: usize) -> Vec<ScreenLine> {
     let tabs = PANELS.iter().enumerate().map(|(number, (name, _))| {
         if number == state.panel {
             format!("[{name}]  ").bold()
@@ -178,19 +192,19 @@ fn draw_panel(frame: &mut Frame<'_>, state: &TopState, area: Rect) {
             format!(" {name}   ").dim()
         }
     });
-    let mut text = vec![Line::default(), tabs.collect()];
+    let mut text = vec![ScreenLine::default(), tabs.collect()];
     if state.shows_help {
-        text.extend(HELP.lines().map(Line::from));
+        text.extend(HELP.lines().map(|line| line.to_owned().into()));
     } else {
-        let table = lines(&PANELS[state.panel].1(&state.report), area.width.into());
-        let height = usize::from(area.height).saturating_sub(text.len());
+        let table = lines(&PANELS[state.panel].1(&state.report), width);
+        let height = height.saturating_sub(text.len());
         text.extend(page(table, state.page, height));
     }
-    frame.render_widget(Paragraph::new(text), area);
+    text
 }
 
 /// A table if it fits the height, or else one page of it.
-fn page(mut table: Vec<Line<'static>>, number: usize, height: usize) -> Vec<Line<'static>> {
+fn page(mut table: Vec<ScreenLine>, number: usize, height: usize) -> Vec<ScreenLine> {
     if table.len() <= height.max(1) {
         return table;
     }
@@ -198,10 +212,8 @@ fn page(mut table: Vec<Line<'static>>, number: usize, height: usize) -> Vec<Line
     let pages: Vec<_> = rows.chunks(height.saturating_sub(2).max(1)).collect();
     let number = number % pages.len();
     table.extend_from_slice(pages[number]);
-    table.push(
-        Line::from(format!("page {} of {}: press Space for the next", number + 1, pages.len()))
-            .dim(),
-    );
+    let hint = format!("page {} of {}: press Space for the next", number + 1, pages.len());
+    table.push(hint.dim().into());
     table
 }
 
@@ -209,8 +221,6 @@ fn page(mut table: Vec<Line<'static>>, number: usize, height: usize) -> Vec<Line
 mod tests {
     use super::*;
     use crate::top::KeyCode;
-    use ratatui::Terminal;
-    use ratatui::backend::TestBackend;
     use ringcached_report::{ActivityLists, HotKey, MemberReport, Problem};
 
     fn sample() -> TopState {
@@ -233,10 +243,24 @@ mod tests {
         TopState::new(report, true)
     }
 
-    fn drawn(state: &TopState, width: u16, height: u16) -> String {
-        let mut terminal = Terminal::new(TestBackend::new(width, height)).unwrap();
-        terminal.draw(|frame| draw(frame, state)).unwrap();
-        terminal.backend().to_string()
+    fn drawn(state: &TopState, width: usize, height: usize) -> String {
+        let lines = draw(state, width, height);
+        assert_eq!(lines.len(), height);
+        lines.iter().map(|line| line.text() + "\n").collect()
+    }
+
+    #[test]
+    fn a_chart_grows_from_the_right() {
+        assert_eq!(sparkline(&[8.0, 4.0, 0.0, 1.0], 6), "  ▁ ▄█");
+        assert_eq!(sparkline(&[2.0, 4.0, 8.0], 2), "▄▂");
+        assert_eq!(sparkline(&[0.0], 2), "  ");
+    }
+
+    #[test]
+    fn a_long_problem_wraps_between_words() {
+        let lines = paragraph("node-1 is down", ContentStyle::new(), 11);
+        let texts: Vec<String> = lines.iter().map(ScreenLine::text).collect();
+        assert_eq!(texts, ["  node-1 is", "  down"]);
     }
 
     #[test]
