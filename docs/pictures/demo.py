@@ -23,7 +23,11 @@ from pathlib import Path
 
 COLUMNS = 104
 # What to wait for, how many seconds to let the viewer look at it, and the key to press then.
-SCRIPT = [("HEALTHY, 3 nodes up", 3, "k"), ("DEGRADED, 2 nodes up", 3, "a"), ("HEALTHY, 3 nodes up", 3, "q")]
+SCRIPT = [
+    ("HEALTHY, 3 nodes up", 3, "k"),
+    ("DEGRADED, 2 nodes up", 3, "a"),
+    ("HEALTHY, 3 nodes up", 3, "q"),
+]
 WAIT_S_MAX = 120
 NO_MISS = re.compile(r"In total: .*\bmisses 0\b")
 # The status line changes ten times a second. Fewer frames keep the file small.
@@ -32,7 +36,13 @@ LAST_FRAME_S = 5
 LINE_HEIGHT = 19
 CHARACTER_WIDTH = 8.4
 MARGIN = 18
-COLOURS = {"HEALTHY": "#56d364", "DEGRADED": "#f0b849", "REBALANCING": "#79c0ff", "SIGKILL": "#ff7b72", "misses 0": "#56d364"}
+COLOURS = {
+    "HEALTHY": "#56d364",
+    "DEGRADED": "#f0b849",
+    "REBALANCING": "#79c0ff",
+    "SIGKILL": "#ff7b72",
+    "misses 0": "#56d364",
+}
 
 
 @dataclass
@@ -68,11 +78,15 @@ class Recording:
         *finished, unfinished = (self._unfinished + output).replace("\r\n", "\n").split("\n")
         for line in finished:
             self._erase_status()
-            for part in textwrap.wrap(after_last_erasure(line), COLUMNS, subsequent_indent=" " * 7) or [""]:
+            for part in textwrap.wrap(
+                after_last_erasure(line), COLUMNS, subsequent_indent=" " * 7
+            ) or [""]:
                 self.lines.append(Line(self._rows, part, self.elapsed_s()))
                 self._rows += 1
         self._unfinished = after_last_erasure(unfinished)
-        if self._unfinished and (not self._status or self.elapsed_s() - self._status.from_s >= FRAME_S):
+        if self._unfinished and (
+            not self._status or self.elapsed_s() - self._status.from_s >= FRAME_S
+        ):
             self._erase_status()
             self._status = Line(self._rows, self._unfinished, self.elapsed_s())
             self.lines.append(self._status)
@@ -91,13 +105,22 @@ def record(program):
     terminal, device = os.openpty()
     fcntl.ioctl(device, termios.TIOCSWINSZ, struct.pack("4H", 40, COLUMNS, 0, 0))
     recording = Recording("ringcached demo")
-    demo = subprocess.Popen([program, "demo"], stdin=device, stdout=device, stderr=device, start_new_session=True)
+    demo = subprocess.Popen(
+        [program, "demo"], stdin=device, stdout=device, stderr=device, start_new_session=True
+    )
 
     def watch(is_over, what):
         deadline = time.monotonic() + WAIT_S_MAX
         while not is_over():
             if time.monotonic() > deadline:
-                sys.exit("\n".join([*(line.text for line in recording.lines[-10:]), f"error: the demo never showed {what}"]))
+                sys.exit(
+                    "\n".join(
+                        [
+                            *(line.text for line in recording.lines[-10:]),
+                            f"error: the demo never showed {what}",
+                        ]
+                    )
+                )
             if select.select([terminal], [], [], 0.05)[0]:
                 recording.feed(os.read(terminal, 65536).decode())
 
@@ -124,21 +147,28 @@ def draw(recording):
         times = [0, line.from_s, *([] if line.until_s is None else [line.until_s])]
         key_times = ";".join(f"{at / duration_s:.4f}" for at in times)
         values = ";".join("010"[: len(times)])
-        coloured = re.sub(rf"\b({'|'.join(COLOURS)})\b", lambda it: f'<tspan fill="{COLOURS[it[1]]}">{it[1]}</tspan>', escape(line.text))
+        coloured = re.sub(
+            rf"\b({'|'.join(COLOURS)})\b",
+            lambda word: f'<tspan fill="{COLOURS[word[1]]}">{word[1]}</tspan>',
+            escape(line.text),
+        )
         return (
             f'<text x="{MARGIN}" y="{MARGIN + (line.row + 0.75) * LINE_HEIGHT:.0f}" opacity="{values[-1]}">{coloured}'
             f'<animate attributeName="opacity" calcMode="discrete" values="{values}" keyTimes="{key_times}" '
             f'dur="{duration_s:.1f}s" repeatCount="indefinite"/></text>'
         )
 
-    return "\n".join([
-        f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {width} {height}" xml:space="preserve" role="img" fill="#e6edf3" '
-        'font-size="14" font-family="ui-monospace, Menlo, Consolas, DejaVu Sans Mono, monospace">',
-        "<title>ringcached demo: one of three nodes is killed and replaced, and no read misses</title>",
-        '<rect width="100%" height="100%" rx="8" fill="#161b22"/>',
-        *(animated(line) for line in recording.lines if line.text),
-        "</svg>\n",
-    ])
+    return "\n".join(
+        [
+            f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {width} {height}" '
+            'xml:space="preserve" role="img" fill="#e6edf3" '
+            'font-size="14" font-family="ui-monospace, Menlo, Consolas, DejaVu Sans Mono, monospace">',
+            "<title>ringcached demo: one of three nodes is killed and replaced, and no read misses</title>",
+            '<rect width="100%" height="100%" rx="8" fill="#161b22"/>',
+            *(animated(line) for line in recording.lines if line.text),
+            "</svg>\n",
+        ]
+    )
 
 
 def main():

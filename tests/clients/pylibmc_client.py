@@ -38,8 +38,7 @@ def check_cas(client):
 def main():
     done = []
     for binary in (False, True):
-        for behaviors in ({}, {"tcp_nodelay": True}):
-            behaviors = dict(behaviors, cas=True)
+        for behaviors in ({"cas": True}, {"cas": True, "tcp_nodelay": True}):
             client = pylibmc.Client([f"{HOST}:{PORT}"], binary=binary, behaviors=behaviors)
             run(client, binary)
             check_cas(client)

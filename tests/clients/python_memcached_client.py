@@ -6,11 +6,21 @@ from values import HOST, LARGE, PORT, UNICODE, same
 
 def main():
     client = memcache.Client([f"{HOST}:{PORT}"], cache_cas=True)
-    for name, value in [("p1", "text"), ("p2", 17), ("p3", UNICODE), ("p4", {"a": [1]}), ("p5", LARGE)]:
+    for name, value in [
+        ("p1", "text"),
+        ("p2", 17),
+        ("p3", UNICODE),
+        ("p4", {"a": [1]}),
+        ("p5", LARGE),
+    ]:
         assert client.set(name, value), name
         same(client.get(name), value, name)
     same(client.set_multi({f"q{i}": i for i in range(100)}), [], "set_multi")
-    same(client.get_multi([f"q{i}" for i in range(150)]), {f"q{i}": i for i in range(100)}, "get_multi")
+    same(
+        client.get_multi([f"q{i}" for i in range(150)]),
+        {f"q{i}": i for i in range(100)},
+        "get_multi",
+    )
     same(client.incr("p2", 3), 20, "incr")
     same(client.decr("p2"), 19, "decr")
     same(client.gets("p1"), "text", "gets")

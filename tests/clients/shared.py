@@ -17,7 +17,9 @@ def expected(writer, number):
 
 
 def parse_servers(text):
-    return [(host, int(port)) for host, port in (address.rsplit(":", 1) for address in text.split(","))]
+    return [
+        (host, int(port)) for host, port in (address.rsplit(":", 1) for address in text.split(","))
+    ]
 
 
 def pymemcache(servers):

@@ -5,7 +5,7 @@ readonly NODES="127.0.0.1:11211 127.0.0.1:11212 127.0.0.1:11213"
 export COMPOSE_PROGRESS=quiet
 
 compose() {
-    docker compose --env-file .env -f docs/deploy/compose.yaml "$@"
+    docker compose --env-file .env -f bin/deploy/compose.yaml "$@"
 }
 
 diagnose() {
@@ -15,12 +15,12 @@ diagnose() {
 
 replace_all_containers() {
     for node in cache-1 cache-2 cache-3; do
-        docker compose --env-file .env -f docs/deploy/compose.yaml up -d --wait --force-recreate $node
+        docker compose --env-file .env -f bin/deploy/compose.yaml up -d --wait --force-recreate $node
     done
 }
 
 scenario "the image runs a single node"
-docker build -t ringcached:0.1.0 -f docs/deploy/Dockerfile target/package >/dev/null
+docker build -t ringcached:0.1.0 -f bin/deploy/Dockerfile target/package >/dev/null
 add_libraries_to_image
 docker run -d --name ringcached -p 127.0.0.1:11211:11211 ringcached:0.1.0 -m 1024 >/dev/null
 eventually docker exec ringcached /ringcached ready
@@ -30,7 +30,7 @@ docker rm --force ringcached >/dev/null
 
 scenario "Compose starts three nodes"
 (umask 077; echo "RINGCACHED_SECRET='$(docker run --rm ringcached:0.1.0 secret new)'" > .env)
-docker compose --env-file .env -f docs/deploy/compose.yaml up -d --wait
+docker compose --env-file .env -f bin/deploy/compose.yaml up -d --wait
 eventually compose exec cache-1 /ringcached status
 
 scenario "the containers are replaced one at a time"

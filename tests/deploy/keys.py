@@ -7,12 +7,12 @@
 It exits with 1 if a read misses or returns an old value, or if a request fails at every attempt.
 """
 
-import contextlib
 import itertools
 import signal
-import socket
 import sys
 import time
+
+from harness import Client
 
 KEYS = 10_000
 # A node that stops closes its connections, so a client has to send some requests again.
@@ -25,10 +25,12 @@ READS_PER_WRITE = 3
 LOAD_PAUSE_S = 0.005
 
 
-class Client:
+class Keys:
+    """Knows the version of each key, and retries requests as an application would."""
+
     def __init__(self, addresses):
-        self.addresses = itertools.cycle(address.split(":") for address in addresses)
-        self.stream = None
+        self.addresses = itertools.cycle(addresses)
+        self.client = None
         self.versions = [0] * KEYS
         self.requests = 0
         self.repeated = 0
@@ -36,14 +38,14 @@ class Client:
         self.wrong_reads = []
 
     def write(self, key):
-        self.ask(f"ms key{key} 8\r\n{self.versions[key]:08}\r\n")
+        self.ask(f"ms key{key} 8\r\n{self.versions[key]:08}")
 
     def overwrite(self, key):
         self.versions[key] += 1
         self.write(key)
 
     def read(self, key):
-        value = self.ask(f"mg key{key} v\r\n")
+        value = self.ask(f"mg key{key} v")
         if value != f"{self.versions[key]:08}":
             self.wrong_reads.append(f"{time.strftime('%X')} key{key}: {value or 'a miss'}")
 
@@ -67,56 +69,47 @@ class Client:
         sys.exit(f"{time.strftime('%X')} {request!r} failed: {errors}")
 
     def exchange(self, request):
-        if not self.stream:
-            with socket.create_connection(next(self.addresses), CONNECT_TIMEOUT_S) as connection:
-                connection.settimeout(REPLY_TIMEOUT_S)
-                self.stream = connection.makefile("rwb")
-        self.stream.write(request.encode())
-        self.stream.flush()
-        match self.stream.readline().decode().split():
-            case ["HD" | "EN"]:
-                return None
-            case ["VA", _]:
-                return self.stream.readline().decode().strip()
-            case reply:
-                raise ConnectionError(" ".join(reply) or "the connection was closed")
+        if not self.client:
+            self.client = Client(next(self.addresses), REPLY_TIMEOUT_S, CONNECT_TIMEOUT_S)
+        [reply] = self.client.pipeline([request])
+        if reply.value is None and reply.line not in ("HD", "EN"):
+            raise ConnectionError(reply.line)
+        return reply.value
 
     def disconnect(self):
-        # Closing tries once more to send a request that has failed.
-        with contextlib.suppress(OSError):
-            if self.stream:
-                self.stream.close()
-        self.stream = None
+        if self.client:
+            self.client.close()
+        self.client = None
 
 
-def fill(client):
+def fill(keys):
     for key in range(KEYS):
-        client.write(key)
+        keys.write(key)
 
 
-def check(client):
+def check(keys):
     for key in range(KEYS):
-        client.read(key)
+        keys.read(key)
 
 
-def load(client):
+def load(keys):
     signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
     for key in itertools.cycle(range(KEYS)):
-        client.read(key)
+        keys.read(key)
         if key % READS_PER_WRITE == 0:
-            client.overwrite(key)
+            keys.overwrite(key)
         if signal.sigtimedwait([signal.SIGTERM], LOAD_PAUSE_S):
             break
-    summary = f"{client.requests:,} requests, {client.repeated} sent again, the slowest took {client.slowest_s:.2f} s"
-    check(client)
-    print(f"   {summary}; {len(client.wrong_reads)} misses or old values")
+    summary = f"{keys.requests:,} requests, {keys.repeated} sent again, the slowest took {keys.slowest_s:.2f} s"
+    check(keys)
+    print(f"   {summary}; {len(keys.wrong_reads)} misses or old values")
 
 
 def main():
-    client = Client(sys.argv[2:])
-    {"fill": fill, "check": check, "load": load}[sys.argv[1]](client)
-    if client.wrong_reads:
-        sys.exit(f"{len(client.wrong_reads)} wrong reads, starting with: {client.wrong_reads[:10]}")
+    keys = Keys(sys.argv[2:])
+    {"fill": fill, "check": check, "load": load}[sys.argv[1]](keys)
+    if keys.wrong_reads:
+        sys.exit(f"{len(keys.wrong_reads)} wrong reads, starting with: {keys.wrong_reads[:10]}")
 
 
 main()

@@ -49,6 +49,7 @@ settle() {
     assert_no_crash
 }
 
+# shellcheck disable=SC2094 # kubectl's `secret` is a kind of resource, not the file.
 rotate_secret() {
     for _ in 1 2 3; do
         (umask 077; kubectl get secret ringcached -o 'jsonpath={.data.secret}' | base64 -d > secret)
@@ -81,13 +82,13 @@ present_secret() {
 }
 
 grow() {
-    helm upgrade ringcached docs/deploy/helm --reuse-values --set replicas=4 >/dev/null
+    helm upgrade ringcached bin/deploy/helm --reuse-values --set replicas=4 >/dev/null
     settle 4
     eventually status
 }
 
 update() {
-    helm upgrade ringcached docs/deploy/helm --reuse-values --set options.connections=4096 >/dev/null
+    helm upgrade ringcached bin/deploy/helm --reuse-values --set options.connections=4096 >/dev/null
     settle 4
     eventually status
 }
@@ -123,7 +124,7 @@ finds_its_name_in_use() {
 }
 
 add_a_copy() {
-    helm upgrade ringcached docs/deploy/helm --reuse-values --set options.copies=3 >/dev/null
+    helm upgrade ringcached bin/deploy/helm --reuse-values --set options.copies=3 >/dev/null
     kubectl rollout status statefulset/ringcached >/dev/null
     kubectl exec ringcached-0 -- /ringcached config set copies 3
     settle 4
@@ -132,7 +133,7 @@ add_a_copy() {
 }
 
 shrink() {
-    helm upgrade ringcached docs/deploy/helm --reuse-values --set replicas=2 >/dev/null
+    helm upgrade ringcached bin/deploy/helm --reuse-values --set replicas=2 >/dev/null
     settle 2
     status || (($? == REBALANCING_EXIT_CODE)) || fail "a planned scale-in looks like a failure"
 }
@@ -144,16 +145,16 @@ eventually kubectl get serviceaccount default
 kubectl label namespace default pod-security.kubernetes.io/enforce=restricted
 
 scenario "the API server accepts the plain manifest"
-kubectl apply --dry-run=server -f docs/deploy/kubernetes.yaml
+kubectl apply --dry-run=server -f bin/deploy/kubernetes.yaml
 
 scenario "the chart installs"
-docker build -t ringcached:0.1.0 -f docs/deploy/Dockerfile target/package >/dev/null
+docker build -t ringcached:0.1.0 -f bin/deploy/Dockerfile target/package >/dev/null
 add_libraries_to_image
 record_pod_history
 docker tag ringcached:0.1.0 $REGISTRY/ringcached:0.1.0
 docker push $REGISTRY/ringcached:0.1.0 >/dev/null
 ringcached secret new | kubectl create secret generic ringcached --from-file=secret=/dev/stdin
-helm install ringcached docs/deploy/helm --set existingSecret=ringcached,image=$REGISTRY/ringcached:0.1.0
+helm install ringcached bin/deploy/helm --set existingSecret=ringcached,image=$REGISTRY/ringcached:0.1.0
 settle 3
 eventually status
 service=$(kubectl get service ringcached --output 'jsonpath={.spec.clusterIP}'):11211

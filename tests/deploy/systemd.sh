@@ -1,4 +1,5 @@
 # shellcheck shell=bash
+# shellcheck disable=SC2024,SC2094 # The redirects need no root, and `secret` is a command as well as a file.
 # The systemd section of docs/deploy.md, the HAProxy commands of docs/guides/load-balancer.md, and the
 # rotation of the secret in docs/operations.md.
 
@@ -66,8 +67,8 @@ scenario "the unit runs without the package"
 install -D target/package/ringcached ~/.cargo/bin/ringcached
 sudo install ~/.cargo/bin/ringcached /usr/bin/
 sudo useradd --system ringcached
-sudo install -m 644 docs/deploy/systemd/ringcached.service /etc/systemd/system/
-sudo install -D -m 644 docs/deploy/systemd/ringcached.toml /etc/ringcached/ringcached.toml
+sudo install -m 644 bin/deploy/systemd/ringcached.service /etc/systemd/system/
+sudo install -D -m 644 bin/deploy/systemd/ringcached.toml /etc/ringcached/ringcached.toml
 sudo systemctl enable --now ringcached
 keys fill "$LOCAL"
 systemctl disable --quiet --now ringcached
@@ -99,7 +100,7 @@ keys fill 10.0.0.1:11211
 
 scenario "HAProxy hides a restart"
 sudo apt install haproxy &>/tmp/apt.log || fail "$(</tmp/apt.log)"
-sudo tee -a /etc/haproxy/haproxy.cfg < docs/deploy/haproxy.cfg > /dev/null
+sudo tee -a /etc/haproxy/haproxy.cfg < bin/deploy/haproxy.cfg > /dev/null
 sudo systemctl reload haproxy
 eventually keys check "$LOCAL"
 under_load "$LOCAL" sudo systemctl restart ringcached

@@ -1,4 +1,4 @@
-"""What a program sees when one of its nodes fails. `run.py` puts it behind a block of the page.
+"""What a program sees when one of its nodes fails. `failover.py` appends it to a block of the page.
 
 It stores its keys, prints `ready`, and waits for a line. Then it reads and writes each key, and reads all again some
 seconds later. It repeats what fails. At the end it prints how many requests failed, and the milliseconds of the

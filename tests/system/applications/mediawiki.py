@@ -1,33 +1,35 @@
 #!/usr/bin/env python3
 """Counts the MediaWiki users who are logged out while cache servers die, restart, freeze, join and leave.
 
-The wiki is set up as docs/guides/mediawiki.md says, behind the HAProxy of docs/deploy/haproxy.cfg.
+The wiki is set up as docs/guides/mediawiki.md says, behind the HAProxy of bin/deploy/haproxy.cfg.
 Nobody ticks "keep me logged in", so each session exists only in the cache. Two browsers view pages as
 these users in turn, and a user who was logged out logs in again before the next event.
 
 Exits with 1 if a page fails or a user is logged out. Needs root, and the packages of .ci/install.
 """
 
-import argparse
 import http.client
 import itertools
 import json
 import os
 import re
-import sys
 import threading
 import urllib.parse
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-sys.dont_write_bytecode = True
 import stack
+from harness import Failed, sandbox, script
+from harness.docs import code_blocks
+from harness.process import output
+from harness.sandbox import TIMEOUT_S, wait_until
 
 MEDIAWIKI = "/usr/share/mediawiki"
 GUIDE = "docs/guides/mediawiki.md"
 MOVE_GUIDE = "docs/guides/move-from-memcached.md"
 PASSWORD = "correct horse battery staple"
 PAGE_TEXT = "A page that the parser cache keeps."
+OLD_FLEET = [11, 12, 13]
 BROWSERS = 2
 # Without a pause between pages, PHP would take all of a small machine, and slow the servers' transfers.
 READING_TIME_S = 0.1
@@ -53,8 +55,10 @@ class User:
             "Cookie": "; ".join(map("=".join, self.cookies.items())),
             "Content-Type": "application/x-www-form-urlencoded",
         }
-        wiki = http.client.HTTPConnection(stack.WEB_ADDRESS, timeout=stack.PATIENCE_S)
-        wiki.request("POST" if form else "GET", path, form and urllib.parse.urlencode(form), headers)
+        wiki = http.client.HTTPConnection(stack.WEB_ADDRESS, timeout=TIMEOUT_S)
+        wiki.request(
+            "POST" if form else "GET", path, form and urllib.parse.urlencode(form), headers
+        )
         response = wiki.getresponse()
         for cookie in response.headers.get_all("Set-Cookie", []):
             name, value = cookie.split(";")[0].split("=", 1)
@@ -76,11 +80,18 @@ class User:
     def log_in(self):
         self.cookies = {}
         form = {"username": self.name, "password": PASSWORD, "loginreturnurl": "http://wiki.test/"}
-        self.is_logged_in = self.api("clientlogin", ("login", "logintoken"), **form).get("status") == "PASS"
+        self.is_logged_in = (
+            self.api("clientlogin", ("login", "logintoken"), **form).get("status") == "PASS"
+        )
         return self.is_logged_in
 
     def create_account(self, name):
-        form = {"username": name, "password": PASSWORD, "retype": PASSWORD, "createreturnurl": "http://wiki.test/"}
+        form = {
+            "username": name,
+            "password": PASSWORD,
+            "retype": PASSWORD,
+            "createreturnurl": "http://wiki.test/",
+        }
         reply = self.api("createaccount", ("createaccount", "createtoken"), **form)
         assert reply.get("status") == "PASS", reply
         return User(name)
@@ -96,7 +107,9 @@ class User:
 
 def assign(settings, variable, value):
     """Changes the value that PHP code gives to a variable."""
-    settings, count = re.subn(rf"(?m)^{re.escape(variable)} = .*$", f"{variable} = {value};", settings)
+    settings, count = re.subn(
+        rf"(?m)^{re.escape(variable)} = .*$", f"{variable} = {value};", settings
+    )
     assert count == 1, f"{GUIDE} does not set {variable}"
     return settings
 
@@ -107,8 +120,7 @@ def install_wiki(settings):
     os.environ["MW_CONFIG_FILE"] = str(file)
     options = [f"--dbpath={folder}", f"--confpath={folder}", f"--server=http://{stack.WEB_ADDRESS}"]
     options += ["--dbtype=sqlite", "--scriptpath=", "--skins=Vector", f"--pass={PASSWORD}"]
-    installer = stack.spawn("install", "php", f"{MEDIAWIKI}/maintenance/install.php", *options, "Wiki", "Admin")
-    assert installer.wait() == 0, "MediaWiki's installer failed"
+    output(["php", f"{MEDIAWIKI}/maintenance/install.php", *options, "Wiki", "Admin"], TIMEOUT_S)
     file.write_text(file.read_text() + TEST_SETTINGS + settings)
     stack.start_php(MEDIAWIKI)
 
@@ -129,7 +141,9 @@ def browse_during(event, users):
     def browse(users):
         pages = [users[0].view_page()]
         has_begun.release()
-        for user in itertools.takewhile(lambda _: not is_over.wait(READING_TIME_S), itertools.cycle(users)):
+        for user in itertools.takewhile(
+            lambda _: not is_over.wait(READING_TIME_S), itertools.cycle(users)
+        ):
             pages.append(user.view_page())
         return pages + [user.view_page() for user in users]
 
@@ -137,7 +151,7 @@ def browse_during(event, users):
         browsers = [pool.submit(browse, users[first::BROWSERS]) for first in range(BROWSERS)]
         try:
             for _ in browsers:
-                has_begun.acquire(timeout=stack.PATIENCE_S)
+                has_begun.acquire(timeout=TIMEOUT_S)
             event()
         finally:
             is_over.set()
@@ -150,10 +164,10 @@ def events(servers):
             servers.restart(number)
 
     return {
-        "kill -9": lambda: servers.kill(2),
+        "kill -9": servers.members[2].kill,
         "start it again": lambda: servers.start(2),
         "rolling restart": restart_all,
-        "freeze": lambda: servers.freeze(1),
+        "freeze": servers.members[1].freeze,
         "resume it": lambda: servers.resume(1),
         "add a server": lambda: servers.add(4),
         "remove a server": lambda: servers.remove(3),
@@ -162,13 +176,17 @@ def events(servers):
 
 def run(arguments):
     """Prints a row for each event, and returns the number of failed pages and logouts."""
-    [settings] = stack.code_blocks(GUIDE, "php")
+    [settings] = code_blocks(GUIDE, "php")
     settings = assign(settings, "$cacheClient", f"'{arguments.client}'")
     if arguments.ringcached:
-        servers = stack.Cluster(arguments.ringcached)
+        servers = stack.BalancedCluster(arguments.ringcached)
     else:
         servers = stack.MemcachedPool()
-        settings = assign(settings, "$wgMemCachedServers", f"file( __DIR__ . '/{servers.LIST}', FILE_IGNORE_NEW_LINES )")
+        settings = assign(
+            settings,
+            "$wgMemCachedServers",
+            f"file( __DIR__ . '/{servers.LIST}', FILE_IGNORE_NEW_LINES )",
+        )
         settings = assign(settings, "$wgMemCachedTimeout", DEFAULT_TIMEOUT_US)
     install_wiki(settings)
     users = create_users(arguments.users)
@@ -179,7 +197,7 @@ def run(arguments):
         # While a memcached is down, so are the logins whose sessions it would keep.
         for user in users:
             if not user.is_logged_in:
-                stack.wait_until(f"{user.name} can log in", user.log_in)
+                wait_until(f"{user.name} can log in", user.log_in)
         pages = browse_during(event, users)
         failed = pages.count(False)
         logged_out = sum(not user.is_logged_in for user in users)
@@ -187,69 +205,87 @@ def run(arguments):
         harm += failed + logged_out
 
     # Otherwise the sessions could have been somewhere else all along.
-    for number in servers.members:
-        servers.kill(number)
-    assert users[0].view_page() and not users[0].is_logged_in, "a session has survived without any cache server"
+    for server in servers.members.values():
+        server.kill()
+    assert users[0].view_page() and not users[0].is_logged_in, (
+        "a session has survived without any cache server"
+    )
     return harm
 
 
 def move_in(arguments):
     """Moves the wiki from memcached to a cluster, as the guide says. Returns the failed pages and logouts."""
-    [settings] = stack.code_blocks(GUIDE, "php")
+    [settings] = code_blocks(GUIDE, "php")
     settings = assign(settings, "$cacheClient", f"'{arguments.client}'")
     [new_servers] = re.findall(r"(?m)^\$wgMemCachedServers = (.*?);", settings)
-    hosts = [f"10.0.0.{number}" for number in (11, 12, 13)]
-    old_fleet = [stack.spawn("old", "memcached", "-u", "nobody", "-l", host) for host in hosts]
-    old_servers = str([f"{host}:{stack.CACHE_PORT}" for host in hosts])
-    install_wiki(assign(settings, "$wgMemCachedServers", f"is_file( __DIR__ . '/moved' ) ? {new_servers} : {old_servers}"))
+    old_fleet = [sandbox.start_memcached(number) for number in OLD_FLEET]
+    old_servers = str([sandbox.host(number).address for number in OLD_FLEET])
+    install_wiki(
+        assign(
+            settings,
+            "$wgMemCachedServers",
+            f"is_file( __DIR__ . '/moved' ) ? {new_servers} : {old_servers}",
+        )
+    )
     users = create_users(arguments.users)
     assert all(user.log_in() for user in users)
 
     def start_cluster():
-        [remotes] = stack.code_blocks(MOVE_GUIDE, "toml")
+        [remotes] = code_blocks(MOVE_GUIDE, "toml")
         # A busy test machine needs more time than a real fleet.
         Path("remotes.toml").write_text(remotes + 'read-through-timeout = "1s"\n')
         os.environ["RINGCACHED_REMOTES"] = "remotes.toml"
-        stack.Cluster(arguments.ringcached)
+        stack.BalancedCluster(arguments.ringcached)
 
     def copy_the_rest():
-        [line] = [block for block in stack.code_blocks(MOVE_GUIDE, "sh") if "import" in block]
+        [line] = [block for block in code_blocks(MOVE_GUIDE, "sh") if "import" in block]
         words = line.replace("\\\n", "").split()[1:]
-        assert stack.spawn("import", arguments.ringcached, *words).wait(stack.PATIENCE_S) == 0, "the import failed"
+        output([arguments.ringcached, *words], TIMEOUT_S)
 
     def stop_old_fleet():
         for server in old_fleet:
             server.kill()
-            server.wait()
 
     # Half of the users stay away until the old fleet is gone, so only the import has their sessions.
     active = users[::2]
-    steps = [(start_cluster, active), (Path("moved").touch, active), (copy_the_rest, active), (stop_old_fleet, active)]
-    pages = [page for step, browsing in [*steps, (lambda: None, users)] for page in browse_during(step, browsing)]
+    steps = [
+        (start_cluster, active),
+        (Path("moved").touch, active),
+        (copy_the_rest, active),
+        (stop_old_fleet, active),
+    ]
+    pages = [
+        page
+        for step, browsing in [*steps, (lambda: None, users)]
+        for page in browse_during(step, browsing)
+    ]
     logged_out = sum(not user.is_logged_in for user in users)
-    print(f"{len(pages)} pages, {pages.count(False)} failed, {logged_out} of {len(users)} users logged out")
+    print(
+        f"{len(pages)} pages, {pages.count(False)} failed, {logged_out} of {len(users)} users logged out"
+    )
     return pages.count(False) + logged_out
 
 
 def main():
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = script.argument_parser(__doc__)
     server = parser.add_mutually_exclusive_group(required=True)
-    server.add_argument("--ringcached", type=lambda path: Path(path).resolve(), metavar="PROGRAM")
-    server.add_argument("--memcached", action="store_true", help="give the wiki a list of memcached servers instead")
-    parser.add_argument("--client", choices=["memcached-php", "memcached-pecl"], default="memcached-php")
+    server.add_argument("--ringcached", type=script.built_program, metavar="PROGRAM")
+    server.add_argument(
+        "--memcached", action="store_true", help="give the wiki a list of memcached servers instead"
+    )
+    parser.add_argument(
+        "--client", choices=["memcached-php", "memcached-pecl"], default="memcached-php"
+    )
     parser.add_argument("--users", type=int, default=30, metavar="COUNT")
-    parser.add_argument("--move-in", action="store_true", help="move from memcached to ringcached instead")
+    parser.add_argument(
+        "--move-in", action="store_true", help="move from memcached to ringcached instead"
+    )
     arguments = parser.parse_args()
-    stack.isolate()
-    try:
+    with sandbox.enter():
         harm = move_in(arguments) if arguments.move_in else run(arguments)
-    except Exception:
-        stack.print_logs()
-        raise
-    if harm and arguments.ringcached:
-        stack.print_logs()
-        sys.exit(1)
+        if harm and arguments.ringcached:
+            raise Failed("pages failed or users were logged out")
 
 
 if __name__ == "__main__":
-    main()
+    script.run(main)

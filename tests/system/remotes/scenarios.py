@@ -11,18 +11,16 @@ import multiprocessing
 import os
 import random
 import shlex
-import signal
 import socket
 import subprocess
-import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-sys.dont_write_bytecode = True
-sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "applications"))
-import stack
+from harness import Client, sandbox, script
+from harness.docs import code_blocks
+from harness.sandbox import TIMEOUT_S, host, wait_until
 
 MOVE_GUIDE = "docs/guides/move-from-memcached.md"
 REGIONS_GUIDE = "docs/guides/regions.md"
@@ -30,39 +28,20 @@ OLD_FLEET = [11, 12, 13]
 US = [1, 2, 3]
 EU = [21, 22, 23]
 TLS_PORT = 11212
-BATCH = 500
-arguments = None
+arguments = argparse.Namespace()
 
 
-class Client:
-    """A connection to the server at 10.0.0.NUMBER."""
+def connect(number):
+    return Client(host(number).address, TIMEOUT_S)
 
-    def __init__(self, number):
-        self.socket = socket.create_connection((f"10.0.0.{number}", stack.CACHE_PORT), stack.PATIENCE_S)
-        self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        self.file = self.socket.makefile("rb")
 
-    def ask_all(self, requests):
-        """The words of each reply. The value of a `VA` is its last word."""
-        replies = []
-        for start in range(0, len(requests), BATCH):
-            batch = requests[start : start + BATCH]
-            self.socket.sendall("".join(f"{request}\r\n" for request in batch).encode())
-            for _ in batch:
-                words = self.file.readline().decode().split()
-                if words[0] == "VA":
-                    words.append(self.file.read(int(words[1]) + 2)[:-2].decode())
-                replies.append(words)
-        return replies
+def values(client, keys):
+    return [reply.value for reply in client.pipeline(f"mg {key} v" for key in keys)]
 
-    def ask(self, request):
-        return " ".join(self.ask_all([request])[0])
 
-    def set_all(self, items):
-        assert all(reply == ["HD"] for reply in self.ask_all([write(*item) for item in items]))
-
-    def values(self, keys):
-        return [reply[-1] if reply[0] == "VA" else None for reply in self.ask_all([f"mg {key} v" for key in keys])]
+def apply(client, requests):
+    """Sends writes or deletes, all of which must take effect."""
+    assert {reply.line for reply in client.pipeline(requests)} == {"HD"}
 
 
 def write(key, value, flags=""):
@@ -75,7 +54,9 @@ def private_file(name, text):
 
 
 def command(*words, **options):
-    return subprocess.run([arguments.ringcached, *words], capture_output=True, text=True, **options)
+    return subprocess.run(
+        [arguments.ringcached, *words], capture_output=True, text=True, check=False, **options
+    )
 
 
 class Region:
@@ -83,96 +64,106 @@ class Region:
 
     def __init__(self, name, numbers, remotes, *flags):
         self.name = name
-        self.numbers = numbers
-        self.flags = flags
-        self.processes = {}
-        private_file(f"{name}.secret", command("secret", "new").stdout)
         private_file(f"{name}.toml", remotes)
-        self.start(*numbers)
-
-    def start(self, *numbers):
+        self._cluster = sandbox.new_cluster(
+            name, arguments.ringcached, f"--remotes={name}.toml", "--threads=1", "--memory=1g"
+        )
+        self.nodes = {}
         for number in numbers:
-            host = f"10.0.0.{number}"
-            flags = [flag.replace("HOST", host) for flag in self.flags]
-            flags += [f"--join=10.0.0.{other}:7946" for other in self.numbers if other != number]
-            flags += [f"--listen=notls:{host}:{stack.CACHE_PORT}", f"--peer-listen={host}:7946", "--threads=1"]
-            flags += [f"--admin-listen={host}:{stack.ADMIN_PORT}", f"--secret-file={self.name}.secret"]
-            flags += [f"--remotes={self.name}.toml", f"--node-id=cache-{number}", "--memory=1g"]
-            self.processes[number] = stack.spawn(f"cache-{number}", arguments.ringcached, *flags)
+            own_flags = [flag.replace("HOST", host(number).ip) for flag in flags]
+            self.nodes[number] = self._cluster.spawn(
+                *own_flags, name=f"cache-{number}", host=host(number)
+            )
         for number in numbers:
-            stack.wait_until(f"cache-{number} is ready", lambda: self.operate("ready", number).returncode == 0)
+            self._wait_until_ready(number)
 
-    def end(self, number, how):
-        process = self.processes.pop(number)
-        process.send_signal(how)
-        process.wait(stack.PATIENCE_S)
+    def _wait_until_ready(self, number):
+        self.nodes[number].wait_until_serving(TIMEOUT_S)
+        wait_until(
+            f"cache-{number} is ready", lambda: self.operate("ready", number).returncode == 0
+        )
+
+    def kill(self, number):
+        self._cluster.remove(self.nodes.pop(number))
 
     def operate(self, name, number, *words):
-        return command(name, f"--admin=10.0.0.{number}:{stack.ADMIN_PORT}", f"--secret-file={self.name}.secret", *words)
+        return command(name, *self._cluster.admin_flags(self.nodes[number]), *words)
 
     def reload(self, remotes):
         private_file(f"{self.name}.toml", remotes)
-        for number in self.processes:
+        for number in self.nodes:
             reloaded = self.operate("reload", number)
             assert reloaded.returncode == 0, reloaded.stderr
 
     def status(self, *words):
-        return self.operate("status", min(self.processes), *words).stdout
+        return self.operate("status", min(self.nodes), *words).stdout
 
     def remotes(self):
         return json.loads(self.status("-o", "json"))["remotes"]
 
     def wait_for_status(self, text):
-        stack.wait_until(f"the status of {self.name} says: {text}", lambda: text in self.status())
+        wait_until(f"the status of {self.name} says: {text}", lambda: text in self.status())
 
     def wait_until_delivered(self):
         def is_delivered():
             return all(remote["backlog"] == 0 and not remote["error"] for remote in self.remotes())
 
-        stack.wait_until(f"{self.name} has no backlog", is_delivered)
+        wait_until(f"{self.name} has no backlog", is_delivered)
 
 
 def start_memcached(number, *flags):
-    host = f"10.0.0.{number}"
-    process = stack.spawn(f"old-{number}", "memcached", "-u", "nobody", "-l", host, "-m", "512", "-t", "1", *flags)
-    stack.wait_until("memcached listens", lambda: stack.is_listening(host, stack.CACHE_PORT))
-    return process
+    return sandbox.start_memcached(number, "-m", "512", "-t", "1", *flags)
 
 
 def fleet_file(reads_through):
-    [text] = stack.code_blocks(MOVE_GUIDE, "toml")
+    [text] = code_blocks(MOVE_GUIDE, "toml")
     # A busy test machine needs more time than a real fleet.
-    return text + 'read-through-timeout = "1s"\n' if reads_through else text.replace("= true", "= false")
+    return (
+        text + 'read-through-timeout = "1s"\n'
+        if reads_through
+        else text.replace("= true", "= false")
+    )
 
 
 def import_command():
-    [line] = [block for block in stack.code_blocks(MOVE_GUIDE, "sh") if "import" in block]
+    [line] = [block for block in code_blocks(MOVE_GUIDE, "sh") if "import" in block]
     return shlex.split(line.replace("\\\n", ""))[1:]
 
 
 def old_item(number):
     """A key, its value, its flags and its TTL. A few values are large, and a third never expire."""
     size = 200_000 if number % 5000 == 1 else 100
-    return f"item:{number}", f"old{number}".ljust(size, "."), number % 1000, [0, 5000, 9000][number // 3 % 3]
+    return (
+        f"item:{number}",
+        f"old{number}".ljust(size, "."),
+        number % 1000,
+        [0, 5000, 9000][number // 3 % 3],
+    )
 
 
 def fill_old_fleet(count):
     for at, server in enumerate(OLD_FLEET):
         start_memcached(server)
         items = map(old_item, range(at, count, len(OLD_FLEET)))
-        Client(server).set_all([(key, value, f"F{flags} T{ttl}") for key, value, flags, ttl in items])
+        apply(
+            connect(server),
+            [write(key, value, f"F{flags} T{ttl}") for key, value, flags, ttl in items],
+        )
 
 
 def change_items(node, numbers, is_over):
     """Writes and deletes until told to stop, and reads each change back. Returns the last value of each key."""
-    client = Client(node)
+    client = connect(node)
     latest = {}
     while not is_over.wait(0.005):
         for number in random.choices(numbers, k=10):
             key = f"item:{number}"
-            assert key not in latest or client.values([key]) == [latest[key]], f"{key} went back"
+            assert key not in latest or values(client, [key]) == [latest[key]], f"{key} went back"
             latest[key] = random.choice([None, f"new{random.random()}"])
-            assert client.ask(write(key, latest[key]) if latest[key] else f"md {key}") in ("HD", "NF")
+            assert client.ask(write(key, latest[key]) if latest[key] else f"md {key}") in (
+                "HD",
+                "NF",
+            )
     return latest
 
 
@@ -186,7 +177,7 @@ def scenario_import():
     with ThreadPoolExecutor() as pool:
         clients = [pool.submit(change_items, node, range(node, count, 10), is_over) for node in US]
         try:
-            stack.wait_until("clients write", lambda: cluster.remotes()[0]["delivered"] > 100)
+            wait_until("clients write", lambda: cluster.remotes()[0]["delivered"] > 100)
             imported = command(*import_command())
         finally:
             is_over.set()
@@ -195,25 +186,27 @@ def scenario_import():
     print(imported.stdout + imported.stderr)
     assert imported.returncode == 0 and "note:" not in imported.stderr
 
-    replies = Client(2).ask_all([f"mg item:{number} f t v" for number in range(count)])
+    replies = connect(2).pipeline([f"mg item:{number} f t v" for number in range(count)])
     age_s = time.monotonic() - filled_at + 2
     for number, reply in enumerate(replies):
         key, value, flags, ttl = old_item(number)
         if key in latest:
-            assert (reply[-1] if reply[0] == "VA" else None) == latest[key], f"an old value of {key} has won"
+            assert reply.value == latest[key], f"an old value of {key} has won"
         else:
-            assert reply[0] == "VA" and reply[-1] == value and reply[2] == f"f{flags}", f"{key}: {reply[:4]}"
-            left_s = int(reply[3][1:])
-            assert ttl - age_s <= left_s <= ttl + 2 if ttl else left_s == -1, f"{key} has {left_s} of {ttl} s"
+            assert reply.value == value and reply.words[2] == f"f{flags}", f"{key}: {reply.line}"
+            left_s = int(reply.words[3][1:])
+            assert ttl - age_s <= left_s <= ttl + 2 if ttl else left_s == -1, (
+                f"{key} has {left_s} of {ttl} s"
+            )
     cluster.wait_until_delivered()
     for server in OLD_FLEET:
-        assert not any(Client(server).values(latest)), "the old fleet has a stale value"
-    assert Client(OLD_FLEET[0]).values(["item:0"]) == [old_item(0)[1]], "the way back is closed"
+        assert not any(values(connect(server), latest)), "the old fleet has a stale value"
+    assert values(connect(OLD_FLEET[0]), ["item:0"]) == [old_item(0)[1]], "the way back is closed"
     print(f"{count} items, of which clients changed {len(latest)}")
 
 
 def serve_garbage(number, reply):
-    listener = socket.create_server((f"10.0.0.{number}", stack.CACHE_PORT))
+    listener = socket.create_server((host(number).ip, host(number).client_port))
 
     def serve():
         while True:
@@ -232,18 +225,25 @@ def scenario_resume():
     count = 6000
     fill_old_fleet(count)
     Region("new", [1], "", "-I", "100k")
-    client = Client(1)
-    slow = subprocess.Popen([arguments.ringcached, *import_command(), "--rate=500"], stderr=subprocess.DEVNULL)
-    stack.wait_until("items arrive", lambda: any(client.values(f"item:{number}" for number in range(0, count, 7))))
+    client = connect(1)
+    slow = sandbox.spawn("import", arguments.ringcached, *import_command(), "--rate=500")
+    wait_until(
+        "items arrive",
+        lambda: any(values(client, [f"item:{number}" for number in range(0, count, 7)])),
+    )
     slow.kill()
-    slow.wait()
-    missing = [number for number in range(2, count) if number % 5000 != 1 and not client.values([f"item:{number}"])[0]]
+    small = [number for number in range(2, count) if number % 5000 != 1]
+    found = values(client, [f"item:{number}" for number in small])
+    missing = [number for number, value in zip(small, found, strict=True) if not value]
     assert missing, "the import was not throttled"
     assert client.ask(f"md item:{missing[0]}") == "NF"
     resumed = command(*import_command(), "-o", "json")
     total = json.loads(resumed.stdout)["total"]
     assert "Resuming" in resumed.stderr and total["unfit"] == 2 and total["superseded"] > 1, resumed
-    assert client.values(f"item:{number}" for number in missing[:2]) == [None, old_item(missing[1])[1]]
+    assert values(client, [f"item:{number}" for number in missing[:2]]) == [
+        None,
+        old_item(missing[1])[1],
+    ]
     assert not list(Path().glob("import.json*"))
 
     Region("next", EU, "")
@@ -254,8 +254,8 @@ def scenario_resume():
 
     start_memcached(14, "-X")
     private_file("users", "app:right\n")
-    os.chmod("users", 0o644)
-    os.chmod(".", 0o755)
+    Path("users").chmod(0o644)
+    Path().chmod(0o755)
     start_memcached(15, "-Y", str(Path("users").resolve()))
     private_file("wrong", "wrong")
     serve_garbage(16, b"VA 1000000000\r\n")
@@ -266,7 +266,9 @@ def scenario_resume():
         (16, [], "invalid reply"),
         (17, [], "refused"),
     ]:
-        failed = command("import", f"--from=10.0.0.{source}:11211", "--server=10.0.0.1:11211", *flags)
+        failed = command(
+            "import", f"--from=10.0.0.{source}:11211", "--server=10.0.0.1:11211", *flags
+        )
         assert failed.returncode != 0 and expected in failed.stderr, failed
 
 
@@ -274,38 +276,65 @@ def scenario_read_through():
     old = [start_memcached(server, "-X") for server in OLD_FLEET]
     for name, numbers in [("cluster", US), ("alone", [4])]:
         cluster = Region(name, numbers, fleet_file(reads_through=True))
-        client = Client(numbers[-1])
+        client = connect(numbers[-1])
         for server in OLD_FLEET:
-            Client(server).set_all([(f"{name}:{server}:{number}", "7", "F5 T900") for number in range(100)])
-            stack.wait_until("lookups work", lambda: client.values([f"{name}:{server}:99"]) == ["7"])
+            apply(
+                connect(server),
+                [write(f"{name}:{server}:{number}", "7", "F5 T900") for number in range(100)],
+            )
+            wait_until("lookups work", lambda: values(client, [f"{name}:{server}:99"]) == ["7"])
         for number in range(0, 90, 6):
             keys = [f"{name}:{OLD_FLEET[number // 6 % 3]}:{number + at}" for at in range(6)]
-            requests = [f"mg {keys[0]} f v", f"ma {keys[1]} v", write(keys[2], "8", "ME"), write(keys[3], "8", "MA")]
+            requests = [
+                f"mg {keys[0]} f v",
+                f"ma {keys[1]} v",
+                write(keys[2], "8", "ME"),
+                write(keys[3], "8", "MA"),
+            ]
             requests += [f"md {keys[4]}", f"touch {keys[5]} 100"]
-            assert [reply[0] for reply in client.ask_all(requests)][:4] == ["VA", "VA", "NS", "HD"]
-            assert client.values(keys) == ["7", "8", "7", "78", None, "7"]
+            assert [reply.words[0] for reply in client.pipeline(requests)][:4] == [
+                "VA",
+                "VA",
+                "NS",
+                "HD",
+            ]
+            assert values(client, keys) == ["7", "8", "7", "78", None, "7"]
             assert client.ask(f"mg {keys[0]} f t").split()[1] == "f5"
             assert 800 < int(client.ask(f"mg {keys[0]} t")[4:]) <= 901
         cluster.wait_until_delivered()
-        assert Client(11).values(f"{name}:11:{number}" for number in range(6)) == ["7", None, "7", None, None, None]
-        Client(11).set_all([(f"{name}:orphan", "1")])
-        Client(12).set_all([(f"{name}:orphan", "2")])
-        assert client.values([f"{name}:orphan"]) == [None]
+        assert values(connect(11), [f"{name}:11:{number}" for number in range(6)]) == [
+            "7",
+            None,
+            "7",
+            None,
+            None,
+            None,
+        ]
+        connect(11).set(f"{name}:orphan", "1")
+        connect(12).set(f"{name}:orphan", "2")
+        assert values(client, [f"{name}:orphan"]) == [None]
 
     # One read waits for a stalled server, and no later one does.
-    old[0].send_signal(signal.SIGSTOP)
-    stack.wait_until("memcached stalls", lambda: Path(f"/proc/{old[0].pid}/stat").read_text().split()[2] == "T")
+    old[0].freeze()
     began = time.monotonic()
-    assert [client.values([f"none:{number}"]) for number in range(30)] == [[None]] * 30
-    assert client.values(["alone:12:98"]) == ["7"] and time.monotonic() - began < 10
-    old[0].send_signal(signal.SIGCONT)
-    stack.wait_until("it is asked again", lambda: client.values(["alone:11:98"]) == ["7"])
+    assert [values(client, [f"none:{number}"]) for number in range(30)] == [[None]] * 30
+    assert values(client, ["alone:12:98"]) == ["7"] and time.monotonic() - began < 10
+    old[0].resume()
+    wait_until("it is asked again", lambda: values(client, ["alone:11:98"]) == ["7"])
 
     serve_garbage(16, b"VA 1000000000\r\n")
-    for server, expected in [(16, "does not speak"), (17, "cannot be reached"), (4, "cannot be its own remote")]:
+    for server, expected in [
+        (16, "does not speak"),
+        (17, "cannot be reached"),
+        (4, "cannot be its own remote"),
+    ]:
         cluster.reload(f'[fleets.old]\nservers = ["10.0.0.{server}:11211"]\nread-through = true\n')
         cluster.wait_for_status(expected)
-        assert client.ask_all([write("key", "1"), "mg key v", "mg other v"]) == [["HD"], ["VA", "1", "1"], ["EN"]]
+        assert client.pipeline([write("key", "1"), "mg key v", "mg other v"]) == [
+            ("HD", None),
+            ("VA 1", "1"),
+            ("EN", None),
+        ]
     private_file("alone.toml", "[fleets.old]\nserver = 1\n")
     assert "line 2: unknown field `server`" in cluster.operate("reload", 4).stderr
 
@@ -344,10 +373,13 @@ class Ocean:
 
 
 def region_file(name, other, numbers, more=""):
-    text = stack.code_blocks(REGIONS_GUIDE, "toml")[1]
+    text = code_blocks(REGIONS_GUIDE, "toml")[1]
     servers = json.dumps([f"10.0.0.{100 + number}:{TLS_PORT}" for number in numbers])
     text = text.replace('["cache.eu.example.com:11212"]', servers).replace("/etc/ringcached/", "")
-    return text.replace('name = "us"', f'name = "{name}"').replace("regions.eu", f"regions.{other}") + more
+    return (
+        text.replace('name = "us"', f'name = "{name}"').replace("regions.eu", f"regions.{other}")
+        + more
+    )
 
 
 def start_regions(us_more="", eu_more=""):
@@ -356,54 +388,67 @@ def start_regions(us_more="", eu_more=""):
     extensions = f"-subj /CN=cache -addext subjectAltName={names} -addext basicConstraints=CA:FALSE"
     subprocess.run(f"{request} {extensions}".split(), check=True, capture_output=True)
     password = command("hash-password", input="a long random password").stdout.strip()
-    private_file("users.toml", stack.code_blocks(REGIONS_GUIDE, "toml")[0].replace("$argon2id$...", password))
-    flags = ["--tls-cert=regions-ca.pem", "--tls-key=key.pem", f"--listen=HOST:{TLS_PORT}", "--auth-file=users.toml"]
+    private_file(
+        "users.toml", code_blocks(REGIONS_GUIDE, "toml")[0].replace("$argon2id$...", password)
+    )
+    flags = [
+        "--tls-cert=regions-ca.pem",
+        "--tls-key=key.pem",
+        f"--listen=HOST:{TLS_PORT}",
+        "--auth-file=users.toml",
+    ]
     ocean = Ocean(0.05)
     us = Region("us", US, region_file("us", "eu", EU, us_more), *flags)
     eu = Region("eu", EU, region_file("eu", "us", US, eu_more), *flags)
     for region in us, eu:
-        stack.wait_until("the regions hear each other", lambda: region.remotes()[0]["inbound_lag_s"] is not None)
+        wait_until(
+            "the regions hear each other", lambda: region.remotes()[0]["inbound_lag_s"] is not None
+        )
     return us, eu, ocean
 
 
 def wait_until_gone(client, keys):
-    stack.wait_until("the keys are invalidated", lambda: not any(client.values(keys)))
+    wait_until("the keys are invalidated", lambda: not any(values(client, keys)))
 
 
 def scenario_regions():
     us, eu, ocean = start_regions(us_more='invalidate-on = "overwrites"\n')
-    here = Client(1)
-    there = Client(21)
+    here = connect(1)
+    there = connect(21)
     keys = [f"user:{number}" for number in range(4000)]
     for client in there, here:
-        client.set_all([(key, "old") for key in [*keys, "local:1", "user:same", "user:kept"]])
+        client.set_many([(key, "old") for key in [*keys, "local:1", "user:same", "user:kept"]])
     # Neither a refill, nor a key without the prefix, nor an invalidation from there travels.
-    here.ask_all([write("user:same", "old"), "md local:1", write(keys[0], "new"), f"md {keys[1]}"])
+    here.pipeline([write("user:same", "old"), "md local:1", write(keys[0], "new"), f"md {keys[1]}"])
     wait_until_gone(there, keys[:2])
-    there.set_all([(keys[0], "new"), ("user:kept", "other")])
+    there.set_many([(keys[0], "new"), ("user:kept", "other")])
     for region in us, eu:
         region.wait_until_delivered()
-    assert there.values(["user:same", "local:1", keys[0]]) == ["old", "old", "new"]
-    assert here.values([keys[0], "user:kept"]) == ["new", "old"]
+    assert values(there, ["user:same", "local:1", keys[0]]) == ["old", "old", "new"]
+    assert values(here, [keys[0], "user:kept"]) == ["new", "old"]
     assert [region.remotes()[0]["delivered"] for region in (us, eu)] == [2, 0]
 
     ocean.is_cut = True
     cut_at = time.monotonic()
-    here.ask_all([f"md {key}" for key in keys[2:1000]])
-    there.ask_all([f"md {key}" for key in keys[1000:2000]])
-    us.end(3, signal.SIGKILL)
+    here.pipeline([f"md {key}" for key in keys[2:1000]])
+    there.pipeline([f"md {key}" for key in keys[1000:2000]])
+    us.kill(3)
     us.wait_for_status("cache-3 is down")
-    assert all(reply == ["HD"] for reply in here.ask_all([f"md {key}" for key in keys[2000:3000]]))
+    apply(here, [f"md {key}" for key in keys[2000:3000]])
     us.wait_for_status("and may serve stale values")
-    stack.wait_until("the link was cut for long enough", lambda: time.monotonic() - cut_at >= arguments.cut_s)
+    wait_until(
+        "the link was cut for long enough", lambda: time.monotonic() - cut_at >= arguments.cut_s
+    )
     print(us.status())
-    assert all(there.values(keys[2:1000])), "the link was not cut"
+    assert all(values(there, keys[2:1000])), "the link was not cut"
     ocean.is_cut = False
     for region in us, eu:
         region.wait_until_delivered()
-    for client in map(Client, [1, 2, *EU]):
-        assert not any(client.values(keys[1:3000])), "a region serves what the other has invalidated"
-        assert client.values(keys[3000:]) == ["old"] * 1000, "a region was flushed"
+    for client in map(connect, [1, 2, *EU]):
+        assert not any(values(client, keys[1:3000])), (
+            "a region serves what the other has invalidated"
+        )
+        assert values(client, keys[3000:]) == ["old"] * 1000, "a region was flushed"
 
     eu.reload(region_file("eu", "us", [1, 2]).replace("a long random", "a wrong"))
     eu.wait_for_status("authentication failure")
@@ -411,27 +456,27 @@ def scenario_regions():
 
 def scenario_losses():
     us, eu, ocean = start_regions()
-    here = Client(1)
-    there = Client(21)
+    here = connect(1)
+    there = connect(21)
     keys = [f"user:{number}" for number in range(100)]
 
     def expect_drop(cause):
-        there.set_all([(key, "old") for key in [*keys, "local:1"]])
+        there.set_many([(key, "old") for key in [*keys, "local:1"]])
         cause()
         for number in EU:
-            wait_until_gone(Client(number), keys)
-        assert there.values(["local:1"]) == ["old"], "keys that are not shared were dropped"
+            wait_until_gone(connect(number), keys)
+        assert values(there, ["local:1"]) == ["old"], "keys that are not shared were dropped"
         ocean.is_cut = False
         us.wait_until_delivered()
 
     def flush():
-        here.set_all([("user:0", "old")])
+        here.set("user:0", "old")
         assert here.ask("flush_all") == "OK"
 
     def overflow():
         us.reload('queue-limit = "64k"\n' + region_file("us", "eu", EU))
         ocean.is_cut = True
-        here.ask_all([f"md user:other:{number}" for number in range(6000)])
+        here.pipeline([f"md user:other:{number}" for number in range(6000)])
         assert us.remotes()[0]["owes_flush"]
         ocean.is_cut = False
 
@@ -449,19 +494,22 @@ def scenario_prefix():
     start_memcached(12, "-X")
     start_memcached(13)
     eu = Region("eu", [21], '[fleets.old]\nservers = ["10.0.0.13:11211"]\n')
-    link = 'name = "us"\n[regions.eu]\nservers = ["10.0.0.21:11211"]\ninsecure = true\nkey-prefixes = ["a:shared:", "b:"]\n'
+    link = (
+        'name = "us"\n[regions.eu]\nservers = ["10.0.0.21:11211"]\n'
+        'insecure = true\nkey-prefixes = ["a:shared:", "b:"]\n'
+    )
     us = Region("us", US, link + '[fleets.old]\nservers = ["10.0.0.11:11211", "10.0.0.12:11211"]\n')
     shared = [f"a:shared:{number}" for number in range(arguments.items)]
     others = ["a:local", "b:1"]
     expected = {21: ["old", "old"], 13: ["old", "old"], 11: [None, "old"], 12: [None, None]}
     for server in expected:
-        Client(server).set_all([(key, "old") for key in shared + others])
+        connect(server).set_many([(key, "old") for key in shared + others])
         eu.wait_until_delivered()
-    assert Client(1).ask("flush_prefix a:") == "OK"
-    for server, values in expected.items():
-        wait_until_gone(Client(server), shared)
+    assert connect(1).ask("flush_prefix a:") == "OK"
+    for server, kept in expected.items():
+        wait_until_gone(connect(server), shared)
         us.wait_until_delivered()
-        assert Client(server).values(others) == values, server
+        assert values(connect(server), others) == kept, server
 
 
 def percentile_99(samples):
@@ -469,39 +517,44 @@ def percentile_99(samples):
 
 
 def invalidation_times_s():
-    here = Client(1)
-    there = Client(21)
+    here = connect(1)
+    there = connect(21)
     times_s = []
     for number in range(250):
-        there.set_all([(f"user:{number}", "old")])
+        there.set(f"user:{number}", "old")
         began = time.perf_counter()
         here.ask(f"md user:{number}")
-        while there.values([f"user:{number}"])[0]:
+        while values(there, [f"user:{number}"])[0]:
             time.sleep(0.0005)
         times_s.append(time.perf_counter() - began)
     return times_s
 
 
 def request_times_s():
-    client = Client(1)
+    client = connect(1)
     times_s = []
     for number in range(12_000):
         began = time.perf_counter()
-        client.ask(f"mg user:{number % 997} v" if number % 10 else write(f"user:{number % 997}", "new"))
+        client.ask(
+            f"mg user:{number % 997} v" if number % 10 else write(f"user:{number % 997}", "new")
+        )
         times_s.append(time.perf_counter() - began)
     return times_s
 
 
 def scenario_latency():
-    """Prints figures, and checks nothing. The clients have a process of their own, so that the proxy can't delay them."""
+    """Prints figures, and checks nothing."""
+    # The clients have a process of their own, so that the proxy can't delay them.
     clients = multiprocessing.get_context("fork").Pool(1)
     us, eu, ocean = start_regions(us_more='invalidate-on = "writes"\n')
     us.wait_until_delivered()
     delays_s = sorted(time_s - ocean.delay_s for time_s in clients.apply(invalidation_times_s))
     median_ms = 1000 * delays_s[len(delays_s) // 2]
-    print(f"an invalidation, beyond the one-way delay: median {median_ms:.1f} ms, p99 {percentile_99(delays_s):.1f} ms")
+    print(
+        f"an invalidation, beyond the one-way delay: median {median_ms:.1f} ms, p99 {percentile_99(delays_s):.1f} ms"
+    )
     # The proxy and the other region stand for other machines, so they only get the time that is left.
-    for pid in [os.getpid(), *(process.pid for process in eu.processes.values())]:
+    for pid in [os.getpid(), *(node.pid for node in eu.nodes.values())]:
         for thread in Path(f"/proc/{pid}/task").iterdir():
             os.sched_setscheduler(int(thread.name), os.SCHED_IDLE, os.sched_param(0))
     linked = region_file("us", "eu", EU, 'invalidate-on = "writes"\n')
@@ -511,12 +564,17 @@ def scenario_latency():
             ocean.is_cut = link == "down"
             us.reload("" if link == "none" else linked)
             if link == "up":
-                Client(1).ask_all([f"md user:{number}" for number in range(30)])
+                connect(1).pipeline([f"md user:{number}" for number in range(30)])
                 us.wait_until_delivered()
             figures.append(percentile_99(clients.apply(request_times_s)))
     for link in "up", "down":
-        ratios = sorted(with_link / without for with_link, without in zip(p99_ms[link], p99_ms["none"]))
-        print(f"p99 with a link that is {link}, over none: {ratios[4]:.2f} ({ratios[0]:.2f} to {ratios[-1]:.2f})")
+        ratios = sorted(
+            with_link / without
+            for with_link, without in zip(p99_ms[link], p99_ms["none"], strict=True)
+        )
+        print(
+            f"p99 with a link that is {link}, over none: {ratios[4]:.2f} ({ratios[0]:.2f} to {ratios[-1]:.2f})"
+        )
 
 
 def scenario_speed():
@@ -529,29 +587,32 @@ def scenario_speed():
         "import": [arguments.ringcached, *import_command(), "--limit=none"],
     }
     for name, line in list(ways.items()) * 2:
-        Client(1).ask("flush_all")
+        connect(1).ask("flush_all")
         began = time.monotonic()
         subprocess.run(line, check=True, capture_output=True)
         print(f"{name}: {arguments.items / (time.monotonic() - began):.0f} items/s")
-        assert all(Client(1).values(f"item:{number}" for number in range(0, arguments.items, 100)))
+        assert all(
+            values(connect(1), [f"item:{number}" for number in range(0, arguments.items, 100)])
+        )
 
 
 def main():
-    global arguments
-    scenarios = {name[9:].replace("_", "-"): run for name, run in globals().items() if name.startswith("scenario_")}
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    scenarios = {
+        name[9:].replace("_", "-"): run
+        for name, run in globals().items()
+        if name.startswith("scenario_")
+    }
+    parser = script.argument_parser(__doc__)
     parser.add_argument("scenario", choices=scenarios)
-    parser.add_argument("--ringcached", type=lambda path: Path(path).resolve(), required=True, metavar="PROGRAM")
+    parser.add_argument("--ringcached", type=script.built_program, required=True, metavar="PROGRAM")
     parser.add_argument("--items", type=int, default=30_000, help="items to import")
-    parser.add_argument("--cut-s", type=int, default=0, help="the least time for which the link is cut")
-    arguments = parser.parse_args()
-    stack.isolate()
-    try:
+    parser.add_argument(
+        "--cut-s", type=int, default=0, help="the least time for which the link is cut"
+    )
+    parser.parse_args(namespace=arguments)
+    with sandbox.enter():
         scenarios[arguments.scenario]()
-    except Exception:
-        stack.print_logs()
-        raise
 
 
 if __name__ == "__main__":
-    main()
+    script.run(main)

@@ -1,0 +1,89 @@
+"""Running `ringcached-bench load`, and reporting what was measured and where."""
+
+import json
+import os
+import platform
+import re
+import shlex
+import statistics
+import subprocess
+import sys
+import time
+from contextlib import contextmanager
+from pathlib import Path
+
+from harness import Failed, note
+from harness.script import built_program
+
+MIB = 1 << 20
+RUN_TIMEOUT_S = 900
+# A full memcached occasionally rejects a set as out of memory.
+ERROR_SHARE_MAX = 0.01
+
+
+def load_generator(server):
+    return built_program(server.with_name("ringcached-bench"))
+
+
+def run_load(generator, *options, error_share_max=ERROR_SHARE_MAX):
+    """Returns the results of one run. Later options override earlier ones."""
+    command = [str(generator), "load", "-o", "json", *merge_options(options)]
+    run = subprocess.run(
+        command, capture_output=True, text=True, timeout=RUN_TIMEOUT_S, check=False
+    )
+    results = json.loads(run.stdout)["runs"][0] if run.stdout else None
+    if results is None or results["errors"] > results["operations"] * error_share_max:
+        raise Failed(f"{shlex.join(command)}: {run.stderr.strip()}")
+    if not results["operations"]:
+        raise Failed(f"{shlex.join(command)}: no request finished in time; try more --seconds")
+    if results["errors"]:
+        note(f"{results['errors']} of {results['operations']} requests failed")
+    return results
+
+
+def merge_options(lines):
+    options = {}
+    for word in " ".join(lines).split():
+        if word.startswith("--"):
+            words = options[word] = []
+        words.append(word)
+    return [word for words in options.values() for word in words]
+
+
+@contextmanager
+def pinned(cores):
+    """Pins the programs that the block starts. `cores` are indices into those that we may use."""
+    allowed = sorted(os.sched_getaffinity(0))
+    if max(cores, default=0) >= len(allowed):
+        raise Failed(f"this comparison needs {max(cores) + 1} cores")
+    os.sched_setaffinity(0, [allowed[core] for core in cores] or allowed)
+    try:
+        yield
+    finally:
+        os.sched_setaffinity(0, allowed)
+
+
+def append_json(file, record):
+    with file.open("a") as lines:
+        print(json.dumps(record), file=lines)
+
+
+def version(program):
+    run = subprocess.run([program, "--version"], capture_output=True, text=True, check=False)
+    return re.search(r"\d+\.\d+\.\d+", run.stdout + run.stderr)[0]
+
+
+def machine():
+    processor = re.search(r"model name\s*: (.*)", Path("/proc/cpuinfo").read_text())
+    return f"{len(os.sched_getaffinity(0))} cores" + (f" ({processor[1]})" if processor else "")
+
+
+def print_conditions(*programs):
+    versions = ", ".join(f"{Path(program).name} {version(program)}" for program in programs)
+    print(f"`{shlex.join(sys.argv)}`: {versions}.")
+    print(f"{machine()}, Linux {platform.release()}, {time.strftime('%Y-%m-%d')}.")
+
+
+def spread(values, digits=2):
+    """Formats the values as "median (minimum to maximum)"."""
+    return f"{statistics.median(values):.{digits}f} ({min(values):.{digits}f} to {max(values):.{digits}f})"

@@ -1,0 +1,180 @@
+"""The comparison in the README: what a request costs in server CPU time, under real conditions.
+
+Each server has one worker thread and a host of its own, with packets of 1,500 bytes. Its memory is
+full and evicting, items have a TTL, and keys follow a Zipf distribution.
+"""
+
+import dataclasses
+import re
+import time
+
+import bar_chart
+from harness import ROOT, Failed, network
+from harness.script import markdown_table
+from measure import MIB, machine, spread, version
+from rounds import CPU, Contender, Data, Row, Suite
+from sides import (
+    SHARDS,
+    Memcached,
+    Redis,
+    Ringcached,
+    Valkey,
+    sharded_memcached,
+    sharded_ringcached,
+)
+
+KEY_BYTES = 24
+SMALL_BYTES = 100
+# There are this many keys for each one that fits, so that writes keep evicting.
+KEYS_PER_FITTING_KEY = 1.5
+# No server stores an item with less than this beside its key and value.
+OVERHEAD_BYTES_MIN = 40
+COLOURS = {Ringcached: "#2563eb", Memcached: "#7b8794", Valkey: "#b7a6e0", Redis: "#e8a09a"}
+
+
+def overflowing(value_bytes, memory_mb, pipeline):
+    keys = int(
+        KEYS_PER_FITTING_KEY * memory_mb * MIB / (KEY_BYTES + value_bytes + OVERHEAD_BYTES_MIN)
+    )
+    load = f"--keys {keys} --key-bytes {KEY_BYTES} --value-bytes {value_bytes}"
+    # The servers learn from these requests which keys are popular, so all must get equally many.
+    fill_load = f"--cache-aside --pipeline {pipeline} --requests {2 * keys}"
+    return Data(load, fill_load, memory_mb, overflows=True)
+
+
+# The memory holds hundreds of items at least, and fills in seconds.
+SMALL = overflowing(SMALL_BYTES, memory_mb=64, pipeline=16)
+MEDIUM = overflowing(1000, memory_mb=64, pipeline=16)
+LARGE = overflowing(100_000, memory_mb=256, pipeline=1)
+HUGE = overflowing(1_000_000, memory_mb=256, pipeline=1)
+LOAD = "--ttl 1h --dist zipf:0.99 --threads 1 --timeout 20s"
+
+SERVERS = [Contender(kind.name, kind.alone) for kind in COLOURS]
+ONE_SERVER = Suite(
+    "One server",
+    [
+        Row("100 B values", SMALL, SERVERS),
+        Row("100 B values, pipelines of 16", SMALL, SERVERS, "--pipeline 16 --protocol meta"),
+        Row("1 kB values, 30 keys per read", MEDIUM, SERVERS, "--multiget 30"),
+        Row("100 kB values", LARGE, SERVERS),
+    ],
+    f"{LOAD} --connections 15",
+    seconds=1,
+    warms_up=False,
+)
+CLUSTERS = [
+    Contender(Ringcached.name, sharded_ringcached),
+    Contender(Memcached.name, sharded_memcached),
+]
+THREE_SERVERS = Suite(
+    "Three servers",
+    [
+        Row("100 B values", SMALL, CLUSTERS),
+        Row("100 B values, writes only", SMALL, CLUSTERS, "--reads 0%"),
+        Row("1 kB values, 30 keys per read", MEDIUM, CLUSTERS, "--multiget 30"),
+        Row("100 kB values", LARGE, CLUSTERS),
+        Row("1 MB values", HUGE, CLUSTERS),
+    ],
+    f"{LOAD} --connections 5",
+    seconds=1,
+    warms_up=False,
+)
+
+
+def compare(options):
+    hosts = network.create_hosts(2 * SHARDS)
+
+    def measure(suite, quick_data):
+        rows = [row for row in suite.rows if row.data == quick_data or not options.quick]
+        return dataclasses.replace(suite, rows=rows).measure(options, hosts)
+
+    single = measure(ONE_SERVER, quick_data=SMALL)
+    cluster = measure(THREE_SERVERS, quick_data=MEDIUM)
+    pages = {
+        "README.md": [single_summary(single), cluster_summary(cluster)],
+        "docs/benchmarks.md": [details("One node", single), details("Three nodes", cluster)],
+    }
+    for page, tables in pages.items():
+        text = "\n\n".join([*tables, conditions()])
+        print(f"\n{text}")
+        if options.write:
+            replace_tables(ROOT / page, text)
+    if options.write:
+        (ROOT / "docs/pictures/comparison.svg").write_text(chart(single, cluster))
+
+
+def cpu_cells(outcome):
+    times_us = outcome.medians(CPU).values()
+    return [outcome.row.name, *(f"{us:,.{1 if us < 100 else 0}f} µs" for us in times_us)]
+
+
+def single_summary(outcomes):
+    sizes = outcomes[0].bytes_per_item
+    memory = [
+        f"memory per item, {KEY_BYTES + SMALL_BYTES} B of key and value",
+        *(f"{size:.0f} B" for size in sizes.values()),
+    ]
+    return markdown_table(
+        ["One server: CPU per request", *sizes], [*map(cpu_cells, outcomes), memory]
+    )
+
+
+def cluster_summary(outcomes):
+    columns = [
+        "Three servers: CPU per request",
+        "ringcached, two copies",
+        "sharded memcached",
+        "ratio in a round (range)",
+    ]
+    return markdown_table(
+        columns, [[*cpu_cells(outcome), spread(outcome.ratios(CPU), 1)] for outcome in outcomes]
+    )
+
+
+def details(title, outcomes):
+    _, *peers = outcomes[0].runs
+
+    def cells(outcome):
+        hit_ratios = outcome.medians("hit_ratio").values()
+        hits = " / ".join(f"{100 * ratio:.0f}" for ratio in hit_ratios) if any(hit_ratios) else "–"
+        return [outcome.row.name, *(spread(outcome.ratios(CPU, peer)) for peer in peers), hits]
+
+    return markdown_table(
+        [title, *(f"CPU vs. {peer}" for peer in peers), "hit ratios, %"], map(cells, outcomes)
+    )
+
+
+def conditions():
+    *others, last = (f"{kind.name} {version(kind.program)}" for kind in (Memcached, Valkey, Redis))
+    return f"Measured on {time.strftime('%Y-%m-%d')} against {', '.join(others)} and {last}, on {machine()}."
+
+
+def chart(single, cluster):
+    def bars(outcome):
+        # From the same medians as the README's tables, so that the chart never contradicts them.
+        cpu_us = outcome.medians(CPU)
+        return {name: us / cpu_us[Memcached.name] for name, us in cpu_us.items()}
+
+    def panel(title, outcomes):
+        return bar_chart.Panel(title, {outcome.row.name: bars(outcome) for outcome in outcomes})
+
+    return bar_chart.draw(
+        "Server CPU time per request, relative to memcached",
+        "Shorter is better. Full memory, skewed keys, 90 % reads, packets of 1,500 bytes. "
+        "The two panels have different scales.",
+        {kind.name: colour for kind, colour in COLOURS.items()},
+        [
+            panel("One server", single),
+            panel("Three servers (ringcached keeps two copies)", cluster),
+        ],
+    )
+
+
+def replace_tables(page, tables):
+    marked = re.compile(
+        r"(<!-- made by benches/compare/servers.py -->\n).*?(<!-- end -->)", re.DOTALL
+    )
+    text, count = marked.subn(lambda found: f"{found[1]}{tables}\n{found[2]}", page.read_text())
+    if count != 1:
+        raise Failed(f"{page} does not say where the tables go")
+    page.write_text(text)

@@ -1,0 +1,107 @@
+#!/usr/bin/env python3
+"""Compares ringcached with other servers, under the same load from `ringcached-bench load`.
+
+    benches/compare/servers.py --only overview --write   # updates the README, in six minutes
+    benches/compare/servers.py --quick                   # only to see that everything works
+
+overview    One node against memcached, Valkey and Redis, and three against sharded memcached, with
+            full memory and packets of 1,500 bytes. Needs root or user namespaces.
+cpu         One node against memcached and Redis: CPU time, throughput and latency.
+cluster     Three nodes against Redis Cluster, and against twemproxy in front of memcached.
+forwarding  The latency of a forwarded read against a local one.
+memory      The overhead per item, in a server with room to spare.
+hits        The hit ratio at equal RSS, with ten times more keys than fit.
+fill        The share of -m that values of one size occupy at the first eviction.
+churn       RSS while value sizes change under a fixed -m.
+idle        RSS with 10,000 idle connections, and the p99 of 16 active ones.
+
+A round runs each side once, and every other round reverses the order. Ratios are computed within a
+round, and reported as median, minimum and maximum. CPU time is that of all of a side's processes, so
+it includes replication and gossip, but not the clients. The results go to stdout as Markdown.
+"""
+
+from collections.abc import Callable
+from pathlib import Path
+from typing import NamedTuple
+
+import measure
+import memory
+import overview
+import speed
+from harness import network, script
+from sides import Memcached, Redis, Twemproxy, Valkey
+
+
+class Comparison(NamedTuple):
+    run: Callable
+    rivals: list
+
+
+COMPARISONS = {
+    "overview": Comparison(overview.compare, [Memcached, Valkey, Redis]),
+    "cpu": Comparison(speed.compare_servers, [Memcached, Redis]),
+    "cluster": Comparison(speed.compare_clusters, [Memcached, Redis, Twemproxy]),
+    "forwarding": Comparison(speed.compare_forwarding, []),
+    "memory": Comparison(memory.compare_overhead, [Memcached, Redis]),
+    "hits": Comparison(memory.compare_hits, [Memcached, Redis]),
+    "fill": Comparison(memory.compare_fill, [Memcached]),
+    "churn": Comparison(memory.compare_churn, [Memcached, Redis]),
+    "idle": Comparison(memory.compare_idle, [Memcached, Redis]),
+}
+
+
+def arguments():
+    parser = script.argument_parser(__doc__)
+    script.add_program_argument(parser)
+    parser.add_argument(
+        "--load",
+        metavar="PATH",
+        type=script.built_program,
+        help="ringcached-bench (default: next to the server)",
+    )
+    parser.add_argument(
+        "--only", metavar="NAME,...", type=script.some_of(COMPARISONS), default=list(COMPARISONS)
+    )
+    parser.add_argument("--rounds", metavar="N", type=int, help="rounds of each load (default: 5)")
+    parser.add_argument(
+        "--seconds",
+        metavar="N",
+        type=float,
+        help="duration of a run (default: 4, or 1 in the overview)",
+    )
+    parser.add_argument(
+        "--out",
+        metavar="FILE",
+        type=Path,
+        default="compare.jsonl",
+        help="file to append each run to",
+    )
+    purpose = parser.add_mutually_exclusive_group()
+    purpose.add_argument(
+        "--quick", action="store_true", help="one short round; the numbers are not reliable"
+    )
+    purpose.add_argument(
+        "--write", action="store_true", help="put the overview into the README and the docs"
+    )
+    options = parser.parse_args()
+    options.load = options.load or measure.load_generator(options.ringcached)
+    options.rounds = options.rounds or (1 if options.quick else 5)
+    if options.quick:
+        options.seconds = options.seconds or 0.2
+    return options
+
+
+def main():
+    options = arguments()
+    comparisons = [COMPARISONS[name] for name in options.only]
+    rivals = sorted({rival.program for comparison in comparisons for rival in comparison.rivals})
+    script.require_installed(*rivals)
+    if "overview" in options.only:
+        network.isolate()
+    measure.print_conditions(options.ringcached, *rivals)
+    for comparison in comparisons:
+        comparison.run(options)
+
+
+if __name__ == "__main__":
+    script.run(main)

@@ -1,0 +1,123 @@
+"""CPU time, throughput and latency over loopback, with ample memory."""
+
+from functools import partial
+
+from harness import table
+from measure import spread
+from rounds import CPU, Contender, Data, Row, Suite
+from sides import Memcached, Redis, Ringcached, proxied_memcached, redis_cluster, ringcached_cluster
+
+LATENCIES = {"p50": "p50_us", "p99": "p99_us", "p99.9": "p999_us"}
+SMALL = Data("--keys 100k")
+LARGE = Data("--keys 1k --value-bytes 100KiB")
+GET = "--reads 100%"
+SET = "--reads 0%"
+MULTIGET = f"{GET} --multiget 100"
+PIPELINE = "--pipeline 16"
+
+SERVERS = [Contender(kind.name, kind.alone) for kind in (Ringcached, Memcached, Redis)]
+SERVER_ROWS = [
+    Row("90/10, no pipeline", SMALL, SERVERS),
+    Row("get pipelined 16", SMALL, SERVERS, f"{GET} {PIPELINE}"),
+    Row("mg pipelined 16", SMALL, SERVERS, f"{GET} {PIPELINE} --protocol meta"),
+    Row("set pipelined 16", SMALL, SERVERS, f"{SET} {PIPELINE}"),
+    Row("90/10 pipelined 16", SMALL, SERVERS, PIPELINE),
+    Row("multiget of 100", SMALL, SERVERS, MULTIGET),
+    Row("100 KiB values", LARGE, SERVERS),
+]
+ONE_CORE = Suite(
+    "One server core, 16 connections",
+    SERVER_ROWS,
+    "--reads 90% --connections 16 --threads 1",
+    server_cores=(0,),
+    load_cores=(1,),
+)
+TWO_CORES = Suite(
+    "Two shared cores, 64 connections",
+    SERVER_ROWS,
+    "--reads 90% --connections 64 --threads 2",
+    server_threads=2,
+    server_cores=(0, 1),
+    load_cores=(0, 1),
+)
+
+# With `--ring=primary`, each connection only requests the keys whose primary is its own node.
+ACK_ONE = Contender("ack one", partial(ringcached_cluster, write_ack="one"), "--ring=primary")
+ACK_ALL = Contender("ack all", partial(ringcached_cluster, write_ack="all"), "--ring=primary")
+ANY_NODE = Contender("any node", ACK_ALL.start, "--ring=any")
+FORWARDED = Contender("forwarded", ACK_ALL.start, "--ring=other")
+LOCAL = Contender("local", ACK_ALL.start, "--ring=primary")
+REDIS = Contender("Redis", redis_cluster, "--ring=primary")
+# `WAIT 1 0` after each set gives the guarantee of `--write-ack all`, and counts towards its latency.
+WAIT_EACH = Contender("Redis, WAIT each", redis_cluster, "--ring=primary --wait each")
+WAIT_BATCH = Contender("Redis, WAIT per batch", redis_cluster, "--ring=primary --wait batch")
+PROXY = Contender("twemproxy", proxied_memcached)
+CLUSTERS = Suite(
+    "Whole clusters",
+    [
+        Row("90/10 pipelined 16", SMALL, [ACK_ONE, REDIS], PIPELINE),
+        Row("90/10 pipelined 16", SMALL, [ACK_ALL, WAIT_EACH], PIPELINE),
+        Row("90/10 pipelined 16", SMALL, [ACK_ALL, WAIT_BATCH], PIPELINE),
+        Row("set pipelined 16", SMALL, [ACK_ALL, WAIT_EACH], f"{SET} {PIPELINE}"),
+        Row("set pipelined 16", SMALL, [ACK_ALL, WAIT_BATCH], f"{SET} {PIPELINE}"),
+        Row("set, no pipeline", SMALL, [ACK_ALL, WAIT_EACH], SET),
+        Row("get, no pipeline", SMALL, [ANY_NODE, PROXY], GET),
+        Row("get pipelined 16", SMALL, [ANY_NODE, PROXY], f"{GET} {PIPELINE}"),
+        Row("multiget of 100", SMALL, [ANY_NODE, PROXY], MULTIGET),
+        Row("multiget of 100 pipelined 16", SMALL, [ANY_NODE, PROXY], f"{MULTIGET} {PIPELINE}"),
+    ],
+    "--connections 15 --threads 1",
+)
+FORWARDING = Suite(
+    "Latency on an otherwise idle cluster, in µs",
+    [Row("get", SMALL, [FORWARDED, LOCAL], f"{GET} --connections 1")],
+    CLUSTERS.load,
+)
+
+
+def compare_servers(options):
+    for suite in ONE_CORE, TWO_CORES:
+        print_ratios(suite.title, suite.measure(options))
+
+
+def compare_clusters(options):
+    print_ratios(CLUSTERS.title, CLUSTERS.measure(options))
+
+
+def compare_forwarding(options):
+    [outcome] = FORWARDING.measure(options)
+    rows = [
+        [
+            name,
+            medians(outcome, figure),
+            spread([forwarded - local for forwarded, local in outcome.pairs(figure)], 0),
+        ]
+        for name, figure in LATENCIES.items()
+    ]
+    table(FORWARDING.title, ["", " / ".join(outcome.runs), "difference"], rows)
+
+
+def print_ratios(title, outcomes):
+    ratios = {"CPU": CPU, "throughput": "ops_per_s", "p50": "p50_us", "p99": "p99_us"}
+    columns = [
+        "load",
+        "sides",
+        "CPU µs",
+        *(f"{name} ratio" for name in ratios),
+        *(f"{name} µs" for name in LATENCIES),
+    ]
+    rows = [
+        [
+            outcome.row.name,
+            " / ".join(outcome.runs),
+            medians(outcome, CPU, digits=2),
+            *(spread(outcome.ratios(figure)) for figure in ratios.values()),
+            *(medians(outcome, figure) for figure in LATENCIES.values()),
+        ]
+        for outcome in outcomes
+    ]
+    table(f"{title}; ratios are the first side over the second", columns, rows)
+
+
+def medians(outcome, figure, digits=0):
+    return " / ".join(f"{median:.{digits}f}" for median in outcome.medians(figure).values())

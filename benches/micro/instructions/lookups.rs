@@ -1,0 +1,51 @@
+//! Lookups in a ring of a hundred nodes.
+
+use crate::callgrind::{case, counted};
+use ringcached_cluster::ClusterView;
+use ringcached_node::testing::SharedView;
+use ringcached_random::Random;
+use ringcached_ring::{Batch, Layout, Node, NodeId, Ring};
+use std::hint::black_box;
+
+const LOOKUPS: usize = 100_000;
+const KEY_BYTES: usize = 16;
+
+pub(crate) fn run() {
+    let nodes: Vec<Node> = (0..100).map(|id| Node::new(NodeId(id))).collect();
+    let layout = Layout { seed: 7, copies: 3, ..Layout::default() };
+    let ring = Ring::new(&layout, &nodes).expect("within the limits");
+    let mut random = Random::new(1);
+    let bytes: Vec<u8> = (0..LOOKUPS * KEY_BYTES).map(|_| random.word() as u8).collect();
+    let keys: Vec<&[u8]> = bytes.chunks(KEY_BYTES).collect();
+    let mut reader = SharedView::new(ClusterView::settled(&ring)).reader();
+
+    each("hash_only", &keys, |key| ring.hash(key));
+    each("primary", &keys, |key| ring.owners_of(key).primary());
+    each("owners3", &keys, |key| ring.owners_of(key).iter().map(u32::from).sum::<u32>());
+    each("view", &keys, |key| {
+        let view = reader.view();
+        view.read_owners(view.hash(key)).primary()
+    });
+    case("batch100", LOOKUPS, || in_batches(&ring, &keys));
+}
+
+fn in_batches(ring: &Ring, keys: &[&[u8]]) {
+    let mut batch = Batch::default();
+    counted(|| {
+        for keys in keys.chunks(100) {
+            black_box(batch.look_up(black_box(ring.table()), black_box(keys)));
+        }
+    });
+}
+
+fn each<R>(name: &str, keys: &[&[u8]], mut look_up: impl FnMut(&[u8]) -> R) {
+    let look_up_all = || {
+        // After `black_box` the compiler must assume that the captured state can change, so every
+        // lookup reads it from memory, as a server does for every request.
+        let look_up = black_box(&mut look_up);
+        for key in keys {
+            black_box(look_up(black_box(*key)));
+        }
+    };
+    case(name, keys.len(), || counted(look_up_all));
+}

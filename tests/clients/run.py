@@ -1,0 +1,177 @@
+#!/usr/bin/env python3
+"""Tests real client libraries against the server.
+
+Each program in this folder drives one client. shared.* makes all of them write and read the same
+keys through three nodes, and page/ runs the code of docs/clients.md while a node fails.
+
+A missing tool or client is a failure. .ci/install installs those that Debian has, and this script
+installs those from PyPI and npm into a temporary folder.
+"""
+
+import importlib.metadata
+import itertools
+import json
+import os
+import re
+import statistics
+import sys
+import tempfile
+from contextlib import ExitStack
+from functools import partial
+from pathlib import Path
+
+from harness import Cluster, Failed, Node, Process, docs, script
+from harness.network import LOOPBACK, reserve_host
+from harness.process import output
+from page import failover
+
+HERE = Path(__file__).resolve().parent
+TOOLS = ["memcached", "haproxy", "node", "npm", "ruby", "php", "javac", "java", "go", "dpkg-query"]
+PYPI_CLIENTS = ["pymemcache", "python-memcached", "pylibmc", "aiomcache", "emcache"]
+NPM_CLIENTS = ["memjs", "memcached", "memcache-plus"]
+CLIENTS = PYPI_CLIENTS + NPM_CLIENTS
+# aiomcache only supports a single server.
+SHARDING_CLIENTS = [name for name in CLIENTS if name != "aiomcache"]
+INSTALL_TIMEOUT_S = 120
+
+
+class Report:
+    """Prints a line for each check, and carries on after a failure."""
+
+    def __init__(self):
+        self.has_failed = False
+
+    def check(self, client, version, run):
+        """`run` returns what it has found, or raises `Failed`."""
+        try:
+            result = f"passed: {run().strip()}"
+        except Failed as error:
+            result = f"FAILED: {error}"
+            self.has_failed = True
+        print(f"{client:18} {version:10} {result}", flush=True)
+
+
+def install_clients(folder):
+    """Puts the clients where `python3` and `node` find them, and returns their versions."""
+    venv = folder / "venv"
+    modules = folder / "node_modules"
+    with Process(
+        ["npm", "install", "--prefix", folder, "--no-audit", "--no-fund", *NPM_CLIENTS]
+    ) as npm:
+        output([sys.executable, "-m", "venv", venv])
+        pip = [venv / "bin/pip", "install", "--no-compile", "--disable-pip-version-check"]
+        output([*pip, *PYPI_CLIENTS, "django"], INSTALL_TIMEOUT_S)
+        npm.wait_for_exit(INSTALL_TIMEOUT_S)
+    os.environ.update(PATH=f"{venv}/bin:{os.environ['PATH']}", NODE_PATH=str(modules))
+    packages = importlib.metadata.distributions(path=list(venv.glob("lib/*/site-packages")))
+    versions = {package.name: package.version for package in packages}
+    for name in NPM_CLIENTS:
+        versions[name] = json.loads((modules / name / "package.json").read_text())["version"]
+    return versions
+
+
+def check_each_client(report, program, folder, versions):
+    users = folder / "users"
+    users.write_text("user:secret\n")
+    start = partial(Node, program, folder=folder, host=LOOPBACK.standalone())
+    with start(name="open") as node, start("-Y", users, name="guarded") as guarded:
+        env = os.environ | {"PORT": port(node), "GUARDED_PORT": port(guarded)}
+        commands = {
+            **{name: ["python3", f"{name.replace('-', '_')}_client.py"] for name in PYPI_CLIENTS},
+            **{name: ["node", f"{name}.js"] for name in NPM_CLIENTS},
+            "README": ["python3", "-c", readme_example().replace("11211", port(node))],
+        }
+        for name, command in commands.items():
+            report.check(name, versions.get(name, "-"), partial(output, command, env=env, cwd=HERE))
+
+
+def port(node):
+    return node.address.rsplit(":", 1)[1]
+
+
+def readme_example():
+    """The README's Python example, with its last line turned into an assertion."""
+    code = "".join(docs.code_blocks("README.md", "python"))
+    code, count = re.subn(r"(?m)^(.*)  # (b'.*')$", r"assert \1 == \2; print('its example')", code)
+    if not count:
+        raise Failed("the README has no Python example with a result")
+    return code
+
+
+def check_shared_keys(report, program):
+    def check(what, clients, servers, written_by=None, holds=lambda share: share == 1):
+        def run():
+            share = share_found(clients, itertools.cycle(servers), written_by)
+            summary = f"{what}, {share:.1%} found"
+            if not holds(share):
+                raise Failed(summary)
+            return summary
+
+        report.check("shared keys", "-", run)
+
+    with Cluster(program) as cluster:
+        cluster.grow_to(3)
+        nodes = ",".join(cluster.addresses())
+        check("each client uses a single node", CLIENTS, cluster.addresses())
+        check(
+            "written through one node, read with each client's own hashing",
+            SHARDING_CLIENTS,
+            [nodes],
+            written_by=CLIENTS,
+        )
+        with cluster.nodes[0].connect() as client:
+            client.ask("flush_all")
+        check("written and read with each client's own hashing", SHARDING_CLIENTS, [nodes])
+
+    with ExitStack() as stack:
+        addresses = [reserve_host().address for _ in range(3)]
+        for address in addresses:
+            stack.enter_context(
+                Process(["memcached", "-u", "root", "-l", address])
+            ).wait_until_listening(address)
+        # On independent servers they find only some, because the clients hash keys differently.
+        check(
+            "the same on three memcached servers",
+            SHARDING_CLIENTS,
+            [",".join(addresses)],
+            holds=lambda share: 0 < share < 0.5,
+        )
+
+
+def share_found(clients, servers, written_by):
+    """The share of the others' keys that clients find. Without `written_by`, they write theirs first."""
+
+    def run(name, action, *writers):
+        command = ["node", "shared.js"] if name in NPM_CLIENTS else ["python3", "shared.py"]
+        return output([*command, name, action, next(servers), *writers], cwd=HERE)
+
+    if not written_by:
+        for name in clients:
+            run(name, "write")
+    lines = [
+        line.split()
+        for name in clients
+        for line in run(name, "read", *(written_by or clients)).splitlines()
+    ]
+    return statistics.mean(
+        int(found) / int(keys) for reader, writer, found, keys in lines if reader != writer
+    )
+
+
+def main():
+    parser = script.argument_parser(__doc__)
+    parser.add_argument("ringcached", type=script.built_program)
+    program = parser.parse_args().ringcached
+    script.require_installed(*TOOLS)
+    report = Report()
+    with tempfile.TemporaryDirectory() as folder:
+        versions = install_clients(Path(folder))
+        check_each_client(report, program, Path(folder), versions)
+        check_shared_keys(report, program)
+        for fault in failover.FAULTS:
+            failover.check(report, program, fault)
+    return report.has_failed
+
+
+if __name__ == "__main__":
+    script.run(main)

@@ -1,0 +1,218 @@
+"""Injects the soak's faults. The name is Jepsen's."""
+
+import json
+import random
+import time
+
+from harness import note, wait_until
+from harness.cluster import STATS_INTERVAL_S
+from harness.process import output
+from testbed import SETTLE_TIMEOUT_S, STOP_TIMEOUT_S
+
+FAULTS = (
+    "kill",
+    "freeze",
+    "stop",
+    "warm",
+    "replace",
+    "rotate",
+    "copies",
+    "interrupt",
+    "partition",
+    "clock",
+)
+# Clients must not notice these.
+MAINTENANCE = ("rotate", "copies")
+# Outages range from shorter than failure detection to longer than the grace period.
+OUTAGES_S = (0.1, 0.6, 2, 5, 12)
+QUIET_S = 2
+COPIES_MAX = 4
+CLOCK_STEPS_S = (1, 15, 70, 3600)
+NAMESPACE_PREFIXES = (*(f"register-{client}-" for client in range(7)), "counter-", "swap-")
+# A namespace that refuses writes can fill up, so some of them fail with "out of memory".
+POLICIES = (
+    "copies=1",
+    "copies=hot",
+    "max=256k",
+    "min=5%",
+    "max=7%,when-full=refuse",
+    "max-ttl=2",
+    "copies=1,min=5%",
+    "copies=hot,max=256k",
+)
+
+
+class Nemesis:
+    """Has a method for each of `FAULTS`, which returns a description of what it did."""
+
+    def __init__(self, options, cluster, clients, history):
+        self._options = options
+        self._cluster = cluster
+        self._clients = clients
+        self._history = history
+        self._random = random.Random(options.seed)
+
+    def inject(self):
+        """Injects a random fault, and returns its name once the cluster has recovered."""
+        time.sleep(self._random.uniform(0, QUIET_S))
+        if self._options.namespaces:
+            self._change_namespace()
+        name = self._random.choice([name for name in FAULTS if name in self._options.only])
+        started_at = time.monotonic()
+        self._history.record(f"{'maintenance' if name in MAINTENANCE else 'fault'} {name}")
+        what = getattr(self, name)()
+        self._cluster.settle()
+        self._history.record(f"recovered {what}")
+        note(f"{name}: {what}; recovered after {time.monotonic() - started_at:.1f} s")
+        return name
+
+    def kill(self):
+        node = self._any_node()
+        node.kill()
+        return self._restart_later(node)
+
+    def freeze(self):
+        node = self._any_node()
+        with self._history.stall(node.name):
+            node.freeze()
+            outage_s = self._sit_out()
+            node.resume()
+        return f"{node.name} for {outage_s} s"
+
+    def stop(self):
+        node = self._any_node()
+        node.stop(STOP_TIMEOUT_S)
+        self._cluster.warm_file(node.name).unlink(missing_ok=True)
+        self._restart(node)
+        return node.name
+
+    def warm(self):
+        node = self._any_node()
+        node.stop(STOP_TIMEOUT_S)
+        return self._restart_later(node)
+
+    def replace(self):
+        old = self._any_node()
+        new = self._cluster.replace(old)
+        self._clients.use(self._cluster.nodes)
+        return f"{old.name} by {new.name}"
+
+    def rotate(self):
+        nodes = self._cluster.nodes
+        for step in "accepts_new", "accepts_old", None:
+            output([self._cluster.program, "secret", "rotate", self._cluster.secret_file])
+            for node in self._random.sample(nodes, len(nodes)):
+                self._command(node, "reload")
+                time.sleep(self._random.uniform(0, QUIET_S / len(nodes)))
+            self._wait_for_all(
+                "have done the step", lambda node, step=step: self._rotation_steps(node) == {step}
+            )
+        return "three steps"
+
+    def copies(self):
+        usual = self._options.copies
+        counts = (min(usual + 1, COPIES_MAX), 1, usual)
+        for count in counts:
+            self._set_copies(count)
+            time.sleep(self._random.uniform(0, QUIET_S))
+        return " to ".join(map(str, (usual, *counts)))
+
+    def interrupt(self):
+        if self._options.copies == COPIES_MAX:
+            return "there is no room for another copy"
+        node = self._any_node()
+        # The data is so small that the change would otherwise be over before the kill.
+        self._command(node, "rebalance pause")
+        self._command(node, f"config set copies {self._options.copies + 1} --no-wait")
+        self._wait_for_all(
+            "are making copies", lambda other: other.stats("cluster")["ring_phase"] == "fill"
+        )
+        self._command(node, "rebalance resume")
+        node.kill()
+        what = self._restart_later(node)
+        self._cluster.settle()
+        self._set_copies(self._options.copies)
+        return what
+
+    def partition(self):
+        nodes = self._cluster.nodes
+        count = self._random.randint(
+            1, max(1, min(self._options.copies - 1, (len(nodes) - 1) // 2))
+        )
+        minority = self._random.sample(nodes, count)
+        majority = [node for node in nodes if node not in minority]
+        outage_s = self._random.choice(OUTAGES_S)
+        direction = self._random.choice(("both ways", "outbound only", "inbound only"))
+        self._clients.use(majority)
+        if direction != "inbound only":
+            self._cluster.drop_packets(minority, majority)
+        if direction != "outbound only":
+            self._cluster.drop_packets(majority, minority)
+        time.sleep(outage_s)
+        self._cluster.heal()
+        self._cluster.settle()
+        self._clients.use(nodes)
+        return f"{names(minority)} for {outage_s} s, {direction}"
+
+    def clock(self):
+        nodes = self._random.choice((self._cluster.nodes, [self._any_node()]))
+        step_s = self._random.choice(CLOCK_STEPS_S) * self._random.choice((-1, 1))
+        self._cluster.set_clocks(nodes, step_s)
+        self._sit_out()
+        return f"{names(nodes)} by {step_s:+} s"
+
+    def _change_namespace(self):
+        name = self._random.choice((*NAMESPACE_PREFIXES, "default"))
+        policy = self._random.choice(
+            ("copies=1", "copies=hot", "copies=all") if name == "default" else POLICIES
+        )
+        plain = "min=none,max=none,max-ttl=none,when-full=evict,copies=all"
+        self._command(self._any_node(), f"namespace set {name} {plain} {policy}")
+
+    def _any_node(self):
+        return self._random.choice(self._cluster.nodes)
+
+    def _sit_out(self):
+        """Lets an outage pass, and returns its length."""
+        outage_s = self._random.choice(OUTAGES_S)
+        time.sleep(outage_s)
+        return outage_s
+
+    def _restart(self, node):
+        with self._history.stall(node.name):
+            self._cluster.restart(node)
+
+    def _restart_later(self, node):
+        outage_s = self._sit_out()
+        self._restart(node)
+        return f"{node.name} for {outage_s} s"
+
+    def _set_copies(self, count):
+        self._command(self._any_node(), f"config set copies {count}")
+        self._wait_for_all(
+            f"have {count} copies", lambda node: node.stats("cluster")["copies"] == str(count)
+        )
+
+    def _rotation_steps(self, node):
+        """The steps at which this node sees the live ones."""
+        members = json.loads(self._command(node, "members -o json"))["members"]
+        return {
+            (member["rotation"] or {}).get("step")
+            for member in members
+            if member["health"] != "down"
+        }
+
+    def _command(self, node, line):
+        return self._cluster.command(*line.split(), at=node, timeout_s=SETTLE_TIMEOUT_S)
+
+    def _wait_for_all(self, what, holds):
+        wait_until(
+            f"all nodes {what}",
+            lambda: all(map(holds, self._cluster.nodes)),
+            SETTLE_TIMEOUT_S,
+            STATS_INTERVAL_S,
+        )
+
+
+def names(nodes):
+    return ", ".join(node.name for node in nodes)

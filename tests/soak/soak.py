@@ -1,0 +1,270 @@
+#!/usr/bin/env python3
+"""Injects random faults into a cluster of real ringcached processes, and checks what its clients see.
+
+    cargo build --release --workspace
+    tests/soak/soak.py                       # two minutes
+    tests/soak/soak.py --minutes 60 --seed 7
+    tests/soak/soak.py --minutes 60 --ample-memory
+    tests/soak/soak.py --minutes 60 --hot-keys  # replicas and mirrors answer most reads
+    tests/soak/soak.py --minutes 60 --namespaces  # namespaces of every kind, and one changes before each fault
+    tests/soak/soak.py --minutes 60 --locks 4   # also run programs under `ringcached lock`
+
+The nodes run as a real cache does: their memory is full, and many items have short TTLs. A read may miss, but it must
+never return an old value or a wrong count. With --ample-memory nothing expires or is evicted, and no acknowledged
+write may be lost either, because faults come one at a time, each after all copies have been restored.
+
+The seed determines each fault, its node and its duration. The script prints the seed and a line for each fault.
+Clients send requests to all nodes throughout and log them, and at the end `check-history` judges that log by the rules
+in tests/history. If a guarantee was broken, the script fails and keeps the history and the nodes' logs.
+
+kill        A process is killed and restarted, either immediately or after its slots have new owners.
+freeze      A process is paused, for less or more time than failure detection takes.
+stop        A node is stopped with SIGTERM and restarted.
+warm        A node is stopped with SIGTERM, and returns later with the items of its warm file.
+replace     A node is drained, and a new one joins.
+partition   Fewer nodes than there are copies are cut off from the rest, in one or both directions. Clients move
+            off them first, because writes on both sides of a partition have different guarantees.
+clock       The wall clock of one node, or of all, is set forward or back by up to an hour.
+rotate      The secret is replaced, in three steps. No request may fail.
+copies      The copies go up by one, down to one, and back. No request may fail.
+interrupt   The copies go up by one, and a node is killed while they are being made. Then they go back.
+
+With --locks, writes need a majority of the nodes, and the programs use any node, even one that is cut off. Each
+holder of the lock must get a higher fencing token than all earlier holders.
+
+Needs root, `unshare`, `iptables` and libfaketime. Linux only.
+"""
+
+import contextlib
+import itertools
+import random
+import shutil
+import subprocess
+import tempfile
+import threading
+import time
+from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+from clients import Clients
+from harness import Failed, network, note, script, table, wait_until
+from history import History
+from nemesis import FAULTS, NAMESPACE_PREFIXES, POLICIES, Nemesis
+from testbed import AMPLE_MEMORY_MIB, Testbed
+
+# Full nodes differ in size, so that one owner often has an item that another has evicted.
+FULL_MEMORY_MIB = (8, 10, 12)
+# Faults start after this many requests, so that there are items to lose however slow the machine is.
+WARM_UP_REQUESTS = 1000
+LOCK_JOB = 'echo "$RINGCACHED_LOCK_TOKEN" >> "$0"; sleep 0.0$(($$ % 10))'
+LOCK_RETRY_S = 0.2
+# The figures of `stats` which show that items were evicted, and that others expired.
+FORGETTING_STATS = ("evictions", "expired_unfetched")
+# The reads that a primary did not answer for a client of its own.
+READ_STATS = ("reads_from_replica", "reads_from_mirror", "reads_forwarded")
+HOT_READS_FORWARDED_MAX = 0.5
+
+
+class NodeStats:
+    """What the nodes say about a run, including those that have exited since."""
+
+    def __init__(self):
+        self._by_process = {}
+        self._rss_mib = []
+
+    def sample(self, nodes):
+        for node in nodes:
+            self._by_process[node.name, node.pid] = node.stats("cluster") | node.stats()
+        self._rss_mib.append(max(node.rss_bytes() for node in nodes) >> 20)
+
+    def rows(self):
+        yield from (
+            [name.replace("_", " "), f"{self._read_share(name):.0%}"] for name in READ_STATS
+        )
+        yield from ([name.replace("_", " "), f"{self._total(name):,}"] for name in FORGETTING_STATS)
+        yield [
+            "peak RSS of a node, in the first and last ten faults",
+            f"{max(self._rss_mib[:10])} and {max(self._rss_mib[-10:])} MiB",
+        ]
+
+    def require_conditions(self, options):
+        """Fails if the run did not bring about the conditions that it was meant to test."""
+        for name in FORGETTING_STATS:
+            if not options.ample_memory and not self._total(name):
+                raise Failed(f"the run proves nothing, because `{name}` is 0")
+        if options.hot_keys and self._read_share("reads_forwarded") > HOT_READS_FORWARDED_MAX:
+            raise Failed("the run proves nothing, because most reads were forwarded")
+
+    def _total(self, name):
+        return sum(int(stats[name]) for stats in self._by_process.values())
+
+    def _read_share(self, name):
+        return self._total(name) / max(self._total("cmd_get"), 1)
+
+
+@contextlib.contextmanager
+def lock_holders(options, cluster, history):
+    """Keeps running programs under one lock, and records their fencing tokens in the order in which they ran."""
+    token_file = cluster.folder / "tokens"
+    stopping = threading.Event()
+
+    def compete(number):
+        choices = random.Random(f"{options.seed} {number}")
+        failures = Counter()
+        while not stopping.is_set():
+            lock = [
+                cluster.program,
+                "lock",
+                "soak",
+                "--ttl=3s",
+                f"--server={choices.choice(cluster.addresses())}",
+            ]
+            result = subprocess.run(
+                [*lock, "--", "sh", "-c", LOCK_JOB, token_file],
+                capture_output=True,
+                text=True,
+                check=False,
+            )
+            if result.returncode:
+                failures[result.stderr.strip().rpartition("\n")[2] or result.returncode] += 1
+                stopping.wait(LOCK_RETRY_S)
+        return failures
+
+    with ThreadPoolExecutor(options.locks) as pool:
+        results = pool.map(compete, range(options.locks))
+        try:
+            yield
+        finally:
+            stopping.set()
+    failures = sum(results, Counter())
+    tokens = token_file.read_text().split()
+    for token in tokens:
+        history.record(f"token {token}")
+    note(f"locks: {len(tokens):,} holders; {failures.total()} attempts failed")
+    note_most_common(failures)
+
+
+def soak(options, cluster, history):
+    stats = NodeStats()
+    injected = Counter()
+    with Clients(options, history) as clients:
+        clients.use(cluster.nodes)
+        wait_until("the clients have warmed up", lambda: clients.requests() >= WARM_UP_REQUESTS)
+        nemesis = Nemesis(options, cluster, clients, history)
+        deadline = time.monotonic() + options.minutes * 60
+        with lock_holders(options, cluster, history) if options.locks else contextlib.nullcontext():
+            while not injected or time.monotonic() < deadline:
+                injected[nemesis.inject()] += 1
+                stats.sample(cluster.nodes)
+                clients.collect_errors()
+        clients.finish(cluster.nodes)
+    note_most_common(clients.errors)
+    wait = clients.longest_wait()
+    rows = [
+        ["faults", ", ".join(f"{count} {name}" for name, count in sorted(injected.items()))],
+        ["requests", f"{clients.requests():,}"],
+        ["requests that failed", f"{clients.errors.total():,}"],
+        [f"longest wait: {wait.what}", f"{wait.seconds:.2f} s"],
+        *stats.rows(),
+    ]
+    title = f"{options.nodes} nodes, {options.copies} copies, {options.minutes:g} minutes, seed {options.seed}"
+    table(title, ["what", "figure"], rows)
+    stats.require_conditions(options)
+
+
+def note_most_common(errors):
+    for error, count in errors.most_common(12):
+        note(f"{count} of {error}")
+
+
+def create_cluster(options, folder):
+    flags = [f"--copies={options.copies}", f"--profile={options.profile}"]
+    if options.locks:
+        flags.append(f"--min-nodes-for-writes={options.nodes // 2 + 1}")
+    if options.namespaces:
+        policies = zip(NAMESPACE_PREFIXES, itertools.cycle(POLICIES))
+        flags += [
+            "--replicate=hot",
+            *(f"--namespace={prefix},prefix={prefix},{policy}" for prefix, policy in policies),
+        ]
+    memory_mib = AMPLE_MEMORY_MIB if options.ample_memory else FULL_MEMORY_MIB
+    return Testbed(
+        options.ringcached,
+        *flags,
+        seed=options.seed,
+        memory_mib=memory_mib,
+        has_warm_files=True,
+        folder=folder,
+    )
+
+
+def arguments():
+    parser = script.argument_parser(__doc__)
+    script.add_program_argument(parser)
+    parser.add_argument(
+        "--checker", metavar="PATH", help="`check-history` (default: the one beside the server)"
+    )
+    parser.add_argument("--minutes", type=float, default=2)
+    parser.add_argument(
+        "--seed",
+        type=int,
+        default=random.randrange(1 << 32),
+        help="repeats the faults of another run",
+    )
+    parser.add_argument("--nodes", type=int, default=5)
+    parser.add_argument("--copies", type=int, default=2)
+    parser.add_argument("--clients", type=int, default=8)
+    parser.add_argument("--profile", default="local")
+    parser.add_argument(
+        "--only",
+        type=script.some_of(FAULTS),
+        default=FAULTS,
+        help="comma-separated faults to inject",
+    )
+    parser.add_argument("--locks", type=int, default=0, help="programs that compete for a lock")
+    parser.add_argument(
+        "--ample-memory",
+        action="store_true",
+        help="nothing expires or is evicted, and nothing may be lost",
+    )
+    parser.add_argument("--hot-keys", action="store_true", help="few keys, which are mostly read")
+    parser.add_argument(
+        "--namespaces",
+        action="store_true",
+        help="spread the keys over namespaces whose policies keep changing",
+    )
+    parser.add_argument(
+        "--keep", action="store_true", help="keep the history and the logs even if the run passes"
+    )
+    options = parser.parse_args()
+    if options.namespaces and options.ample_memory:
+        parser.error(
+            "namespaces evict and do without copies, so --ample-memory would find lost writes"
+        )
+    return options
+
+
+def main():
+    options = arguments()
+    checker = script.built_program(options.checker or options.ringcached.with_name("check-history"))
+    network.isolate()
+    folder = Path(tempfile.mkdtemp(prefix="soak-"))
+    log = folder / "history"
+    note(f"seed {options.seed}; the history and the logs are in {folder}")
+    with create_cluster(options, folder) as cluster:
+        cluster.start(options.nodes)
+        try:
+            with log.open("w") as file:
+                soak(options, cluster, History(file))
+        finally:
+            # A run that broke off may have broken a guarantee first.
+            verdict = subprocess.run([checker, log], check=False)
+    if verdict.returncode:
+        raise Failed(f"the history in {log} did not pass")
+    if not options.keep:
+        shutil.rmtree(folder)
+
+
+if __name__ == "__main__":
+    script.run(main)

@@ -1,0 +1,114 @@
+"""A cluster whose network can be partitioned, and whose clocks can be set."""
+
+import itertools
+import secrets
+from pathlib import Path
+
+from harness import Cluster, Failed, Host
+from harness.process import output
+from harness.script import require_installed
+
+SETTLE_TIMEOUT_S = 120
+STOP_TIMEOUT_S = 90
+GRACE_S = 10
+AMPLE_MEMORY_MIB = (256,)
+
+
+class Testbed(Cluster):
+    """Gives each node an IP address and a wall clock of its own. Call `network.isolate` first.
+
+    The nodes take turns with the sizes in `memory_mib`, and `seed` decides which keys they own.
+    """
+
+    def __init__(
+        self,
+        program,
+        *flags,
+        seed=1,
+        memory_mib=AMPLE_MEMORY_MIB,
+        has_warm_files=False,
+        folder=None,
+    ):
+        require_installed("iptables")
+        self._faketime = next(Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"), None)
+        if not self._faketime:
+            raise Failed("cannot find libfaketime; install it")
+        secret = f"seed = {seed}\nsecret = {secrets.token_hex(16)}\n"
+        super().__init__(
+            program, "--threads=2", f"--grace={GRACE_S}s", *flags, folder=folder, secret=secret
+        )
+        self._numbers = itertools.count()
+        self._memory_mib = itertools.cycle(memory_mib)
+        self._has_warm_files = has_warm_files
+
+    def __exit__(self, *error):
+        super().__exit__(*error)
+        self.heal()
+
+    def start(self, count):
+        """Starts that many nodes at once, and waits until they have settled."""
+        for node in [self.spawn() for _ in range(count)]:
+            node.wait_until_serving()
+        self.settle()
+
+    def spawn(self):
+        number = next(self._numbers)
+        name = f"node-{number}"
+        clock = self._clock_file(name)
+        clock.write_text("+0")
+        env = {
+            "LD_PRELOAD": str(self._faketime),
+            "FAKETIME_TIMESTAMP_FILE": str(clock),
+            "FAKETIME_NO_CACHE": "1",
+            "FAKETIME_DONT_FAKE_MONOTONIC": "1",
+            "FAKETIME_DISABLE_SHM": "1",
+        }
+        flags = ["-m", next(self._memory_mib)]
+        if self._has_warm_files:
+            flags.append(f"--warm-file={self.warm_file(name)}")
+        return super().spawn(*flags, name=name, host=Host(f"127.0.1.{number + 1}"), env=env)
+
+    def settle(self):
+        self.wait_until_settled(SETTLE_TIMEOUT_S)
+
+    def replace(self, node):
+        """Drains a node, and returns the one that joins in its place."""
+        self.command(
+            "drain", "--wait", f"--timeout={STOP_TIMEOUT_S}s", at=node, timeout_s=SETTLE_TIMEOUT_S
+        )
+        node.wait_for_exit(STOP_TIMEOUT_S)
+        self.remove(node)
+        return self.add()
+
+    def drop_packets(self, sources, targets):
+        for source, target in itertools.product(sources, targets):
+            output(
+                [
+                    "iptables",
+                    "-w",
+                    "-A",
+                    "INPUT",
+                    "-s",
+                    source.host.ip,
+                    "-d",
+                    target.host.ip,
+                    "-j",
+                    "DROP",
+                ]
+            )
+
+    def heal(self):
+        output(["iptables", "-w", "-F", "INPUT"])
+
+    def set_clocks(self, nodes, offset_s):
+        for node in nodes:
+            # A node must never read half a file.
+            draft = self.folder / "clock.new"
+            draft.write_text(f"{offset_s:+}")
+            draft.rename(self._clock_file(node.name))
+
+    def warm_file(self, name):
+        return self.folder / f"{name}.warm"
+
+    def _clock_file(self, name):
+        return self.folder / f"{name}.clock"
