@@ -1,122 +1,22 @@
-//! Records what clients did and saw, and checks that it is consistent.
+//! Records what clients did and saw, and has `ringcached_history` check it.
 
-use crate::checkers::{
-    append_checker, counter_checker, final_read_checker, incarnation_checker, register_checker,
-};
 use crate::harness::client::BatchResult;
 use crate::harness::conditions::Conditions;
-use crate::harness::requests::{
-    Command, Done, Form, Observed, Request, RequestResult, parse_batch,
-};
+use crate::harness::requests::{Request, RequestResult, parse_batch};
 use crate::harness::run::Plan;
+use ringcached_history::{
+    Checked, Command, Done, Finding, Flush, Form, KeyHistory, KeyKind, Observed, Operation,
+    Retention,
+};
+use ringcached_protocol::item::FLUSH_AHEAD_MS;
 use std::collections::BTreeMap;
 
-/// A request for one key, and its result.
-#[derive(Debug)]
-pub(crate) struct Operation {
-    pub(crate) client: usize,
-    pub(crate) command: Command,
-    pub(crate) form: Form,
-    pub(crate) ttl: i64,
-    /// Requests with equal `batch` were sent in one batch, in the order of `position`.
-    pub(crate) batch: u64,
-    pub(crate) position: usize,
-    /// When the request was sent and when its reply was read, in events so far.
-    pub(crate) began: u64,
-    pub(crate) ended: u64,
-    /// The same two moments in milliseconds.
-    pub(crate) began_ms: u64,
-    pub(crate) at_ms: u64,
-    /// `None` if the result is unknown.
-    pub(crate) done: Option<Done>,
-}
-
-impl Operation {
-    /// The latest time at which the operation can take effect; unbounded if its result is unknown.
-    pub(crate) fn latest_end(&self) -> u64 {
-        if self.done.is_some() { self.ended } else { u64::MAX }
-    }
-
-    /// Whether its reply says that it wrote.
-    pub(crate) fn has_written(&self) -> bool {
-        self.done.as_ref().is_some_and(|done| done.wrote)
-    }
-
-    /// Whether it wrote, or may still write.
-    pub(crate) fn may_write(&self) -> bool {
-        self.done.as_ref().is_none_or(|done| done.wrote)
-    }
-
-    /// Whether it would have changed an item, but its reply says that there is none. The client
-    /// then believes that nothing is cached, so this counts as a delete.
-    pub(crate) fn has_found_nothing(&self) -> bool {
-        let is_read = matches!(self.command, Command::Get { .. } | Command::GetAndTouch { .. });
-        !is_read && !self.has_written() && self.observed() == Some(&Observed::Nothing)
-    }
-
-    pub(crate) fn observed(&self) -> Option<&Observed> {
-        self.done.as_ref().map(|done| &done.observed)
-    }
-
-    pub(crate) fn version(&self) -> Option<u64> {
-        self.done.as_ref()?.version
-    }
-}
-
-impl std::fmt::Display for Operation {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Self { client, command, form, ttl, batch, position, at_ms, began, ended, done, .. } =
-            self;
-        let ended = if done.is_some() { format!("{ended}") } else { "?".to_owned() };
-        write!(
-            f,
-            "[{began}..{ended} until {at_ms} ms, client {client}, {batch}/{position}: {form:?} {command:?}, TTL {ttl} -> "
-        )?;
-        match done {
-            Some(Done { observed, wrote, version }) => {
-                write!(f, "{observed:?} {wrote} {version:?}]")
-            }
-            None => f.write_str("unknown]"),
-        }
-    }
-}
-
-/// A flush that took effect between `began` and `latest_end`.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Flush {
-    pub(crate) began: u64,
-    /// `u64::MAX` as long as the end is unknown.
-    pub(crate) latest_end: u64,
-    /// Whether the flush certainly took effect by `latest_end`.
-    pub(crate) is_certain: bool,
-}
-
-/// Whether a key has to stay until it is deleted or flushed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Retention {
-    Kept,
-    /// It may expire or be evicted, so a miss is always allowed. An old value never is.
-    Forgettable,
-}
-
-/// The findings about one key.
+/// The findings about all keys, as text.
 #[derive(Debug, Default)]
-pub(crate) struct Findings {
-    /// Results that no fault explains.
-    pub(crate) impossible: Vec<String>,
-    /// Results that only a network partition explains.
-    pub(crate) violations: Vec<String>,
-    pub(crate) checked: Checked,
-}
-
-/// How many checks of each kind were made.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Checked {
-    pub(crate) reads: u64,
-    pub(crate) versions: u64,
-    pub(crate) cas_writes: u64,
-    pub(crate) increments: u64,
-    pub(crate) pieces: u64,
+pub(super) struct Verdict {
+    pub(super) impossible: Vec<String>,
+    pub(super) violations: Vec<String>,
+    checked: Checked,
 }
 
 /// A batch of a client that is in flight.
@@ -248,7 +148,8 @@ impl History {
                     began,
                     ended: ended_at,
                     began_ms,
-                    at_ms,
+                    ended_ms: at_ms,
+                    deadline: None,
                     done,
                 };
                 self.record(key, operation);
@@ -282,10 +183,15 @@ impl History {
     fn record_flush(&mut self, operation: &Operation, delay: u64) {
         let is_certain = operation.done.is_some() && delay == 0;
         if operation.done.is_some() && delay > 0 {
-            self.delayed_flushes.push((operation.at_ms + DELAYED_FLUSH_MS, self.flushes.len()));
+            self.delayed_flushes.push((operation.ended_ms + DELAYED_FLUSH_MS, self.flushes.len()));
         }
         let latest_end = if is_certain { operation.ended } else { u64::MAX };
-        self.flushes.push(Flush { began: operation.began, latest_end, is_certain });
+        self.flushes.push(Flush {
+            began: operation.began,
+            latest_end,
+            is_certain,
+            ahead_ms: FLUSH_AHEAD_MS,
+        });
     }
 
     pub(crate) fn has_delayed_flushes(&self) -> bool {
@@ -313,7 +219,7 @@ impl History {
                 let is_due = expires_ms.is_some_and(|ms| ms <= operation.began_ms);
                 if operation.has_written() {
                     let ttl_ms = 1000 * operation.ttl.unsigned_abs();
-                    expires_ms = (operation.ttl > 0).then_some(operation.at_ms + ttl_ms);
+                    expires_ms = (operation.ttl > 0).then_some(operation.ended_ms + ttl_ms);
                 }
                 is_due && operation.observed() == Some(&Observed::Nothing)
             })
@@ -321,38 +227,38 @@ impl History {
     }
 
     /// Checks the history of every key.
-    pub(super) fn findings(&self, is_fault_free: bool) -> Findings {
-        let mut all = Findings::default();
-        let flushes = &self.flushes;
+    pub(super) fn verdict(&self, is_fault_free: bool) -> Verdict {
+        let mut all = Verdict::default();
         for (key, operations) in &self.log {
             let retention = if self.conditions.may_forget(key) {
                 Retention::Forgettable
             } else {
                 Retention::Kept
             };
-            let mut findings = match (key.split('-').next(), retention) {
-                (Some("count"), Retention::Kept) => {
-                    counter_checker::check(key, operations, flushes, is_fault_free)
-                }
-                (Some("count"), Retention::Forgettable) => {
-                    incarnation_checker::check(key, operations, flushes)
-                }
-                (Some("tail"), _) => append_checker::check(key, operations, flushes, retention),
-                _ => register_checker::check(key, operations, flushes, is_fault_free, retention),
+            let kind = match key.split('-').next() {
+                Some("count") => KeyKind::Counter,
+                Some("tail") => KeyKind::Growing,
+                _ => KeyKind::Register,
             };
-            if let Some(from) = self.settled_from {
-                let problem = final_read_checker::check(key, operations, flushes, from, retention);
-                findings.impossible.extend(problem);
-            }
+            let history = KeyHistory {
+                kind,
+                retention,
+                operations,
+                flushes: &self.flushes,
+                is_fault_free,
+                settled_from: self.settled_from,
+            };
+            let findings = history.check();
             let has_failed = !findings.impossible.is_empty() || !findings.violations.is_empty();
             if has_failed && std::env::var_os("SIMULATION_LOG").is_some() {
                 for operation in operations {
                     println!("history of {key}: {operation}");
                 }
             }
-            all.impossible.extend(findings.impossible);
-            all.violations.extend(findings.violations);
-            all.checked.add(findings.checked);
+            let describe = |finding: &Finding| format!("{key}: {finding}");
+            all.impossible.extend(findings.impossible.iter().map(describe));
+            all.violations.extend(findings.violations.iter().map(describe));
+            all.checked += findings.checked;
         }
         all
     }
@@ -375,7 +281,7 @@ impl History {
                 self.flushes.len()
             );
         }
-        checked.assert_enough(self.seed);
+        assert_enough(checked, self.seed);
     }
 
     /// Checks that all copies agree in the end, that none of them is an old value, and that no
@@ -385,10 +291,10 @@ impl History {
             // An owner declines any write of the other side once it has forgotten a later one.
             self.conditions = Conditions::Full;
         }
-        let findings = self.findings(false);
+        let verdict = self.verdict(false);
         let violations =
-            [self.impossible.clone(), findings.impossible, self.differences.clone()].concat();
-        self.assert_no_violations(&violations, findings.checked);
+            [self.impossible.clone(), verdict.impossible, self.differences.clone()].concat();
+        self.assert_no_violations(&violations, verdict.checked);
     }
 
     /// Checks that no old value returns, and that no acknowledged write is lost unless it may have
@@ -406,32 +312,21 @@ impl History {
     }
 
     fn check(&self, is_fault_free: bool) {
-        let findings = self.findings(is_fault_free);
+        let verdict = self.verdict(is_fault_free);
         let violations = [
             self.impossible.clone(),
-            findings.impossible,
-            findings.violations,
+            verdict.impossible,
+            verdict.violations,
             self.differences.clone(),
         ]
         .concat();
-        self.assert_no_violations(&violations, findings.checked);
+        self.assert_no_violations(&violations, verdict.checked);
     }
 }
 
-impl Checked {
-    fn add(&mut self, other: Self) {
-        self.reads += other.reads;
-        self.versions += other.versions;
-        self.cas_writes += other.cas_writes;
-        self.increments += other.increments;
-        self.pieces += other.pieces;
-    }
-
-    /// Fails if too little was checked: such a run proves nothing.
-    fn assert_enough(self, seed: u64) {
-        let Self { reads, versions, cas_writes, increments, pieces } = self;
-        let enough =
-            reads > 500 && versions > 500 && cas_writes > 10 && increments > 30 && pieces > 80;
-        assert!(enough, "seed {seed}: too little was checked: {self:?}");
-    }
+/// Fails if too little was checked: such a run proves nothing.
+fn assert_enough(checked: Checked, seed: u64) {
+    let Checked { reads, versions, cas_writes, increments, pieces, .. } = checked;
+    let enough = reads > 500 && versions > 500 && cas_writes > 10 && increments > 30 && pieces > 80;
+    assert!(enough, "seed {seed}: too little was checked: {checked:?}");
 }

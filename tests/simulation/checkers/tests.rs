@@ -1,10 +1,11 @@
 //! Short histories that the checkers must accept or reject.
 
 use crate::checkers::history::History;
-use crate::checkers::incarnation_checker::initial_count;
 use crate::harness::client::BatchResult;
 use crate::harness::conditions::Conditions;
-use crate::harness::requests::{Command, Form, Request};
+use crate::harness::requests::Request;
+use crate::harness::workload::initial_count;
+use ringcached_history::{Command, Form};
 
 /// A history in which one request for one key follows the other.
 struct Script {
@@ -38,7 +39,7 @@ impl Script {
 
     /// An increment that returns `count`, and would have created incarnation `request`.
     fn increment(self, request: u64, count: u64) -> Self {
-        self.ask(Command::Increment { initial: initial_count(request) }, &count.to_string())
+        self.ask(Command::Increment { initial: Some(initial_count(request)) }, &count.to_string())
     }
 
     fn hit(self, value: &str) -> Self {
@@ -57,13 +58,13 @@ impl Script {
 
     /// What the checks of a run without a two-sided partition report.
     fn problems(&self) -> String {
-        let findings = self.history.findings(false);
-        [findings.impossible, findings.violations].concat().join("\n")
+        let verdict = self.history.verdict(false);
+        [verdict.impossible, verdict.violations].concat().join("\n")
     }
 
     /// What is reported even after a two-sided partition.
     fn problems_despite_partition(&self) -> String {
-        self.history.findings(false).impossible.join("\n")
+        self.history.verdict(false).impossible.join("\n")
     }
 }
 
@@ -110,7 +111,8 @@ fn a_counter_may_start_again_but_not_go_back() {
     assert!(counted().hit(&first.to_string()).problems().contains("went back"));
     assert!(counted().increment(3, first + 1).problems().contains("counted twice"));
     assert!(counted().increment(3, first + 3).problems().contains("more than was requested"));
-    let missing = counted().ask(Command::Increment { initial: initial_count(3) }, "NOT_FOUND");
+    let missing =
+        counted().ask(Command::Increment { initial: Some(initial_count(3)) }, "NOT_FOUND");
     assert!(missing.hit(&(first + 1).to_string()).problems().contains("found missing"));
 }
 

@@ -1,27 +1,25 @@
 //! Checks counters that may expire or be evicted, and are then created again.
 //!
-//! Each request that may create the counter names an initial value of its own, so a count tells
-//! which incarnation it belongs to. Within an incarnation every acknowledged increment counts
-//! exactly once, and an incarnation that has ended never returns.
+//! Each request that may create the counter names an initial value of its own, far from all others,
+//! so a count tells which incarnation it belongs to. Within an incarnation every acknowledged
+//! increment counts exactly once, and an incarnation that has ended never returns.
 
-use crate::checkers::history::{Findings, Flush, Operation};
-use crate::checkers::running_max::RunningMax;
-use crate::harness::requests::{Command, Observed};
+use crate::running_max::RunningMax;
+use crate::{Command, Finding, Findings, Flush, Operation};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The distance between initial values. No run has this many increments.
-const COUNTS_PER_INCARNATION: u64 = 1_000_000;
-
-/// The initial value that the request with this number gives a counter.
-pub(crate) fn initial_count(request: u64) -> u64 {
-    request * COUNTS_PER_INCARNATION + 1
-}
-
-fn count(operation: &Operation) -> Option<u64> {
-    match operation.observed()? {
-        Observed::Value(text) => text.trim_end().parse().ok(),
+/// The value that an operation gives a missing counter.
+fn initial_count(operation: &Operation) -> Option<u64> {
+    match operation.command {
+        Command::Increment { initial } => initial,
+        Command::Add { value } => Some(value),
         _ => None,
     }
+}
+
+/// The initial value of the incarnation that a count belongs to.
+fn origin(count: u64, initial_counts: &BTreeSet<u64>) -> Option<u64> {
+    initial_counts.range(..=count).next_back().copied()
 }
 
 /// The acknowledged increments of one incarnation.
@@ -46,6 +44,7 @@ impl Incarnation {
 
 /// Everything known about one counter.
 struct Counter {
+    /// By their initial values.
     incarnations: BTreeMap<u64, Incarnation>,
     /// When the increments began whose result is unknown, in order.
     unknown: Vec<u64>,
@@ -57,23 +56,23 @@ struct Counter {
     created: RunningMax<u64>,
 }
 
-pub(crate) fn check(key: &str, all: &[Operation], flushes: &[Flush]) -> Findings {
+pub(crate) fn check(all: &[Operation], flushes: &[Flush]) -> Findings {
     let counter = Counter::new(all, flushes);
     let mut findings = Findings::default();
     let mut returned: BTreeMap<u64, &Operation> = BTreeMap::new();
     for operation in all {
-        let Some(count) = count(operation) else { continue };
+        let Some(count) = operation.count() else { continue };
         findings.checked.reads += 1;
         if !counter.is_possible(count, operation) {
-            findings.impossible.push(format!("{key}: more than was requested: {operation}"));
+            findings.impossible.push(Finding::new("more than was requested", &[operation]));
         }
         if let Some(what) = counter.staleness(count, operation) {
-            findings.violations.push(format!("{key}: {what}: {operation}"));
+            findings.violations.push(Finding::new(what, &[operation]));
         }
         if operation.has_written() {
             findings.checked.increments += 1;
             if let Some(other) = returned.insert(count, operation) {
-                findings.violations.push(format!("{key}: counted twice: {other}, {operation}"));
+                findings.violations.push(Finding::new("counted twice", &[other, operation]));
             }
         }
     }
@@ -84,15 +83,13 @@ impl Counter {
     fn new(all: &[Operation], flushes: &[Flush]) -> Self {
         let mut acknowledged: BTreeMap<u64, Vec<(u64, &Operation)>> = BTreeMap::new();
         let mut unknown = Vec::new();
-        let mut initial_counts = BTreeSet::new();
+        let initial_counts = all.iter().filter_map(initial_count).collect();
         let mut created = Vec::new();
-        for operation in all {
-            let Command::Increment { initial } = operation.command else { continue };
-            initial_counts.insert(initial);
-            if let Some(count) = count(operation) {
-                let incarnation = count / COUNTS_PER_INCARNATION;
-                acknowledged.entry(incarnation).or_default().push((count, operation));
-                if count == initial {
+        for operation in all.iter().filter(|operation| operation.is_increment()) {
+            if let Some(count) = operation.count() {
+                let Some(initial) = origin(count, &initial_counts) else { continue };
+                acknowledged.entry(initial).or_default().push((count, operation));
+                if initial_count(operation) == Some(count) {
                     created.push((operation.ended, operation.began));
                 }
             } else if operation.may_write() {
@@ -116,16 +113,15 @@ impl Counter {
 
     /// Whether a request created this incarnation, and enough increments were requested for it.
     fn is_possible(&self, count: u64, operation: &Operation) -> bool {
-        let incarnation = count / COUNTS_PER_INCARNATION;
+        let Some(initial) = origin(count, &self.initial_counts) else { return false };
         let so_far = |began: &[u64]| began.partition_point(|&began| began < operation.ended) as u64;
-        let known = self.incarnations.get(&incarnation).map_or(0, |known| so_far(&known.began));
-        self.initial_counts.contains(&initial_count(incarnation))
-            && count % COUNTS_PER_INCARNATION <= known + so_far(&self.unknown)
+        let known = self.incarnations.get(&initial).map_or(0, |known| so_far(&known.began));
+        count - initial < known + so_far(&self.unknown)
     }
 
     /// Why this count is an old one, if it is.
     fn staleness(&self, count: u64, operation: &Operation) -> Option<&'static str> {
-        let incarnation = self.incarnations.get(&(count / COUNTS_PER_INCARNATION))?;
+        let incarnation = self.incarnations.get(&origin(count, &self.initial_counts)?)?;
         let own = u64::from(operation.has_written());
         let least = incarnation.highest.before(operation.began).map(|highest| highest + own);
         if self.created.before(operation.began) > Some(incarnation.created_by) {

@@ -1,8 +1,7 @@
 //! Checks the reads of a growing value: one client adds pieces at both ends, each of them once.
 
-use crate::checkers::history::{Findings, Flush, Operation, Retention};
-use crate::checkers::running_max::RunningMax;
-use crate::harness::requests::{Command, Observed};
+use crate::running_max::RunningMax;
+use crate::{Command, Finding, Findings, Flush, Observed, Operation, Retention};
 use std::collections::BTreeMap;
 
 /// A piece that was added at one end.
@@ -20,18 +19,19 @@ fn piece(writer: &Operation) -> Option<Piece<'_>> {
     }
 }
 
+/// The text that [`Command::Extend`] adds to a value.
+#[must_use]
+pub fn piece_text(piece: u64) -> String {
+    format!("<{piece}>")
+}
+
 /// The pieces of a value, or `None` if the value is not made of pieces.
 fn pieces_of(text: &str) -> Option<Vec<u64>> {
     let inner = text.strip_prefix('<')?.strip_suffix('>')?;
     inner.split("><").map(|piece| piece.parse().ok()).collect()
 }
 
-pub(crate) fn check(
-    key: &str,
-    all: &[Operation],
-    flushes: &[Flush],
-    retention: Retention,
-) -> Findings {
+pub(crate) fn check(all: &[Operation], flushes: &[Flush], retention: Retention) -> Findings {
     let mut findings = Findings::default();
     let pieces: BTreeMap<u64, Piece<'_>> =
         all.iter().filter_map(piece).map(|piece| (piece.number, piece)).collect();
@@ -52,7 +52,7 @@ pub(crate) fn check(
         findings.checked.reads += 1;
         let positions = present.as_deref().and_then(|present| positions(present, &pieces));
         let Some(positions) = positions else {
-            findings.impossible.push(format!("{key}: a duplicate or unknown piece: {operation}"));
+            findings.impossible.push(Finding::new("a duplicate or unknown piece", &[operation]));
             continue;
         };
         if let (Some(Observed::Value(text)), Some(version)) =
@@ -62,7 +62,7 @@ pub(crate) fn check(
             if *versions.entry(version).or_insert(text) != text {
                 findings
                     .impossible
-                    .push(format!("{key}: two values with the same version: {operation}"));
+                    .push(Finding::new("two values with the same version", &[operation]));
             }
         }
         let flushed_after = flushed_after.before(operation.began);
@@ -70,21 +70,13 @@ pub(crate) fn check(
         let created_by = positions.keys().map(|number| pieces[number].writer.latest_end()).min();
         if created_by.is_some() && found_missing.before(operation.began) > created_by {
             let what = "a value came back after it was found missing";
-            findings.violations.push(format!("{key}: {what}: {operation}"));
+            findings.violations.push(Finding::new(what, &[operation]));
         }
         let may_be_deleted = match retention {
             Retention::Kept => may_be_deleted.before(operation.ended),
             Retention::Forgettable => created_by.or(Some(u64::MAX)),
         };
-        check_one(
-            key,
-            operation,
-            &pieces,
-            &positions,
-            flushed_after,
-            may_be_deleted,
-            &mut findings,
-        );
+        check_one(operation, &pieces, &positions, flushed_after, may_be_deleted, &mut findings);
     }
     findings
 }
@@ -97,7 +89,6 @@ fn positions(present: &[u64], pieces: &BTreeMap<u64, Piece<'_>>) -> Option<BTree
 }
 
 fn check_one(
-    key: &str,
     operation: &Operation,
     pieces: &BTreeMap<u64, Piece<'_>>,
     positions: &BTreeMap<u64, usize>,
@@ -116,15 +107,15 @@ fn check_one(
             let is_before =
                 writer.ended < operation.began || is_earlier_in_batch(writer, operation);
             if is_known && is_before {
-                findings.violations.push(format!("{key}: a piece is lost: {operation}, {writer}"));
+                findings.violations.push(Finding::new("a piece is lost", &[operation, writer]));
             }
             continue;
         };
         if writer.began > operation.ended || writer.done.as_ref().is_some_and(|done| !done.wrote) {
-            findings.impossible.push(format!("{key}: not written: {operation}, {writer}"));
+            findings.impossible.push(Finding::new("not written", &[operation, writer]));
         }
         if flushed_after > Some(writer.latest_end()) {
-            findings.violations.push(format!("{key}: a piece came back: {operation}, {writer}"));
+            findings.violations.push(Finding::new("a piece came back", &[operation, writer]));
         }
         if !writer.has_written() {
             continue;
@@ -132,7 +123,7 @@ fn check_one(
         let last = before.insert(*front, position);
         let is_out_of_order = last.is_some_and(|last| (position < last) != *front);
         if is_out_of_order {
-            findings.violations.push(format!("{key}: out of order: {operation}, {writer}"));
+            findings.violations.push(Finding::new("out of order", &[operation, writer]));
         }
     }
 }

@@ -1,29 +1,23 @@
 //! Checks the reads at the end of a run, when the cluster has settled. These checks hold even after
 //! a network partition in which both sides took writes.
 
-use crate::checkers::history::{Flush, Operation, Retention};
-use crate::harness::requests::{Command, Observed, piece_text};
-use ringcached_protocol::item::FLUSH_AHEAD_MS;
+use crate::{Command, Finding, Flush, Observed, Operation, Retention, piece_text};
 
 /// The two sides of a partition order their writes by their clocks. However wrong those are, nodes
 /// agree on the time of versions up to the delay of a packet. Writes that are closer together than
 /// this may therefore win in either order.
 const CONCURRENT_MS: u64 = 100;
 
-/// A flush moves the versions of its side ahead of the clocks.
-const CONCURRENT_WITH_FLUSHES_MS: u64 = CONCURRENT_MS + 2 * FLUSH_AHEAD_MS;
-
 /// Describes what is wrong with the reads of a key that began at `settled_from` or later.
 pub(crate) fn check(
-    key: &str,
     all: &[Operation],
     flushes: &[Flush],
     settled_from: u64,
     retention: Retention,
-) -> Option<String> {
+) -> Option<Finding> {
     let (earlier, reads) = all.split_at(all.partition_point(|read| read.began < settled_from));
     if let Some(read) = reads.iter().find(|read| read.done.is_none()) {
-        return Some(format!("{key}: a final read failed: {read}"));
+        return Some(Finding::new("a final read failed", &[read]));
     }
     let mut answers = reads
         .iter()
@@ -33,19 +27,21 @@ pub(crate) fn check(
         other.observed() != read.observed() || other.version() != read.version()
     };
     if let Some(other) = answers.find(differs) {
-        return Some(format!("{key}: the nodes return different values: {read}, {other}"));
+        return Some(Finding::new("the nodes return different values", &[read, other]));
     }
     let Some(Observed::Value(text)) = read.observed() else { return None };
     let written_by_ms = earlier
         .iter()
         .filter(|write| may_have_written(write, text))
-        .map(|write| if write.done.is_some() { write.at_ms } else { u64::MAX })
+        .map(|write| if write.done.is_some() { write.ended_ms } else { u64::MAX })
         .max()?;
-    let margin_ms = if flushes.is_empty() { CONCURRENT_MS } else { CONCURRENT_WITH_FLUSHES_MS };
+    // A flush moves the versions of its side ahead of the clocks.
+    let ahead_ms = flushes.iter().map(|flush| flush.ahead_ms).max().unwrap_or(0);
+    let margin_ms = CONCURRENT_MS + 2 * ahead_ms;
     let newer = earlier.iter().rfind(|write| {
         write.has_written() && write.began_ms > written_by_ms.saturating_add(margin_ms)
     })?;
-    Some(format!("{key}: an old value stays for good: {read}, replaced by {newer}"))
+    Some(Finding::new("an old value stays for good", &[read, newer]))
 }
 
 /// Whether the operation may have written this value, or a part of it.

@@ -1,8 +1,7 @@
 //! Checks the reads of one key, where each write wrote a unique value.
 
-use crate::checkers::history::{Findings, Flush, Operation, Retention};
-use crate::checkers::running_max::RunningMax;
-use crate::harness::requests::{Command, Form, Observed};
+use crate::running_max::RunningMax;
+use crate::{Command, Finding, Findings, Flush, Form, Observed, Operation, Retention};
 use std::collections::BTreeMap;
 
 /// The value that an operation writes.
@@ -22,7 +21,6 @@ fn is_delete(operation: &Operation) -> bool {
 
 /// Everything known about one key.
 struct Register<'a> {
-    key: &'a str,
     all: &'a [Operation],
     retention: Retention,
     /// Writes by their value.
@@ -41,34 +39,41 @@ struct Register<'a> {
     /// deletes and flushes in `may_be_deleted`.
     may_store: RunningMax<u64>,
     may_be_deleted: RunningMax<u64>,
+    /// When the writes of `may_store` began, in order.
+    write_starts: Vec<u64>,
     /// The greatest version acknowledged before a given time.
     newest: RunningMax<u64>,
     /// Acknowledged writes by their version.
     written: BTreeMap<u64, &'a Operation>,
     /// For each place in a batch, the last change before it in that batch.
     preceding: BTreeMap<(u64, usize), &'a Operation>,
+    /// For each batch, the position of the first request whose result is unknown.
+    first_unknown: BTreeMap<u64, usize>,
+    /// The latest start of all writes whose value was read before a given time.
+    seen: RunningMax<u64>,
     findings: Findings,
 }
 
 pub(crate) fn check(
-    key: &str,
     all: &[Operation],
     flushes: &[Flush],
     is_fault_free: bool,
     retention: Retention,
 ) -> Findings {
-    let mut register = Register::new(key, all, flushes, is_fault_free, retention);
+    let mut register = Register::new(all, flushes, is_fault_free, retention);
     for operation in all {
         register.check_value(operation, flushes);
         register.check_version(operation);
-        register.check_conditional_write(operation, flushes);
+        register.check_conditional_write(operation);
+    }
+    if retention == Retention::Kept {
+        register.check_one_add_wins();
     }
     register.findings
 }
 
 impl<'a> Register<'a> {
     fn new(
-        key: &'a str,
         all: &'a [Operation],
         flushes: &[Flush],
         is_fault_free: bool,
@@ -82,7 +87,6 @@ impl<'a> Register<'a> {
         let possible_span = |operation: &Operation| (operation.began, operation.latest_end());
         let known_flushes = flushes.iter().filter(|flush| flush.is_certain);
         let mut register = Self {
-            key,
             all,
             retention,
             writes: writes().map(|write| (value(write).unwrap_or_default(), write)).collect(),
@@ -101,17 +105,26 @@ impl<'a> Register<'a> {
                 .map(possible_span)
                 .chain(flushes.iter().map(|flush| (flush.began, flush.latest_end)))
                 .collect(),
+            write_starts: writes().filter(may_have_written).map(|write| write.began).collect(),
             newest: RunningMax::from_iter([]),
             written: BTreeMap::new(),
             preceding: BTreeMap::new(),
+            first_unknown: BTreeMap::new(),
+            seen: RunningMax::from_iter([]),
             findings: Findings::default(),
         };
+        register.write_starts.sort_unstable();
         register.learn_versions();
         let version = |write: &&'a Operation| register.versions.get(&value(write)?).copied();
         let known =
             || writes().filter(is_acknowledged).filter_map(|write| Some((version(&write)?, write)));
         register.newest = known().map(|(version, write)| (write.ended, version)).collect();
         register.written = known().collect();
+        let sighting = |read: &Operation| match read.observed()? {
+            Observed::Value(text) => Some((read.ended, register.writes.get(text)?.began)),
+            _ => None,
+        };
+        register.seen = all.iter().filter_map(sighting).collect();
         register.learn_order(is_fault_free);
         register
     }
@@ -129,7 +142,7 @@ impl<'a> Register<'a> {
             let known_value = self.values.entry(version).or_insert_with(|| text.clone());
             if *known != version || *known_value != text {
                 let known_value = format!("{text} is {known}, {version} is {known_value}");
-                self.findings.impossible.push(format!("{}: {known_value}: {operation}", self.key));
+                self.findings.impossible.push(Finding::new(&known_value, &[operation]));
             }
         }
     }
@@ -141,6 +154,9 @@ impl<'a> Register<'a> {
             if let Some(before) = last.filter(|before| before.batch == operation.batch) {
                 self.preceding.insert((operation.batch, operation.position), before);
             }
+            if operation.done.is_none() {
+                self.first_unknown.entry(operation.batch).or_insert(operation.position);
+            }
             let is_done =
                 operation.has_written() || is_fault_free && operation.form == Form::Noreply;
             if is_done && (is_delete(operation) || value(operation).is_some()) {
@@ -150,8 +166,8 @@ impl<'a> Register<'a> {
     }
 
     fn report(&mut self, what: &str, operation: &Operation, other: Option<&Operation>) {
-        let other = other.map(|other| format!(", and {other}")).unwrap_or_default();
-        self.findings.violations.push(format!("{}: {what}: {operation}{other}", self.key));
+        let operations: Vec<_> = std::iter::once(operation).chain(other).collect();
+        self.findings.violations.push(Finding::new(what, &operations));
     }
 
     /// The latest start of all operations in `done` that ended before this one. An earlier change
@@ -177,21 +193,20 @@ impl<'a> Register<'a> {
             Some(Observed::Value(text)) => text.clone(),
             Some(Observed::Version(version)) => match self.values.get(version) {
                 Some(text) => text.clone(),
-                None => return,
+                None => return self.check_hit(operation),
             },
         };
         self.findings.checked.reads += 1;
+        self.findings.checked.hits += 1;
         let Some(&write) = self.writes.get(&text) else {
             self.findings
                 .impossible
-                .push(format!("{}: a value that was never written: {operation}", self.key));
+                .push(Finding::new("a value that was never written", &[operation]));
             return;
         };
         let was_refused = write.done.as_ref().is_some_and(|done| !done.wrote);
         if was_refused || write.began > operation.ended {
-            self.findings
-                .impossible
-                .push(format!("{}: not written yet: {operation}, {write}", self.key));
+            self.findings.impossible.push(Finding::new("not written yet", &[operation, write]));
         }
         let stored = self.latest_start(operation, &self.stored, |_| true);
         let deleted = self.latest_start(operation, &self.deleted, is_delete);
@@ -201,6 +216,10 @@ impl<'a> Register<'a> {
             self.report("stale read", operation, Some(write));
         } else if self.found_missing.before(operation.began) > Some(write.latest_end()) {
             self.report("a value came back after it was found missing", operation, Some(write));
+        } else if stored.max(deleted) > Some(write.ended) {
+            self.findings.checked.late_reads += 1;
+        } else if self.seen.before(operation.began) > Some(write.ended) {
+            self.findings.checked.overtaken_reads += 1;
         }
         let preceding = self.preceding.get(&(operation.batch, operation.position)).copied();
         if let Some(preceding) = preceding.filter(|preceding| {
@@ -218,13 +237,8 @@ impl<'a> Register<'a> {
         }
         // An earlier request of the same batch failed at the same node. No other owner is asked
         // then, and a multiget reports a miss.
-        let failed = |other: &&Operation| {
-            other.batch == operation.batch
-                && other.position < operation.position
-                && other.may_write()
-                && !other.has_written()
-        };
-        if self.all.iter().any(|other| failed(&other)) {
+        if self.first_unknown.get(&operation.batch).is_some_and(|&first| first < operation.position)
+        {
             return;
         }
         if self.stored.before(operation.began) > self.may_be_deleted.before(operation.ended) {
@@ -251,12 +265,21 @@ impl<'a> Register<'a> {
     /// Checks a hit without a value: the key was not deleted, or was written again.
     fn check_hit(&mut self, operation: &Operation) {
         self.findings.checked.reads += 1;
-        let stored_by = self.may_store.before(operation.ended);
+        let stored_by = self.others_may_store_until(operation);
         if self.latest_start(operation, &self.deleted, is_delete) > stored_by {
             self.report("a hit on a deleted key", operation, None);
         } else if self.found_missing.before(operation.began) > stored_by {
             self.report("a hit on a key that was found missing", operation, None);
         }
+    }
+
+    /// Until when the writes that an operation can have found may take effect. A `replace` cannot
+    /// have found the item that it stored itself.
+    fn others_may_store_until(&self, operation: &Operation) -> Option<u64> {
+        let began_before = |time| self.write_starts.partition_point(|&began| began < time);
+        let meanwhile = began_before(operation.ended) - began_before(operation.began);
+        let own = usize::from(operation.has_written() && value(operation).is_some());
+        self.may_store.before(if meanwhile > own { operation.ended } else { operation.began })
     }
 
     /// An operation that begins after an acknowledged write sees the version of that write or a
@@ -287,7 +310,7 @@ impl<'a> Register<'a> {
     }
 
     /// Checks that a `cas` replaced the version that it named, and that an `add` replaced nothing.
-    fn check_conditional_write(&mut self, operation: &Operation, flushes: &[Flush]) {
+    fn check_conditional_write(&mut self, operation: &Operation) {
         // Even if the result of the write is unknown, a read may have shown its version.
         let version = value(operation).and_then(|text| self.versions.get(&text).copied());
         let Some(version) = version else { return };
@@ -309,18 +332,30 @@ impl<'a> Register<'a> {
             }
             Command::Add { .. } if self.retention == Retention::Kept => {
                 let Some((_, other)) = before else { return };
-                let deletes =
-                    self.all.iter().filter(|delete| is_delete(delete) && delete.may_write());
-                let spans = deletes.map(|delete| (delete.began, delete.latest_end()));
-                let mut spans =
-                    spans.chain(flushes.iter().map(|flush| (flush.began, flush.latest_end)));
-                if !spans
-                    .any(|(began, latest_end)| began < operation.ended && latest_end > other.began)
-                {
+                let ended = operation.deadline.unwrap_or(operation.ended);
+                if !self.may_be_deleted_between(other.began, ended) {
                     self.report("add succeeded although the key existed", operation, Some(other));
                 }
             }
             _ => {}
         }
+    }
+
+    /// Finds two winners even if they ran at the same time, and nobody saw their versions.
+    fn check_one_add_wins(&mut self) {
+        let has_won =
+            |add: &&Operation| matches!(add.command, Command::Add { .. }) && add.has_written();
+        let winners = self.all.iter().filter(has_won);
+        for (first, second) in winners.clone().zip(winners.skip(1)) {
+            let began = first.began.min(second.began);
+            let ended = first.ended.max(second.ended);
+            if !self.may_be_deleted_between(began, ended) {
+                self.report("two adds won", second, Some(first));
+            }
+        }
+    }
+
+    fn may_be_deleted_between(&self, from: u64, until: u64) -> bool {
+        self.may_be_deleted.before(until) > Some(from)
     }
 }

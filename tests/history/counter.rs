@@ -1,44 +1,30 @@
 //! Checks counters: an increment counts at most once, and exactly once if it was acknowledged.
 
-use crate::checkers::history::{Findings, Flush, Operation};
-use crate::checkers::running_max::RunningMax;
-use crate::harness::requests::{Command, Observed};
+use crate::running_max::RunningMax;
+use crate::{Finding, Findings, Flush, Observed, Operation};
 use std::collections::BTreeMap;
 
-/// The number that an operation returned.
+/// The number that an operation wrote or read. A missing counter stands at zero.
 fn number(operation: &Operation) -> Option<u64> {
-    match operation.observed() {
-        Some(Observed::Nothing) => Some(0),
-        // A stored number never gets shorter: it is padded with spaces.
-        Some(Observed::Value(text)) => text.trim_end().parse().ok(),
-        _ => None,
-    }
+    let is_miss = operation.observed() == Some(&Observed::Nothing);
+    operation.count().or(is_miss.then_some(0))
 }
 
-fn is_increment(operation: &Operation) -> bool {
-    matches!(operation.command, Command::Increment { .. })
-}
-
-pub(crate) fn check(
-    key: &str,
-    all: &[Operation],
-    flushes: &[Flush],
-    is_fault_free: bool,
-) -> Findings {
+pub(crate) fn check(all: &[Operation], flushes: &[Flush], is_fault_free: bool) -> Findings {
     let mut findings = Findings::default();
-    check_bounds(key, all, flushes, &mut findings);
-    check_versions(key, all, flushes, &mut findings);
-    check_distinct(key, all, flushes, &mut findings);
+    check_bounds(all, flushes, &mut findings);
+    check_versions(all, flushes, &mut findings);
+    check_distinct(all, flushes, &mut findings);
     if is_fault_free && flushes.is_empty() {
-        check_exact(key, all, &mut findings);
+        check_exact(all, &mut findings);
     }
     findings
 }
 
 /// A counter is at least the number of increments acknowledged since the last flush, and at most
 /// the number of those requested.
-fn check_bounds(key: &str, all: &[Operation], flushes: &[Flush], findings: &mut Findings) {
-    let counts = || all.iter().filter(|operation| is_increment(operation));
+fn check_bounds(all: &[Operation], flushes: &[Flush], findings: &mut Findings) {
+    let counts = || all.iter().filter(|operation| operation.is_increment());
     let requested: Vec<u64> =
         sorted(counts().filter(|count| count.may_write()).map(|count| count.began));
     let ended: Vec<u64> =
@@ -64,12 +50,13 @@ fn check_bounds(key: &str, all: &[Operation], flushes: &[Flush], findings: &mut 
         if number < least {
             findings
                 .violations
-                .push(format!("{key}: {least} increments were acknowledged: {operation}"));
+                .push(Finding::new(&format!("{least} increments were acknowledged"), &[operation]));
         }
         if number > most {
-            findings
-                .impossible
-                .push(format!("{key}: only {most} increments were requested: {operation}"));
+            findings.impossible.push(Finding::new(
+                &format!("only {most} increments were requested"),
+                &[operation],
+            ));
         }
     }
 }
@@ -87,19 +74,19 @@ fn is_flushed_between(one: &Operation, other: &Operation, flushes: &[Flush]) -> 
 }
 
 /// Each version has one number, and newer versions have greater numbers.
-fn check_versions(key: &str, all: &[Operation], flushes: &[Flush], findings: &mut Findings) {
+fn check_versions(all: &[Operation], flushes: &[Flush], findings: &mut Findings) {
     let mut numbers: BTreeMap<u64, &Operation> = BTreeMap::new();
     for operation in all {
         let Some(version) = operation.version() else { continue };
         findings.checked.versions += 1;
         let known = *numbers.entry(version).or_insert(operation);
         if number(known) != number(operation) {
-            findings.impossible.push(format!("{key}: same version: {known}, {operation}"));
+            findings.impossible.push(Finding::new("same version", &[known, operation]));
         }
         if known.has_written() && operation.has_written() && !std::ptr::eq(known, operation) {
             findings
                 .impossible
-                .push(format!("{key}: two increments, same version: {known}, {operation}"));
+                .push(Finding::new("two increments, same version", &[known, operation]));
         }
         if operation.has_written() {
             numbers.insert(version, operation);
@@ -109,15 +96,13 @@ fn check_versions(key: &str, all: &[Operation], flushes: &[Flush], findings: &mu
         numbers.into_values().filter(|count| count.has_written()).collect();
     for pair in counts.windows(2) {
         if number(pair[0]) >= number(pair[1]) && !is_flushed_between(pair[0], pair[1], flushes) {
-            findings
-                .violations
-                .push(format!("{key}: the counter did not increase: {}, {}", pair[0], pair[1]));
+            findings.violations.push(Finding::new("the counter did not increase", pair));
         }
     }
 }
 
 /// No two acknowledged increments return the same number.
-fn check_distinct(key: &str, all: &[Operation], flushes: &[Flush], findings: &mut Findings) {
+fn check_distinct(all: &[Operation], flushes: &[Flush], findings: &mut Findings) {
     let mut seen: BTreeMap<u64, &Operation> = BTreeMap::new();
     for count in all.iter().filter(|operation| operation.has_written()) {
         findings.checked.increments += 1;
@@ -125,15 +110,15 @@ fn check_distinct(key: &str, all: &[Operation], flushes: &[Flush], findings: &mu
             continue;
         };
         if !is_flushed_between(other, count, flushes) {
-            findings.violations.push(format!("{key}: counted twice: {other}, {count}"));
+            findings.violations.push(Finding::new("counted twice", &[other, count]));
         }
     }
 }
 
 /// Without faults the numbers are 1, 2, 3 and so on.
-fn check_exact(key: &str, all: &[Operation], findings: &mut Findings) {
+fn check_exact(all: &[Operation], findings: &mut Findings) {
     let numbers = sorted(all.iter().filter(|operation| operation.has_written()).filter_map(number));
     if !numbers.iter().copied().eq(1..=numbers.len() as u64) {
-        findings.violations.push(format!("{key}: {numbers:?}"));
+        findings.violations.push(Finding::new(&format!("the counts are {numbers:?}"), &[]));
     }
 }
