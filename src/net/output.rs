@@ -237,7 +237,8 @@ mod tests {
                 let now = step.min(out.len());
                 out.advance(now);
                 sent += now;
-                assert!(out.pieces().flatten().eq(&text[sent..]), "{step} at {sent}");
+                let rest: Vec<&[u8]> = out.pieces().collect();
+                assert!(rest.concat() == text[sent..], "{step} at {sent}");
             }
             assert_eq!(sent, text.len());
         }

@@ -1,5 +1,7 @@
 //! The program as its users see it: its options, output and exit codes.
 
+use crate::support::folder::Folder;
+use crate::support::program::program_path;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -15,7 +17,7 @@ struct Run {
 }
 
 fn program() -> Command {
-    let mut program = Command::new(env!("CARGO_BIN_EXE_ringcached"));
+    let mut program = Command::new(program_path());
     for name in ["NO_COLOR", "CLICOLOR", "CLICOLOR_FORCE"] {
         program.env_remove(name);
     }
@@ -102,11 +104,9 @@ fn exported(options: &str) -> Vec<Vec<String>> {
     records.into_iter().skip(1).map(|mut record| record.split_off(1)).collect()
 }
 
-/// Writes a file with this content. No two tests may use the same name.
-fn file(name: &str, content: &str) -> String {
-    let path = format!("{}/{name}", env!("CARGO_TARGET_TMPDIR"));
-    fs::write(&path, content).unwrap();
-    path
+/// Writes a file, and returns its path for use in a command line.
+fn file(folder: &Folder, name: &str, content: &str) -> String {
+    folder.write(name, content).display().to_string()
 }
 
 fn number(value: &Value) -> u64 {
@@ -190,6 +190,7 @@ mod program {
     }
 
     #[test]
+    #[ignore = "full suite"]
     fn an_invalid_admin_address_exits_with_2() {
         for wrong in [
             "nonsense",
@@ -471,11 +472,16 @@ mod owner {
 
     #[test]
     fn successors_are_the_planned_owners() {
+        let folder = Folder::new();
         let key = &json("ring owner k --explain -o json --nodes 5 --slots 256")["keys"][0];
         let primary = words(&key["owners"][0]["node"]);
         let names = (0..5).map(|number| format!("node-{number}")).filter(|name| name != primary);
         let list: Vec<Value> = names.map(|name| serde_json::json!({"name": name})).collect();
-        let rest = file("heirs.json", &serde_json::json!({"slots": 256, "node": list}).to_string());
+        let rest = file(
+            &folder,
+            "heirs.json",
+            &serde_json::json!({"slots": 256, "node": list}).to_string(),
+        );
         let expected = &json(&format!("ring owner k -o json --cluster-file {rest}"))["keys"][0];
         assert_eq!(key["owners_without_primary"], expected["owners"]);
     }
@@ -551,8 +557,9 @@ zone = "us"
 
     #[test]
     fn file_format_and_node_order_do_not_matter() {
-        let toml = file("same.toml", TOML);
-        let json = file("same.json", JSON);
+        let folder = Folder::new();
+        let toml = file(&folder, "same.toml", TOML);
+        let json = file(&folder, "same.json", JSON);
         let toml = format!("--cluster-file {toml}");
         let json = format!("--cluster-file {json}");
         assert_eq!(fingerprint(&toml), fingerprint(&json));
@@ -561,7 +568,8 @@ zone = "us"
 
     #[test]
     fn the_cluster_file_can_come_from_stdin() {
-        let expected = exported(&format!("--cluster-file {}", file("stdin.toml", TOML)));
+        let folder = Folder::new();
+        let expected = exported(&format!("--cluster-file {}", file(&folder, "stdin.toml", TOML)));
         for text in [TOML, JSON] {
             let answer = run_with_stdin("ring export --cluster-file -", text).answer();
             let owners = csv(&answer).into_iter().skip(1).map(|mut record| record.split_off(1));
@@ -571,7 +579,8 @@ zone = "us"
 
     #[test]
     fn options_override_the_file() {
-        let path = file("override.toml", TOML);
+        let folder = Folder::new();
+        let path = file(&folder, "override.toml", TOML);
         let options =
             "--copies 2 --slots 512 --vnodes 9 --bound none --seed 1 --weights 3 --zones z";
         let shown = json(&format!("ring show -o json --cluster-file {path} {options}"));
@@ -586,9 +595,10 @@ zone = "us"
 
     #[test]
     fn options_equal_a_file() {
+        let folder = Folder::new();
         let text =
             "seed = 5\n[[node]]\nname = \"node-0\"\n[[node]]\nname = \"node-1\"\nweight = 2\n";
-        let path = file("options.toml", text);
+        let path = file(&folder, "options.toml", text);
         assert_eq!(
             fingerprint(&format!("--cluster-file {path}")),
             fingerprint("--nodes 2 --seed 5 --weights 1,2")
@@ -605,7 +615,8 @@ zone = "us"
 
     #[test]
     fn unknown_toml_key_is_shown() {
-        let path = file("unknown.toml", "copies = 2\ncopys = 3\n");
+        let folder = Folder::new();
+        let path = file(&folder, "unknown.toml", "copies = 2\ncopys = 3\n");
         let error_message = run(&format!("ring show --cluster-file {path}")).error_message(2);
         let shown = "at line 2, column 1\n  |\n2 | copys = 3\n  | ^^^^^\nunknown field `copys`";
         assert!(
@@ -617,14 +628,16 @@ zone = "us"
 
     #[test]
     fn unknown_node_key_is_shown() {
-        let path = file("node.toml", "[[node]]\nname = \"a\"\ncolour = \"red\"\n");
+        let folder = Folder::new();
+        let path = file(&folder, "node.toml", "[[node]]\nname = \"a\"\ncolour = \"red\"\n");
         let error_message = run(&format!("ring show --cluster-file {path}")).error_message(2);
         assert!(error_message.contains("3 | colour = \"red\"\n  | ^^^^^^\n"), "{error_message}");
     }
 
     #[test]
     fn bad_values_are_shown() {
-        let path = file("values.toml", "bound = \"5\"\n");
+        let folder = Folder::new();
+        let path = file(&folder, "values.toml", "bound = \"5\"\n");
         let error_message = run(&format!("ring show --cluster-file {path}")).error_message(2);
         assert!(error_message.contains("1 | bound = \"5\"\n  |         ^^^"), "{error_message}");
         assert!(error_message.contains("a percentage such as 5%, or none"), "{error_message}");
@@ -632,7 +645,8 @@ zone = "us"
 
     #[test]
     fn unknown_json_key_is_shown_with_its_position() {
-        let path = file("unknown.json", "{\"copies\": 2,\n \"copys\": 3}");
+        let folder = Folder::new();
+        let path = file(&folder, "unknown.json", "{\"copies\": 2,\n \"copys\": 3}");
         let error_message = run(&format!("ring show --cluster-file {path}")).error_message(2);
         assert!(error_message.contains("unknown field `copys`"), "{error_message}");
         assert!(error_message.ends_with("at line 2 column 8\n"), "{error_message}");
@@ -691,9 +705,14 @@ zone = "us"
 
     #[test]
     fn files_take_the_slots_of_every_size() {
+        let folder = Folder::new();
         let nodes: Vec<Value> =
             (0..129).map(|number| serde_json::json!({"name": format!("n{number}")})).collect();
-        let path = file("many.json", &serde_json::json!({"vnodes": 8, "node": nodes}).to_string());
+        let path = file(
+            &folder,
+            "many.json",
+            &serde_json::json!({"vnodes": 8, "node": nodes}).to_string(),
+        );
         let slots = |options: &str| {
             let shown = json(&format!("ring show -o json {options}"));
             number(&shown["layout"]["slots"])
@@ -717,13 +736,15 @@ zone = "us"
 
     #[test]
     fn unreadable_files_are_named() {
+        let folder = Folder::new();
         let error_message =
             |path: &str| run(&format!("ring show --cluster-file {path}")).error_message(2);
         let absent = error_message("absent.toml");
         assert!(absent.starts_with("error: cannot read absent.toml: "), "{absent}");
-        assert!(error_message(&file("cluster.yaml", "")).contains("end in .toml or .json"));
-        let path = format!("{}/latin.toml", env!("CARGO_TARGET_TMPDIR"));
-        fs::write(&path, b"seed = 1 # \xe9\n").unwrap();
+        assert!(
+            error_message(&file(&folder, "cluster.yaml", "")).contains("end in .toml or .json")
+        );
+        let path = folder.write("latin.toml", b"seed = 1 # \xe9\n").display().to_string();
         assert!(error_message(&path).contains("invalid UTF-8 at byte 11"));
     }
 
@@ -996,11 +1017,12 @@ mod export {
 
     #[test]
     fn names_are_quoted_in_csv() {
+        let folder = Folder::new();
         let names = ["plain", "a,b", "say \"hi\"", "two words"];
         let nodes: Vec<Value> =
             names.iter().map(|name| serde_json::json!({"name": name})).collect();
         let text = serde_json::json!({"slots": 256, "nodes": nodes}).to_string();
-        let path = file("quoted.json", &text);
+        let path = file(&folder, "quoted.json", &text);
         let answer = run(&format!("ring export --cluster-file {path}")).answer();
         assert!(answer.contains("\"a,b\"") && answer.contains("\"say \"\"hi\"\"\""));
         let records = csv(&answer);
@@ -1009,16 +1031,11 @@ mod export {
     }
 }
 
-/// A temporary file for `--config`.
-fn options_file(name: &str, text: &str) -> std::path::PathBuf {
-    let path = std::env::temp_dir().join(format!("ringcached-{name}-{}.toml", std::process::id()));
-    fs::write(&path, text).unwrap();
-    path
-}
-
 #[test]
 fn flags_override_variables_which_override_the_file() {
-    let file = options_file("layers", "memory = \"1g\"\nthreads = 3\ncopies = 3\ntls = true\n");
+    let folder = Folder::new();
+    let file =
+        folder.write("options.toml", "memory = \"1g\"\nthreads = 3\ncopies = 3\ntls = true\n");
     let mut command = program();
     command.args(["config", "show", "--copies", "1", "--config"]).arg(&file);
     command.env("RINGCACHED_THREADS", "2").env("RINGCACHED_COPIES", "2");
@@ -1031,7 +1048,6 @@ fn flags_override_variables_which_override_the_file() {
     assert_eq!(options["copies"], ["1", "command"]);
     assert_eq!(options["tls"], ["no", "RINGCACHED_TLS"]);
     assert_eq!(options["port"], ["-", "default"], "Kubernetes sets that variable");
-    fs::remove_file(file).unwrap();
 }
 
 #[test]
@@ -1044,6 +1060,7 @@ fn config_show_keeps_namespaces_apart() {
 
 #[test]
 fn config_file_errors_are_shown() {
+    let folder = Folder::new();
     let cases = [
         (
             "port = 1\nmemroy = 5\n",
@@ -1070,9 +1087,8 @@ fn config_file_errors_are_shown() {
         ),
     ];
     for (text, fault) in cases {
-        let file = options_file("faults", text);
+        let file = folder.write("options.toml", text);
         let run = run_words(&["config", "check", file.to_str().unwrap()]);
-        fs::remove_file(file).unwrap();
         assert_eq!(run.code, 2, "{run:?}");
         assert!(run.stderr.contains(fault), "{}", run.stderr);
     }
@@ -1085,7 +1101,8 @@ fn config_file_errors_are_shown() {
 
 #[test]
 fn misspelt_variables_are_named() {
-    let file = options_file("variables", "");
+    let folder = Folder::new();
+    let file = folder.write("options.toml", "");
     let mut command = program();
     command.args(["config", "check"]).arg(&file);
     command.env("RINGCACHED_MEMROY", "5").env("RINGCACHED_XYZ", "5");
@@ -1093,7 +1110,6 @@ fn misspelt_variables_are_named() {
     let known = ["ADMIN", "LOCK_KEY", "PASSWORD", "PORT_11211_TCP_ADDR", "WEB_SERVICE_HOST"];
     command.envs(known.map(|name| (format!("RINGCACHED_{name}"), "x")));
     let run = Run::from(command.output().unwrap());
-    fs::remove_file(file).unwrap();
     assert_eq!(run.code, 0, "{run:?}");
     let mut warnings: Vec<&str> = run.stderr.lines().filter(|it| it.contains("warning")).collect();
     warnings.sort_unstable();
@@ -1109,6 +1125,7 @@ fn misspelt_variables_are_named() {
 /// The example lists all options. Their defaults are valid.
 #[test]
 fn the_example_config_file_is_up_to_date() {
+    let folder = Folder::new();
     let example = run("config example").answer();
     let documented = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/ringcached.toml");
     let advice = "run `ringcached config example > docs/ringcached.toml`";
@@ -1120,9 +1137,8 @@ fn the_example_config_file_is_up_to_date() {
     let options = example.lines().filter(|line| !line.starts_with("# ")).filter(has_default);
     let text = options.map(|line| &line[1..]).collect::<Vec<_>>().join("\n");
     assert!(text.lines().count() > 30, "{text}");
-    let file = options_file("example", &text);
+    let file = folder.write("options.toml", &text);
     let run = run_words(&["config", "check", file.to_str().unwrap()]);
-    fs::remove_file(file).unwrap();
     assert_eq!(run.code, 0, "{run:?}");
 }
 
@@ -1142,16 +1158,16 @@ fn passwords_are_hashed_from_stdin() {
 
 #[test]
 fn the_documented_auth_file_is_valid() {
+    let folder = Folder::new();
     let page = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/memcached.md");
     let page = fs::read_to_string(page).unwrap();
     let example = page.split("```toml\n").nth(1).and_then(|rest| rest.split("```").next()).unwrap();
     let hash = run_with_stdin("hash-password", "secret").answer();
     let placeholder = "$argon2id$v=19$m=19456,t=2,p=1$HASH";
     assert!(example.contains(placeholder), "{example}");
-    let users = file("users.toml", &example.replace(placeholder, hash.trim_end()));
-    let options = options_file("users", &format!("auth-file = \"{users}\"\n"));
+    let users = file(&folder, "users.toml", &example.replace(placeholder, hash.trim_end()));
+    let options = folder.write("options.toml", format!("auth-file = \"{users}\"\n"));
     let run = run_words(&["config", "check", options.to_str().unwrap()]);
-    fs::remove_file(options).unwrap();
     assert_eq!(run.code, 0, "{run:?}");
     // Without --tls-ca, this user is useless.
     assert!(run.stderr.contains("nobody can log in as billing.example.com"), "{run:?}");

@@ -4,23 +4,22 @@
 //! `cli.rs` compares what the commands print. Nodes start at a free port, and requests to the
 //! default port of the README go there.
 
-use crate::support::node::{bench_program, program, send_signal};
+use crate::support::folder::Folder;
+use crate::support::http::address;
+use crate::support::node::Node;
+use crate::support::program::{bench_program, program, send_signal};
+use crate::support::wait::PATIENCE;
 use std::cell::{OnceCell, RefCell};
 use std::fs::{self, File};
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::io::{BufRead, BufReader, Read};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::process::{Command, Stdio};
 use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
 
 /// The most time for one command; unoptimised builds are slow.
 const COMMAND_TIME_MAX: Duration = Duration::from_secs(120);
-
-/// A node starts, answers or stops within this time, unless it hangs.
-const NODE_TIME_MAX: Duration = Duration::from_secs(20);
 
 /// The address at which the README expects its node.
 const DEFAULT_ADDRESS: &str = "127.0.0.1:11211";
@@ -29,6 +28,7 @@ const DEFAULT_ADDRESS: &str = "127.0.0.1:11211";
 const DEFAULT_PEER: &str = "127.0.0.1:7946";
 
 #[test]
+#[ignore = "full suite"]
 fn readme_commands_all_run() {
     let readme = read(&root().join("README.md"));
     let commands = commands(&readme);
@@ -38,8 +38,7 @@ fn readme_commands_all_run() {
     assert_eq!(ours.next().unwrap(), "cargo test", "the second one tests it");
     let reader = Reader::default();
     assert_none(commands.iter().filter_map(|command| reader.attempt(command).err()));
-    let stopped = reader.node.into_inner().map(Node::stop);
-    assert_eq!(stopped, Some(Ok(())), "some command asked a node");
+    reader.node.into_inner().expect("some command asked a node").stop();
 }
 
 #[test]
@@ -53,6 +52,7 @@ fn every_link_has_a_target() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn examples_use_real_options() {
     let wrong = |file: PathBuf| {
         let examples = examples(&read(&file)).into_iter();
@@ -187,7 +187,7 @@ struct Reader {
     /// Started on first use.
     node: OnceCell<Node>,
     /// The nodes of a cluster, in the order in which they started.
-    members: RefCell<Vec<Node>>,
+    members: RefCell<Vec<Member>>,
 }
 
 impl Reader {
@@ -201,11 +201,11 @@ impl Reader {
             ReadmeCommand::Tests => Ok(()),
             ReadmeCommand::Program(arguments) => require_output(&run(&arguments)?),
             ReadmeCommand::Node(arguments) => {
-                let node = Node::start(&arguments)?;
-                let answer = node.ask(b"set k 0 0 1\r\nv\r\nget k\r\nquit\r\n")?;
-                let stopped = node.stop();
+                let node = start_node(&arguments)?;
+                let answer = netcat(&node, b"set k 0 0 1\r\nv\r\nget k\r\nquit\r\n");
+                node.stop();
                 match &answer[..] {
-                    "STORED\r\nVALUE k 0 1\r\nv\r\nEND\r\n" => stopped,
+                    "STORED\r\nVALUE k 0 1\r\nv\r\nEND\r\n" => Ok(()),
                     _ => Err(format!("a get after a set gives {answer:?}")),
                 }
             }
@@ -213,12 +213,12 @@ impl Reader {
             ReadmeCommand::Status(mut arguments) => {
                 let members = self.members.borrow();
                 let last = members.last().ok_or("there is no cluster to ask")?;
-                arguments.extend(["--server".to_owned(), last.address.to_string()]);
+                arguments.extend(["--server".to_owned(), last.node.address().to_string()]);
                 // The last node may not be linked to the others yet.
                 let started = Instant::now();
                 loop {
                     match run(&arguments) {
-                        Err(_) if started.elapsed() < NODE_TIME_MAX => thread::yield_now(),
+                        Err(_) if started.elapsed() < PATIENCE => thread::yield_now(),
                         answer => {
                             let answer = answer?;
                             let all = answer.matches("  serving  ").count() == members.len();
@@ -234,13 +234,13 @@ impl Reader {
             ReadmeCommand::Operator(mut arguments) => {
                 let members = self.members.borrow();
                 let last = members.last().ok_or("there is no cluster to ask")?;
-                arguments.extend(["--admin".to_owned(), last.admin.clone()]);
+                arguments.extend(["--admin".to_owned(), address(&last.node).to_string()]);
                 require_output(&run(&arguments)?)
             }
             ReadmeCommand::Demo(arguments) => demo(&arguments),
             ReadmeCommand::RingBenchmark(arguments) => ring_benchmark(&arguments),
             ReadmeCommand::Netcat(bytes) => {
-                let answer = self.node()?.ask(&bytes)?;
+                let answer = netcat(self.node()?, &bytes);
                 if answer.contains("ERROR") {
                     Err(format!("the node answers {answer:?}"))
                 } else {
@@ -257,9 +257,8 @@ impl Reader {
         if !has("--join") {
             members.clear();
         } else if members.is_empty() && has(DEFAULT_PEER) {
-            let mut first = Node::start(&[])?;
-            DEFAULT_PEER.clone_into(&mut first.documented_peer);
-            members.push(first);
+            members
+                .push(Member { node: start_node(&[])?, documented_peer: DEFAULT_PEER.to_owned() });
         }
         let mut documented_peer = String::new();
         for at in 1..arguments.len() {
@@ -268,18 +267,16 @@ impl Reader {
             } else if arguments[at - 1] == "--join" {
                 let there = members.iter().find(|node| node.documented_peer == arguments[at]);
                 let there = there.ok_or(format!("no node listens at {}", arguments[at]))?;
-                arguments[at].clone_from(&there.peer);
+                arguments[at] = there.node.peer().to_string();
             }
         }
-        let mut node = Node::start(&arguments)?;
-        node.documented_peer = documented_peer;
-        members.push(node);
+        members.push(Member { node: start_node(&arguments)?, documented_peer });
         Ok(())
     }
 
     fn node(&self) -> Result<&Node, String> {
         if self.node.get().is_none() {
-            let _ = self.node.set(Node::start(&[])?);
+            let _ = self.node.set(start_node(&[])?);
         }
         Ok(self.node.get().expect("just started"))
     }
@@ -293,7 +290,7 @@ fn demo(arguments: &[String]) -> Result<(), String> {
     let mut lines = BufReader::new(child.stdout.take().unwrap()).lines().map_while(Result::ok);
     let introduction = lines.by_ref().take_while(|line| !line.starts_with("Console:"));
     let listed = introduction.filter(|line| line.contains(" clients ")).count();
-    terminate(&child);
+    assert!(send_signal("TERM", child.id()));
     let status = child.wait().unwrap();
     let is_ok = listed == 3 && status.success();
     if is_ok { Ok(()) } else { Err(format!("{listed} nodes, and then {status}")) }
@@ -301,117 +298,36 @@ fn demo(arguments: &[String]) -> Result<(), String> {
 
 /// Checks that the benchmark draws its overview. Fewer keys keep an unoptimised build quick.
 fn ring_benchmark(arguments: &str) -> Result<(), String> {
-    let folder = empty_folder("ring");
+    let folder = Folder::new();
     let mut command = bench_program(&format!("ring {arguments} --keys 10k --repeat 1"));
-    let output = command.current_dir(&folder).output().unwrap();
+    let output = command.current_dir(folder.path()).output().unwrap();
     let has_drawn = folder.join("ring-charts/overview.svg").exists();
-    fs::remove_dir_all(folder).unwrap();
     if output.status.success() && has_drawn { Ok(()) } else { Err(format!("{output:?}")) }
-}
-
-fn terminate(child: &Child) {
-    assert!(send_signal("TERM", child.id()));
 }
 
 fn require_output(answer: &str) -> Result<(), String> {
     if answer.trim().is_empty() { Err("printed nothing".to_owned()) } else { Ok(()) }
 }
 
-/// A running node; killed when it is dropped.
-#[derive(Debug)]
-struct Node {
-    child: Child,
-    folder: PathBuf,
-    address: SocketAddr,
-    /// The address at which other nodes join it; empty if they cannot.
-    peer: String,
-    /// The address of its admin port.
-    admin: String,
+/// A node of the README's cluster.
+struct Member {
+    node: Node,
     /// The peer address that the README uses for it.
     documented_peer: String,
 }
 
-impl Node {
-    /// Starts a node with these arguments, but at a free port, and waits until it serves.
-    fn start(arguments: &[String]) -> Result<Self, String> {
-        let folder = empty_folder("node");
-        let ready = folder.join("ready");
-        let child = program("")
-            .args(at_a_free_port(arguments))
-            .arg("--ready-file")
-            .arg(&ready)
-            .current_dir(&folder)
-            .stdin(Stdio::null())
-            .stderr(File::create(folder.join("stderr")).unwrap())
-            .spawn()
-            .unwrap();
-        let address = DEFAULT_ADDRESS.parse().unwrap();
-        let peer = String::new();
-        let admin = String::new();
-        let documented_peer = String::new();
-        let mut node = Self { child, folder, address, peer, admin, documented_peer };
-        let started = Instant::now();
-        while !ready.exists() {
-            if let Some(status) = node.child.try_wait().unwrap() {
-                return Err(format!("{status}: {}", read(&node.folder.join("stderr")).trim()));
-            }
-            if started.elapsed() > NODE_TIME_MAX {
-                return Err(format!("does not serve after {NODE_TIME_MAX:?}"));
-            }
-            thread::yield_now();
-        }
-        // The file appears complete.
-        let addresses: serde_json::Value = serde_json::from_str(&read(&ready)).unwrap();
-        addresses["peer"].as_str().unwrap_or_default().clone_into(&mut node.peer);
-        addresses["admin"].as_str().unwrap_or_default().clone_into(&mut node.admin);
-        node.address = addresses["client"].as_str().unwrap().parse().unwrap();
-        Ok(node)
-    }
-
-    /// Sends bytes and returns everything until the node closes the connection.
-    fn ask(&self, bytes: &[u8]) -> Result<String, String> {
-        let talk = || {
-            let mut stream = TcpStream::connect(self.address)?;
-            stream.set_read_timeout(Some(NODE_TIME_MAX))?;
-            stream.write_all(bytes)?;
-            let mut answer = String::new();
-            stream.read_to_string(&mut answer)?;
-            Ok(answer)
-        };
-        talk().map_err(|why: std::io::Error| format!("cannot talk to the node: {why}"))
-    }
-
-    /// Stops the node like a service manager. An error says what went wrong.
-    fn stop(mut self) -> Result<(), String> {
-        terminate(&self.child);
-        let started = Instant::now();
-        while started.elapsed() < NODE_TIME_MAX {
-            if let Some(status) = self.child.try_wait().unwrap() {
-                return if status.success() { Ok(()) } else { Err(format!("{status}")) };
-            }
-            thread::yield_now();
-        }
-        Err(format!("does not stop within {NODE_TIME_MAX:?}"))
-    }
+/// Starts a node with these arguments, but at a free port, and waits until it serves.
+fn start_node(arguments: &[String]) -> Result<Node, String> {
+    let mut node = Node::builder().args(arguments).flags("-p 0").spawn();
+    node.try_become_ready()?;
+    Ok(node)
 }
 
-impl Drop for Node {
-    fn drop(&mut self) {
-        // The process may have ended.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-        let _ = fs::remove_dir_all(&self.folder);
-    }
-}
-
-/// Replaces the port in the arguments of a node with 0.
-fn at_a_free_port(arguments: &[String]) -> Vec<String> {
-    let mut arguments = arguments.to_vec();
-    match arguments.iter().position(|word| word == "-p" || word == "--port") {
-        Some(at) if at + 1 < arguments.len() => "0".clone_into(&mut arguments[at + 1]),
-        _ => arguments.extend(["-p".to_owned(), "0".to_owned()]),
-    }
-    arguments
+/// Sends bytes and returns everything until the node closes the connection.
+fn netcat(node: &Node, bytes: &[u8]) -> String {
+    let mut client = node.connect();
+    client.send(bytes);
+    client.rest()
 }
 
 /// Splits a line into words like a shell. Quotes work; other special characters are refused.
@@ -440,11 +356,11 @@ fn run(arguments: &[String]) -> Result<String, String> {
 }
 
 fn run_program(mut program: Command, arguments: &[String]) -> Result<String, String> {
-    let folder = empty_folder("program");
+    let folder = Folder::new();
     let complaints = folder.join("stderr");
     let mut child = program
         .args(arguments)
-        .current_dir(&folder)
+        .current_dir(folder.path())
         .stdout(Stdio::piped())
         .stderr(File::create(&complaints).unwrap())
         .spawn()
@@ -464,23 +380,11 @@ fn run_program(mut program: Command, arguments: &[String]) -> Result<String, Str
     };
     let status = child.wait().unwrap();
     let complaint = read(&complaints);
-    fs::remove_dir_all(folder).unwrap();
     if status.success() {
         Ok(String::from_utf8_lossy(&stdout.unwrap()).into_owned())
     } else {
         Err(format!("{status}: {}", complaint.trim()))
     }
-}
-
-/// A new empty folder for each call.
-fn empty_folder(purpose: &str) -> PathBuf {
-    static FOLDERS: AtomicU32 = AtomicU32::new(0);
-    let number = FOLDERS.fetch_add(1, Ordering::Relaxed);
-    let name = format!("readme-{}-{purpose}-{number}", std::process::id());
-    let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
-    let _ = fs::remove_dir_all(&folder);
-    fs::create_dir_all(&folder).unwrap();
-    folder
 }
 
 /// Why the program would refuse the options of an example, if it does. Its own help must list them.

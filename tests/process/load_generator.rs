@@ -1,7 +1,11 @@
 //! `stats ring`, and `ringcached-bench load --ring`, which uses it. The tests start real nodes, and small fake
 //! servers for answers that a real node would not give.
 
-use crate::support::node::{Node, bench_program, path, secret_file, wait_until};
+use crate::support::cluster::Cluster;
+use crate::support::folder::Folder;
+use crate::support::node::Node;
+use crate::support::program::bench_program;
+use crate::support::wait::wait_until;
 use ringcached_cluster::{Capability, ClusterView};
 use ringcached_ring::{Layout, NodeId, Ring, ZoneId};
 use serde_json::Value;
@@ -10,27 +14,19 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::{TcpListener, TcpStream};
 use std::process::{Child, Stdio};
 use std::sync::{Arc, Mutex};
-use std::{fs, thread};
+use std::thread;
 
 /// Starts `count` nodes, each of which knows that all serve.
-fn cluster(name: &str, count: usize, flags: &str) -> Vec<Node> {
-    let mut nodes: Vec<Node> = Vec::new();
-    for number in 0..count {
-        let join = nodes.first().map_or(String::new(), |first| {
-            format!("--join {}", first.ready["peer"].as_str().unwrap())
-        });
-        let name = format!("ring-{name}-{number}");
-        let flags = format!("-t 1 --peer-listen 127.0.0.1:0 --node-id {name} {join} {flags}");
-        nodes.push(Node::start(&name, &flags));
-    }
-    for node in &nodes {
+fn start_cluster(count: usize, flags: &str) -> Cluster {
+    let cluster = Cluster::builder().nodes(count).threads(1).flags(flags).start();
+    for node in &cluster {
         wait_until("all nodes serve", || {
             let ring_stats = ring_stats(node);
             let serves = |id: &u64| ring_stats.nodes[id]["phase"] == "serving";
             ring_stats.nodes.len() == count && ring_stats.nodes.keys().all(serves)
         });
     }
-    nodes
+    cluster
 }
 
 /// The content of `stats ring`.
@@ -85,13 +81,8 @@ impl RingStats {
 }
 
 /// How many requests a node has executed, directly or for other nodes.
-fn executed(node: &Node) -> u64 {
-    let lines = node.connect().lines("stats cluster\r\n");
-    let count = |what: &str| {
-        let name = format!("STAT requests_executed_for_{what} ");
-        let count = lines.iter().find_map(|line| line.strip_prefix(&name));
-        count.unwrap().parse::<u64>().unwrap()
-    };
+fn executed(node: &Node) -> usize {
+    let count = |whom| node.count("stats cluster", &format!("requests_executed_for_{whom}"));
     count("clients") + count("nodes")
 }
 
@@ -112,15 +103,15 @@ fn figures(node: &Node, options: &str) -> Value {
 
 #[test]
 fn stats_ring_is_enough_to_rebuild_the_ring() {
-    let nodes = cluster("told", 3, "--zone east --copies 2");
-    let first = ring_stats(&nodes[0]);
-    for node in &nodes {
+    let cluster = start_cluster(3, "--zone east --copies 2");
+    let first = ring_stats(&cluster[0]);
+    for node in &cluster {
         wait_until("all nodes report the same ring", || ring_stats(node).whole == first.whole);
         let ring_stats = ring_stats(node);
         assert_eq!((&*ring_stats.whole["cluster"], &*ring_stats.whole["nodes"]), ("yes", "3"));
         assert_eq!(ring_stats.view().fingerprint(), ring_stats.number::<u64>("view"));
         let fields =
-            ring_stats.nodes.values().find(|fields| fields["client"] == node.ready["client"]);
+            ring_stats.nodes.values().find(|fields| fields["client"] == node.ready()["client"]);
         let fields = fields.unwrap_or_else(|| panic!("{ring_stats:?}"));
         assert_eq!(
             (&*fields["zone"], &*fields["weight"], &*fields["able"]),
@@ -130,29 +121,28 @@ fn stats_ring_is_enough_to_rebuild_the_ring() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn a_dead_node_stays_on_the_ring_but_gets_no_requests() {
-    let mut nodes = cluster("dead", 3, "--profile local");
-    let dead = nodes.pop().unwrap().ready["client"].as_str().unwrap().to_owned();
-    let able = || ring_stats(&nodes[0]).nodes.into_values().find(|fields| fields["client"] == dead);
+    let mut cluster = start_cluster(3, "--profile local");
+    let dead = cluster.pop().ready()["client"].as_str().unwrap().to_owned();
+    let able =
+        || ring_stats(&cluster[0]).nodes.into_values().find(|fields| fields["client"] == dead);
     wait_until("the node is marked down", || able().unwrap()["able"] == "nothing");
-    let ring_stats = ring_stats(&nodes[0]);
+    let ring_stats = ring_stats(&cluster[0]);
     assert_eq!(ring_stats.view().fingerprint(), ring_stats.number::<u64>("view"));
     let line = "--ring --requests 300 --keys 1000 --preload --verify";
-    assert_eq!(figures(&nodes[0], line)["servers"], 2);
+    assert_eq!(figures(&cluster[0], line)["servers"], 2);
 }
 
 #[test]
 fn stats_ring_needs_a_login_and_a_cluster() {
-    let users = path("ring-users");
-    fs::write(&users, "ann:one\n").unwrap();
-    let secret = secret_file("ring");
-    let node = Node::start(
-        "ring-users",
-        &format!("--secret-file {} -Y {}", secret.display(), users.display()),
-    );
+    let folder = Folder::new();
+    let users = folder.write("users", "ann:one\n");
+    let secret = folder.secret_file();
+    let node = Node::builder().secret_file(&secret).auth_file(&users).start();
     node.connect().ask("stats ring\r\n", "CLIENT_ERROR unauthenticated\r\n");
     // A node without a cluster has no ring to report.
-    let alone = Node::start("ring-alone", "--peer-listen off");
+    let alone = Node::builder().standalone().start();
     alone.connect().ask("stats ring\r\n", "STAT cluster no\r\nEND\r\n");
     let (code, _, stderr) = bench(&alone, "--ring --requests 10");
     assert_eq!(code, 1);
@@ -160,14 +150,15 @@ fn stats_ring_needs_a_login_and_a_cluster() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn the_ring_mode_decides_which_node_gets_a_key() {
-    let nodes = cluster("primary", 3, "--copies 2 --read-from primary");
-    let counts = || [0, 1, 2].map(|number| executed(&nodes[number]));
+    let cluster = start_cluster(3, "--copies 2 --read-from primary");
+    let counts = || [0, 1, 2].map(|number| executed(&cluster[number]));
     for protocol in ["text", "meta"] {
         let line = format!("--protocol {protocol} --keys 3000 --reads 100% --verify");
         let asked = |more: &str| {
             let before = counts();
-            let figures = figures(&nodes[1], &format!("{line} {more}"));
+            let figures = figures(&cluster[1], &format!("{line} {more}"));
             assert_eq!((&figures["hit_ratio"], &figures["errors"]), (&1.0.into(), &0.into()));
             let after = counts();
             (figures, [0, 1, 2].map(|number| after[number] - before[number]))
@@ -188,17 +179,18 @@ fn the_ring_mode_decides_which_node_gets_a_key() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn server_costs_cover_all_nodes() {
-    let nodes = cluster("costs", 2, "");
+    let cluster = start_cluster(2, "");
     let line = "--ring --preload --keys 1000 --requests 2000 --reads 0%";
-    let both = figures(&nodes[0], line);
+    let both = figures(&cluster[0], line);
     assert!(both["server_cpu_us_per_op"].as_f64().unwrap() > 0.0, "{both}");
     assert_eq!(both["server_pid"], Value::Null);
-    let pids = nodes.iter().map(|node| node.child.id().to_string()).collect::<Vec<_>>().join(",");
-    let named = figures(&nodes[0], &format!("--requests 10 --pid {pids}"));
+    let pids = cluster.iter().map(|node| node.pid().to_string()).collect::<Vec<_>>().join(",");
+    let named = figures(&cluster[0], &format!("--requests 10 --pid {pids}"));
     let memory = |run: &Value| run["server_rss_bytes"].as_u64().unwrap();
-    let one = figures(&nodes[0], "--requests 10");
-    assert_eq!(one["server_pid"], nodes[0].child.id());
+    let one = figures(&cluster[0], "--requests 10");
+    assert_eq!(one["server_pid"], cluster[0].pid());
     assert!(memory(&named) > memory(&one) + (1 << 20), "{named} {one}");
 }
 
@@ -210,22 +202,23 @@ fn ended(mut child: Child) -> (i32, String) {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn a_node_that_dies_ends_the_run_and_is_named() {
     for (signal, code, why) in [("KILL", 1, "after"), ("STOP", 4, "no answer within 1s")] {
         // The other nodes must not wait for the dead one before they answer.
-        let nodes = cluster(&format!("dies-{signal}"), 3, "--write-ack one");
+        let cluster = start_cluster(3, "--write-ack one");
         // By then, each node has the leases of the others, without which it would not answer
         // either.
-        figures(&nodes[0], "--ring --preload --keys 1000 --requests 1");
+        figures(&cluster[0], "--ring --preload --keys 1000 --requests 1");
         let line = "--ring --duration 1h --keys 1000 --timeout 1s";
-        let mut bench = bench_program(&format!("load --server {} {line}", nodes[0].address()));
-        let before = executed(&nodes[2]);
+        let mut bench = bench_program(&format!("load --server {} {line}", cluster[0].address()));
+        let before = executed(&cluster[2]);
         let bench = bench.stderr(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
-        wait_until("the load reaches the node", || executed(&nodes[2]) > before);
-        nodes[2].signal(signal);
+        wait_until("the load reaches the node", || executed(&cluster[2]) > before);
+        cluster[2].signal(signal);
         let (ended, stderr) = ended(bench);
         assert_eq!(ended, code, "{stderr}");
-        let node = nodes[2].address();
+        let node = cluster[2].address();
         assert!(stderr.contains(&format!("{node}: ")) && stderr.contains(why), "{stderr}");
     }
 }
@@ -310,6 +303,7 @@ fn changing_ring_server(from: usize, other: fn() -> String) -> std::net::SocketA
 }
 
 #[test]
+#[ignore = "full suite"]
 fn a_ring_change_during_the_run_is_reported() {
     let line = "--ring --requests 100 --reads 100% --keys 100";
     // The addresses and owners are unchanged, so the run succeeds.
@@ -332,7 +326,7 @@ fn a_ring_change_during_the_run_is_reported() {
 
 #[test]
 fn invalid_ring_options_are_refused() {
-    let node = cluster("senseless", 1, "").remove(0);
+    let cluster = start_cluster(1, "");
     let lines = [
         "--ring=nowhere",
         "--ring --scan 5%",
@@ -344,7 +338,7 @@ fn invalid_ring_options_are_refused() {
         "--ring --keys 101M --key-bytes 20",
     ];
     for line in lines {
-        let (code, stdout, stderr) = bench(&node, line);
+        let (code, stdout, stderr) = bench(&cluster[0], line);
         assert_eq!((code, &*stdout), (2, ""), "{line}: {stderr}");
     }
 }

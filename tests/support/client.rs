@@ -1,6 +1,6 @@
 //! Runs tests of the client library.
 
-use crate::support::node::PATIENCE;
+use crate::support::wait::PATIENCE;
 use ringcached_client::ClientError;
 
 /// Runs an async test, and fails it if it returns an error or hangs.

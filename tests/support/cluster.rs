@@ -1,45 +1,179 @@
 //! Several nodes that form one cluster.
 
-use crate::support::node::{Node, secret_file, stable_port, wait_until};
+use crate::support::folder::Folder;
+use crate::support::node::{Node, NodeBuilder};
+use crate::support::reservation::Ports;
+use crate::support::wait::wait_until;
 use std::borrow::Borrow;
+use std::net::SocketAddr;
+use std::ops::Deref;
+use std::path::{Path, PathBuf};
+use std::slice;
 
-/// Starts `count` nodes that have found each other. No two tests may use the same name.
-pub(crate) fn nodes(name: &str, count: usize, flags: &str) -> Vec<Node> {
-    let nodes = nodes_at_once(name, count, flags);
-    wait_until_all_serve(&nodes);
-    nodes
+/// The running nodes of a cluster, as a slice in the order in which they started.
+///
+/// Nodes are called `node-0`, `node-1` and so on, so keys have the same owners in every run. A node
+/// that is started again under its number gets its client port and its warm file back.
+#[derive(Debug)]
+pub(crate) struct Cluster {
+    nodes: Vec<Node>,
+    template: NodeBuilder,
+    has_warm_files: bool,
+    ports: Ports,
+    folder: Folder,
 }
 
-/// Starts `count` nodes, and returns as soon as each of them is ready.
-pub(crate) fn nodes_at_once(name: &str, count: usize, flags: &str) -> Vec<Node> {
-    let mut nodes: Vec<Node> = Vec::new();
-    for number in 0..count {
-        nodes.push(start_another(&nodes, name, number, flags));
+impl Cluster {
+    /// A cluster whose nodes have two workers each. It starts empty unless you ask for nodes.
+    pub(crate) fn builder() -> ClusterBuilder {
+        let template = Node::builder().threads(2).peer_listen("127.0.0.1:0");
+        ClusterBuilder { count: 0, template, has_warm_files: false }
     }
-    nodes
+
+    /// Starts or restarts the node with this number, and waits until it is ready.
+    #[track_caller]
+    pub(crate) fn start_node(&mut self, number: usize) {
+        self.push(self.node_builder(number).start());
+    }
+
+    /// Like [`Self::start_node`], with flags that only this node gets.
+    #[track_caller]
+    pub(crate) fn start_node_with(&mut self, number: usize, flags: &str) {
+        self.push(self.node_builder(number).flags(flags).start());
+    }
+
+    /// The options of the node with this number. It joins through the oldest running node.
+    pub(crate) fn node_builder(&self, number: usize) -> NodeBuilder {
+        let mut node =
+            self.template.clone().id(&format!("node-{number}")).port(self.ports.nth(number));
+        if self.has_warm_files {
+            node = node.warm_file(self.warm_file(number));
+        }
+        if let Some(oldest) = self.first() {
+            node = node.join(oldest.peer());
+        }
+        node
+    }
+
+    pub(crate) fn push(&mut self, node: Node) {
+        self.nodes.push(node);
+    }
+
+    /// Takes out the newest node, which runs until it is stopped or dropped.
+    pub(crate) fn pop(&mut self) -> Node {
+        self.nodes.pop().expect("a running node")
+    }
+
+    /// Takes out the node at this index. The later ones move up.
+    pub(crate) fn remove(&mut self, index: usize) -> Node {
+        self.nodes.remove(index)
+    }
+
+    /// The addresses for clients.
+    pub(crate) fn addresses(&self) -> Vec<SocketAddr> {
+        self.iter().map(Node::address).collect()
+    }
+
+    pub(crate) fn warm_file(&self, number: usize) -> PathBuf {
+        self.folder.join(format!("node-{number}.warm"))
+    }
+
+    pub(crate) fn folder(&self) -> &Path {
+        self.folder.path()
+    }
 }
 
-/// Three nodes, of which the last owns almost nothing: others answer whatever it is asked. The
-/// seed decides which keys it owns, so a fixed one gives equal results everywhere.
-pub(crate) fn start_with_non_owner(name: &str, flags: &str) -> Vec<Node> {
-    let flags = format!("--secret-file {} {flags}", secret_file(name).display());
-    let mut nodes = nodes_at_once(name, 2, &format!("--weight 20 {flags}"));
-    nodes.push(start_another(&nodes, name, 2, &format!("--weight 1 {flags}")));
-    wait_until_all_serve(&nodes);
-    nodes
+impl Deref for Cluster {
+    type Target = [Node];
+
+    fn deref(&self) -> &[Node] {
+        &self.nodes
+    }
 }
 
-/// Starts one more node, which joins these.
-pub(crate) fn start_another(nodes: &[Node], name: &str, number: usize, flags: &str) -> Node {
-    let join = nodes
-        .first()
-        .map_or(String::new(), |first| format!("--join {}", first.ready["peer"].as_str().unwrap()));
-    let name = format!("cluster-{name}-{number}");
-    let port = if flags.contains("-p ") { String::new() } else { format!("-p {}", stable_port()) };
-    let threads = if flags.contains("-t ") { "" } else { "-t 2" };
-    let flags =
-        format!("{port} {threads} --peer-listen 127.0.0.1:0 {join} --node-id {name} {flags}");
-    Node::start_as(&name, &flags)
+impl<'a> IntoIterator for &'a Cluster {
+    type Item = &'a Node;
+    type IntoIter = slice::Iter<'a, Node>;
+
+    fn into_iter(self) -> Self::IntoIter {
+        self.nodes.iter()
+    }
+}
+
+/// The size of a cluster, and the options that all its nodes share.
+#[derive(Debug)]
+#[must_use]
+pub(crate) struct ClusterBuilder {
+    count: usize,
+    template: NodeBuilder,
+    has_warm_files: bool,
+}
+
+impl ClusterBuilder {
+    /// Starts the nodes, and waits until each of them knows that all serve.
+    #[track_caller]
+    pub(crate) fn start(self) -> Cluster {
+        let mut cluster = Cluster {
+            nodes: Vec::new(),
+            template: self.template,
+            has_warm_files: self.has_warm_files,
+            ports: Ports::reserve(),
+            folder: Folder::new(),
+        };
+        for number in 0..self.count {
+            cluster.start_node(number);
+        }
+        wait_until_all_serve(&cluster);
+        cluster
+    }
+
+    /// Starts the nodes and then one more, which owns almost nothing and so forwards nearly all
+    /// requests.
+    #[track_caller]
+    pub(crate) fn start_with_non_owner(self) -> Cluster {
+        let mut cluster = self.flags("--weight 20").start();
+        cluster.start_node_with(cluster.len(), "--weight 1");
+        wait_until_all_serve(&cluster);
+        cluster
+    }
+
+    pub(crate) fn nodes(self, count: usize) -> Self {
+        Self { count, ..self }
+    }
+
+    /// Gives each node a warm file of its own.
+    pub(crate) fn warm_file(self) -> Self {
+        Self { has_warm_files: true, ..self }
+    }
+
+    pub(crate) fn profile(self, name: &str) -> Self {
+        Self { template: self.template.profile(name), ..self }
+    }
+
+    pub(crate) fn threads(self, count: usize) -> Self {
+        Self { template: self.template.threads(count), ..self }
+    }
+
+    pub(crate) fn memory_mb(self, limit: u64) -> Self {
+        Self { template: self.template.memory_mb(limit), ..self }
+    }
+
+    pub(crate) fn copies(self, count: usize) -> Self {
+        Self { template: self.template.copies(count), ..self }
+    }
+
+    pub(crate) fn grace(self, period: &str) -> Self {
+        Self { template: self.template.grace(period), ..self }
+    }
+
+    pub(crate) fn secret_file(self, file: impl AsRef<Path>) -> Self {
+        Self { template: self.template.secret_file(file), ..self }
+    }
+
+    /// Adds any other flags, separated by spaces.
+    pub(crate) fn flags(self, line: &str) -> Self {
+        Self { template: self.template.flags(line), ..self }
+    }
 }
 
 pub(crate) fn wait_until_all_serve(nodes: &[impl Borrow<Node>]) {

@@ -1,6 +1,7 @@
 //! A client of the admin port that sends exactly the bytes it is given.
 
-use crate::support::node::{Node, PATIENCE};
+use crate::support::node::Node;
+use crate::support::wait::PATIENCE;
 use ringcached_admin::{AdminTokens, Token, TokenScope};
 use ringcached_transport::{Keyring, KeyringText};
 use serde_json::Value;
@@ -17,7 +18,7 @@ pub(crate) struct AdminReply {
 }
 
 pub(crate) fn address(node: &Node) -> SocketAddr {
-    node.ready["admin"].as_str().unwrap().parse().unwrap()
+    node.ready()["admin"].as_str().unwrap().parse().unwrap()
 }
 
 pub(crate) fn connect(address: SocketAddr) -> TcpStream {

@@ -1,8 +1,8 @@
 //! Trouble that goes on in the background while a test looks at `status`.
 
 use crate::support::http::address;
-use crate::support::node::{Node, program, send_signal};
-use std::io::{BufRead, Write};
+use crate::support::node::Node;
+use crate::support::program::{program, send_signal};
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
@@ -19,7 +19,7 @@ pub(crate) struct Repeating {
 impl Repeating {
     /// Freezes a node for half of each second.
     pub(crate) fn freezes(node: &Node) -> Self {
-        let pid = node.child.id();
+        let pid = node.pid();
         Self::every(Duration::from_secs(1), move || {
             send_signal("STOP", pid);
             thread::sleep(Duration::from_millis(500));
@@ -29,12 +29,12 @@ impl Repeating {
 
     /// Sends a node the next of these batches ten times a second, and discards the replies.
     pub(crate) fn requests(node: &Node, batches: Vec<String>) -> Self {
-        let mut client = node.connect().0;
+        let mut client = node.connect();
         let mut batches = batches.into_iter().cycle();
         Self::every(Duration::from_millis(100), move || {
             let batch = batches.next().unwrap() + "mn\r\n";
-            client.get_mut().write_all(batch.as_bytes()).unwrap();
-            assert!((&mut client).lines().any(|line| line.unwrap() == "MN"));
+            client.send(batch);
+            while client.line() != "MN\r\n" {}
         })
     }
 

@@ -1,11 +1,13 @@
 //! Clients that send requests while something happens to the nodes. Each client knows all nodes,
 //! and asks a second one if the first does not answer.
 
-use crate::support::node::{Node, wait_until};
+use crate::support::connection::Connection;
+use crate::support::node::Node;
+use crate::support::wait::wait_until;
 use std::collections::BTreeMap;
 use std::fmt;
-use std::io::{self, BufRead, BufReader, Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::io;
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::thread::{self, ScopedJoinHandle};
@@ -23,6 +25,8 @@ pub(crate) struct LoadReport {
     pub(crate) clients: usize,
     /// Keys whose writes were acknowledged.
     pub(crate) acknowledged_keys: Vec<String>,
+    /// Keys that were sent more than once, and so perhaps to both sides of a partition.
+    pub(crate) repeated_keys: Vec<String>,
     pub(crate) reads: usize,
     /// Reads that found the acknowledged value.
     pub(crate) hits: usize,
@@ -57,6 +61,7 @@ impl fmt::Display for Failed {
 impl LoadReport {
     fn add(&mut self, other: Self) {
         self.acknowledged_keys.extend(other.acknowledged_keys);
+        self.repeated_keys.extend(other.repeated_keys);
         self.reads += other.reads;
         self.hits += other.hits;
         self.missed.extend(other.missed);
@@ -157,7 +162,7 @@ struct Client {
     number: usize,
     nodes: Vec<SocketAddr>,
     /// A connection to each node, opened on first use.
-    links: Vec<Option<BufReader<TcpStream>>>,
+    links: Vec<Option<Connection>>,
     /// The number of keys that it has written.
     written: usize,
     report: LoadReport,
@@ -177,7 +182,12 @@ impl Client {
     fn write_and_read(&mut self) {
         let key = format!("crowd-{}-{}", self.number, self.written);
         let set = format!("set {key} 0 0 {}\r\n{key}\r\n", key.len());
-        if self.ask(&set, |reply| reply == "STORED\r\n").is_some() {
+        let retried = self.report.retried;
+        let is_stored = self.ask(&set, |reply| reply == "STORED\r\n").is_some();
+        if self.report.retried > retried {
+            self.report.repeated_keys.push(key.clone());
+        }
+        if is_stored {
             self.written += 1;
             self.report.acknowledged_keys.push(key);
         }
@@ -257,32 +267,9 @@ impl Client {
 
     fn ask_link(&mut self, at: usize, request: &str) -> io::Result<String> {
         if self.links[at].is_none() {
-            let stream = TcpStream::connect_timeout(&self.nodes[at], TIMEOUT)?;
-            stream.set_nodelay(true)?;
-            stream.set_read_timeout(Some(TIMEOUT))?;
-            self.links[at] = Some(BufReader::new(stream));
+            self.links[at] = Some(Connection::try_open(self.nodes[at], TIMEOUT)?);
         }
-        let link = self.links[at].as_mut().expect("just made");
-        link.get_mut().write_all(request.as_bytes())?;
-        read_reply(link)
-    }
-}
-
-/// Reads one line, or values up to `END`.
-fn read_reply(from: &mut BufReader<TcpStream>) -> io::Result<String> {
-    let mut reply = String::new();
-    loop {
-        let mut line = String::new();
-        if from.read_line(&mut line)? == 0 {
-            return Err(io::ErrorKind::UnexpectedEof.into());
-        }
-        let value_len = line.strip_prefix("VALUE ").and_then(|rest| rest.split(' ').nth(2));
-        reply += &line;
-        let Some(len) = value_len else { return Ok(reply) };
-        let len: usize = len.trim_end().parse().map_err(io::Error::other)?;
-        let mut value = vec![0; len + 2];
-        from.read_exact(&mut value)?;
-        reply += &String::from_utf8_lossy(&value);
+        self.links[at].as_mut().expect("just made").request(request)
     }
 }
 

@@ -1,218 +1,146 @@
-//! Runs the program as a node, and connects clients to it.
+//! Runs the program as a node.
 
+use crate::support::connection::Connection;
+use crate::support::folder::Folder;
+use crate::support::program::{program_path, send_signal};
+use crate::support::wait::{holds_in_time, wait_until};
 use serde_json::Value;
-use socket2::{Domain, Socket, Type};
-use std::fs::{self, File, Permissions};
-use std::hash::{BuildHasher, Hasher, RandomState};
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{SocketAddr, TcpListener, TcpStream};
-use std::os::unix::fs::PermissionsExt;
-use std::path::PathBuf;
+use std::ffi::OsString;
+use std::fmt::Display;
+use std::fs::{self, File};
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::LazyLock;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::thread;
-use std::time::{Duration, Instant};
 
-/// Longer than anything here takes, unless it hangs.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
-
-/// Well-known services use the ports below.
-const PORTS_FROM: u64 = 15_000;
-
-/// The least number of ports to choose from, even if ephemeral ports take up nearly all.
-const PORTS_MIN: u64 = 10_000;
-
-/// Pause between two checks. Constant polling would take a core from the nodes, and a port for each
-/// connection.
-const POLL_INTERVAL: Duration = Duration::from_millis(1);
-
-/// Waits until something holds.
-#[track_caller]
-pub(crate) fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
-    let started = Instant::now();
-    while !holds() {
-        assert!(started.elapsed() < PATIENCE, "timed out waiting until: {what}");
-        thread::sleep(POLL_INTERVAL);
-    }
-}
-
-pub(crate) fn program(line: &str) -> Command {
-    let mut program = Command::new(env!("CARGO_BIN_EXE_ringcached"));
-    program.args(line.split_whitespace()).stdin(Stdio::null());
-    program
-}
-
-/// Runs a command, which has to exit with this code and print this text. Returns all that it has printed,
-/// on both streams.
-#[track_caller]
-pub(crate) fn assert_prints(line: &str, code: i32, text: &str) -> String {
-    let output = program(line).output().unwrap();
-    let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-    let is_expected = output.status.code() == Some(code) && printed.contains(text);
-    assert!(
-        is_expected,
-        "`{line}` should print `{text}`, but ended with {}:\n{printed}",
-        output.status
-    );
-    printed
-}
-
-/// `ringcached-bench` with these arguments. Cargo names only the programs of this package, but puts
-/// all of them into one folder.
-pub(crate) fn bench_program(line: &str) -> Command {
-    let path = PathBuf::from(env!("CARGO_BIN_EXE_ringcached")).with_file_name("ringcached-bench");
-    assert!(path.exists(), "ringcached-bench is not built: run the tests without `-p`");
-    let mut program = Command::new(path);
-    program.args(line.split_whitespace()).stdin(Stdio::null());
-    program
-}
-
-/// Sends a signal, such as `TERM`, and returns whether the process got it. This uses the shell's
-/// builtin, because a minimal Linux has no `kill` program.
-pub(crate) fn send_signal(name: &str, pid: u32) -> bool {
-    let mut shell = Command::new("sh");
-    shell.arg("-c").arg(format!("kill -s {name} {pid}")).stderr(Stdio::null());
-    shell.status().is_ok_and(|status| status.success())
-}
-
-/// A running node; killed when it is dropped.
+/// A node that runs in a temporary folder. Dropping it kills the process.
 #[derive(Debug)]
 pub(crate) struct Node {
-    pub(crate) child: Child,
-    pub(crate) ready: Value,
-    pub(crate) ready_file: PathBuf,
-    stderr_file: PathBuf,
+    child: Child,
+    ready: Value,
+    ready_file: PathBuf,
+    log_file: PathBuf,
+    folder: Folder,
 }
 
 impl Node {
-    /// Starts a node with these flags at a free port, and waits until it serves. No two tests may
-    /// use the same name.
-    pub(crate) fn start(name: &str, flags: &str) -> Self {
-        Self::start_as(name, &format!("-p 0 {flags}"))
-    }
-
-    pub(crate) fn start_as(name: &str, flags: &str) -> Self {
-        let ready_file = path(&format!("{name}.ready"));
-        let stderr_file = path(&format!("{name}.stderr"));
-        let stderr = File::create(&stderr_file).unwrap();
-        let mut command = program(flags);
-        command.stderr(stderr);
-        Self::spawn(command, ready_file, stderr_file)
-    }
-
-    /// Starts a node whose stderr is a pipe that nobody reads.
-    pub(crate) fn start_unread(name: &str, flags: &str) -> Self {
-        let stderr_file = path(&format!("{name}.stderr"));
-        fs::write(&stderr_file, "").unwrap();
-        let mut command = program(flags);
-        command.stderr(Stdio::piped());
-        Self::spawn(command, path(&format!("{name}.ready")), stderr_file)
-    }
-
-    /// Starts a node with a prepared command, and waits until it serves.
-    pub(crate) fn spawn(command: Command, ready_file: PathBuf, stderr_file: PathBuf) -> Self {
-        let mut node = Self::begin(command, ready_file, stderr_file);
-        node.become_ready();
-        node
-    }
-
-    /// Waits until the node serves.
-    pub(crate) fn become_ready(&mut self) {
-        let started = Instant::now();
-        while self.ready.is_null() {
-            if let Ok(text) = fs::read_to_string(&self.ready_file) {
-                self.ready =
-                    serde_json::from_str(&text).expect("the ready file is written atomically");
-            }
-            assert!(
-                started.elapsed() < PATIENCE,
-                "the node did not become ready: {}",
-                self.stderr()
-            );
-            assert!(self.child.try_wait().unwrap().is_none(), "{}", self.stderr());
-            thread::sleep(POLL_INTERVAL);
+    /// A node at a free port, which otherwise has the program's defaults.
+    pub(crate) fn builder() -> NodeBuilder {
+        NodeBuilder {
+            program: program_path(),
+            network_namespace: None,
+            port: Some(0),
+            args: Vec::new(),
+            variables: Vec::new(),
+            ready_file: "ready".into(),
+            log_file: "log".into(),
+            is_stderr_blocked: false,
         }
     }
 
-    /// Starts a node without waiting: it may never serve.
-    pub(crate) fn begin_as(name: &str, flags: &str) -> Self {
-        let stderr_file = path(&format!("{name}.stderr"));
-        let mut command = program(flags);
-        command.stderr(File::create(&stderr_file).unwrap());
-        Self::begin(command, path(&format!("{name}.ready")), stderr_file)
+    /// Waits until the node serves.
+    #[track_caller]
+    pub(crate) fn become_ready(&mut self) {
+        if let Err(why) = self.try_become_ready() {
+            panic!("{why}");
+        }
     }
 
-    /// Starts a node with a command that already has all its flags, including `--ready-file`.
-    pub(crate) fn begin_as_told(name: &str, mut command: Command) -> Self {
-        let stderr_file = path(&format!("{name}.stderr"));
-        let child = command.stderr(File::create(&stderr_file).unwrap()).spawn().unwrap();
-        Self { child, ready: Value::Null, ready_file: path(&format!("{name}.ready")), stderr_file }
+    /// Waits until the node serves. If it exits or hangs instead, the error includes its log.
+    pub(crate) fn try_become_ready(&mut self) -> Result<(), String> {
+        if !holds_in_time(|| self.is_ready() || self.has_exited()) {
+            return Err(format!("the node did not become ready: {}", self.stderr()));
+        }
+        if let Some(status) = self.child.try_wait().unwrap() {
+            return Err(format!("the node ended with {status}: {}", self.stderr()));
+        }
+        let text = fs::read_to_string(&self.ready_file).unwrap();
+        self.ready = serde_json::from_str(&text).expect("the ready file is written atomically");
+        Ok(())
     }
 
-    fn begin(mut command: Command, ready_file: PathBuf, stderr_file: PathBuf) -> Self {
-        let _ = fs::remove_file(&ready_file);
-        let child = command.arg("--ready-file").arg(&ready_file).spawn().unwrap();
-        Self { child, ready: Value::Null, ready_file, stderr_file }
+    pub(crate) fn is_ready(&self) -> bool {
+        self.ready_file.exists()
     }
 
+    /// What the node wrote to its ready file.
+    pub(crate) fn ready(&self) -> &Value {
+        &self.ready
+    }
+
+    /// The address for clients.
     pub(crate) fn address(&self) -> SocketAddr {
         self.ready["client"].as_str().unwrap().parse().unwrap()
     }
 
-    pub(crate) fn connect(&self) -> Client {
-        let stream = TcpStream::connect(self.address()).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
-        Client(BufReader::new(stream))
+    /// The address at which other nodes join this one.
+    pub(crate) fn peer(&self) -> SocketAddr {
+        self.ready["peer"].as_str().unwrap().parse().unwrap()
     }
 
-    /// Connects a client from this address.
-    pub(crate) fn connect_from(&self, from: &str) -> Client {
-        let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
-        let from: SocketAddr = format!("{from}:0").parse().unwrap();
-        socket.bind(&from.into()).unwrap();
-        socket.connect(&self.address().into()).unwrap();
-        socket.set_read_timeout(Some(PATIENCE)).unwrap();
-        Client(BufReader::new(socket.into()))
+    pub(crate) fn pid(&self) -> u32 {
+        self.child.id()
+    }
+
+    pub(crate) fn folder(&self) -> &Path {
+        self.folder.path()
+    }
+
+    pub(crate) fn connect(&self) -> Connection {
+        Connection::open(self.address())
+    }
+
+    /// Connects a client from this IP address.
+    pub(crate) fn connect_from(&self, ip: &str) -> Connection {
+        Connection::open_from(ip.parse().unwrap(), self.address())
+    }
+
+    /// [`Connection::stat`] on a new connection.
+    #[track_caller]
+    pub(crate) fn stat(&self, command: &str, name: &str) -> String {
+        self.connect().stat(command, name)
+    }
+
+    /// [`Connection::count`] on a new connection.
+    #[track_caller]
+    pub(crate) fn count(&self, command: &str, name: &str) -> usize {
+        self.connect().count(command, name)
     }
 
     /// The peak resident memory in kilobytes.
     pub(crate) fn peak_kb(&self) -> u64 {
-        let status = fs::read_to_string(format!("/proc/{}/status", self.child.id())).unwrap();
+        let status = fs::read_to_string(format!("/proc/{}/status", self.pid())).unwrap();
         let line = status.lines().find(|line| line.starts_with("VmHWM:")).unwrap();
         line.split_whitespace().nth(1).unwrap().parse().unwrap()
     }
 
     pub(crate) fn signal(&self, name: &str) {
-        assert!(send_signal(name, self.child.id()), "cannot send SIG{name}");
+        assert!(send_signal(name, self.pid()), "cannot send SIG{name}");
     }
 
     /// Stalls the node until it gets `CONT`, and waits until all its threads have stopped.
     pub(crate) fn stall(&self) {
         self.signal("STOP");
-        let threads = format!("/proc/{}/task", self.child.id());
+        let threads = format!("/proc/{}/task", self.pid());
         wait_until("all its threads have stopped", || {
             let mut stats =
-                fs::read_dir(&threads).unwrap().map(|it| it.unwrap().path().join("stat"));
+                fs::read_dir(&threads).unwrap().map(|thread| thread.unwrap().path().join("stat"));
             stats.all(|file| fs::read_to_string(file).is_ok_and(|stat| stat.contains(") T ")))
         });
     }
 
     /// Waits for the end of the node, and returns its exit status and log.
     pub(crate) fn end(mut self) -> (ExitStatus, String) {
-        let started = Instant::now();
-        loop {
-            if let Some(status) = self.child.try_wait().unwrap() {
-                return (status, self.stderr());
-            }
-            assert!(started.elapsed() < PATIENCE, "the node did not exit");
-            thread::sleep(POLL_INTERVAL);
-        }
+        wait_until("the node exits", || self.has_exited());
+        (self.child.wait().unwrap(), self.stderr())
+    }
+
+    fn has_exited(&mut self) -> bool {
+        self.child.try_wait().unwrap().is_some()
     }
 
     /// The log so far.
     pub(crate) fn stderr(&self) -> String {
-        fs::read_to_string(&self.stderr_file).unwrap()
+        fs::read_to_string(&self.log_file).unwrap()
     }
 
     /// Waits until the log contains this text, and returns the log so far.
@@ -243,57 +171,161 @@ impl Drop for Node {
     }
 }
 
-/// A client of the node.
-pub(crate) struct Client(pub(crate) BufReader<TcpStream>);
+/// How to start a node. One builder can start any number of them, for example to restart a node.
+/// As on the command line, the last value of an option wins.
+#[derive(Clone, Debug)]
+#[must_use]
+pub(crate) struct NodeBuilder {
+    program: PathBuf,
+    network_namespace: Option<String>,
+    port: Option<u16>,
+    args: Vec<String>,
+    variables: Vec<(String, OsString)>,
+    /// This and the log file are in the node's folder, unless their paths are absolute.
+    ready_file: PathBuf,
+    log_file: PathBuf,
+    is_stderr_blocked: bool,
+}
 
-impl Client {
+impl NodeBuilder {
+    /// Starts a node, and waits until it serves.
     #[track_caller]
-    pub(crate) fn ask(&mut self, request: &str, reply: &str) {
-        self.0.get_mut().write_all(request.as_bytes()).unwrap();
-        let mut bytes = vec![0; reply.len()];
-        self.0.read_exact(&mut bytes).unwrap();
-        assert_eq!(String::from_utf8_lossy(&bytes), reply);
+    pub(crate) fn start(&self) -> Node {
+        let mut node = self.spawn();
+        node.become_ready();
+        node
     }
 
-    /// Sends a request and returns all lines up to `END`.
-    pub(crate) fn lines(&mut self, request: &str) -> Vec<String> {
-        self.0.get_mut().write_all(request.as_bytes()).unwrap();
-        let lines = self.0.by_ref().lines().map(Result::unwrap);
-        lines.take_while(|line| line != "END").collect()
+    /// Starts a node without waiting: it may never serve.
+    pub(crate) fn spawn(&self) -> Node {
+        let folder = Folder::new();
+        let ready_file = folder.join(&self.ready_file);
+        let log_file = folder.join(&self.log_file);
+        let log = File::create(&log_file).unwrap();
+        let stderr = if self.is_stderr_blocked { Stdio::piped() } else { log.into() };
+        let mut command = self.command();
+        command.arg("--ready-file").arg(&ready_file).current_dir(folder.path());
+        let child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(stderr).spawn();
+        Node { child: child.unwrap(), ready: Value::Null, ready_file, log_file, folder }
     }
 
-    pub(crate) fn rest(mut self) -> String {
-        let mut text = String::new();
-        self.0.read_to_string(&mut text).unwrap();
-        text
+    pub(crate) fn profile(self, name: &str) -> Self {
+        self.option("--profile", name)
     }
-}
 
-/// A free port outside the ephemeral range. An ephemeral port could be taken by an outgoing
-/// connection while the node is away, and a client that calls it there could even connect to
-/// itself.
-pub(crate) fn stable_port() -> u16 {
-    // Ports of one process differ, and each process starts at a random place.
-    static FIRST: LazyLock<u64> = LazyLock::new(|| RandomState::new().build_hasher().finish());
-    static TRIED: AtomicU64 = AtomicU64::new(0);
-    let ephemeral_range = fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range").unwrap();
-    let end: u64 = ephemeral_range.split_whitespace().next().unwrap().parse().unwrap();
-    let count = end.saturating_sub(PORTS_FROM).max(PORTS_MIN);
-    let port = || FIRST.wrapping_add(TRIED.fetch_add(1, Ordering::Relaxed)) % count + PORTS_FROM;
-    let mut ports = std::iter::repeat_with(|| port() as u16);
-    ports.find(|&port| TcpListener::bind(("127.0.0.1", port)).is_ok()).unwrap()
-}
+    pub(crate) fn threads(self, count: usize) -> Self {
+        self.option("-t", count)
+    }
 
-pub(crate) fn path(name: &str) -> PathBuf {
-    PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(format!("serve-{name}"))
-}
+    pub(crate) fn memory_mb(self, limit: u64) -> Self {
+        self.option("-m", limit)
+    }
 
-/// A file with the secret of a cluster. All tests use one seed, so that keys have the same owners
-/// on all machines.
-pub(crate) fn secret_file(name: &str) -> PathBuf {
-    let file = path(&format!("{name}-secret"));
-    fs::write(&file, "seed = correct horse battery staple\nsecret = the secret of all tests\n")
-        .unwrap();
-    fs::set_permissions(&file, Permissions::from_mode(0o600)).unwrap();
-    file
+    pub(crate) fn copies(self, count: usize) -> Self {
+        self.option("--copies", count)
+    }
+
+    pub(crate) fn grace(self, period: &str) -> Self {
+        self.option("--grace", period)
+    }
+
+    pub(crate) fn secret_file(self, file: impl AsRef<Path>) -> Self {
+        self.option("--secret-file", file.as_ref().display())
+    }
+
+    pub(crate) fn auth_file(self, file: impl AsRef<Path>) -> Self {
+        self.option("-Y", file.as_ref().display())
+    }
+
+    pub(crate) fn config_file(self, file: impl AsRef<Path>) -> Self {
+        self.option("--config", file.as_ref().display())
+    }
+
+    pub(crate) fn warm_file(self, file: impl AsRef<Path>) -> Self {
+        self.option("--warm-file", file.as_ref().display())
+    }
+
+    pub(crate) fn id(self, name: &str) -> Self {
+        self.option("--node-id", name)
+    }
+
+    pub(crate) fn peer_listen(self, address: impl Display) -> Self {
+        self.option("--peer-listen", address)
+    }
+
+    pub(crate) fn join(self, peer: impl Display) -> Self {
+        self.option("--join", peer)
+    }
+
+    /// Opens no port for other nodes.
+    pub(crate) fn standalone(self) -> Self {
+        self.option("--peer-listen", "off")
+    }
+
+    pub(crate) fn port(self, port: u16) -> Self {
+        Self { port: Some(port), ..self }
+    }
+
+    /// Leaves the choice of the port to the program.
+    pub(crate) fn default_port(self) -> Self {
+        Self { port: None, ..self }
+    }
+
+    /// Adds any other flags, separated by spaces.
+    pub(crate) fn flags(self, line: &str) -> Self {
+        self.args(line.split_whitespace())
+    }
+
+    /// Adds arguments exactly as they are.
+    pub(crate) fn args(mut self, args: impl IntoIterator<Item: Display>) -> Self {
+        self.args.extend(args.into_iter().map(|arg| arg.to_string()));
+        self
+    }
+
+    pub(crate) fn env(mut self, name: &str, value: impl Into<OsString>) -> Self {
+        self.variables.push((name.to_owned(), value.into()));
+        self
+    }
+
+    /// Runs another build of the program.
+    pub(crate) fn program(self, program: &Path) -> Self {
+        Self { program: std::path::absolute(program).unwrap(), ..self }
+    }
+
+    pub(crate) fn network_namespace(self, name: String) -> Self {
+        Self { network_namespace: Some(name), ..self }
+    }
+
+    pub(crate) fn ready_file(self, file: &Path) -> Self {
+        Self { ready_file: file.to_owned(), ..self }
+    }
+
+    pub(crate) fn log_file(self, file: &Path) -> Self {
+        Self { log_file: file.to_owned(), ..self }
+    }
+
+    /// Sends the log into a pipe that nobody reads.
+    pub(crate) fn blocked_stderr(self) -> Self {
+        Self { is_stderr_blocked: true, ..self }
+    }
+
+    fn option(self, flag: &str, value: impl Display) -> Self {
+        self.args([flag]).args([value])
+    }
+
+    fn command(&self) -> Command {
+        let mut command = match &self.network_namespace {
+            Some(name) => {
+                let mut ip = Command::new("ip");
+                ip.args(["netns", "exec", name]).arg(&self.program);
+                ip
+            }
+            None => Command::new(&self.program),
+        };
+        if let Some(port) = self.port {
+            command.args(["-p", &port.to_string()]);
+        }
+        command.args(&self.args).envs(self.variables.iter().cloned());
+        command
+    }
 }

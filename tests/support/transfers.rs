@@ -42,9 +42,3 @@ pub(crate) fn peer_stat(node: &Node, name: &str, what: &str) -> Option<String> {
     let start = format!("STAT {id}:{what} ");
     lines.iter().find_map(|line| line.strip_prefix(&start)).map(ToOwned::to_owned)
 }
-
-pub(crate) fn count(node: &Node, group: &str, what: &str) -> usize {
-    let start = format!("STAT {what} ");
-    let lines = node.connect().lines(&format!("{group}\r\n"));
-    lines.iter().find_map(|line| line.strip_prefix(&start)).unwrap().parse().unwrap()
-}

@@ -1,22 +1,23 @@
 //! The admin port, as curl and other machines reach it.
 
 use crate::support::certificates::self_signed;
+use crate::support::folder::Folder;
 use crate::support::http::{address, ask, bearer, raw, token_of_file, token_of_name};
-use crate::support::node::{Node, assert_prints, secret_file};
+use crate::support::node::Node;
+use crate::support::program::{assert_prints, program_path};
 use crate::tools::require;
 use serde_json::Value;
 use std::net::{SocketAddr, UdpSocket};
-use std::path::Path;
 use std::process::Command;
 use std::{env, fs};
 
 /// Runs the command from the docs with this machine's program, file and port.
 #[test]
-#[ignore = "needs curl"]
 fn a_node_is_drained_as_the_docs_say_with_curl() {
     require("curl");
-    let file = secret_file("admin-curl");
-    let node = Node::start("admin-curl", &format!("--secret-file {}", file.display()));
+    let folder = Folder::new();
+    let file = folder.secret_file();
+    let node = Node::builder().secret_file(&file).start();
     let page = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/operations.md");
     let page = fs::read_to_string(page).unwrap();
     let mut lines =
@@ -27,7 +28,7 @@ fn a_node_is_drained_as_the_docs_say_with_curl() {
     }
     let line = line.replace("/etc/ringcached/secret", file.to_str().unwrap());
     let line = line.replace("127.0.0.1:12211", &address(&node).to_string());
-    let programs = Path::new(env!("CARGO_BIN_EXE_ringcached")).parent().unwrap();
+    let programs = program_path().with_file_name("");
     let paths = format!("{}:{}", programs.display(), env::var("PATH").unwrap());
     let output = Command::new("sh").arg("-c").arg(&line).env("PATH", paths).output().unwrap();
     let text = |bytes| String::from_utf8(bytes).unwrap();
@@ -35,7 +36,7 @@ fn a_node_is_drained_as_the_docs_say_with_curl() {
     let log = text(output.stderr);
     assert!(output.status.success(), "{line}: {log}");
     let answer: Value = serde_json::from_str(&answer).unwrap();
-    assert_eq!(answer["node_id"], node.ready["node_id"]);
+    assert_eq!(answer["node_id"], node.ready()["node_id"]);
     let (status, log) = node.end();
     assert_eq!(status.code(), Some(0), "{log}");
     assert!(log.contains("drain requested by an operator at 127.0.0.1"), "{log}");
@@ -50,12 +51,11 @@ fn own_address() -> Option<SocketAddr> {
 
 /// Probes of an orchestrator, load balancers and Prometheus come from other machines and have no token.
 #[test]
-#[ignore = "needs a non-loopback address"]
 fn remote_requests_need_the_token_except_for_probes() {
+    let folder = Folder::new();
     let own = own_address().expect("this test needs a non-loopback address and a default route");
-    let file = secret_file("admin-secret");
-    let flags = format!("--admin-listen 0.0.0.0:0 --secret-file {}", file.display());
-    let node = Node::start("admin-elsewhere", &flags);
+    let file = folder.secret_file();
+    let node = Node::builder().secret_file(&file).flags("--admin-listen 0.0.0.0:0").start();
     let port = address(&node).port();
     let token = bearer(&token_of_file(&file));
     let outside = SocketAddr::new(own.ip(), port);
@@ -81,15 +81,14 @@ fn remote_requests_need_the_token_except_for_probes() {
 }
 
 #[test]
-#[ignore = "needs a non-loopback address"]
 fn with_a_certificate_other_machines_get_only_probes_by_plain_http() {
+    let folder = Folder::new();
     let own = own_address().expect("this test needs a non-loopback address and a default route");
-    let file = secret_file("admin-remote-https");
-    let (cert, key) = self_signed("admin-remote-https", &own.ip().to_string());
+    let file = folder.secret_file();
+    let (cert, key) = self_signed(&folder, "node", &own.ip().to_string());
     let secret = format!("--secret-file {}", file.display());
     let tls = format!("--admin-tls-cert {cert} --admin-tls-key {key}");
-    let node =
-        Node::start("admin-remote-https", &format!("--admin-listen 0.0.0.0:0 {secret} {tls}"));
+    let node = Node::builder().flags(&format!("--admin-listen 0.0.0.0:0 {secret} {tls}")).start();
     let outside = SocketAddr::new(own.ip(), address(&node).port());
     assert_eq!(ask(outside, "GET", "/readyz", "").status, 200);
     for path in ["/", "/v1/cluster"] {

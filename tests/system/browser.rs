@@ -1,9 +1,10 @@
 //! Drives a real browser through `console/check.mjs`.
 
 use crate::support::http::address;
-use crate::support::node::{Node, path};
+use crate::support::node::Node;
 use crate::tools::{missing, require};
 use std::io::{BufRead, BufReader, Write};
+use std::path::Path;
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 
 /// The script that drives the browser.
@@ -44,7 +45,8 @@ impl Browser {
 
     #[track_caller]
     pub(crate) fn take_picture(&mut self, name: &str, scheme: &str, width: u32) {
-        let picture = path(&format!("console-{name}.png"));
+        // Pictures are for people to look at, so they outlive the test.
+        let picture = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("console-{name}.png"));
         self.expect(&format!("screenshot {} {scheme} {width}", picture.display()));
     }
 }

@@ -6,7 +6,6 @@ use ringcached_client::{Client, ClientError};
 use std::time::Duration;
 
 #[test]
-#[ignore = "needs memcached"]
 fn the_client_shards_keys_over_memcached_servers() {
     let one = Memcached::start();
     let other = Memcached::start();

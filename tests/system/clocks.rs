@@ -1,11 +1,13 @@
 //! Nodes on machines whose clocks are wrong, and change while the nodes run. Debian's `faketime`
 //! gives each process its own clock.
 
-use crate::support::cluster::{listed, wait_until_all_serve};
-use crate::support::node::{Node, path, program, stable_port, wait_until};
+use crate::support::cluster::{Cluster, listed, wait_until_all_serve};
+use crate::support::folder::Folder;
+use crate::support::node::Node;
+use crate::support::wait::wait_until;
 use crate::tools::missing;
-use std::fs::{self, File};
-use std::path::{Path, PathBuf};
+use std::fs;
+use std::path::PathBuf;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 const KEYS: usize = 60;
@@ -16,37 +18,32 @@ fn library() -> PathBuf {
     libraries.find(|library| library.exists()).unwrap_or_else(|| missing("faketime"))
 }
 
-/// Writes the clock file of a node: its clock is ahead by this many seconds.
-fn set_clock(file: &Path, seconds: i64) {
-    let draft = file.with_extension("draft");
-    fs::write(&draft, format!("{seconds:+}")).unwrap();
-    fs::rename(draft, file).unwrap();
-}
+/// The wall clock of one machine.
+struct Clock(Folder);
 
-/// Starts a node that uses the clock in its clock file.
-fn start(library: &Path, number: usize, join: &str) -> Node {
-    let name = format!("cluster-clocks-{number}");
-    let flags = format!(
-        "-p {} -t 2 --peer-listen 127.0.0.1:0 --node-id {name} --profile local {join}",
-        stable_port()
-    );
-    let stderr = path(&format!("{name}.stderr"));
-    let mut command = program(&flags);
-    command
-        .env("LD_PRELOAD", library)
-        .env("FAKETIME_TIMESTAMP_FILE", clock(number))
-        .envs([("FAKETIME_NO_CACHE", "1"), ("FAKETIME_DONT_FAKE_MONOTONIC", "1")])
-        .env("FAKETIME_DISABLE_SHM", "1")
-        .stderr(File::create(&stderr).unwrap());
-    Node::spawn(command, path(&format!("{name}.ready")), stderr)
-}
+impl Clock {
+    fn ahead_by(seconds: i64) -> Self {
+        let clock = Self(Folder::new());
+        clock.set_ahead_by(seconds);
+        clock
+    }
 
-fn clock(number: usize) -> PathBuf {
-    path(&format!("cluster-clocks-{number}.clock"))
-}
+    fn set_ahead_by(&self, seconds: i64) {
+        let draft = self.0.write("draft", format!("{seconds:+}"));
+        fs::rename(draft, self.0.join("offset")).unwrap();
+    }
 
-fn join(node: &Node) -> String {
-    format!("--join {}", node.ready["peer"].as_str().unwrap())
+    /// Starts a node of the cluster that uses this clock.
+    fn start_node(&self, cluster: &mut Cluster, number: usize) {
+        let node = cluster
+            .node_builder(number)
+            .env("LD_PRELOAD", library())
+            .env("FAKETIME_TIMESTAMP_FILE", self.0.join("offset"))
+            .env("FAKETIME_NO_CACHE", "1")
+            .env("FAKETIME_DONT_FAKE_MONOTONIC", "1")
+            .env("FAKETIME_DISABLE_SHM", "1");
+        cluster.push(node.start());
+    }
 }
 
 /// Writes each key through one node and reads it through another.
@@ -68,52 +65,44 @@ fn read(nodes: &[Node], value: usize) {
 }
 
 #[test]
-#[ignore = "needs faketime"]
 fn clock_skew_loses_no_write_and_no_item() {
-    let library = library();
-    for (number, seconds) in [0, 3600, -70].into_iter().enumerate() {
-        set_clock(&clock(number), seconds);
+    let clocks = [0, 3600, -70].map(Clock::ahead_by);
+    let mut cluster = Cluster::builder().profile("local").start();
+    for (number, clock) in clocks.iter().enumerate() {
+        clock.start_node(&mut cluster, number);
     }
-    let mut nodes = vec![start(&library, 0, "")];
-    let first = join(&nodes[0]);
-    nodes.extend([1, 2].map(|number| start(&library, number, &first)));
-    wait_until_all_serve(&nodes);
-    write_and_read(&nodes, 1);
+    wait_until_all_serve(&cluster);
+    write_and_read(&cluster, 1);
     for (value, seconds) in [(2, 7200), (3, -3600), (4, 15)] {
-        (0..3).for_each(|number| set_clock(&clock(number), seconds));
-        read(&nodes, value - 1);
-        write_and_read(&nodes, value);
+        for clock in &clocks {
+            clock.set_ahead_by(seconds);
+        }
+        read(&cluster, value - 1);
+        write_and_read(&cluster, value);
     }
-    (0..3).for_each(|number| set_clock(&clock(number), -7200));
-    for _ in 0..3 {
+    for clock in &clocks {
+        clock.set_ahead_by(-7200);
+    }
+    for (number, clock) in clocks.iter().enumerate() {
         // The oldest node restarts, with a clock more than an hour before its first start.
-        nodes.remove(0).stop_by("INT");
-        wait_until("it has left", || nodes.iter().all(|node| listed(node) == 2));
-        let number =
-            (0..3).find(|number| !nodes.iter().any(|node| has_number(node, *number))).unwrap();
-        let restarted = start(&library, number, &join(&nodes[0]));
-        nodes.push(restarted);
-        wait_until_all_serve(&nodes);
-        read(&nodes, 4);
+        cluster.remove(0).stop_by("INT");
+        wait_until("it has left", || cluster.iter().all(|node| listed(node) == 2));
+        clock.start_node(&mut cluster, number);
+        wait_until_all_serve(&cluster);
+        read(&cluster, 4);
     }
-    write_and_read(&nodes, 5);
-}
-
-fn has_number(node: &Node, number: usize) -> bool {
-    node.ready_file == path(&format!("cluster-clocks-{number}.ready"))
+    write_and_read(&cluster, 5);
 }
 
 /// A machine without a battery for its clock begins in 1970.
 #[test]
-#[ignore = "needs faketime"]
 fn a_node_whose_clock_was_never_set_joins() {
-    let library = library();
     let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs();
-    set_clock(&clock(3), 0);
-    set_clock(&clock(4), 60 - since_1970 as i64);
-    let first = start(&library, 3, "");
-    let join = join(&first);
-    let nodes = [first, start(&library, 4, &join)];
-    wait_until_all_serve(&nodes);
-    write_and_read(&nodes, 1);
+    let clocks = [0, 60 - since_1970 as i64].map(Clock::ahead_by);
+    let mut cluster = Cluster::builder().profile("local").start();
+    for (number, clock) in clocks.iter().enumerate() {
+        clock.start_node(&mut cluster, number);
+    }
+    wait_until_all_serve(&cluster);
+    write_and_read(&cluster, 1);
 }

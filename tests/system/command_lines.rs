@@ -1,10 +1,11 @@
 //! Starts memcached and ringcached with the same odd command lines, and compares their settings.
 
-use crate::support::node::{PATIENCE, path, wait_until};
+use crate::support::connection::Connection;
+use crate::support::folder::Folder;
+use crate::support::program::program_path;
+use crate::support::wait::wait_until;
 use crate::tools::require;
 use std::fs;
-use std::io::{BufRead, BufReader, Write};
-use std::net::TcpStream;
 use std::process::{Command, Stdio};
 
 /// Arguments are separated by `|`, because some contain spaces.
@@ -46,20 +47,19 @@ const COMPARED: [&str; 16] = [
 ];
 
 #[test]
-#[ignore = "needs memcached"]
 fn command_lines_mean_the_same_as_in_memcached() {
     require("memcached");
     for line in ACCEPTED.into_iter().chain(REFUSED) {
         let expected = settings("memcached", line);
         assert_eq!(expected.is_some(), ACCEPTED.contains(&line), "{line}");
-        assert_eq!(settings(env!("CARGO_BIN_EXE_ringcached"), line), expected, "{line}");
+        assert_eq!(settings(program_path().to_str().unwrap(), line), expected, "{line}");
     }
 }
 
 /// The settings of a server with this command line, or `None` if it doesn't start.
 fn settings(program: &str, line: &str) -> Option<Vec<String>> {
-    let port_file = path("command-lines.ports");
-    let _ = fs::remove_file(&port_file);
+    let folder = Folder::new();
+    let port_file = folder.join("ports");
     let mut command = Command::new(program);
     command.args(["-l", "127.0.0.1", "-p", "-1", "-u", "root"]).args(line.split('|'));
     command.env("MEMCACHED_PORT_FILENAME", &port_file).stdout(Stdio::null()).stderr(Stdio::null());
@@ -73,12 +73,9 @@ fn settings(program: &str, line: &str) -> Option<Vec<String>> {
 
 fn ask_for_settings(ports: &str) -> Vec<String> {
     let port: u16 = ports.trim().strip_prefix("TCP INET: ").unwrap().parse().unwrap();
-    let mut stream = TcpStream::connect(("127.0.0.1", port)).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
-    stream.write_all(b"stats settings\r\n").unwrap();
-    let lines = BufReader::new(stream).lines().map(Result::unwrap).take_while(|it| it != "END");
+    let lines = Connection::open(([127, 0, 0, 1], port).into()).lines("stats settings\r\n");
     let is_compared = |line: &String| COMPARED.contains(&line.split(' ').nth(1).unwrap());
-    let mut settings: Vec<String> = lines.filter(is_compared).collect();
+    let mut settings: Vec<String> = lines.into_iter().filter(is_compared).collect();
     settings.sort();
     assert_eq!(settings.len(), COMPARED.len(), "{settings:?}");
     settings

@@ -1,8 +1,8 @@
 //! Follows each guide from top to bottom, with its commands exactly as they are printed.
 
 use crate::support::guides::Guide;
+use crate::support::program::program_path;
 use crate::tools::{require, require_root};
-use std::path::Path;
 use std::process::Command;
 use std::thread;
 
@@ -13,7 +13,6 @@ const SANDBOX: &str = include_str!("guides.sh");
 const TIME_MAX: &str = "300s";
 
 #[test]
-#[ignore = "needs root, ip, curl, nc and openssl"]
 fn every_guide_works_as_written() {
     let guides = Guide::all();
     let failures: Vec<String> = thread::scope(|scope| {
@@ -24,7 +23,6 @@ fn every_guide_works_as_written() {
 }
 
 #[test]
-#[ignore = "needs root, ip, curl, nc and openssl"]
 fn a_guide_with_a_broken_command_fails() {
     let broken = [
         "ringcached --no-such-option",
@@ -48,7 +46,7 @@ fn follow(guide: &Guide) -> Result<(), String> {
         .args(["--signal=KILL", TIME_MAX])
         .args(["unshare", "--net", "--pid", "--mount-proc", "--kill-child"])
         .args(["bash", "-c", &script, &guide.name])
-        .arg(Path::new(env!("CARGO_BIN_EXE_ringcached")).parent().unwrap())
+        .arg(program_path().parent().unwrap())
         .output()
         .unwrap();
     if output.status.success() {

@@ -1,3 +1,4 @@
+# shellcheck shell=bash
 # The sandbox for a guide: four machines, 10.0.0.1 to 10.0.0.4, that share a file system.
 #
 # guides.rs appends the guide's commands and runs the result in new network, mount and PID

@@ -3,28 +3,28 @@
 
 use crate::browser::Browser;
 use crate::prometheus::Prometheus;
-use crate::support::cluster::{nodes, start_another};
+use crate::support::cluster::Cluster;
+use crate::support::folder::Folder;
 use crate::support::incident::{NAMED_WITHIN, Repeating, output_of, problems, wait_for_status};
-use crate::support::node::{Node, path, program, secret_file, stable_port, wait_until};
-use std::fs;
-use std::os::unix::fs::PermissionsExt;
+use crate::support::program::program;
+use crate::support::reservation::Ports;
+use crate::support::wait::wait_until;
 use std::time::Instant;
 
 /// A cluster with everything that an engineer on call looks at.
 struct OnCall {
     browser: Browser,
     prometheus: Prometheus,
-    nodes: Vec<Node>,
+    cluster: Cluster,
 }
 
 impl OnCall {
-    fn start(name: &str, count: usize, flags: &str) -> Self {
-        let nodes = nodes(name, count, flags);
-        let mut browser = Browser::open(&nodes[0]);
-        let prometheus = Prometheus::start(name, &nodes);
+    fn watch(cluster: Cluster) -> Self {
+        let mut browser = Browser::open(&cluster[0]);
+        let prometheus = Prometheus::start(&cluster);
         browser.expect("expect-verdict HEALTHY");
-        assert_eq!(problems(&wait_for_status(&nodes[0], "HEALTHY", "")), [""; 0]);
-        Self { browser, prometheus, nodes }
+        assert_eq!(problems(&wait_for_status(&cluster[0], "HEALTHY", "")), [""; 0]);
+        Self { browser, prometheus, cluster }
     }
 
     /// Expects the terminal and the console to name an incident that has just begun, the console
@@ -32,7 +32,7 @@ impl OnCall {
     #[track_caller]
     fn expect_named(&mut self, incident: &str, verdict: &str, cause: &str) -> String {
         let began = Instant::now();
-        let status = wait_for_status(&self.nodes[0], verdict, cause);
+        let status = wait_for_status(&self.cluster[0], verdict, cause);
         self.browser.expect(&format!("expect-in-sight {cause}"));
         self.browser.expect(&format!("expect-verdict {verdict}"));
         assert!(began.elapsed() < NAMED_WITHIN, "{incident} took {:?}", began.elapsed());
@@ -42,9 +42,8 @@ impl OnCall {
 }
 
 #[test]
-#[ignore = "needs prometheus, chromium, node and playwright-core"]
 fn full_memory_and_a_dead_node_are_reported() {
-    let mut on_call = OnCall::start("incident-memory", 3, "-m 16 --grace 10s");
+    let mut on_call = OnCall::watch(Cluster::builder().nodes(3).memory_mb(16).grace("10s").start());
     let value = "x".repeat(10_000);
     // Each batch writes 2 MB, and reads the keys that were written 40 MB earlier.
     let request = |key: usize| {
@@ -52,80 +51,72 @@ fn full_memory_and_a_dead_node_are_reported() {
         format!("ms key-{key} {} q\r\n{value}\r\nmg key-{earlier}\r\n", value.len())
     };
     let batch = |number: usize| (200 * number..200 * (number + 1)).map(request).collect();
-    let load = Repeating::requests(&on_call.nodes[0], (0..30).map(batch).collect());
+    let load = Repeating::requests(&on_call.cluster[0], (0..30).map(batch).collect());
     on_call.expect_named("memory", "HEALTHY", "memory is full");
     on_call.prometheus.wait_for_alert("RingcachedMemoryFull");
     drop(load);
 
-    drop(on_call.nodes.pop());
-    let dead = "cluster-incident-memory-2";
+    drop(on_call.cluster.pop());
+    let dead = "node-2";
     on_call.expect_named("dead-node", "DEGRADED", &format!("{dead} is down"));
     on_call.prometheus.wait_for_alert("RingcachedNodeDown");
     let removed = format!("{dead} is down, and has been for");
     wait_until("its keys have new owners", || {
-        output_of("status", &on_call.nodes[0]).contains(&removed)
+        output_of("status", &on_call.cluster[0]).contains(&removed)
     });
     on_call.expect_named("removed-node", "DEGRADED", &removed);
     on_call.prometheus.wait_for_alert("RingcachedMemberMissing");
 }
 
 #[test]
-#[ignore = "needs prometheus, chromium, node and playwright-core"]
 fn a_flush_and_a_hot_key_are_reported() {
-    let mut on_call = OnCall::start("incident-flush", 3, "");
-    on_call.nodes[1].connect().ask("flush_all\r\n", "OK\r\n");
+    let mut on_call = OnCall::watch(Cluster::builder().nodes(3).start());
+    on_call.cluster[1].connect().ask("flush_all\r\n", "OK\r\n");
     on_call.expect_named("flush", "HEALTHY", "flush_all by 127.0.0.1:");
     on_call.prometheus.wait_for_alert("RingcachedFlushed");
 
-    let load = Repeating::requests(&on_call.nodes[1], vec!["mg celebrity\r\n".repeat(300)]);
+    let load = Repeating::requests(&on_call.cluster[1], vec!["mg celebrity\r\n".repeat(300)]);
     on_call.expect_named("hot-key", "HEALTHY", "the key celebrity gets");
     on_call.prometheus.wait_for_alert("RingcachedHotKey");
     drop(load);
     let ended = Instant::now();
-    wait_until("the key has cooled down", || output_of("hotkeys", &on_call.nodes[0]).is_empty());
+    wait_until("the key has cooled down", || output_of("hotkeys", &on_call.cluster[0]).is_empty());
     assert!(ended.elapsed() < NAMED_WITHIN, "{:?}", ended.elapsed());
 }
 
 #[test]
-#[ignore = "needs prometheus, chromium, node and playwright-core"]
 fn a_node_that_is_frozen_half_of_the_time_is_reported() {
-    let mut on_call = OnCall::start("incident-slow", 4, "");
-    let slow = "cluster-incident-slow-3";
+    let mut on_call = OnCall::watch(Cluster::builder().nodes(4).start());
+    let slow = "node-3";
     let requests = (0..50).map(|key| format!("ms key-{key} 1\r\nx\r\nmg key-{key}0\r\n"));
-    let _load = Repeating::requests(&on_call.nodes[1], requests.collect());
-    let _freezes = Repeating::freezes(&on_call.nodes[3]);
+    let _load = Repeating::requests(&on_call.cluster[1], requests.collect());
+    let _freezes = Repeating::freezes(&on_call.cluster[3]);
     let status = on_call.expect_named("slow-node", "DEGRADED", &format!("{slow} is slow"));
     assert!(problems(&status).iter().all(|problem| problem.contains(slow)), "{status}");
     on_call.prometheus.wait_for_alert("RingcachedNodeStalled");
 }
 
 #[test]
-#[ignore = "needs prometheus, chromium, node and playwright-core"]
 fn a_node_that_stays_frozen_is_reported_before_it_counts_as_down() {
     // With this profile, gossip takes over six seconds to declare a node down.
-    let mut on_call = OnCall::start("incident-frozen", 3, "--profile wan");
+    let mut on_call = OnCall::watch(Cluster::builder().nodes(3).profile("wan").start());
     let reads = (0..200).map(|key| format!("mg {key}\r\n")).collect::<Vec<_>>().concat();
-    let _load = Repeating::requests(&on_call.nodes[1], vec![reads]);
-    on_call.nodes[2].stall();
-    on_call.expect_named("frozen-node", "DEGRADED", "cluster-incident-frozen-2 is not responding");
+    let _load = Repeating::requests(&on_call.cluster[1], vec![reads]);
+    on_call.cluster[2].stall();
+    on_call.expect_named("frozen-node", "DEGRADED", "node-2 is not responding");
     on_call.prometheus.wait_for_alert("RingcachedPeerSlow");
 }
 
 #[test]
-#[ignore = "needs prometheus, chromium, node and playwright-core"]
 fn a_wrong_secret_is_reported_on_both_sides() {
-    let right = format!("--secret-file {}", secret_file("incident-secret").display());
-    let mut on_call = OnCall::start("incident-secret", 2, &right);
-    let wrong = path("incident-wrong-secret");
-    fs::write(&wrong, "wrong horse, wrong battery\n").unwrap();
-    fs::set_permissions(&wrong, fs::Permissions::from_mode(0o600)).unwrap();
-    let admin = stable_port();
-    let stranger = format!(
-        "-p 0 --peer-listen 127.0.0.1:0 --admin-listen 127.0.0.1:{admin} --join {} --secret-file {}",
-        on_call.nodes[0].ready["peer"].as_str().unwrap(),
-        wrong.display()
-    );
-    let _stranger = Node::begin_as("incident-stranger", &stranger);
+    let folder = Folder::new();
+    let mut on_call =
+        OnCall::watch(Cluster::builder().nodes(2).secret_file(folder.secret_file()).start());
+    let wrong = folder.write("wrong-secret", "wrong horse, wrong battery\n");
+    let ports = Ports::reserve();
+    let admin = ports.nth(0);
+    let stranger = on_call.cluster.node_builder(3).secret_file(&wrong);
+    let _stranger = stranger.flags(&format!("--admin-listen 127.0.0.1:{admin}")).spawn();
     on_call.expect_named("secret", "HEALTHY", "keeps rejecting a node at 127.0.0.1");
     let status = program(&format!("status --admin 127.0.0.1:{admin}")).output().unwrap();
     let stdout = String::from_utf8(status.stdout).unwrap();
@@ -136,6 +127,6 @@ fn a_wrong_secret_is_reported_on_both_sides() {
     on_call.browser.expect("expect-in-sight cannot join");
     on_call.browser.take_picture("incident-secret-stranger", "LIGHT", 1440);
     // The cluster takes a node with the right secret.
-    let _friend = start_another(&on_call.nodes, "incident-secret", 2, &right);
-    wait_for_status(&on_call.nodes[0], "HEALTHY", "3 members");
+    on_call.cluster.start_node(2);
+    wait_for_status(&on_call.cluster[0], "HEALTHY", "3 members");
 }

@@ -16,18 +16,16 @@ fn packages(selection: &str) -> BTreeSet<String> {
 }
 
 #[test]
-#[ignore = "runs cargo"]
 fn the_ring_needs_at_most_five_packages() {
     let packages = packages("-p ringcached-ring");
     assert!(packages.contains("xxhash-rust") && packages.len() <= 5, "{packages:?}");
 }
 
 #[test]
-#[ignore = "runs cargo"]
 fn each_part_builds_only_what_it_needs() {
     let parts: [(&str, &[&str]); 3] = [
         ("-p ringcached-client", &["quinn", "foca", "axum"]),
-        ("-p ringcached --no-default-features", &["axum", "clap", "ratatui"]),
+        ("-p ringcached --no-default-features", &["axum", "clap", "crossterm"]),
         ("-p ringcached", &["ringcached-bench", "md-5", "utoipa", "criterion"]),
     ];
     for (selection, unwanted) in parts {
@@ -44,10 +42,9 @@ fn each_part_builds_only_what_it_needs() {
 /// Cargo can do that too, but it treats the other libraries as published. It then keeps their sources
 /// until the version changes, and builds today's client against yesterday's ring.
 #[test]
-#[ignore = "runs cargo"]
 fn the_libraries_can_be_packaged() {
     cargo(
-        "package --locked --allow-dirty --no-verify --workspace --exclude ringcached-benches --exclude ringcached-simulation",
+        "package --locked --allow-dirty --no-verify --workspace --exclude ringcached-benches --exclude ringcached-history --exclude ringcached-simulation",
     );
     let workspace = Path::new(env!("CARGO_TARGET_TMPDIR")).join("packaged");
     let _ = fs::remove_dir_all(&workspace);
@@ -68,14 +65,13 @@ fn the_libraries_can_be_packaged() {
 }
 
 #[test]
-#[ignore = "runs cargo"]
 fn the_examples_run() {
     let example = |line: &str| cargo(&format!("run --locked --example {line}"));
     assert!(example("add_node").contains("% of the keys moved"));
     for line in example("zones").lines() {
         assert!(["east", "west", "north"].iter().all(|zone| line.contains(zone)), "{line}");
     }
-    let node = Node::start("examples", "");
+    let node = Node::builder().start();
     let output = example(&format!("cached_query {}", node.address()));
     assert_eq!(output.matches("running the query").count(), 1, "{output}");
     assert_eq!(output.matches("umbrella").count(), 10, "{output}");

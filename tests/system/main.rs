@@ -1,7 +1,7 @@
 //! Tests that need more than Rust: root, other servers, a browser, or the previous release.
 //!
-//! All of them are `#[ignore]`d, and fail if something that they need is missing. `.ci/run` installs
-//! it and runs them with `cargo test --test system -- --ignored`.
+//! They run only with `cargo test --test system`, and fail if something that they need is missing.
+//! `.ci/install` installs it.
 
 mod admin;
 mod applications;

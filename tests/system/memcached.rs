@@ -1,18 +1,12 @@
 //! Runs memcached, as the distribution packages it.
 
+use crate::support::folder::Folder;
+use crate::support::wait::wait_until;
 use crate::tools::require;
+use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
-use std::{fs, thread};
-
-/// Longer than a start takes, unless it hangs.
-const PATIENCE: Duration = Duration::from_secs(20);
-
-/// Parallel tests need separate port files.
-static STARTED: AtomicUsize = AtomicUsize::new(0);
 
 /// A separate memcached; it ends when this value is dropped.
 pub(crate) struct Memcached {
@@ -28,10 +22,8 @@ impl Memcached {
         let stderr = Command::new("memcached").arg("-V").output().unwrap();
         let version = String::from_utf8_lossy(&stderr.stdout).trim().to_owned();
         // memcached chooses a free port and writes it to this file.
-        let number = STARTED.fetch_add(1, Ordering::Relaxed);
-        let name = format!("memcached-{}-{number}.ports", std::process::id());
-        let ports = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
-        let _ = fs::remove_file(&ports);
+        let folder = Folder::new();
+        let ports = folder.join("ports");
         let mut command = Command::new("memcached");
         command.args(["-l", "127.0.0.1", "-U", "0", "-t", "1", "-p", "-1"]);
         command.env("MEMCACHED_PORT_FILENAME", &ports);
@@ -49,22 +41,18 @@ impl Memcached {
         let mut memcached = Self { child, address, version };
         let port = memcached.port(&ports);
         memcached.address.set_port(port);
-        let _ = fs::remove_file(&ports);
         memcached
     }
 
     /// Waits for the port file, which appears complete.
     fn port(&mut self, ports: &Path) -> u16 {
-        let started = Instant::now();
-        loop {
-            if let Ok(text) = fs::read_to_string(ports) {
-                let port = text.lines().find_map(|line| line.strip_prefix("TCP INET: "));
-                return port.expect("a TCP port").trim().parse().unwrap();
-            }
-            assert!(started.elapsed() < PATIENCE, "memcached does not serve");
+        wait_until("memcached serves", || {
             assert!(self.child.try_wait().unwrap().is_none(), "memcached ended");
-            thread::yield_now();
-        }
+            ports.exists()
+        });
+        let text = fs::read_to_string(ports).unwrap();
+        let port = text.lines().find_map(|line| line.strip_prefix("TCP INET: "));
+        port.expect("a TCP port").trim().parse().unwrap()
     }
 }
 

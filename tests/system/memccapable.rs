@@ -3,10 +3,9 @@
 //! It passes in full against memcached 1.6.18, but partly contradicts later versions. The tests
 //! that do are listed here with the reason. They must still fail, so that the list stays true.
 
-use crate::support::cluster::start_with_non_owner;
+use crate::support::cluster::Cluster;
+use crate::support::node::Node;
 use crate::tools::require;
-use ringcached_net::Stop;
-use ringcached_node::{Running, ServerConfig};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::process::Command;
@@ -24,21 +23,16 @@ const NAME_COLUMN: usize = 40;
 const TESTS: usize = 54;
 
 #[test]
-#[ignore = "needs memccapable"]
 fn memccapable_passes() {
-    let config = ServerConfig::default();
-    let running = Running::start(config).unwrap();
-    let address = running.addresses()[0];
-    assert_passes("a node alone", address);
-    running.stopper().stop(Stop::Now);
-    running.wait().unwrap();
+    let node = Node::builder().standalone().start();
+    assert_passes("a node alone", node.address());
+    node.stop();
 }
 
 #[test]
-#[ignore = "needs memccapable"]
 fn memccapable_passes_through_another_node() {
-    let nodes = start_with_non_owner("memccapable", "");
-    assert_passes("a node whose keys are elsewhere", nodes[2].address());
+    let cluster = Cluster::builder().nodes(2).start_with_non_owner();
+    assert_passes("a node whose keys are elsewhere", cluster[2].address());
 }
 
 fn assert_passes(what: &str, server: SocketAddr) {

@@ -2,64 +2,62 @@
 //! and connections cut. This needs root, `ip` and `iptables`.
 
 use crate::support::cleanup::Cleanup;
-use crate::support::cluster::{listed, wait_until_all_serve};
-use crate::support::node::{Node, path, secret_file, wait_until};
+use crate::support::cluster::{Cluster, listed, wait_until_all_serve};
+use crate::support::folder::Folder;
+use crate::support::reservation::Reservation;
+use crate::support::wait::wait_until;
 use crate::tools::{require, require_root};
-use std::fmt::Write;
 use std::fs;
-use std::net::{Ipv4Addr, SocketAddr};
-use std::path::PathBuf;
+use std::net::Ipv4Addr;
 use std::process::{Command, Stdio};
-use std::sync::atomic::{AtomicU32, Ordering};
 
 /// Addresses reserved for network benchmarks: 8192 networks of 16 addresses. The first address of a
 /// network belongs to its bridge.
 const FIRST: u32 = u32::from_be_bytes([198, 18, 0, 0]);
-const NETS: u32 = 8192;
+const NETS: u16 = 8192;
 const NET_BITS: u32 = 4;
 
 /// The peer port of all nodes: in a network of its own, every port is free.
 pub(crate) const PEER_PORT: u16 = 7946;
 
-static CREATED: AtomicU32 = AtomicU32::new(0);
-
 /// The nodes and their network, which is removed after they have ended.
 pub(crate) struct Net {
-    pub(crate) nodes: Vec<Node>,
+    pub(crate) nodes: Cluster,
     name: String,
     base: u32,
-    secret: PathBuf,
+    /// Holds the secret, which nodes need unless they listen on loopback.
+    _folder: Folder,
     /// Dropped after the nodes: it removes the network.
     cleanup: Cleanup,
+    _subnet: Reservation,
 }
 
 impl Net {
-    /// Starts `count` nodes that have found each other. No two tests may use the same name.
-    pub(crate) fn start(name: &str, count: usize, flags: &str) -> Self {
+    /// Starts `count` nodes that have found each other.
+    pub(crate) fn start(count: usize, flags: &str) -> Self {
         require_root();
         require("ip");
         require("iptables");
-        let mut net = Self::create(name, count)
+        let mut net = Self::create(count, flags)
             .unwrap_or_else(|why| panic!("this test needs network namespaces: {why}"));
         for number in 0..count {
-            let node = net.start_node(name, number, flags);
-            net.nodes.push(node);
+            net.start_node(number);
         }
         wait_until_all_serve(&net.nodes);
         net
     }
 
-    fn create(name: &str, count: usize) -> Result<Self, String> {
-        let pid = std::process::id();
-        let serial = CREATED.fetch_add(1, Ordering::Relaxed);
-        let base = FIRST + (((pid * 8 + serial) % NETS) << NET_BITS);
-        let secret = secret_file(&format!("net-{name}"));
+    fn create(count: usize, flags: &str) -> Result<Self, String> {
+        let subnet = Reservation::available("subnet", 0..NETS).next().ok_or("no subnet is free")?;
+        let base = FIRST + (u32::from(subnet.number()) << NET_BITS);
+        let folder = Folder::new();
         let net = Self {
-            nodes: Vec::new(),
-            name: format!("rc{pid}x{serial}"),
+            nodes: Cluster::builder().secret_file(folder.secret_file()).flags(flags).start(),
+            name: format!("rctest{}", subnet.number()),
             base,
-            secret,
+            _folder: folder,
             cleanup: Cleanup::new(),
+            _subnet: subnet,
         };
         let bridge = &net.name;
         net.cleanup.add(&format!("ip link del {bridge}"));
@@ -91,15 +89,15 @@ impl Net {
         Ipv4Addr::from(self.base + 2 + number as u32)
     }
 
-    pub(crate) fn start_node(&self, name: &str, number: usize, flags: &str) -> Node {
+    pub(crate) fn start_node(&mut self, number: usize) {
         let address = self.address(number);
         let listen = format!("-l {address} --peer-listen {address}:{PEER_PORT}");
-        self.start_at(name, number, &format!("{listen} {flags}"))
+        self.start_in_namespace(number, &listen);
     }
 
     /// Starts a node whose machine has only a private address. Packets to the node's address in this
     /// network are forwarded to it.
-    pub(crate) fn start_behind_nat(&self, name: &str, number: usize, flags: &str) -> Node {
+    pub(crate) fn start_behind_nat(&mut self, number: usize) {
         const PRIVATE: &str = "10.77.0.2";
         let namespace = self.namespace(number);
         let address = self.address(number);
@@ -112,26 +110,12 @@ impl Net {
             run(&format!("ip netns exec {namespace} iptables -w -t nat -A {rule}")).unwrap();
         }
         let listen = format!("-l 0.0.0.0 --peer-listen {PRIVATE}:{PEER_PORT}");
-        self.start_at(name, number, &format!("{listen} --advertise {address} {flags}"))
+        self.start_in_namespace(number, &format!("{listen} --advertise {address}"));
     }
 
-    fn start_at(&self, name: &str, number: usize, flags: &str) -> Node {
-        let mut line =
-            format!("netns exec {} {}", self.namespace(number), env!("CARGO_BIN_EXE_ringcached"));
-        write!(
-            line,
-            " -p 0 -t 2 --secret-file {} --node-id net-{name}-{number}",
-            self.secret.display()
-        )
-        .unwrap();
-        if let Some(first) = self.nodes.first() {
-            write!(line, " --join {}", first.ready["peer"].as_str().unwrap()).unwrap();
-        }
-        let mut command = Command::new("ip");
-        command.args(line.split_whitespace()).args(flags.split_whitespace());
-        let stderr_file = path(&format!("net-{name}-{number}.stderr"));
-        command.stdin(Stdio::null()).stderr(fs::File::create(&stderr_file).unwrap());
-        Node::spawn(command, path(&format!("net-{name}-{number}.ready")), stderr_file)
+    fn start_in_namespace(&mut self, number: usize, flags: &str) {
+        let node = self.nodes.node_builder(number).network_namespace(self.namespace(number));
+        self.nodes.push(node.port(0).flags(flags).start());
     }
 
     /// Drops this percentage of all packets between nodes.
@@ -158,9 +142,8 @@ impl Net {
 
     /// Drops everything that others send to a node, except gossip.
     pub(crate) fn block_links(&self, to: usize) {
-        let peer: SocketAddr = self.nodes[to].ready["peer"].as_str().unwrap().parse().unwrap();
         let namespace = self.namespace(to);
-        let port = peer.port();
+        let port = self.nodes[to].peer().port();
         let rule = format!("-A INPUT -p udp ! --dport {port} -j DROP");
         run(&format!("ip netns exec {namespace} iptables -w {rule}")).unwrap();
     }

@@ -5,7 +5,8 @@ use crate::support::cluster::wait_until_all_serve;
 use crate::support::load::{
     LoadReport, assert_has_all_writes, assert_writes_succeed, run_under_load,
 };
-use crate::support::node::{Node, wait_until};
+use crate::support::node::Node;
+use crate::support::wait::wait_until;
 use ringcached_transport::peers::PEER_IDLE_MS;
 use std::net::SocketAddr;
 use std::thread;
@@ -53,8 +54,16 @@ fn wait_for_values(node: &Node, name: &str, value: &str) {
     wait_for_lines(node, &keys, &lines.collect::<Vec<_>>());
 }
 
+fn wait_for_misses(node: &Node, name: &str) {
+    let keys: Vec<String> = (0..KEYS).map(|number| format!("{name}-{number}")).collect();
+    wait_for_lines(node, &keys, &[]);
+}
+
+/// A key that both sides may have written is allowed to miss.
 fn wait_for_all_writes(node: &Node, report: &LoadReport) {
-    for keys in report.acknowledged_keys.chunks(100) {
+    let mut keys = report.acknowledged_keys.clone();
+    keys.retain(|key| !report.repeated_keys.contains(key));
+    for keys in keys.chunks(100) {
         let lines =
             keys.iter().flat_map(|key| [format!("VALUE {key} 0 {}", key.len()), key.clone()]);
         let lines: Vec<String> = lines.collect();
@@ -75,9 +84,8 @@ fn assert_no_node_marked_down(node: &Node) {
 }
 
 #[test]
-#[ignore = "needs root, ip and iptables"]
 fn packet_loss_marks_no_node_down() {
-    let net = Net::start("loss", 3, "--profile lan");
+    let net = Net::start(3, "--profile lan");
     net.lose_percent(10);
     let report = run_under_load(&addresses(&net.nodes), |load| {
         load.wait_for_writes(SOME_WRITES);
@@ -94,11 +102,10 @@ fn packet_loss_marks_no_node_down() {
 }
 
 #[test]
-#[ignore = "needs root, ip and iptables"]
 fn both_sides_of_a_partition_serve_and_then_converge() {
     // With three copies each side has an owner of every key.
     let flags = "--profile local --copies 3";
-    let net = Net::start("halves", 3, flags);
+    let net = Net::start(3, flags);
     let [one, other, alone] = &net.nodes[..] else { unreachable!("three") };
     write_all(one, "early", "before the cut");
     write_all(one, "late", "before the cut");
@@ -110,7 +117,7 @@ fn both_sides_of_a_partition_serve_and_then_converge() {
         }
         net.wait_listed(&[0, 1], 2);
         net.wait_listed(&[2], 1);
-        // Each side has its own keys. Of keys that both sides write, the later value wins.
+        // Each side has its own keys. Those that both sides write miss afterwards.
         write_all(alone, "minority", "of one");
         write_all(alone, "late", "of the minority");
         write_all(one, "late", "of the majority");
@@ -130,8 +137,8 @@ fn both_sides_of_a_partition_serve_and_then_converge() {
     let has_joined_again = |node: &Node| node.stderr().contains("this node was out of contact");
     assert!(has_joined_again(alone) && !has_joined_again(one) && !has_joined_again(other));
     for node in &net.nodes {
-        wait_for_values(node, "early", "of the minority");
-        wait_for_values(node, "late", "of the majority");
+        wait_for_misses(node, "early");
+        wait_for_misses(node, "late");
         wait_for_values(node, "majority", "of two");
         wait_for_values(node, "minority", "of one");
         wait_for_all_writes(node, &report);
@@ -140,10 +147,9 @@ fn both_sides_of_a_partition_serve_and_then_converge() {
 
 /// During a partition, only the majority side takes writes.
 #[test]
-#[ignore = "needs root, ip and iptables"]
 fn the_minority_side_refuses_writes() {
     let flags = "--profile local --copies 3 --min-nodes-for-writes 2";
-    let net = Net::start("lesser", 3, flags);
+    let net = Net::start(3, flags);
     let [one, other, alone] = &net.nodes[..] else { unreachable!("three") };
     write_all(one, "early", "before the cut");
     for (from, to) in [(0, 2), (1, 2), (2, 0), (2, 1)] {
@@ -174,9 +180,8 @@ fn the_minority_side_refuses_writes() {
 }
 
 #[test]
-#[ignore = "needs root, ip and iptables"]
 fn a_node_that_receives_nothing_does_not_disrupt_the_others() {
-    let net = Net::start("deaf", 3, "--profile local");
+    let net = Net::start(3, "--profile local");
     let report = run_under_load(&addresses(&net.nodes[..2]), |load| {
         load.wait_for_writes(SOME_WRITES);
         // The node keeps announcing that the others are down.
@@ -196,9 +201,8 @@ fn a_node_that_receives_nothing_does_not_disrupt_the_others() {
 }
 
 #[test]
-#[ignore = "needs root, ip and iptables"]
 fn reads_survive_a_one_way_partition() {
-    let net = Net::start("way", 3, "--profile local");
+    let net = Net::start(3, "--profile local");
     let report = run_under_load(&addresses(&net.nodes), |load| {
         load.wait_for_writes(SOME_WRITES);
         net.cut(2, 0);
@@ -217,16 +221,14 @@ fn reads_survive_a_one_way_partition() {
 
 /// The node knows only its private address, and the others cannot reach that.
 #[test]
-#[ignore = "needs root, ip and iptables"]
 fn a_node_behind_nat_is_reached_at_its_advertised_address() {
-    let mut net = Net::start("nat", 3, "--profile local");
-    let name = "nat";
-    let replaced = net.nodes.pop().unwrap();
+    let mut net = Net::start(3, "--profile local");
+    let replaced = net.nodes.pop();
     let address = replaced.address().ip();
     replaced.stop();
-    let node = net.start_behind_nat(name, 2, "--profile local");
-    assert_eq!(node.ready["peer"], format!("{address}:{PEER_PORT}"));
-    for other in &net.nodes {
+    net.start_behind_nat(2);
+    assert_eq!(net.nodes[2].peer(), SocketAddr::new(address, PEER_PORT));
+    for other in &net.nodes[..2] {
         wait_until("it serves", || {
             let lines = other.connect().lines("stats cluster\r\n");
             lines.iter().filter(|line| line.ends_with(":phase serving")).count() == 3
@@ -239,9 +241,8 @@ fn a_node_behind_nat_is_reached_at_its_advertised_address() {
 
 /// A firewall that lets gossip through, but no links.
 #[test]
-#[ignore = "needs root, ip and iptables"]
 fn a_node_reachable_only_by_gossip_withdraws() {
-    let net = Net::start("uncalled", 3, "--profile local");
+    let net = Net::start(3, "--profile local");
     write_all(&net.nodes[0], "before", "the cut");
     let cut = Instant::now();
     net.block_links(2);
@@ -249,7 +250,7 @@ fn a_node_reachable_only_by_gossip_withdraws() {
     println!("it withdrew {} ms after the cut", cut.elapsed().as_millis());
     assert!(log.contains("a firewall blocks its links"), "{log}");
     for node in &net.nodes[..2] {
-        node.wait_for_log("WARN node net-uncalled-2 is down: it has withdrawn");
+        node.wait_for_log("WARN node node-2 is down: it has withdrawn");
         println!("known {} ms after the cut", cut.elapsed().as_millis());
         assert_writes_succeed(node, || true);
         read_all(node, "before", "the cut");
@@ -275,10 +276,9 @@ fn wait_for_lanes(node: &Node, count: usize) {
 }
 
 #[test]
-#[ignore = "needs root, ip and iptables"]
 fn the_links_of_idle_workers_send_almost_nothing() {
     const SPAN: Duration = Duration::from_secs(2);
-    let net = Net::start("idle", 2, "--profile lan -t 32");
+    let net = Net::start(2, "--profile lan -t 32");
     wait_for_lanes(&net.nodes[0], 32);
     // A keep-alive each second would be 32 packets for the workers alone.
     wait_until("an idle node sends fewer than 32 packets a second", || {
@@ -289,9 +289,8 @@ fn the_links_of_idle_workers_send_almost_nothing() {
 }
 
 #[test]
-#[ignore = "needs root, ip and iptables"]
 fn requests_take_the_first_link_once_the_ports_of_workers_are_blocked() {
-    let net = Net::start("lanes", 2, "--profile local -t 1");
+    let net = Net::start(2, "--profile local -t 1");
     let node = &net.nodes[0];
     wait_for_lanes(node, 1);
     net.close_port(1, PEER_PORT + 2);

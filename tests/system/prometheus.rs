@@ -1,9 +1,12 @@
 //! A real Prometheus that scrapes a real cluster, with the alert rules and the dashboard of the
 //! documentation.
 
-use crate::support::cluster::nodes;
+use crate::support::cluster::Cluster;
+use crate::support::folder::Folder;
 use crate::support::http::{address, raw};
-use crate::support::node::{Node, path, stable_port, wait_until};
+use crate::support::node::Node;
+use crate::support::reservation::Ports;
+use crate::support::wait::wait_until;
 use crate::tools::require;
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -19,15 +22,15 @@ const DASHBOARD: &str = include_str!("../../docs/prometheus/dashboard.json");
 pub(crate) struct Prometheus {
     child: Child,
     address: SocketAddr,
+    _ports: Ports,
+    _folder: Folder,
 }
 
 impl Prometheus {
     /// Scrapes these nodes each second.
-    pub(crate) fn start(name: &str, nodes: &[Node]) -> Self {
+    pub(crate) fn start(nodes: &[Node]) -> Self {
         require("prometheus");
-        let folder = path(&format!("{name}-prometheus"));
-        let _ = fs::remove_dir_all(&folder);
-        fs::create_dir_all(&folder).unwrap();
+        let folder = Folder::new();
         // Alerts normally wait minutes before they fire, which is too long for a test.
         let rules = fs::read_to_string(RULES).unwrap();
         let rules = rules.lines().filter(|line| !line.trim_start().starts_with("for: "));
@@ -38,14 +41,15 @@ impl Prometheus {
              scrape_configs:\n  - job_name: ringcached\n    static_configs: [{{ targets: {targets:?} }}]\n"
         );
         fs::write(folder.join("prometheus.yml"), config).unwrap();
-        let address = SocketAddr::from(([127, 0, 0, 1], stable_port()));
+        let ports = Ports::reserve();
+        let address = SocketAddr::from(([127, 0, 0, 1], ports.nth(0)));
         let mut prometheus = Command::new("prometheus");
         prometheus.arg("--config.file").arg(folder.join("prometheus.yml"));
         prometheus.arg("--storage.tsdb.path").arg(folder.join("data"));
         prometheus.arg(format!("--web.listen-address={address}"));
         prometheus.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
         let child = prometheus.spawn().unwrap();
-        let prometheus = Self { child, address };
+        let prometheus = Self { child, address, _ports: ports, _folder: folder };
         let up = r#"count(up{job="ringcached"} == 1)"#;
         let all = nodes.len().to_string();
         wait_until("Prometheus scrapes all nodes", || prometheus.value(up).as_ref() == Some(&all));
@@ -107,11 +111,10 @@ fn metrics_in(query: &str) -> BTreeSet<&str> {
 }
 
 #[test]
-#[ignore = "needs prometheus"]
 fn every_panel_and_every_rule_has_data() {
-    let nodes = nodes("dashboard", 3, "--profile local");
-    let prometheus = Prometheus::start("dashboard", &nodes);
-    let mut client = nodes[0].connect();
+    let cluster = Cluster::builder().nodes(3).profile("local").start();
+    let prometheus = Prometheus::start(&cluster);
+    let mut client = cluster[0].connect();
     client.ask("set a 0 0 1\r\nx\r\nget a b\r\n", "STORED\r\nVALUE a 0 1\r\nx\r\nEND\r\n");
     let dashboard: Value = serde_json::from_str(DASHBOARD).unwrap();
     let panels = dashboard["panels"].as_array().unwrap();

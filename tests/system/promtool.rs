@@ -1,8 +1,8 @@
 //! The metrics and the alert rules, checked by Prometheus' own `promtool`.
 
-use crate::support::cluster::{nodes, start_another};
+use crate::support::cluster::Cluster;
 use crate::support::metrics::{scrape, value};
-use crate::support::node::wait_until;
+use crate::support::wait::wait_until;
 use crate::tools::require;
 use std::io::Write;
 use std::process::{Command, Stdio};
@@ -21,42 +21,40 @@ fn check(text: &str) {
 }
 
 #[test]
-#[ignore = "needs promtool"]
 fn metrics_are_valid_while_nodes_join_and_die() {
     require("promtool");
-    let mut nodes = nodes("promtool", 3, "--profile local");
-    let mut client = nodes[0].connect();
+    let mut cluster = Cluster::builder().nodes(3).profile("local").start();
+    let mut client = cluster[0].connect();
     for key in 0..50 {
         client.ask(&format!("set key-{key} 0 0 1\r\nx\r\n"), "STORED\r\n");
         client.ask(&format!("get key-{key}\r\n"), &format!("VALUE key-{key} 0 1\r\nx\r\nEND\r\n"));
     }
     client.ask("get absent\r\n", "END\r\n");
-    check(&scrape(&nodes[0]));
+    check(&scrape(&cluster[0]));
     for key in 0..10 {
         let refusal = "CLIENT_ERROR cannot increment or decrement non-numeric value\r\n";
         client.ask(&format!("incr key-{key} 1\r\n"), refusal);
     }
     client.ask("nonsense\r\n", "ERROR\r\n");
     let joined = thread::scope(|scope| {
-        let joining = scope.spawn(|| start_another(&nodes, "promtool", 3, "--profile local"));
+        let joining = scope.spawn(|| cluster.node_builder(3).start());
         while !joining.is_finished() {
-            for node in &nodes {
+            for node in &cluster {
                 check(&scrape(node));
             }
         }
         joining.join().unwrap()
     });
-    nodes.push(joined);
-    drop(nodes.remove(2));
-    let up = r#"ringcached_member_up{member="cluster-promtool-2"}"#;
-    wait_until("the node is marked down", || value(&scrape(&nodes[0]), up) == Some(0.0));
-    for node in &nodes {
+    cluster.push(joined);
+    drop(cluster.remove(2));
+    let up = r#"ringcached_member_up{member="node-2"}"#;
+    wait_until("the node is marked down", || value(&scrape(&cluster[0]), up) == Some(0.0));
+    for node in &cluster {
         check(&scrape(node));
     }
 }
 
 #[test]
-#[ignore = "needs promtool"]
 fn alerts_fire_when_they_should() {
     require("promtool");
     let tests = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/prometheus/alerts_test.yml");

@@ -173,6 +173,7 @@ impl StoreTrial {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn forecasts_are_within_two_points_at_any_skew() {
     ZipfLoad { exponent: 0.8, ..USUAL }.check();
     USUAL.check();
@@ -180,6 +181,7 @@ fn forecasts_are_within_two_points_at_any_skew() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn forecasts_are_within_two_points_for_small_values() {
     ZipfLoad { exponent: 0.8, keys: 400_000, requests_per_s: 20_000, value_len: |_| 100, ..USUAL }
         .check();
@@ -193,17 +195,20 @@ fn forecasts_are_within_two_points_for_large_values() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn forecasts_are_within_two_points_if_a_few_values_take_most_of_the_memory() {
     let value_len = |rank| if rank % 500 == 499 { 1_000_000 } else { 100 + rank as usize % 900 };
     ZipfLoad { exponent: 0.8, memory_bytes: 32 << 20, value_len, ..USUAL }.check();
 }
 
 #[test]
+#[ignore = "full suite"]
 fn forecasts_are_within_two_points_with_ttls_and_deletes() {
     ZipfLoad { exponent: 0.8, keys: 50_000, ttl_s: 8, deleted_share: 0.1, ..USUAL }.check();
 }
 
 #[test]
+#[ignore = "full suite"]
 fn forecasts_are_within_two_points_if_a_refill_is_evicted_before_its_miss_is_reported() {
     ZipfLoad { exponent: 0.8, requests_per_s: 12_000, workers: 3, ..USUAL }.check();
 }

@@ -1,15 +1,15 @@
 //! `get` from a node that restricts access.
 
 use crate::support::certificates::self_signed;
-use crate::support::cluster::start_another;
-use crate::support::node::{Node, path, program};
+use crate::support::folder::Folder;
+use crate::support::node::Node;
+use crate::support::program::program;
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 
 /// Writes a file with these permissions and returns its path.
-fn secret(name: &str, text: &str, mode: u32) -> String {
-    let path = path(&format!("access-{name}"));
-    fs::write(&path, text).unwrap();
+fn secret(folder: &Folder, name: &str, text: &str, mode: u32) -> String {
+    let path = folder.write(name, text);
     fs::set_permissions(&path, Permissions::from_mode(mode)).unwrap();
     path.display().to_string()
 }
@@ -33,20 +33,21 @@ fn assert_output(result: &(i32, String), code: i32, text: &str) {
 
 #[test]
 fn the_cli_logs_in_over_tls() {
-    let (cert, key) = self_signed("access-node", "127.0.0.1");
-    let users = secret("users", "ann:secret word\n", 0o600);
-    let shared = secret("cluster-1", "shared by all nodes", 0o600);
+    let folder = Folder::new();
+    let (cert, key) = self_signed(&folder, "node", "127.0.0.1");
+    let users = secret(&folder, "users", "ann:secret word\n", 0o600);
+    let shared = secret(&folder, "secret", "shared by all nodes", 0o600);
     let flags = format!("-Z --tls-cert {cert} --tls-key {key} -Y {users} --secret-file {shared}");
-    let node = start_another(&[], "access", 0, &flags);
+    let node = Node::builder().threads(2).peer_listen("127.0.0.1:0").flags(&flags).start();
     let tls = format!("--tls --ca {cert}");
     let ann = format!("{tls} --user ann");
 
     assert_output(&ask(&node, &ann, Some("secret word")), 1, "not found");
-    let file = secret("password", "secret word\n", 0o600);
+    let file = secret(&folder, "password", "secret word\n", 0o600);
     let by_file = format!("{ann} --password-file {file}");
     assert_output(&ask(&node, &by_file, None), 1, "not found");
     // The admin port leads to the client port, and needs none of this for itself.
-    let admin = node.ready["admin"].as_str().unwrap();
+    let admin = node.ready()["admin"].as_str().unwrap();
     let set = program(&format!("set k v --admin {admin} {by_file}")).output().unwrap();
     assert!(set.status.success(), "{set:?}");
     let status = program(&format!("status --admin {admin}")).output().unwrap();
@@ -56,22 +57,23 @@ fn the_cli_logs_in_over_tls() {
     assert_output(&ask(&node, &tls, None), 1, "add --user");
     assert_output(&ask(&node, "--user ann", Some("secret word")), 1, "uses TLS: add --tls");
     assert_output(&ask(&node, &ann, None), 2, "set RINGCACHED_PASSWORD");
-    let public = secret("public", "secret word\n", 0o644);
+    let public = secret(&folder, "public", "secret word\n", 0o644);
     let by_public = format!("{ann} --password-file {public}");
     assert_output(&ask(&node, &by_public, None), 2, "everyone on this machine can read it");
-    let (other, _) = self_signed("access-other", "127.0.0.1");
+    let (other, _) = self_signed(&folder, "other", "127.0.0.1");
     assert_output(&ask(&node, &format!("--ca {other}"), None), 1, "certificate");
     assert_output(&ask(&node, "--ca /no/such/file", None), 2, "/no/such/file: ");
 }
 
 #[test]
 fn the_cli_presents_a_client_certificate() {
-    let (cert, key) = self_signed("access-asks", "127.0.0.1");
-    let (mine, my_key) = self_signed("access-shows", "127.0.0.1");
-    let shared = secret("cluster-2", "shared by all nodes", 0o600);
+    let folder = Folder::new();
+    let (cert, key) = self_signed(&folder, "node", "127.0.0.1");
+    let (mine, my_key) = self_signed(&folder, "client", "127.0.0.1");
+    let shared = secret(&folder, "secret", "shared by all nodes", 0o600);
     let flags =
         format!("-Z --tls-cert {cert} --tls-key {key} --tls-ca {mine} --secret-file {shared}");
-    let node = start_another(&[], "shows", 0, &flags);
+    let node = Node::builder().threads(2).peer_listen("127.0.0.1:0").flags(&flags).start();
     let shown = format!("--ca {cert} --cert {mine} --key {my_key}");
     assert_output(&ask(&node, &shown, None), 1, "not found");
     let (code, stderr) = ask(&node, &format!("--ca {cert}"), None);

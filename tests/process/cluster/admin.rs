@@ -1,10 +1,12 @@
 //! The admin ports of nodes that join, leave and hand over slots.
 
 use super::scaling::{assert_no_failures, wait_until_settled};
-use crate::support::cluster::{listed, nodes, start_another};
+use crate::support::cluster::{Cluster, listed};
 use crate::support::http::{address, ask, get, reasons, token_of_name};
 use crate::support::load::{assert_has_all_writes, run_under_load};
-use crate::support::node::{Node, PATIENCE, program, wait_until};
+use crate::support::node::Node;
+use crate::support::program::program;
+use crate::support::wait::{PATIENCE, wait_until};
 use serde_json::Value;
 use socket2::{Domain, Socket, Type};
 use std::io::{self, BufRead, BufReader, Read, Write};
@@ -27,25 +29,26 @@ fn member(node: &Node, name: &str) -> Option<Value> {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn members_are_listed_with_all_addresses() {
-    let nodes = nodes("admin-members", 3, "--zone east");
-    for node in &nodes {
+    let cluster = Cluster::builder().nodes(3).flags("--zone east").start();
+    for node in &cluster {
         wait_until("the ring has settled", || {
             get(node, "/v1/cluster").body["ring"]["phase"] == "settled"
         });
         let reply = get(node, "/v1/cluster").body;
         assert_eq!(
             (&reply["cluster"], &reply["node_id"]),
-            (&"ringcached".into(), &node.ready["node_id"])
+            (&"ringcached".into(), &node.ready()["node_id"])
         );
         assert!(reply["ring"]["epoch"].as_u64().unwrap() > 1, "{reply}");
         assert_eq!(reply["members"].as_array().unwrap().len(), 3);
-        for (number, other) in nodes.iter().enumerate() {
-            let seen = member(node, &format!("cluster-admin-members-{number}")).unwrap();
+        for (number, other) in cluster.iter().enumerate() {
+            let seen = member(node, &format!("node-{number}")).unwrap();
             for address in ["client", "peer", "admin"] {
-                assert_eq!(seen[address], other.ready[address], "{seen}");
+                assert_eq!(seen[address], other.ready()[address], "{seen}");
             }
-            assert_eq!(seen["node_id"], other.ready["node_id"]);
+            assert_eq!(seen["node_id"], other.ready()["node_id"]);
             assert_eq!((&seen["health"], &seen["zone"]), (&"alive".into(), &"east".into()));
             assert_eq!((&seen["phase"], &seen["weight"]), (&"serving".into(), &1.into()));
             assert!(seen["generation"].as_u64().unwrap() > 0);
@@ -54,17 +57,16 @@ fn members_are_listed_with_all_addresses() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn a_node_that_joins_is_not_ready_yet() {
-    let nodes = nodes("admin-joins", 2, "");
+    let cluster = Cluster::builder().nodes(2).start();
     // The stalled node sends no data, and is not considered down at once.
-    nodes[1].signal("STOP");
-    let name = "cluster-admin-joins-2";
-    let join = nodes[0].ready["peer"].as_str().unwrap();
-    let flags = format!("-p 0 -t 2 --peer-listen 127.0.0.1:0 --join {join} --node-id {name}");
-    let mut third = Node::begin_as(name, &flags);
+    cluster[1].signal("STOP");
+    let name = "node-2";
+    let mut third = cluster.node_builder(2).spawn();
     let mut admin = None;
     wait_until("the new node is listed", || {
-        let member = member(&nodes[0], name);
+        let member = member(&cluster[0], name);
         admin = member.and_then(|member| member["admin"].as_str()?.parse::<SocketAddr>().ok());
         admin.is_some()
     });
@@ -74,58 +76,59 @@ fn a_node_that_joins_is_not_ready_yet() {
     assert_eq!(ask(admin.unwrap(), "GET", "/livez", "").status, 200);
     let (code, stderr) = end(begin("ready", admin.unwrap()));
     assert!(code == 1 && stderr.contains(" is not ready: joining"), "{code}: {stderr}");
-    nodes[1].signal("CONT");
+    cluster[1].signal("CONT");
     third.become_ready();
     assert_eq!(get(&third, "/readyz").status, 200);
     assert_eq!(end(begin("ready", admin.unwrap())), (0, String::new()));
 }
 
 #[test]
+#[ignore = "full suite"]
 fn a_leaving_node_is_no_longer_ready() {
-    let mut nodes = nodes("admin-leaves", 2, "--on-sigterm drain");
-    assert_eq!(get(&nodes[0], "/readyz").status, 200);
+    let mut cluster = Cluster::builder().nodes(2).flags("--on-sigterm drain").start();
+    assert_eq!(get(&cluster[0], "/readyz").status, 200);
     // The stalled node acknowledges no phase of the ring change.
-    nodes[1].signal("STOP");
-    nodes[0].signal("TERM");
-    nodes[0].wait_for_log("draining: handing over all keys");
-    let reply = get(&nodes[0], "/readyz");
+    cluster[1].signal("STOP");
+    cluster[0].signal("TERM");
+    cluster[0].wait_for_log("draining: handing over all keys");
+    let reply = get(&cluster[0], "/readyz");
     assert_eq!((reply.status, reasons(&reply)), (503, vec!["leaving"]), "{reply:?}");
-    assert_eq!(get(&nodes[0], "/v1/drain").body["state"], "leaving");
-    nodes[1].signal("CONT");
-    let (status, log) = nodes.remove(0).end();
+    assert_eq!(get(&cluster[0], "/v1/drain").body["state"], "leaving");
+    cluster[1].signal("CONT");
+    let (status, log) = cluster.remove(0).end();
     assert_eq!(status.code(), Some(0), "{log}");
 }
 
 #[test]
+#[ignore = "full suite"]
 fn a_fully_replicated_node_is_safe_to_stop() {
     // A short grace period, so that dead nodes soon own nothing.
-    let flags = "--profile local --copies 2 --grace 1s";
-    let mut nodes = nodes("admin-safe", 2, flags);
-    store_some(&nodes[0]);
-    for node in &nodes {
+    let mut cluster = Cluster::builder().nodes(2).profile("local").copies(2).grace("1s").start();
+    store_some(&cluster[0]);
+    for node in &cluster {
         wait_until("the node is safe to stop", || get(node, "/safe-to-stop").status == 200);
         assert_eq!(get(node, "/safe-to-stop").body["safe"], true);
     }
-    drop(nodes.pop());
+    drop(cluster.pop());
     // A node counts as missing as soon as it is suspect.
     wait_until("the node is no longer safe to stop", || {
-        get(&nodes[0], "/safe-to-stop").status == 503
+        get(&cluster[0], "/safe-to-stop").status == 503
     });
-    wait_until("the node is marked down", || listed(&nodes[0]) == 1);
-    let reply = get(&nodes[0], "/safe-to-stop");
+    wait_until("the node is marked down", || listed(&cluster[0]) == 1);
+    let reply = get(&cluster[0], "/safe-to-stop");
     assert_eq!(reply.status, 503, "{reply:?}");
     assert_eq!(reply.body["slots_without_another_owner"], reply.body["slots"]);
-    nodes.push(start_another(&nodes, "admin-safe", 2, flags));
-    for node in &nodes {
+    cluster.start_node(2);
+    for node in &cluster {
         wait_until("the node is safe to stop", || get(node, "/safe-to-stop").status == 200);
     }
 }
 
 #[test]
 fn slots_with_one_copy_are_never_safe() {
-    let nodes = nodes("admin-one", 2, "--copies 1");
-    store_some(&nodes[0]);
-    for node in &nodes {
+    let cluster = Cluster::builder().nodes(2).copies(1).start();
+    store_some(&cluster[0]);
+    for node in &cluster {
         wait_until("the ring has settled", || {
             reasons(&get(node, "/safe-to-stop")) == ["no_other_owner"]
         });
@@ -133,22 +136,23 @@ fn slots_with_one_copy_are_never_safe() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn a_node_leaves_when_it_is_asked_to() {
-    let mut nodes = nodes("admin-drain", 2, "");
-    store_some(&nodes[0]);
-    let admin = address(&nodes[0]);
+    let mut cluster = Cluster::builder().nodes(2).start();
+    store_some(&cluster[0]);
+    let admin = address(&cluster[0]);
     let token = token_of_name("ringcached");
     let token = format!("Authorization: Bearer {}\r\n", token.text());
     assert_eq!(ask(admin, "POST", "/v1/drain", "").status, 401);
-    assert_eq!(get(&nodes[0], "/v1/drain").body["state"], "stays");
+    assert_eq!(get(&cluster[0], "/v1/drain").body["state"], "stays");
     let response = ask(admin, "POST", "/v1/drain", &token);
     assert_eq!((response.status, &response.body["state"]), (202, &"leaving".into()));
     // The request returns when the hand-over is done, before the node ends.
     assert_eq!(ask(admin, "GET", "/v1/drain?wait_ms=5000", "").body["state"], "handed_over");
-    let (status, log) = nodes.remove(0).end();
+    let (status, log) = cluster.remove(0).end();
     assert_eq!(status.code(), Some(0), "{log}");
     assert!(log.contains("drain complete: other nodes own the keys"), "{log}");
-    let mut client = nodes[0].connect();
+    let mut client = cluster[0].connect();
     for number in 0..100 {
         let reply = format!("VALUE key-{number} 0 3\r\nabc\r\nEND\r\n");
         client.ask(&format!("get key-{number}\r\n"), &reply);
@@ -157,10 +161,10 @@ fn a_node_leaves_when_it_is_asked_to() {
 
 #[test]
 fn a_drain_is_refused_if_draining_is_disabled() {
-    let nodes = nodes("admin-no-drain", 1, "--drain-timeout 0");
+    let cluster = Cluster::builder().nodes(1).flags("--drain-timeout 0").start();
     let token = token_of_name("ringcached");
     let token = format!("Authorization: Bearer {}\r\n", token.text());
-    let reply = ask(address(&nodes[0]), "POST", "/v1/drain", &token);
+    let reply = ask(address(&cluster[0]), "POST", "/v1/drain", &token);
     assert_eq!(reply.status, 409, "{reply:?}");
 }
 
@@ -183,22 +187,23 @@ fn end(command: Child) -> (i32, String) {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn a_drain_under_load_fails_no_request() {
-    let mut nodes = nodes("admin-load", 4, "--profile local");
-    let all: Vec<SocketAddr> = nodes[..3].iter().map(Node::address).collect();
+    let mut cluster = Cluster::builder().nodes(4).profile("local").start();
+    let all: Vec<SocketAddr> = cluster[..3].iter().map(Node::address).collect();
     let report = run_under_load(&all, |load| {
         load.wait_for_writes(300);
-        let (code, _, stderr) = run("drain --wait", &nodes[3]);
+        let (code, _, stderr) = run("drain --wait", &cluster[3]);
         assert_eq!(code, 0, "{stderr}");
         assert!(stderr.contains("Drain complete"), "{stderr}");
-        let (status, stderr) = nodes.pop().unwrap().end();
+        let (status, stderr) = cluster.pop().end();
         assert_eq!(status.code(), Some(0), "{stderr}");
         assert!(stderr.contains("drain complete: other nodes own the keys"), "{stderr}");
-        wait_until_settled(&nodes);
+        wait_until_settled(&cluster);
         load.wait_for_writes(300);
     });
     assert_no_failures("one of four is drained", &report);
-    for node in &nodes {
+    for node in &cluster {
         assert_has_all_writes(node, &report);
         assert!(
             !node.stderr().contains("has been down for too long"),
@@ -208,14 +213,15 @@ fn a_drain_under_load_fails_no_request() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn drain_failures_have_distinct_exit_codes() {
-    let mut nodes = nodes("admin-exits", 2, "");
+    let mut cluster = Cluster::builder().nodes(2).start();
     // The stalled node acknowledges no phase of the ring change.
-    nodes[1].signal("STOP");
-    let (code, _, stderr) = run("drain --wait --timeout 300ms", &nodes[0]);
+    cluster[1].signal("STOP");
+    let (code, _, stderr) = run("drain --wait --timeout 300ms", &cluster[0]);
     assert_eq!(code, 4, "{stderr}");
-    nodes[1].signal("CONT");
-    let left = nodes.remove(0);
+    cluster[1].signal("CONT");
+    let left = cluster.remove(0);
     assert_eq!(left.end().0.code(), Some(0));
     // Nothing answers at a port that is taken by a socket which does not listen.
     let silent = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
@@ -223,7 +229,7 @@ fn drain_failures_have_distinct_exit_codes() {
     let admin = silent.local_addr().unwrap().as_socket().unwrap();
     let output = program(&format!("drain --wait --admin {admin}")).output().unwrap();
     assert_eq!(output.status.code(), Some(3));
-    let alone = Node::start("admin-drain-alone", "--peer-listen off");
+    let alone = Node::builder().standalone().start();
     let (code, _, stderr) = run("drain", &alone);
     assert_eq!(code, 1, "{stderr}");
     assert!(stderr.contains("it is not in a cluster"), "{stderr}");
@@ -238,34 +244,32 @@ fn rebalance_status(node: &Node) -> Value {
 
 #[test]
 fn transfers_are_paused_shown_and_resumed() {
-    let nodes = nodes("admin-pause", 2, "");
-    store_some(&nodes[0]);
-    let (code, text, stderr) = run("rebalance pause", &nodes[1]);
+    let cluster = Cluster::builder().nodes(2).start();
+    store_some(&cluster[0]);
+    let (code, text, stderr) = run("rebalance pause", &cluster[1]);
     assert_eq!((code, text.lines().count()), (0, 3), "{stderr}");
     assert!(text.lines().skip(1).all(|line| line.ends_with("yes")), "{text}");
-    assert_eq!(rebalance_status(&nodes[0])["paused"].as_array().unwrap().len(), 2);
-    let name = "cluster-admin-pause-2";
-    let join = nodes[0].ready["peer"].as_str().unwrap();
-    let flags = format!("-p 0 -t 2 --peer-listen 127.0.0.1:0 --join {join} --node-id {name}");
-    let mut third = Node::begin_as(name, &flags);
+    assert_eq!(rebalance_status(&cluster[0])["paused"].as_array().unwrap().len(), 2);
+    let name = "node-2";
+    let mut third = cluster.node_builder(2).spawn();
     let mut rows = Vec::new();
     wait_until("a transfer to the new node is pending", || {
-        rows = rebalance_status(&nodes[0])["moves"].as_array().unwrap().clone();
+        rows = rebalance_status(&cluster[0])["moves"].as_array().unwrap().clone();
         rows.iter().any(|row| row["target"] == name)
     });
     let row = rows.iter().find(|row| row["target"] == name).unwrap();
-    assert!(row["source"].as_str().unwrap().starts_with("cluster-admin-pause-"), "{row}");
+    assert!(row["source"].as_str().unwrap().starts_with("node-"), "{row}");
     assert!(row["slots"].as_u64().unwrap() > 0, "{row}");
     assert!((0.0..=1.0).contains(&row["share_done"].as_f64().unwrap()), "{row}");
     let is_sender = |node| get(node, "/v1/rebalance").body["moves"][0]["to"] == name;
-    assert!(nodes.iter().any(is_sender));
-    let reply = member(&nodes[0], name).unwrap();
+    assert!(cluster.iter().any(is_sender));
+    let reply = member(&cluster[0], name).unwrap();
     assert_eq!(reply["phase"], "joining");
-    let (code, text, stderr) = run("rebalance resume -o json", &nodes[0]);
+    let (code, text, stderr) = run("rebalance resume -o json", &cluster[0]);
     assert_eq!(code, 0, "{stderr}");
     let reply: Value = serde_json::from_str(&text).unwrap();
     assert_eq!((&reply["paused"], reply["nodes"].as_array().unwrap().len()), (&false.into(), 3));
-    let (code, text, stderr) = run("rebalance status --watch", &nodes[1]);
+    let (code, text, stderr) = run("rebalance status --watch", &cluster[1]);
     assert_eq!((code, text.as_str()), (0, ""), "{stderr}");
     assert!(stderr.contains("No rebalance in progress"), "{stderr}");
     third.become_ready();
@@ -274,72 +278,77 @@ fn transfers_are_paused_shown_and_resumed() {
 
 #[test]
 fn a_pause_and_a_resume_are_logged() {
-    let nodes = nodes("admin-logged", 1, "");
+    let cluster = Cluster::builder().nodes(1).start();
     for _ in 0..2 {
-        assert_eq!(run("rebalance pause", &nodes[0]).0, 0);
+        assert_eq!(run("rebalance pause", &cluster[0]).0, 0);
     }
-    nodes[0].wait_for_log("slot transfers paused by an operator");
-    assert_eq!(run("rebalance resume", &nodes[0]).0, 0);
-    let log = nodes[0].wait_for_log("slot transfers resumed by an operator");
+    cluster[0].wait_for_log("slot transfers paused by an operator");
+    assert_eq!(run("rebalance resume", &cluster[0]).0, 0);
+    let log = cluster[0].wait_for_log("slot transfers resumed by an operator");
     assert_eq!(log.matches("by an operator").count(), 2, "a repeated pause is not logged");
 }
 
 /// Two nodes without replicas, with transfers paused on both: neither can hand over its slots.
-fn paused_cluster(name: &str, flags: &str) -> Vec<Node> {
-    let nodes = nodes(name, 2, &format!("--copies 1 {flags}"));
-    store_some(&nodes[0]);
+fn paused_cluster(flags: &str) -> Cluster {
+    let cluster = Cluster::builder().nodes(2).copies(1).flags(flags).start();
+    store_some(&cluster[0]);
     wait_until("the ring has settled", || {
-        get(&nodes[0], "/v1/cluster").body["ring"]["phase"] == "settled"
+        get(&cluster[0], "/v1/cluster").body["ring"]["phase"] == "settled"
     });
-    let (code, _, stderr) = run("rebalance pause", &nodes[0]);
+    let (code, _, stderr) = run("rebalance pause", &cluster[0]);
     assert_eq!(code, 0, "{stderr}");
-    nodes
+    cluster
 }
 
 #[test]
+#[ignore = "full suite"]
 fn a_paused_drain_says_so_and_times_out() {
-    let mut nodes = paused_cluster("admin-halted", "");
-    let (code, _, stderr) = run("drain --wait --timeout 3", &nodes[0]);
+    let mut cluster = paused_cluster("");
+    let (code, _, stderr) = run("drain --wait --timeout 3", &cluster[0]);
     assert_eq!(code, 4, "{stderr}");
-    let names = "cluster-admin-halted-0, cluster-admin-halted-1";
+    let names = "node-0, node-1";
     assert!(stderr.contains(&format!("Rebalancing is paused on {names}")), "{stderr}");
-    assert_eq!(run("rebalance resume", &nodes[1]).0, 0);
-    let (status, stderr) = nodes.remove(0).end();
+    assert_eq!(run("rebalance resume", &cluster[1]).0, 0);
+    let (status, stderr) = cluster.remove(0).end();
     assert_eq!(status.code(), Some(0), "{stderr}");
     assert!(stderr.contains("drain complete: other nodes own the keys"), "{stderr}");
 }
 
 #[test]
+#[ignore = "full suite"]
 fn drain_reports_that_the_node_timed_out() {
-    let mut nodes = paused_cluster("admin-gives-up", "--drain-timeout 1s");
-    let (code, _, stderr) = run("drain --wait", &nodes[0]);
+    let mut cluster = paused_cluster("--drain-timeout 1s");
+    let (code, _, stderr) = run("drain --wait", &cluster[0]);
     assert_eq!(code, 1, "{stderr}");
     assert!(stderr.contains("stopped before all keys were handed over"), "{stderr}");
-    assert!(nodes.remove(0).end().1.contains("not all data was handed over"));
+    assert!(cluster.remove(0).end().1.contains("not all data was handed over"));
 }
 
 #[test]
+#[ignore = "full suite"]
 fn a_drain_outlasts_its_timeout_while_it_makes_progress() {
-    let mut nodes = nodes("admin-slow-drain", 2, "--copies 1 --drain-timeout 3s --move-limit 1m");
-    let mut client = nodes[0].connect();
+    let mut cluster =
+        Cluster::builder().nodes(2).copies(1).flags("--drain-timeout 3s --move-limit 1m").start();
+    let mut client = cluster[0].connect();
     let value = "v".repeat(10_000);
     // Half of them are on the node that leaves, which needs six seconds to send them.
     for key in 0..1300 {
         client.ask(&format!("set key-{key} 0 0 10000\r\n{value}\r\n"), "STORED\r\n");
     }
     let began = std::time::Instant::now();
-    let (code, _, stderr) = run("drain --wait", &nodes[0]);
+    let (code, _, stderr) = run("drain --wait", &cluster[0]);
     assert_eq!(code, 0, "{stderr}");
     assert!(began.elapsed().as_secs() >= 4, "the drain was too quick to show anything");
-    assert!(nodes.remove(0).end().1.contains("drain complete"));
+    assert!(cluster.remove(0).end().1.contains("drain complete"));
 }
 
 #[test]
+#[ignore = "full suite"]
 fn drain_reports_that_the_node_died() {
-    let nodes = paused_cluster("admin-dies", "");
-    let drain = begin("drain --wait", address(&nodes[0]));
-    nodes[0].wait_for_log("draining: handing over all keys");
-    nodes[0].signal("KILL");
+    let cluster = paused_cluster("");
+    let drain = begin("drain --wait", address(&cluster[0]));
+    cluster[0].wait_for_log("draining: handing over all keys");
+    cluster[0].signal("KILL");
     let (code, stderr) = end(drain);
     assert_eq!(code, 1, "{stderr}");
     assert!(stderr.contains("stopped without reporting the result"), "{stderr}");
@@ -392,6 +401,7 @@ fn truncating_proxy(node: &Node, mut answers: usize) -> (SocketAddr, Receiver<()
 }
 
 #[test]
+#[ignore = "full suite"]
 fn drain_retries_after_a_truncated_reply() {
     let cut = |node: &Node, answers| {
         let (at, cuts) = truncating_proxy(node, answers);
@@ -400,45 +410,42 @@ fn drain_retries_after_a_truncated_reply() {
         (0..answers).for_each(|_| cuts.recv_timeout(PATIENCE).expect("it asks again"));
         drain
     };
-    let mut nodes = paused_cluster("admin-cut", "");
-    let (code, stderr) = end(cut(&nodes[0], 2));
+    let mut cluster = paused_cluster("");
+    let (code, stderr) = end(cut(&cluster[0], 2));
     assert_eq!(code, 1, "{stderr}");
     assert!(
         stderr.contains("invalid response") && stderr.contains("may not have been"),
         "{stderr}"
     );
-    assert_eq!(run("rebalance resume", &nodes[1]).0, 0);
-    nodes.remove(0).end();
-    let mut nodes = paused_cluster("admin-cut-once", "");
-    let drain = cut(&nodes[0], 1);
-    assert_eq!(run("rebalance resume", &nodes[1]).0, 0);
+    assert_eq!(run("rebalance resume", &cluster[1]).0, 0);
+    cluster.remove(0).end();
+    let mut cluster = paused_cluster("");
+    let drain = cut(&cluster[0], 1);
+    assert_eq!(run("rebalance resume", &cluster[1]).0, 0);
     let (code, stderr) = end(drain);
     assert_eq!(code, 0, "{stderr}");
     assert!(stderr.contains("Drain complete"), "{stderr}");
-    nodes.remove(0).end();
+    cluster.remove(0).end();
 }
 
 #[test]
+#[ignore = "full suite"]
 fn rebalance_watch_prints_progress_immediately() {
-    let nodes = paused_cluster("admin-watch", "");
-    let join = nodes[0].ready["peer"].as_str().unwrap();
-    let name = "cluster-admin-watch-2";
-    let flags =
-        format!("-p 0 -t 2 --copies 1 --peer-listen 127.0.0.1:0 --join {join} --node-id {name}");
-    let mut third = Node::begin_as(name, &flags);
+    let cluster = paused_cluster("");
+    let mut third = cluster.node_builder(2).spawn();
     wait_until("a transfer to the new node is pending", || {
-        rebalance_status(&nodes[0])["moves"]
+        rebalance_status(&cluster[0])["moves"]
             .as_array()
             .is_some_and(|rebalance_status| !rebalance_status.is_empty())
     });
-    let mut watch = begin("rebalance status --watch", address(&nodes[0]));
+    let mut watch = begin("rebalance status --watch", address(&cluster[0]));
     let mut stderr = BufReader::new(watch.stderr.take().unwrap());
     let mut line = String::new();
     stderr.read_line(&mut line).unwrap();
     let (share, rest) = line.split_once("%  ").unwrap_or_else(|| panic!("{line}"));
     assert!(share.parse::<u8>().is_ok() && rest.contains(" sent, "), "{line}");
     assert!(line.contains(" paused") && !line.contains("percent"), "{line}");
-    assert_eq!(run("rebalance resume", &nodes[0]).0, 0);
+    assert_eq!(run("rebalance resume", &cluster[0]).0, 0);
     third.become_ready();
     assert_eq!(watch.wait().unwrap().code(), Some(0));
     let mut rest = String::new();
@@ -447,21 +454,19 @@ fn rebalance_watch_prints_progress_immediately() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn rebalance_names_unreachable_nodes() {
-    let mut nodes = nodes("admin-unreached", 3, "--profile local");
-    nodes.push(start_another(&nodes, "admin-unreached", 3, "--profile local --admin-listen off"));
-    wait_until("all know each other", || nodes.iter().all(|node| listed(node) == 4));
-    drop(nodes.remove(1));
-    wait_until("the node is marked down", || listed(&nodes[0]) == 3);
+    let mut cluster = Cluster::builder().nodes(3).profile("local").start();
+    cluster.start_node_with(3, "--admin-listen off");
+    wait_until("all know each other", || cluster.iter().all(|node| listed(node) == 4));
+    drop(cluster.remove(1));
+    wait_until("the node is marked down", || listed(&cluster[0]) == 3);
     for command in ["rebalance pause", "rebalance status", "rebalance resume"] {
-        let (code, _, stderr) = run(command, &nodes[0]);
+        let (code, _, stderr) = run(command, &cluster[0]);
         assert_eq!(code, 1, "{command}: {stderr}");
-        assert!(
-            stderr.contains("cluster-admin-unreached-1: the node is down"),
-            "{command}: {stderr}"
-        );
+        assert!(stderr.contains("node-1: the node is down"), "{command}: {stderr}");
         // Other nodes tell its state, but cannot change it for an operator.
-        let is_named = stderr.contains("cluster-admin-unreached-3: its admin port");
+        let is_named = stderr.contains("node-3: its admin port");
         assert_eq!(is_named, command != "rebalance status", "{command}: {stderr}");
     }
 }

@@ -1,19 +1,19 @@
 //! `advise`, `status` and the metrics say what more memory would gain.
 
-use crate::support::cluster::nodes;
+use crate::support::cluster::Cluster;
 use crate::support::incident::output_of;
 use crate::support::metrics::scrape;
-use crate::support::node::wait_until;
+use crate::support::wait::wait_until;
 use serde_json::Value;
 
 #[test]
 fn a_full_cluster_says_what_more_memory_would_gain() {
-    let nodes = nodes("advise", 3, "-m 8 -t 1");
-    output_of("namespace set quiet prefix=no", &nodes[0]);
-    assert!(output_of("advise", &nodes[0]).starts_with("No forecast yet: too few keys"));
+    let cluster = Cluster::builder().nodes(3).memory_mb(8).threads(1).start();
+    output_of("namespace set quiet prefix=no", &cluster[0]);
+    assert!(output_of("advise", &cluster[0]).starts_with("No forecast yet: too few keys"));
 
     // The cluster holds about 500 of these items, and would hold all with twice the memory.
-    let mut client = nodes[0].connect();
+    let mut client = cluster[0].connect();
     let value = "x".repeat(20_000);
     for key in 0..750 {
         client.ask(&format!("ms {key} {}\r\n{value}\r\n", value.len()), "HD\r\n");
@@ -21,17 +21,17 @@ fn a_full_cluster_says_what_more_memory_would_gain() {
     let reads = (0..750).map(|key| format!("mg {key}\r\n")).collect::<Vec<_>>().concat();
     wait_until("twice the memory is predicted to end the misses", || {
         client.lines(&format!("{reads}get none\r\n"));
-        let json: Value = serde_json::from_str(&output_of("advise -o json", &nodes[1])).unwrap();
+        let json: Value = serde_json::from_str(&output_of("advise -o json", &cluster[1])).unwrap();
         let predictions = json["cluster"]["predictions"].as_array().unwrap();
         let twice = predictions.iter().find(|it| it["scenario"] == "twice_the_memory");
         json["cluster"]["hit_ratio"].as_f64() < Some(0.8)
             && twice.is_some_and(|it| it["hit_ratio"].as_f64() > Some(0.9))
     });
-    let table = output_of("advise", &nodes[2]);
+    let table = output_of("advise", &cluster[2]);
     assert!(table.contains("\n--replicate hot  ") && !table.contains("--replicate all"), "{table}");
     assert!(table.contains("Namespace default\nWHAT IF"), "{table}");
     assert!(table.contains("Namespace quiet\nNo forecast yet"), "{table}");
-    let status = output_of("status", &nodes[2]);
+    let status = output_of("status", &cluster[2]);
     assert!(status.contains("% with one more node"), "{status}");
-    assert!(scrape(&nodes[2]).contains(r#"scenario="one_more_node"}"#));
+    assert!(scrape(&cluster[2]).contains(r#"scenario="one_more_node"}"#));
 }

@@ -1,6 +1,6 @@
 //! Checks the admin port's replies against its `OpenAPI` description.
 
-use crate::support::cluster::nodes;
+use crate::support::cluster::Cluster;
 use crate::support::http::{address, get, raw};
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -59,12 +59,12 @@ fn check(api: &Value, schema: &Value, value: &Value, place: &str) {
 
 #[test]
 fn every_reply_matches_the_openapi_schema() {
-    let nodes = nodes("api", 2, "--profile local --slow-request 1ms");
-    let mut client = nodes[0].connect();
+    let cluster = Cluster::builder().nodes(2).profile("local").flags("--slow-request 1ms").start();
+    let mut client = cluster[0].connect();
     client.ask("set user:7 0 0 5\r\nvalue\r\n", "STORED\r\n");
     let gets = "mg user:7\r\n".repeat(1000);
     client.ask(&gets, &"HD\r\n".repeat(1000));
-    let api = get(&nodes[0], "/v1/openapi.json").body;
+    let api = get(&cluster[0], "/v1/openapi.json").body;
     let paths = api["paths"].as_object().unwrap();
     assert!(paths.len() > 10, "{api}");
     for (path, methods) in paths {
@@ -72,12 +72,12 @@ fn every_reply_matches_the_openapi_schema() {
         let path = path.replace("{key}", "user%3A7");
         let answers = &operation["responses"];
         if let Some(schema) = answers["200"]["content"].get("application/json") {
-            let answer = get(&nodes[0], &path);
+            let answer = get(&cluster[0], &path);
             assert!(answers.get(answer.status.to_string()).is_some(), "{path}: {}", answer.status);
             check(&api, &schema["schema"], &answer.body, &path);
         } else {
-            let request = format!("GET {path} HTTP/1.1\r\nHost: {}\r\n\r\n", address(&nodes[0]));
-            let answer = raw(address(&nodes[0]), request.as_bytes());
+            let request = format!("GET {path} HTTP/1.1\r\nHost: {}\r\n\r\n", address(&cluster[0]));
+            let answer = raw(address(&cluster[0]), request.as_bytes());
             assert!(answer.starts_with("HTTP/1.1 200 "), "{path}: {answer}");
         }
     }
@@ -85,9 +85,9 @@ fn every_reply_matches_the_openapi_schema() {
 
 #[test]
 fn events_arrive_once_and_in_order() {
-    let nodes = nodes("events", 2, "--profile local");
+    let cluster = Cluster::builder().nodes(2).profile("local").start();
     let ask = |last: &str| {
-        let node = address(&nodes[0]);
+        let node = address(&cluster[0]);
         let header = format!("Last-Event-ID: {last}\r\n");
         let request = format!("GET /v1/events HTTP/1.1\r\nHost: {node}\r\n{header}\r\n");
         let answer = raw(node, request.as_bytes());
@@ -103,7 +103,7 @@ fn events_arrive_once_and_in_order() {
     let mut all = data(&first);
     assert!(first.contains("this node is serving"), "{first}");
     // Another node logs this one.
-    nodes[1].connect().ask("flush_all\r\n", "OK\r\n");
+    cluster[1].connect().ask("flush_all\r\n", "OK\r\n");
     while !all.iter().any(|event| event.contains("flush_all by 127.0.0.1")) {
         let (more, last) = ask(&seen);
         assert!(data(&more).is_disjoint(&all) && !data(&more).is_empty(), "{more} after {all:?}");

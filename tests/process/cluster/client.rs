@@ -1,8 +1,11 @@
 //! The ring-aware client library.
 
 use crate::support::client::run;
-use crate::support::cluster::{nodes, start_another, wait_until_all_serve};
-use crate::support::node::{Node, PATIENCE, path, program, wait_until};
+use crate::support::cluster::{Cluster, wait_until_all_serve};
+use crate::support::folder::Folder;
+use crate::support::node::Node;
+use crate::support::program::{program, program_path};
+use crate::support::wait::{PATIENCE, wait_until};
 use bytes::Bytes;
 use ringcached_client::{Client, ClientError};
 use std::collections::BTreeMap;
@@ -12,20 +15,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-pub(crate) const FLAGS: &str = "--profile local -t 1";
-
-/// The number that a node's statistics give.
-pub(crate) fn stat(node: &Node, name: &str) -> u64 {
-    let lines = node.connect().lines("stats\r\n");
-    let stat = lines.iter().find_map(|line| line.strip_prefix(&format!("STAT {name} ")));
-    stat.unwrap().parse().unwrap()
-}
-
 #[test]
 fn all_commands_do_what_they_say() {
-    let nodes = nodes("client-commands", 3, FLAGS);
+    let cluster = Cluster::builder().nodes(3).profile("local").threads(1).start();
     run(async {
-        let cache = Client::connect([nodes[0].address().to_string()]).await?;
+        let cache = Client::connect([cluster[0].address().to_string()]).await?;
         assert_eq!(cache.get("k").await?, None);
         cache.set("k", "v", None).await?;
         assert_eq!(cache.get("k").await?.as_deref(), Some(&b"v"[..]));
@@ -54,15 +48,13 @@ fn all_commands_do_what_they_say() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn keys_go_to_their_owners() {
-    let mut nodes = nodes("client-owners", 2, FLAGS);
+    let mut cluster = Cluster::builder().nodes(2).profile("local").threads(1).start();
     run(async {
-        let cache = Client::connect([nodes[0].address().to_string()]).await?;
-        let forwarded = |nodes: &[Node]| -> u64 {
-            let stats = nodes.iter().map(|node| node.connect().lines("stats cluster\r\n"));
-            let stats: Vec<String> = stats.flatten().collect();
-            let of = |line: &String| line.strip_prefix("STAT forwarded ")?.parse::<u64>().ok();
-            stats.iter().filter_map(of).sum()
+        let cache = Client::connect([cluster[0].address().to_string()]).await?;
+        let forwarded = |cluster: &[Node]| -> usize {
+            cluster.iter().map(|node| node.count("stats cluster", "requests_forwarded")).sum()
         };
         let keys: Vec<String> = (0..500).map(|number| format!("key-{number}")).collect();
         let use_all = async || -> Result<(), ClientError> {
@@ -76,15 +68,15 @@ fn keys_go_to_their_owners() {
             Ok(())
         };
         use_all().await?;
-        assert_eq!(forwarded(&nodes), 0);
+        assert_eq!(forwarded(&cluster), 0);
         // The client learns of a new node.
-        nodes.push(start_another(&nodes, "client-owners", 2, FLAGS));
-        wait_until_all_serve(&nodes);
+        cluster.start_node(2);
+        wait_until_all_serve(&cluster);
         let until = Instant::now() + PATIENCE;
         loop {
-            let before = (forwarded(&nodes), stat(&nodes[2], "cmd_set"));
+            let before = (forwarded(&cluster), cluster[2].count("stats", "cmd_set"));
             use_all().await?;
-            if forwarded(&nodes) == before.0 && stat(&nodes[2], "cmd_set") > before.1 {
+            if forwarded(&cluster) == before.0 && cluster[2].count("stats", "cmd_set") > before.1 {
                 return Ok(());
             }
             assert!(Instant::now() < until, "it still follows the old ring");
@@ -94,11 +86,12 @@ fn keys_go_to_their_owners() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn a_node_that_dies_fails_no_request() {
     const TASKS: usize = 100;
-    let mut nodes = nodes("client-death", 3, FLAGS);
+    let mut cluster = Cluster::builder().nodes(3).profile("local").threads(1).start();
     run(async {
-        let addresses = nodes.iter().map(|node| node.address().to_string());
+        let addresses = cluster.iter().map(|node| node.address().to_string());
         // The other tests may keep all cores busy.
         let cache = Client::builder().nodes(addresses).timeout(PATIENCE / 4).connect().await?;
         let stop = Arc::new(AtomicBool::new(false));
@@ -139,7 +132,7 @@ fn a_node_that_dies_fails_no_request() {
             }
         };
         wait_for(2000).await;
-        nodes.remove(1).child.kill().unwrap();
+        drop(cluster.remove(1));
         wait_for(5000).await;
         stop.store(true, Ordering::Relaxed);
         for task in tasks {
@@ -151,30 +144,32 @@ fn a_node_that_dies_fails_no_request() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn a_node_that_stalls_delays_no_read_for_long() {
-    let nodes = nodes("client-stall", 3, FLAGS);
+    let cluster = Cluster::builder().nodes(3).profile("local").threads(1).start();
     run(async {
-        let cache = Client::connect(nodes.iter().map(|node| node.address().to_string())).await?;
+        let cache = Client::connect(cluster.iter().map(|node| node.address().to_string())).await?;
         let keys: Vec<String> = (0..300).map(|number| format!("key-{number}")).collect();
         for key in &keys {
             cache.set(key, "v", None).await?;
         }
-        nodes[1].stall();
+        cluster[1].stall();
         let found = cache.get_many(&keys).await;
-        nodes[1].signal("CONT");
+        cluster[1].signal("CONT");
         assert_eq!(found?.len(), keys.len());
         Ok(())
     });
 }
 
 #[test]
+#[ignore = "full suite"]
 fn one_client_computes_a_missing_value() {
-    let nodes = nodes("client-fetch", 3, FLAGS);
+    let cluster = Cluster::builder().nodes(3).profile("local").threads(1).start();
     run(async {
         let computed = Arc::new(AtomicU64::new(0));
         let mut tasks = Vec::new();
         for number in 0..30 {
-            let cache = Client::connect([nodes[number % 3].address().to_string()]).await?;
+            let cache = Client::connect([cluster[number % 3].address().to_string()]).await?;
             let computed = computed.clone();
             tasks.push(tokio::spawn(async move {
                 let fetch = async || {
@@ -190,7 +185,7 @@ fn one_client_computes_a_missing_value() {
         }
         assert_eq!(computed.load(Ordering::Relaxed), 1);
         // After a failure the next client tries at once.
-        let cache = Client::connect([nodes[0].address().to_string()]).await?;
+        let cache = Client::connect([cluster[0].address().to_string()]).await?;
         let broken = async || Err::<Bytes, _>(ClientError::TimedOut);
         let failed = cache.get_or_fetch("broken", Duration::from_secs(60), broken).await;
         assert!(matches!(failed, Err(ClientError::TimedOut)));
@@ -201,7 +196,7 @@ fn one_client_computes_a_missing_value() {
         };
         assert_eq!(cache.get_or_fetch("broken", Duration::from_secs(60), works).await?, "works");
         // A stale value is better than none.
-        nodes[0].connect().ask("md broken I\r\n", "HD\r\n");
+        cluster[0].connect().ask("md broken I\r\n", "HD\r\n");
         let broken = async || Err::<Bytes, _>(ClientError::TimedOut);
         assert_eq!(cache.get_or_fetch("broken", Duration::from_secs(60), broken).await?, "works");
         let renewed = async || Ok::<_, ClientError>("renewed");
@@ -214,19 +209,20 @@ fn one_client_computes_a_missing_value() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn a_short_stall_delays_no_computation_for_long() {
-    let nodes = nodes("client-fetch-stall", 3, FLAGS);
+    let cluster = Cluster::builder().nodes(3).profile("local").threads(1).start();
     run(async {
-        let cache = Client::connect(nodes.iter().map(|node| node.address().to_string())).await?;
+        let cache = Client::connect(cluster.iter().map(|node| node.address().to_string())).await?;
         let fetch = async || Ok::<_, ClientError>("v");
-        nodes[1].stall();
+        cluster[1].stall();
         let keys: Vec<String> = (0..30).map(|number| format!("key-{number}")).collect();
         let all = keys.iter().map(|key| cache.get_or_fetch(key, Duration::from_secs(60), fetch));
         let all = futures_util::future::join_all(all);
         let resume = async {
             // Longer than the client waits before it asks another node.
             tokio::time::sleep(Duration::from_millis(400)).await;
-            nodes[1].signal("CONT");
+            cluster[1].signal("CONT");
             Instant::now()
         };
         let (fetched, resumed) = tokio::join!(all, resume);
@@ -238,9 +234,10 @@ fn a_short_stall_delays_no_computation_for_long() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn failed_computations_block_no_other_client() {
     const TASKS: u32 = 30;
-    let node = Node::start("client-fetch-fails", "--admin-listen off");
+    let node = Node::builder().flags("--admin-listen off").start();
     run(async {
         let cache = Client::connect([node.address().to_string()]).await?;
         let began = Instant::now();
@@ -275,18 +272,20 @@ fn failed_computations_block_no_other_client() {
 /// Servers that form no cluster share the keys.
 #[test]
 fn single_nodes_share_the_keys() {
-    let servers = ["one", "other"]
-        .map(|name| Node::start(&format!("client-{name}"), "--peer-listen off --admin-listen off"));
+    let servers =
+        [(); 2].map(|()| Node::builder().standalone().flags("--admin-listen off").start());
     run(async {
         let addresses = servers.each_ref().map(|server| server.address().to_string());
         let cache = Client::connect(addresses).await?;
         for number in 0..200 {
             cache.set(format!("key-{number}"), "v", None).await?;
         }
-        let items = servers.each_ref().map(|server| stat(server, "curr_items"));
-        assert_eq!(items.iter().sum::<u64>(), 200);
+        let items = servers.each_ref().map(|server| server.count("stats", "curr_items"));
+        assert_eq!(items.iter().sum::<usize>(), 200);
         assert!(items.iter().all(|&items| items > 50), "{items:?}");
-        wait_until("all connections are shared", || stat(&servers[0], "curr_connections") < 5);
+        wait_until("all connections are shared", || {
+            servers[0].count("stats", "curr_connections") < 5
+        });
         // Single nodes announce changes too.
         let addresses = servers.each_ref().map(|server| server.address().to_string());
         Client::builder().nodes(addresses).near_cache(1 << 20).connect().await?;
@@ -295,12 +294,13 @@ fn single_nodes_share_the_keys() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn a_lock_has_one_holder_and_increasing_tokens() {
-    let nodes = nodes("client-lock", 3, FLAGS);
+    let cluster = Cluster::builder().nodes(3).profile("local").threads(1).start();
     run(async {
         let ttl = Duration::from_secs(2);
         let connect =
-            async |number: usize| Client::connect([nodes[number].address().to_string()]).await;
+            async |number: usize| Client::connect([cluster[number].address().to_string()]).await;
         let one = connect(0).await?;
         let other = connect(1).await?;
         let lock = one.try_lock("job", ttl).await?.unwrap();
@@ -326,7 +326,7 @@ fn a_lock_has_one_holder_and_increasing_tokens() {
         let outcome = tokio::time::timeout(minute / 4, one.lock("dropped", minute)).await;
         drop(outcome.expect("nobody has the lock")?);
         // A program that ends without releasing it blocks others for its time to live only.
-        let address = nodes[0].address().to_string();
+        let address = cluster[0].address().to_string();
         let program = std::thread::spawn(move || {
             let mut token = 0;
             run(async {
@@ -347,12 +347,13 @@ fn a_lock_has_one_holder_and_increasing_tokens() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn a_semaphore_has_several_holders() {
-    let nodes = nodes("client-semaphore", 3, FLAGS);
+    let cluster = Cluster::builder().nodes(3).profile("local").threads(1).start();
     run(async {
         let ttl = Duration::from_secs(30);
         let connect = |number: usize| {
-            let address = nodes[number].address().to_string();
+            let address = cluster[number].address().to_string();
             Client::builder().nodes([address]).timeout(PATIENCE / 4).near_cache(1 << 20).connect()
         };
         let one = connect(0).await?;
@@ -364,7 +365,7 @@ fn a_semaphore_has_several_holders() {
         let token = second.token();
         let waiting = tokio::spawn(async move { one.acquire("jobs", 2, ttl).await });
         // The nodes tell the client when to look again. Otherwise it would ask some ten times.
-        let reads = || nodes.iter().map(|node| stat(node, "cmd_get")).sum::<u64>();
+        let reads = || cluster.iter().map(|node| node.count("stats", "cmd_get")).sum::<usize>();
         let until = Instant::now() + PATIENCE;
         loop {
             let before = reads();
@@ -389,7 +390,7 @@ fn values_have_types() {
         name: String,
         age: u8,
     }
-    let node = Node::start("client-types", "--peer-listen off --admin-listen off");
+    let node = Node::builder().standalone().flags("--admin-listen off").start();
     run(async {
         let cache = Client::connect([node.address().to_string()]).await?;
         let ada = || User { name: "Ada".to_owned(), age: 36 };
@@ -413,12 +414,13 @@ fn values_have_types() {
 
 #[test]
 fn commands_run_while_they_hold_a_lock() {
-    let nodes = nodes("client-commands-locked", 2, FLAGS);
+    let folder = Folder::new();
+    let cluster = Cluster::builder().nodes(2).profile("local").threads(1).start();
     let run = |command: &str, arguments: &str, script: &str| {
         let server = if arguments.contains("--server") {
             String::new()
         } else {
-            format!("--server {}", nodes[0].address())
+            format!("--server {}", cluster[0].address())
         };
         let line = format!("{command} job {server} {arguments} -- sh -c");
         let output = program(&line).arg(script).output().unwrap();
@@ -428,13 +430,12 @@ fn commands_run_while_they_hold_a_lock() {
     let (code, first, _) = run("lock", "", "echo $RINGCACHED_LOCK_TOKEN; exit 7");
     assert_eq!(code, Some(7));
     // The command releases its own lock, as somebody else might: `lead` takes it again.
-    let release = format!("delete job --server {}", nodes[1].address());
-    let file = path("client-lead");
-    let _ = fs::remove_file(&file);
+    let release = format!("delete job --server {}", cluster[1].address());
+    let file = folder.join("has-run");
     let script = format!(
         "if [ -e {0} ]; then echo $RINGCACHED_LOCK_TOKEN; else touch {0}; {1} {release}; exec sleep 60; fi",
         file.display(),
-        env!("CARGO_BIN_EXE_ringcached"),
+        program_path().display(),
     );
     let (code, second, stderr) = run("lead", "--ttl 2s", &script);
     assert_eq!(code, Some(0), "{stderr}");
@@ -442,10 +443,10 @@ fn commands_run_while_they_hold_a_lock() {
     let token = |text: String| text.trim().parse::<u64>().unwrap();
     assert!(token(second) > token(first));
     let held = "add job 0 0 1\r\nx\r\n";
-    nodes[1].connect().ask(held, "STORED\r\n");
+    cluster[1].connect().ask(held, "STORED\r\n");
     let (code, _, stderr) = run("lock", "--no-wait", "echo never");
     assert_eq!((code, &*stderr), (Some(1), "error: another program has the lock `job`\n"));
-    let several = format!("--server 127.0.0.1:1,{} --no-wait --holders 2", nodes[0].address());
+    let several = format!("--server 127.0.0.1:1,{} --no-wait --holders 2", cluster[0].address());
     let (_, key, stderr) = run("lock", &several, "echo $RINGCACHED_LOCK_KEY");
     assert_eq!((&*key, &*stderr), ("job/2\n", ""));
 }
@@ -453,10 +454,10 @@ fn commands_run_while_they_hold_a_lock() {
 /// Nothing renews the lock then, so another machine may run the command soon.
 #[test]
 fn a_command_ends_with_its_lock() {
-    let nodes = nodes("client-lock-killed", 1, FLAGS);
-    let file = path("client-lock-killed.pid");
-    let _ = fs::remove_file(&file);
-    let mut lock = program(&format!("lock job --server {} -- sh -c", nodes[0].address()))
+    let folder = Folder::new();
+    let cluster = Cluster::builder().nodes(1).profile("local").threads(1).start();
+    let file = folder.join("pid");
+    let mut lock = program(&format!("lock job --server {} -- sh -c", cluster[0].address()))
         .arg(format!("sleep 600 & echo $! > {0}.new; mv {0}.new {0}; wait", file.display()))
         .spawn()
         .unwrap();

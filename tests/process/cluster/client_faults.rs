@@ -1,9 +1,12 @@
 //! The client and `ringcached lock` among slow servers, refused writes and commands that linger.
 
-use crate::cluster::client::FLAGS;
 use crate::support::client::run;
-use crate::support::cluster::{listed, nodes};
-use crate::support::node::{Node, PATIENCE, path, program, stable_port, wait_until};
+use crate::support::cluster::{Cluster, listed};
+use crate::support::folder::Folder;
+use crate::support::node::Node;
+use crate::support::program::{program, program_path};
+use crate::support::reservation::Ports;
+use crate::support::wait::{PATIENCE, wait_until};
 use ringcached::LocalNode;
 use ringcached_client::{Client, ClientError};
 use std::collections::BTreeSet;
@@ -13,7 +16,7 @@ use std::net::{TcpListener, TcpStream};
 use std::sync::Barrier;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 
 const MINUTE: Duration = Duration::from_secs(60);
@@ -48,6 +51,7 @@ fn plain_server(script: impl Fn(&str) -> &'static str + Clone + Send + 'static) 
 }
 
 #[test]
+#[ignore = "full suite"]
 fn slow_servers_get_the_whole_timeout() {
     run(async {
         let timeout = Duration::from_secs(4);
@@ -64,15 +68,16 @@ fn slow_servers_get_the_whole_timeout() {
 
 #[test]
 fn the_client_tries_the_next_seed_after_a_refusal() {
-    let nodes = nodes("client-seed", 1, FLAGS);
+    let cluster = Cluster::builder().nodes(1).profile("local").threads(1).start();
     run(async {
         let full = scripted_server(|_| "ERROR Too many open connections\r\n".into());
         assert!(matches!(Client::connect([&full]).await, Err(ClientError::Refused(_))));
-        Client::connect([full, nodes[0].address().to_string()]).await?.set("k", "v", None).await
+        Client::connect([full, cluster[0].address().to_string()]).await?.set("k", "v", None).await
     });
 }
 
 #[test]
+#[ignore = "full suite"]
 fn an_endpoint_lists_the_servers() {
     static ASKED: AtomicUsize = AtomicUsize::new(0);
     let [a, b, c] = ["VA 1\r\na\r\n", "VA 1\r\nb\r\n", "VA 1\r\nc\r\n"]
@@ -121,6 +126,7 @@ fn seed_of(owner: &str, script: impl Fn(&str) -> &'static str + Clone + Send + '
 }
 
 #[test]
+#[ignore = "full suite"]
 fn a_write_fails_over_past_two_unresponsive_nodes() {
     let seeds = [seed_of(&plain_server(silence), silence), plain_server(|_| "HD\r\n")];
     run(async {
@@ -130,6 +136,25 @@ fn a_write_fails_over_past_two_unresponsive_nodes() {
 }
 
 #[test]
+#[ignore = "full suite"]
+fn the_last_attempt_of_a_write_avoids_the_stalled_replica() {
+    let timeout = Duration::from_secs(8);
+    let failover_at = Instant::now() + timeout * 5 / 8;
+    let healthy = move |line: &str| {
+        if line.starts_with("ms ") {
+            thread::sleep(failover_at.saturating_duration_since(Instant::now()));
+        }
+        "HD\r\n"
+    };
+    let seeds = [seed_of(&plain_server(healthy), healthy), plain_server(silence)];
+    run(async {
+        let cache = Client::builder().nodes(seeds).timeout(timeout).connect().await?;
+        cache.set("k", "v", None).await
+    });
+}
+
+#[test]
+#[ignore = "full suite"]
 fn a_write_waits_for_the_last_node() {
     let timeout = Duration::from_secs(6);
     let slow = seed_of(&plain_server(silence), move |_| {
@@ -143,6 +168,7 @@ fn a_write_waits_for_the_last_node() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn a_write_retries_a_node_that_refused_it() {
     static WRITES: AtomicUsize = AtomicUsize::new(0);
     let owner = plain_server(|line| {
@@ -155,6 +181,21 @@ fn a_write_retries_a_node_that_refused_it() {
     run(async {
         let builder = Client::builder().nodes([seed_of(&owner, silence)]);
         builder.timeout(PATIENCE / 2).connect().await?.set("k", "v", None).await
+    });
+}
+
+#[test]
+#[ignore = "full suite"]
+fn an_add_that_is_refused_until_its_timeout_is_not_unconfirmed() {
+    let slow = plain_server(|_| {
+        thread::sleep(Duration::from_millis(150));
+        "SERVER_ERROR not enough live nodes for writes\r\n"
+    });
+    run(async {
+        let cache = Client::builder().nodes([slow]).timeout(PATIENCE / 5).connect().await?;
+        let refused = cache.add("k", "v", None).await;
+        assert!(matches!(refused, Err(ClientError::Refused(_))), "{refused:?}");
+        Ok(())
     });
 }
 
@@ -178,6 +219,7 @@ fn a_refused_lease_ends_at_once() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn a_query_goes_on_while_its_lease_is_extended() {
     static EXTENDING: Notify = Notify::const_new();
     static WENT_ON: Barrier = Barrier::new(2);
@@ -227,13 +269,18 @@ fn a_lock_survives_a_failed_read() {
 
 #[test]
 fn cached_queries_need_no_writes() {
-    let mut nodes = nodes("client-minority", 2, &format!("{FLAGS} --min-nodes-for-writes 2"));
+    let mut cluster = Cluster::builder()
+        .nodes(2)
+        .profile("local")
+        .threads(1)
+        .flags("--min-nodes-for-writes 2")
+        .start();
     run(async {
-        let cache = Client::connect([nodes[0].address().to_string()]).await?;
+        let cache = Client::connect([cluster[0].address().to_string()]).await?;
         cache.set("old", "cached", MINUTE).await?;
-        drop(nodes.pop());
-        wait_until("one node is left", || listed(&nodes[0]) == 1);
-        let cache = Client::connect([nodes[0].address().to_string()]).await?;
+        drop(cluster.pop());
+        wait_until("one node is left", || listed(&cluster[0]) == 1);
+        let cache = Client::connect([cluster[0].address().to_string()]).await?;
         let fetch = async || Ok::<_, ClientError>("computed");
         assert_eq!(cache.get_or_fetch("new", MINUTE, fetch).await?, "computed");
         assert_eq!(cache.get_or_fetch("old", MINUTE, fetch).await?, "cached");
@@ -242,6 +289,7 @@ fn cached_queries_need_no_writes() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn a_local_node_needs_its_majority() {
     run(async {
         let first = LocalNode::builder().min_nodes_for_writes(2).start().await.unwrap();
@@ -254,8 +302,9 @@ fn a_local_node_needs_its_majority() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn waiting_for_a_lock_survives_a_stall() {
-    let node = Node::start("client-lock-stall", "--peer-listen off --admin-listen off");
+    let node = Node::builder().standalone().flags("--admin-listen off").start();
     run(async {
         let cache = Client::connect([node.address().to_string()]).await?;
         node.stall();
@@ -271,7 +320,7 @@ fn waiting_for_a_lock_survives_a_stall() {
 
 #[test]
 fn the_longest_duration_means_forever() {
-    let node = Node::start("client-forever", "--peer-listen off --admin-listen off");
+    let node = Node::builder().standalone().flags("--admin-listen off").start();
     run(async {
         let builder = Client::builder().nodes([node.address().to_string()]);
         let cache = builder.timeout(Duration::MAX).connect().await?;
@@ -293,10 +342,10 @@ fn debug_output_shows_no_secrets() {
 
 #[test]
 fn a_lock_outlasts_all_its_processes() {
-    let nodes = nodes("client-lock-orphan", 1, FLAGS);
-    let job = format!("lock job --server {}", nodes[0].address());
+    let cluster = Cluster::builder().nodes(1).profile("local").threads(1).start();
+    let job = format!("lock job --server {}", cluster[0].address());
     // The shell ends at once. One orphan is stopped; the other tries to get the lock for some time.
-    let second = format!("{} {job} --no-wait -- echo twice", env!("CARGO_BIN_EXE_ringcached"));
+    let second = format!("{} {job} --no-wait -- echo twice", program_path().display());
     let script = format!(
         "sleep 600 & trap '' TERM; (for try in $(seq 10); do {second}; done; echo over) & exit 7"
     );
@@ -306,14 +355,16 @@ fn a_lock_outlasts_all_its_processes() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn lead_waits_for_the_first_node() {
-    let port = stable_port();
-    let log = path("client-lead-early.log");
+    let folder = Folder::new();
+    let ports = Ports::reserve();
+    let port = ports.nth(0);
+    let log = folder.join("log");
     let mut lead = program(&format!("lead job --server 127.0.0.1:{port} -- true"));
     let mut lead = lead.stderr(File::create(&log).unwrap()).spawn().unwrap();
     wait_until("it finds no node", || fs::metadata(&log).unwrap().len() > 0);
-    let flags = format!("-p {port} --peer-listen off --admin-listen off");
-    let _node = Node::start_as("client-lead-early", &flags);
+    let _node = Node::builder().port(port).standalone().flags("--admin-listen off").start();
     wait_until("the command has run", || lead.try_wait().unwrap().is_some());
     assert!(lead.wait().unwrap().success());
 }

@@ -1,12 +1,14 @@
 //! `demo` runs a cluster with traffic, and lets the user kill and add nodes.
 
-use crate::support::node::{path, program, send_signal, wait_until};
-use std::fs::{self, File};
+use crate::support::program::{program, send_signal};
+use crate::support::wait::wait_until;
+use std::fs;
 use std::io::Write;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Child, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
+use tempfile::NamedTempFile;
 
 /// Transfers run at low priority, so on a busy machine a join under traffic can take most of a minute.
 const STEP_TIMEOUT: Duration = Duration::from_secs(90);
@@ -17,15 +19,15 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// A running demo whose output goes to a file.
 struct Demo {
     child: Child,
-    output: PathBuf,
+    output: NamedTempFile,
     /// The bytes of output that earlier expectations have consumed.
     seen: usize,
 }
 
 impl Demo {
-    fn start(name: &str, flags: &str) -> Self {
-        let output = path(&format!("demo-{name}"));
-        let file = File::create(&output).unwrap();
+    fn start(flags: &str) -> Self {
+        let output = NamedTempFile::new().unwrap();
+        let file = output.reopen().unwrap();
         let mut demo = program(&format!("demo {flags}"));
         demo.stdin(Stdio::piped()).stdout(file.try_clone().unwrap()).stderr(file);
         let mut demo = Self { child: demo.spawn().unwrap(), output, seen: 0 };
@@ -89,8 +91,9 @@ impl Drop for Demo {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn no_read_misses_while_nodes_are_killed_restarted_added_and_drained() {
-    let mut demo = Demo::start("tour", "");
+    let mut demo = Demo::start("");
     demo.press(b'k');
     demo.expect("demo-3 is dead");
     demo.expect("The cluster is DEGRADED");
@@ -108,8 +111,9 @@ fn no_read_misses_while_nodes_are_killed_restarted_added_and_drained() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn reads_miss_after_a_kill_without_replication() {
-    let mut demo = Demo::start("one-copy", "--nodes 2 --copies 1");
+    let mut demo = Demo::start("--nodes 2 --copies 1");
     demo.press(b'k');
     wait_until("reads miss", || demo.numbers("misses").iter().any(|&misses| misses > 0));
     demo.press(b'k');
@@ -119,7 +123,7 @@ fn reads_miss_after_a_kill_without_replication() {
 #[test]
 fn the_printed_commands_reach_the_demo_until_a_signal_stops_it() {
     for signal in ["INT", "TERM", "HUP"] {
-        let mut demo = Demo::start(signal, "--nodes 1");
+        let mut demo = Demo::start("--nodes 1");
         let text = demo.text();
         let top = text.lines().find_map(|line| line.strip_prefix("Terminal: ringcached ")).unwrap();
         let top = String::from_utf8(program(top).output().unwrap().stdout).unwrap();
@@ -131,7 +135,7 @@ fn the_printed_commands_reach_the_demo_until_a_signal_stops_it() {
 
 #[test]
 fn the_demo_fails_once_all_nodes_are_gone() {
-    let mut demo = Demo::start("gone", "--nodes 1");
+    let mut demo = Demo::start("--nodes 1");
     assert!(send_signal("KILL", demo.numbers("pid")[0]));
     assert_eq!(demo.end(), Some(1));
     demo.expect("all nodes have stopped");

@@ -1,10 +1,8 @@
 //! A node dies, stalls or returns under load.
 
-use crate::support::cluster::{listed, nodes, start_another, wait_until_all_serve};
+use crate::support::cluster::{Cluster, listed, wait_until_all_serve};
 use crate::support::load::{LoadReport, assert_has_all_writes, run_under_load};
-use crate::support::node::{Node, wait_until};
-use std::io::{BufRead, Write};
-use std::net::SocketAddr;
+use crate::support::wait::wait_until;
 use std::thread;
 use std::time::Duration;
 
@@ -16,10 +14,6 @@ const MOMENTS_MAX: usize = 2;
 
 /// Enough writes for all clients to have noticed an event.
 const SOME_WRITES: usize = 300;
-
-fn addresses(nodes: &[Node]) -> Vec<SocketAddr> {
-    nodes.iter().map(Node::address).collect()
-}
 
 /// Checks that acknowledged writes were found, whatever happened to one of the nodes.
 fn assert_few_failures(what: &str, report: &LoadReport, percent_min: f64) {
@@ -36,80 +30,81 @@ fn assert_few_failures(what: &str, report: &LoadReport, percent_min: f64) {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn reads_hit_while_a_node_is_killed() {
-    let mut nodes = nodes("load-kill", 3, "--profile local");
-    let report = run_under_load(&addresses(&nodes), |load| {
+    let mut cluster = Cluster::builder().nodes(3).profile("local").start();
+    let report = run_under_load(&cluster.addresses(), |load| {
         load.wait_for_writes(SOME_WRITES);
-        drop(nodes.pop());
-        wait_until("the node is marked down", || nodes.iter().all(|node| listed(node) == 2));
+        drop(cluster.pop());
+        wait_until("the node is marked down", || cluster.iter().all(|node| listed(node) == 2));
         load.wait_for_writes(SOME_WRITES);
     });
     assert_few_failures("one of three killed", &report, HIT_PERCENT_MIN);
-    for node in &nodes {
+    for node in &cluster {
         assert_has_all_writes(node, &report);
     }
 }
 
 #[test]
+#[ignore = "full suite"]
 fn reads_hit_while_a_node_stalls() {
-    let nodes = nodes("load-stop", 3, "--profile local");
-    let report = run_under_load(&addresses(&nodes), |load| {
+    let cluster = Cluster::builder().nodes(3).profile("local").start();
+    let report = run_under_load(&cluster.addresses(), |load| {
         load.wait_for_writes(SOME_WRITES);
-        nodes[2].signal("STOP");
-        wait_until("the node is marked down", || nodes[..2].iter().all(|node| listed(node) == 2));
+        cluster[2].signal("STOP");
+        wait_until("the node is marked down", || cluster[..2].iter().all(|node| listed(node) == 2));
         load.wait_for_writes(SOME_WRITES);
-        nodes[2].signal("CONT");
-        wait_until_all_serve(&nodes);
+        cluster[2].signal("CONT");
+        wait_until_all_serve(&cluster);
         load.wait_for_writes(SOME_WRITES);
     });
     assert_few_failures("one of three stopped and continued", &report, HIT_PERCENT_MIN);
-    for node in &nodes {
+    for node in &cluster {
         assert_has_all_writes(node, &report);
     }
 }
 
 #[test]
+#[ignore = "full suite"]
 fn reads_hit_while_a_node_restarts() {
-    let mut nodes = nodes("load-again", 3, "--profile local");
-    let all = addresses(&nodes);
-    let port = nodes[2].address().port();
+    let mut cluster = Cluster::builder().nodes(3).profile("local").start();
+    let all = cluster.addresses();
     let report = run_under_load(&all, |load| {
         load.wait_for_writes(SOME_WRITES);
-        drop(nodes.pop());
-        let flags = format!("--profile local -p {port}");
+        drop(cluster.pop());
         // The restart is immediate: the others may still consider the node alive.
-        let restarted = start_another(&nodes, "load-again", 2, &flags);
-        nodes.push(restarted);
-        wait_until_all_serve(&nodes);
+        cluster.start_node(2);
+        wait_until_all_serve(&cluster);
         load.wait_for_writes(SOME_WRITES);
     });
     // A node that has just started and has heard of no peer yet answers its clients as if it were
     // alone, with an empty memory. In such runs 95.9 to 100 % of reads have hit.
     assert_few_failures("one of three killed and started again", &report, 90.0);
-    for node in &nodes {
+    for node in &cluster {
         assert_has_all_writes(node, &report);
     }
     // The node has its copies again: another one may die.
-    drop(nodes.remove(0));
-    wait_until("the node is marked down", || nodes.iter().all(|node| listed(node) == 2));
-    for node in &nodes {
+    drop(cluster.remove(0));
+    wait_until("the node is marked down", || cluster.iter().all(|node| listed(node) == 2));
+    for node in &cluster {
         assert_has_all_writes(node, &report);
     }
 }
 
 #[test]
+#[ignore = "full suite"]
 fn a_short_stall_marks_no_node_down() {
-    let nodes = nodes("pause", 3, "--profile lan");
-    nodes[2].signal("STOP");
+    let cluster = Cluster::builder().nodes(3).profile("lan").start();
+    cluster[2].signal("STOP");
     // The stall lasts this long; there is no event to wait for.
     thread::sleep(Duration::from_secs(2));
-    nodes[2].signal("CONT");
+    cluster[2].signal("CONT");
     // A node that was considered down learns it, and logs it, before it serves again.
-    let mut client = nodes[2].connect();
+    let mut client = cluster[2].connect();
     for number in 0..100 {
         client.ask(&format!("set key-{number} 0 0 1\r\nx\r\n"), "STORED\r\n");
     }
-    for node in &nodes {
+    for node in &cluster {
         let log = node.stderr();
         assert!(!log.contains(" is down: "), "{log}");
     }
@@ -117,16 +112,16 @@ fn a_short_stall_marks_no_node_down() {
 
 #[test]
 fn acknowledged_increments_survive_a_failover() {
-    let mut nodes = nodes("load-count", 3, "--profile local --write-ack all");
+    let mut cluster = Cluster::builder().nodes(3).profile("local").flags("--write-ack all").start();
     for number in 0..20 {
-        nodes[0].connect().ask(&format!("set n{number} 0 0 1\r\n0\r\n"), "STORED\r\n");
+        cluster[0].connect().ask(&format!("set n{number} 0 0 1\r\n0\r\n"), "STORED\r\n");
     }
-    let dying = nodes.pop().unwrap();
+    let dying = cluster.pop();
     let counted: Vec<(u64, u64)> = thread::scope(|scope| {
         let counts: Vec<_> = (0..20_usize)
             .map(|number| {
-                let mut client = nodes[number % 2].connect();
-                let dead = &nodes;
+                let mut client = cluster[number % 2].connect();
+                let dead = &cluster;
                 scope.spawn(move || {
                     let mut acknowledged = 0;
                     let mut attempted = 0;
@@ -143,14 +138,14 @@ fn acknowledged_increments_survive_a_failover() {
             })
             .collect();
         wait_until("all have begun", || {
-            let lines = nodes[0].connect().lines("get n0 n9 n19\r\n");
+            let lines = cluster[0].connect().lines("get n0 n9 n19\r\n");
             lines.iter().filter(|line| line.parse::<u64>().is_ok_and(|n| n > 2)).count() == 3
         });
         drop(dying);
         counts.into_iter().map(|count| count.join().unwrap()).collect()
     });
     for (number, (acknowledged, attempted)) in counted.into_iter().enumerate() {
-        for node in &nodes {
+        for node in &cluster {
             let lines = node.connect().lines(&format!("get n{number}\r\n"));
             let count: u64 = lines[1].trim_end().parse().unwrap();
             let range = acknowledged..=attempted;
@@ -161,31 +156,31 @@ fn acknowledged_increments_survive_a_failover() {
 
 /// Its clients have given up on these writes, and have written newer values through other nodes.
 #[test]
+#[ignore = "full suite"]
 fn writes_that_waited_for_a_stalled_node_replace_no_newer_ones() {
     const KEYS: usize = 20;
-    let nodes = nodes("old-writes", 3, "--profile local");
-    let mut waiting: Vec<_> = (0..KEYS).map(|_| nodes[2].connect()).collect();
-    nodes[2].stall();
+    let cluster = Cluster::builder().nodes(3).profile("local").start();
+    let mut waiting: Vec<_> = (0..KEYS).map(|_| cluster[2].connect()).collect();
+    cluster[2].stall();
     for (key, client) in waiting.iter_mut().enumerate() {
         let request = format!("set key-{key} 0 0 3\r\nold\r\n");
-        client.0.get_mut().write_all(request.as_bytes()).unwrap();
+        client.send(request);
     }
-    wait_until("others take over", || nodes[..2].iter().all(|node| listed(node) == 2));
+    wait_until("others take over", || cluster[..2].iter().all(|node| listed(node) == 2));
     for key in 0..KEYS {
-        nodes[0].connect().ask(&format!("set key-{key} 0 0 3\r\nnew\r\n"), "STORED\r\n");
+        cluster[0].connect().ask(&format!("set key-{key} 0 0 3\r\nnew\r\n"), "STORED\r\n");
     }
-    nodes[2].signal("CONT");
+    cluster[2].signal("CONT");
     for client in &mut waiting {
-        let mut reply = String::new();
-        client.0.read_line(&mut reply).unwrap();
+        let reply = client.line();
         assert_eq!(reply, "SERVER_ERROR write refused because the node stalled\r\n");
     }
-    wait_until_all_serve(&nodes);
+    wait_until_all_serve(&cluster);
     for key in 0..KEYS {
         let value = format!("VALUE key-{key} 0 3\r\nnew\r\nEND\r\n");
-        nodes[key % 3].connect().ask(&format!("get key-{key}\r\n"), &value);
+        cluster[key % 3].connect().ask(&format!("get key-{key}\r\n"), &value);
     }
-    let mut client = nodes[2].connect();
+    let mut client = cluster[2].connect();
     wait_until("new writes are accepted", || {
         client.lines("set key 0 0 1\r\nv\r\nget none\r\n") == ["STORED"]
     });

@@ -1,13 +1,16 @@
 //! `flush_all` empties the whole cluster, and `flush --prefix` a part of it.
 
-use crate::support::cluster::{listed, nodes};
-use crate::support::node::{Node, assert_prints, wait_until};
+use crate::support::cluster::{Cluster, listed};
+use crate::support::node::Node;
+use crate::support::program::assert_prints;
+use crate::support::wait::wait_until;
 
 #[test]
+#[ignore = "full suite"]
 fn a_flush_empties_all_nodes() {
-    let nodes = nodes("flush", 3, "");
-    for (number, node) in nodes.iter().enumerate() {
-        let mut clients: Vec<_> = nodes.iter().map(Node::connect).collect();
+    let cluster = Cluster::builder().nodes(3).start();
+    for (number, node) in cluster.iter().enumerate() {
+        let mut clients: Vec<_> = cluster.iter().map(Node::connect).collect();
         for key in 0..50 {
             clients[key % 3].ask(&format!("set key-{key} 0 0 3\r\nold\r\n"), "STORED\r\n");
         }
@@ -44,14 +47,15 @@ fn a_flush_empties_all_nodes() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn a_delayed_flush_empties_all_nodes() {
-    let nodes = nodes("flush-later", 3, "");
+    let cluster = Cluster::builder().nodes(3).start();
     for key in 0..20 {
         let set = format!("set key-{key} 0 0 1\r\nx\r\n");
-        nodes[key % 3].connect().ask(&set, "STORED\r\n");
+        cluster[key % 3].connect().ask(&set, "STORED\r\n");
     }
-    nodes[0].connect().ask("flush_all 2\r\n", "OK\r\n");
-    for node in &nodes {
+    cluster[0].connect().ask("flush_all 2\r\n", "OK\r\n");
+    for node in &cluster {
         let mut client = node.connect();
         for key in 0..20 {
             wait_until("it is flushed", || client.lines(&format!("get key-{key}\r\n")).is_empty());
@@ -60,26 +64,27 @@ fn a_delayed_flush_empties_all_nodes() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn a_stalled_node_resurrects_no_flushed_item() {
-    let nodes = nodes("flush-away", 3, "--profile local");
+    let cluster = Cluster::builder().nodes(3).profile("local").start();
     for key in 0..100 {
         let set = format!("set key-{key} 0 0 1\r\nx\r\n");
-        nodes[key % 3].connect().ask(&set, "STORED\r\n");
+        cluster[key % 3].connect().ask(&set, "STORED\r\n");
     }
-    nodes[2].signal("STOP");
-    nodes[0].connect().ask("flush_all\r\n", "OK\r\n");
-    nodes[2].signal("CONT");
+    cluster[2].signal("STOP");
+    cluster[0].connect().ask("flush_all\r\n", "OK\r\n");
+    cluster[2].signal("CONT");
     for key in 0..100 {
-        for node in &nodes {
+        for node in &cluster {
             let mut client = node.connect();
             assert!(client.lines(&format!("get key-{key}\r\n")).is_empty(), "key-{key}");
         }
     }
-    for node in &nodes {
+    for node in &cluster {
         wait_until("it is back", || listed(node) == 3);
     }
     for key in 0..100 {
-        for node in &nodes {
+        for node in &cluster {
             node.connect().ask(&format!("get key-{key}\r\n"), "END\r\n");
         }
     }
@@ -87,22 +92,22 @@ fn a_stalled_node_resurrects_no_flushed_item() {
 
 #[test]
 fn a_stalled_node_brings_back_no_item_of_a_flushed_prefix_and_loses_no_other() {
-    let nodes = nodes("flush-prefix", 3, "--profile local");
-    let mut client = nodes[0].connect();
+    let cluster = Cluster::builder().nodes(3).profile("local").start();
+    let mut client = cluster[0].connect();
     for key in 0..50 {
         client.ask(&format!("ms a:{key} 0\r\n\r\nms b:{key} 0\r\n\r\n"), "HD\r\nHD\r\n");
     }
-    let flush = format!("flush --yes --server {} --prefix", nodes[0].address());
+    let flush = format!("flush --yes --server {} --prefix", cluster[0].address());
     assert_prints(&format!("{flush}="), 2, "1 to 250 bytes");
-    nodes[2].stall();
+    cluster[2].stall();
     assert_prints(&format!("{flush} a:"), 0, "begins with `a:`");
-    nodes[2].signal("CONT");
+    cluster[2].signal("CONT");
     let check = |node: &Node| {
         let mut client = node.connect();
         (0..50)
             .for_each(|key| client.ask(&format!("mg a:{key}\r\nmg b:{key}\r\n"), "EN\r\nHD\r\n"));
     };
-    nodes.iter().rev().for_each(check);
-    wait_until("it is back", || nodes.iter().all(|node| listed(node) == 3));
-    nodes.iter().for_each(check);
+    cluster.iter().rev().for_each(check);
+    wait_until("it is back", || cluster.iter().all(|node| listed(node) == 3));
+    cluster.iter().for_each(check);
 }

@@ -2,14 +2,16 @@
 
 use crate::support::cluster::{listed, wait_until_all_serve};
 use crate::support::incident::{problems, wait_for_status};
-use crate::support::node::{Node, program, wait_until};
+use crate::support::node::Node;
+use crate::support::program::program;
+use crate::support::wait::wait_until;
 
 const KEYS: usize = 300;
 
 /// The node from the first command of the README gets a second node without a restart.
 #[test]
 fn a_single_node_gains_a_second_without_a_miss() {
-    let first = Node::start("joins-alone", "-t 2");
+    let first = Node::builder().threads(2).start();
     let status = program(&format!("status --server {}", first.address())).output().unwrap();
     let text = String::from_utf8(status.stdout).unwrap();
     assert!(status.status.success() && text.starts_with("HEALTHY"), "{text}");
@@ -25,11 +27,11 @@ fn a_single_node_gains_a_second_without_a_miss() {
             client.ask(&format!("get key-{key}\r\n"), &expected);
         }
     };
-    let join = first.ready["peer"].as_str().unwrap();
-    let mut second = Node::begin_as("joins-second", &format!("-p 0 -t 2 --join {join}"));
+    let join = first.peer();
+    let mut second = Node::builder().threads(2).join(join).spawn();
     wait_until("it has joined", || {
         reads_all(&first);
-        second.ready_file.exists()
+        second.is_ready()
     });
     second.become_ready();
     reads_all(&second);
@@ -38,46 +40,46 @@ fn a_single_node_gains_a_second_without_a_miss() {
 
 /// The likeliest mistake: port 11211 instead of 7946.
 #[test]
+#[ignore = "full suite"]
 fn joining_a_client_port_suggests_the_peer_port() {
-    let first = Node::start("joins-told", "-t 1");
+    let first = Node::builder().threads(1).start();
     let client = first.address();
-    let peer = first.ready["peer"].as_str().unwrap();
-    let flags = format!("-p 0 -t 1 --admin-listen 127.0.0.1:0 --join {client}");
-    let lost = Node::begin_as("joins-client-port", &flags);
+    let peer = first.peer();
+    let lost = Node::builder().threads(1).join(client).flags("--admin-listen 127.0.0.1:0").spawn();
     let log = lost.wait_for_log(&format!("join that node at {peer}"));
-    assert!(log.contains("not in a cluster yet") && !lost.ready_file.exists(), "{log}");
+    assert!(log.contains("not in a cluster yet") && !lost.is_ready(), "{log}");
 }
 
 /// A copied unit file is enough to cause this.
 #[test]
+#[ignore = "full suite"]
 fn a_duplicate_node_id_is_refused() {
-    let first = Node::start("joins-id-1", "-t 1 --profile local --node-id seed");
-    let join = first.ready["peer"].as_str().unwrap().to_owned();
-    let flags = format!("-t 1 --profile local --node-id twin --join {join}");
-    let twin = Node::start("joins-id-2", &flags);
+    let first = Node::builder().threads(1).profile("local").id("seed").start();
+    let same_id = Node::builder().threads(1).profile("local").id("twin").join(first.peer());
+    let twin = same_id.start();
     wait_until_all_serve(&[&first, &twin]);
-    let (status, log) = Node::begin_as("joins-id-3", &format!("-p 0 --grace 1s {flags}")).end();
+    let (status, log) = same_id.clone().grace("1s").spawn().end();
     assert_eq!(status.code(), Some(1), "{log}");
-    let by = twin.ready["peer"].as_str().unwrap();
+    let by = twin.peer();
     let expected = format!("node ID \"twin\" is already in use by {by}");
     assert!(log.contains(&expected), "{log}");
     // A node that was killed may return at another address.
     drop(twin);
-    let back = Node::start("joins-id-4", &flags);
+    let back = same_id.start();
     wait_until_all_serve(&[&first, &back]);
     assert_eq!(listed(&first), 2);
 }
 
 /// After a forced delete, Kubernetes starts the new pod while the old one is still running.
 #[test]
+#[ignore = "full suite"]
 fn a_successor_waits_for_the_process_that_has_its_node_id() {
-    let first = Node::start("joins-successor-1", "-t 1 --profile local --node-id seed");
-    let join = first.ready["peer"].as_str().unwrap().to_owned();
-    let flags = format!("-t 1 --profile local --node-id pod --join {join}");
-    let old = Node::start("joins-successor-2", &flags);
+    let first = Node::builder().threads(1).profile("local").id("seed").start();
+    let same_id = Node::builder().threads(1).profile("local").id("pod").join(first.peer());
+    let old = same_id.start();
     wait_until_all_serve(&[&first, &old]);
-    let mut new = Node::begin_as("joins-successor-3", &format!("-p 0 {flags}"));
-    let by = old.ready["peer"].as_str().unwrap();
+    let mut new = same_id.spawn();
+    let by = old.peer();
     new.wait_for_log(&format!("the process at {by} is still using this node's ID"));
     let log = old.stop();
     assert!(!log.contains("took over"), "{log}");
@@ -88,16 +90,16 @@ fn a_successor_waits_for_the_process_that_has_its_node_id() {
 
 /// Somebody started a node again elsewhere while its first process stalled.
 #[test]
+#[ignore = "full suite"]
 fn a_process_that_was_replaced_while_it_stalled_stops() {
-    let first = Node::start("joins-stalled-1", "-t 1 --profile local --node-id seed");
-    let join = first.ready["peer"].as_str().unwrap().to_owned();
-    let flags = format!("-t 1 --profile local --node-id twin --join {join}");
-    let stalled = Node::start("joins-stalled-2", &flags);
+    let first = Node::builder().threads(1).profile("local").id("seed").start();
+    let same_id = Node::builder().threads(1).profile("local").id("twin").join(first.peer());
+    let stalled = same_id.start();
     wait_until_all_serve(&[&first, &stalled]);
     stalled.signal("STOP");
-    let replacement = Node::start("joins-stalled-3", &flags);
+    let replacement = same_id.start();
     stalled.signal("CONT");
-    let by = replacement.ready["peer"].as_str().unwrap();
+    let by = replacement.peer();
     stalled.wait_for_log(&format!("the process at {by} took over this node's ID"));
     assert_eq!(stalled.end().0.code(), Some(0));
     wait_until_all_serve(&[&first, &replacement]);

@@ -1,9 +1,9 @@
 //! Large values of other nodes, and clients that ask for many of them.
 
-use crate::support::cluster::nodes;
-use crate::support::node::{Client, Node, PATIENCE};
-use std::io::Write;
-use std::net::TcpStream;
+use crate::support::cluster::Cluster;
+use crate::support::connection::Connection;
+use crate::support::node::Node;
+use crate::support::wait::PATIENCE;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -19,7 +19,7 @@ const ACTIVE_READERS: usize = 25;
 const RESIDENT_KB_MAX: u64 = (64 + 64 + 64) << 10;
 
 /// Sends small writes through a node until `is_over`, and returns how long the slowest one took.
-fn longest_small_write(client: &mut Client, is_over: impl Fn() -> bool) -> Duration {
+fn longest_small_write(client: &mut Connection, is_over: impl Fn() -> bool) -> Duration {
     let mut longest = Duration::ZERO;
     while !is_over() {
         let began = Instant::now();
@@ -31,24 +31,24 @@ fn longest_small_write(client: &mut Client, is_over: impl Fn() -> bool) -> Durat
 }
 
 #[test]
+#[ignore = "full suite"]
 fn slow_readers_of_large_values_do_not_starve_other_clients() {
-    let nodes = nodes("greedy", 3, "-m 64");
+    let cluster = Cluster::builder().nodes(3).memory_mb(64).start();
     let value = "x".repeat(VALUE_BYTES);
     let mut line = "get".to_owned();
     let mut reply = String::new();
     for number in 0..VALUES {
         let set = format!("set large{number} 0 0 {VALUE_BYTES}\r\n{value}\r\n");
-        nodes[0].connect().ask(&set, "STORED\r\n");
+        cluster[0].connect().ask(&set, "STORED\r\n");
         line += &format!(" large{number}");
         reply += &format!("VALUE large{number} 0 {VALUE_BYTES}\r\n{value}\r\n");
     }
     reply += "END\r\n";
-    let node = &nodes[1];
-    let mut stalled: Vec<TcpStream> =
-        (0..STALLED_READERS).map(|_| TcpStream::connect(node.address()).unwrap()).collect();
+    let node = &cluster[1];
+    let mut stalled: Vec<Connection> = (0..STALLED_READERS).map(|_| node.connect()).collect();
     let endless = format!("get{}\r\n", &line[3..].repeat(50));
     for client in &mut stalled {
-        client.write_all(endless.as_bytes()).unwrap();
+        client.send(&endless);
     }
     thread::scope(|scope| {
         let ask = || node.connect().ask(&format!("{line}\r\n"), &reply);
@@ -57,6 +57,6 @@ fn slow_readers_of_large_values_do_not_starve_other_clients() {
         let longest = longest_small_write(&mut node.connect(), is_over);
         assert!(longest < PATIENCE / 10, "a small write took {longest:?}");
     });
-    let peaks: Vec<u64> = nodes.iter().map(Node::peak_kb).collect();
+    let peaks: Vec<u64> = cluster.iter().map(Node::peak_kb).collect();
     assert!(peaks.iter().all(|&peak| peak < RESIDENT_KB_MAX), "{peaks:?} kB are resident at -m 64");
 }

@@ -24,6 +24,7 @@ mod old_values;
 mod operator_commands;
 mod rate_limits;
 mod reads;
+mod remotes;
 mod replication;
 mod requests;
 mod restart;

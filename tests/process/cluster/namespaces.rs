@@ -1,15 +1,14 @@
 //! Namespaces as an operator meets them.
 
 use crate::support::client::run;
-use crate::support::cluster::{nodes, start_another, wait_until_all_serve};
+use crate::support::cluster::{Cluster, wait_until_all_serve};
+use crate::support::folder::Folder;
 use crate::support::http::{address, get};
 use crate::support::incident::wait_for_status;
 use crate::support::metrics::{scrape, value};
-use crate::support::node::{Node, assert_prints, path, program};
-use std::fs;
+use crate::support::node::Node;
+use crate::support::program::{assert_prints, program};
 use std::time::Duration;
-
-const SMALL: &str = "--profile local -m 8";
 
 #[track_caller]
 fn order(node: &Node, command: &str, code: i32, text: &str) -> String {
@@ -35,38 +34,39 @@ fn sum(nodes: &[Node], metric: &str, labels: &str) -> u64 {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn a_bulk_writer_evicts_neither_a_minimum_nor_a_lock() {
-    let nodes = nodes("minimum", 3, SMALL);
+    let cluster = Cluster::builder().nodes(3).profile("local").memory_mb(8).start();
     order(
-        &nodes[1],
+        &cluster[1],
         "set sessions prefix=sess: min=40%",
         0,
         "now has sessions,prefix=sess:,min=40%",
     );
-    write(&nodes[0], "sess:", 1000, 4000);
+    write(&cluster[0], "sess:", 1000, 4000);
     run(async {
-        let client = ringcached_client::Client::connect([nodes[0].address().to_string()]).await?;
+        let client = ringcached_client::Client::connect([cluster[0].address().to_string()]).await?;
         let lock = client.try_lock("job", Duration::from_secs(600)).await?.unwrap();
         // This blocks the runtime, so the lock is not renewed meanwhile.
-        write(&nodes[2], "bulk:", 1500, 20_000);
-        write(&nodes[2], "large:", 60, 300_000);
-        assert_eq!(sum(&nodes, "items", "\"locks\""), 2);
+        write(&cluster[2], "bulk:", 1500, 20_000);
+        write(&cluster[2], "large:", 60, 300_000);
+        assert_eq!(sum(&cluster, "items", "\"locks\""), 2);
         lock.release().await
     });
-    assert!(sum(&nodes, "evictions_total", "\"default\"") > 2000);
-    assert_eq!(sum(&nodes, "items", "\"sessions\""), 2000);
+    assert!(sum(&cluster, "evictions_total", "\"default\"") > 2000);
+    assert_eq!(sum(&cluster, "items", "\"sessions\""), 2000);
     for (result, count) in [("hit", 1000), ("write", 1000), ("miss", 0)] {
         assert_eq!(
-            sum(&nodes, "requests_total", &format!("\"sessions\",result=\"{result}\"")),
+            sum(&cluster, "requests_total", &format!("\"sessions\",result=\"{result}\"")),
             count
         );
     }
-    order(&nodes[2], "list -o csv", 0, "sessions,sess:,all,evict,,2000,");
+    order(&cluster[2], "list -o csv", 0, "sessions,sess:,all,evict,,2000,");
 
-    order(&nodes[2], "remove sessions", 0, "now in the default namespace");
-    order(&nodes[0], "set other prefix=o:", 0, "");
+    order(&cluster[2], "remove sessions", 0, "now in the default namespace");
+    order(&cluster[0], "set other prefix=o:", 0, "");
     assert_eq!(
-        sum(&nodes, "requests_total", "\"other\",result=\"hit\""),
+        sum(&cluster, "requests_total", "\"other\",result=\"hit\""),
         0,
         "it inherits no counts"
     );
@@ -74,37 +74,34 @@ fn a_bulk_writer_evicts_neither_a_minimum_nor_a_lock() {
 
 #[test]
 fn namespaces_belong_to_the_cluster_and_a_refused_change_leaves_them_alone() {
-    let options = "--profile local --replicate hot --namespace shop,prefix=shop:,min=2m";
-    let mut nodes = nodes("namespaces", 1, options);
-    nodes.push(start_another(&nodes, "namespaces", 1, SMALL));
-    wait_until_all_serve(&nodes);
-    let status = wait_for_status(
-        &nodes[0],
-        "HEALTHY",
-        "cluster-namespaces-1 was started with other namespaces",
-    );
+    let folder = Folder::new();
+    let mut cluster = Cluster::builder().profile("local").start();
+    cluster.start_node_with(0, "--replicate hot --namespace shop,prefix=shop:,min=2m");
+    cluster.start_node_with(1, "-m 8");
+    wait_until_all_serve(&cluster);
+    let status =
+        wait_for_status(&cluster[0], "HEALTHY", "node-1 was started with other namespaces");
     assert!(status.contains("copies=hot in default: cold items are lost"), "{status}");
-    nodes[1].connect().ask("set key 0 0 1\r\nv\r\n", "STORED\r\n");
-    let loss = get(&nodes[1], "/safe-to-stop").body["accepted_losses"].to_string();
+    cluster[1].connect().ask("set key 0 0 1\r\nv\r\n", "STORED\r\n");
+    let loss = get(&cluster[1], "/safe-to-stop").body["accepted_losses"].to_string();
     assert!(loss.contains("its cold items on this node are lost"), "{loss}");
 
-    order(&nodes[0], "set cart prefix=shop:cart:", 1, "overlap");
+    order(&cluster[0], "set cart prefix=shop:cart:", 1, "overlap");
     order(
-        &nodes[0],
+        &cluster[0],
         "set big prefix=a/b%: min=4m",
         1,
         "a node with 8 MiB can guarantee only 5.6 MiB",
     );
-    order(&nodes[0], "remove default", 1, "cannot be removed. Nothing has changed");
-    let exported = program(&format!("namespace export --admin {}", address(&nodes[1])))
+    order(&cluster[0], "remove default", 1, "cannot be removed. Nothing has changed");
+    let exported = program(&format!("namespace export --admin {}", address(&cluster[1])))
         .output()
         .unwrap()
         .stdout;
     let expected =
         "namespace = [\n    \"default,copies=hot\",\n    \"shop,prefix=shop:,min=2m\",\n]\n";
     assert_eq!(String::from_utf8_lossy(&exported), expected);
-    let file = path("namespaces.toml");
-    fs::write(&file, exported).unwrap();
+    let file = folder.write("options.toml", exported);
     assert_prints(&format!("config check {}", file.display()), 0, "is valid");
     assert_prints(
         "-p 0 --namespace big,prefix=b,min=1g",
@@ -112,8 +109,8 @@ fn namespaces_belong_to_the_cluster_and_a_refused_change_leaves_them_alone() {
         "--namespace: the namespaces would reserve",
     );
 
-    order(&nodes[1], "set jobs prefix=job/ max=1k when-full=refuse", 0, "");
+    order(&cluster[1], "set jobs prefix=job/ max=1k when-full=refuse", 0, "");
     let write = format!("set job/1 0 0 2000\r\n{}\r\n", "v".repeat(2000));
-    nodes[0].connect().ask(&write, "SERVER_ERROR out of memory storing object\r\n");
-    wait_for_status(&nodes[0], "", "namespace jobs is refusing writes");
+    cluster[0].connect().ask(&write, "SERVER_ERROR out of memory storing object\r\n");
+    wait_for_status(&cluster[0], "", "namespace jobs is refusing writes");
 }

@@ -1,9 +1,9 @@
 //! The near cache of the client: what it saves, and how old its answers may be.
 
-use crate::cluster::client::{FLAGS, stat};
 use crate::support::client::run;
-use crate::support::cluster::{nodes, start_another, wait_until_all_serve};
-use crate::support::node::{Node, PATIENCE};
+use crate::support::cluster::{Cluster, wait_until_all_serve};
+use crate::support::node::Node;
+use crate::support::wait::PATIENCE;
 use ringcached_client::{Client, ClientError};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -32,15 +32,15 @@ async fn wait_for_value(cache: &Client, key: &str, value: Option<&str>) -> Resul
 
 #[test]
 fn repeated_reads_stay_in_the_process() {
-    let nodes = nodes("near-reads", 3, FLAGS);
+    let cluster = Cluster::builder().nodes(3).profile("local").threads(1).start();
     run(async {
-        let other = Client::connect([nodes[0].address().to_string()]).await?;
+        let other = Client::connect([cluster[0].address().to_string()]).await?;
         let keys: Vec<String> = (0..100).map(|number| format!("key-{number}")).collect();
         for key in &keys {
             other.set(key, "old", Duration::from_secs(1000)).await?;
         }
-        let cache = near_cache_client(&nodes).await?;
-        let requests = || nodes.iter().map(|node| stat(node, "cmd_get")).sum::<u64>();
+        let cache = near_cache_client(&cluster).await?;
+        let requests = || cluster.iter().map(|node| node.count("stats", "cmd_get")).sum::<usize>();
         let until = Instant::now() + PATIENCE;
         loop {
             let before = requests();
@@ -69,9 +69,9 @@ fn repeated_reads_stay_in_the_process() {
         assert_eq!(cache.get_or_fetch(&keys[3], hour, fetched).await?, "old");
         cache.set(&keys[4], "last", None).await?;
         wait_for_value(&cache, &keys[4], Some("last")).await?;
-        nodes[1].connect().ask("flush_prefix key-5\r\n", "OK\r\n");
+        cluster[1].connect().ask("flush_prefix key-5\r\n", "OK\r\n");
         wait_for_value(&cache, &keys[5], None).await?;
-        nodes[1].connect().ask("flush_all\r\n", "OK\r\n");
+        cluster[1].connect().ask("flush_all\r\n", "OK\r\n");
         wait_for_value(&cache, &keys[4], None).await?;
         Ok(())
     });
@@ -134,14 +134,15 @@ impl StalenessChecker {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn staleness_is_bounded_even_if_nodes_fail() {
-    let nodes = nodes("near-faults", 3, FLAGS);
+    let cluster = Cluster::builder().nodes(3).profile("local").threads(1).start();
     run(async {
         let checker = Arc::new(StalenessChecker::default());
-        let addresses = nodes.iter().map(|node| node.address().to_string());
+        let addresses = cluster.iter().map(|node| node.address().to_string());
         let counter = Client::builder().nodes(addresses).timeout(PATIENCE / 4).connect().await?;
-        let one = near_cache_client(&nodes).await?;
-        let other = near_cache_client(&nodes).await?;
+        let one = near_cache_client(&cluster).await?;
+        let other = near_cache_client(&cluster).await?;
         let mut tasks = JoinSet::new();
         for cache in [one, other] {
             let checker = checker.clone();
@@ -153,24 +154,24 @@ fn staleness_is_bounded_even_if_nodes_fail() {
         sleep(second).await;
         let without_faults = checker.oldest();
         // Longer than any answer may be outdated.
-        nodes[1].signal("STOP");
+        cluster[1].signal("STOP");
         sleep(AGE_MAX + 2 * second).await;
-        nodes[1].signal("CONT");
+        cluster[1].signal("CONT");
         // With two copies, the next fault has to wait for the end of this one.
         let catch_up = move || {
-            wait_until_all_serve(&nodes);
-            nodes
+            wait_until_all_serve(&cluster);
+            cluster
         };
-        let mut nodes = spawn_blocking(catch_up).await.unwrap();
-        nodes.remove(2).child.kill().unwrap();
+        let mut cluster = spawn_blocking(catch_up).await.unwrap();
+        drop(cluster.remove(2));
         sleep(AGE_MAX + second).await;
         // It becomes the primary of some of the keys.
         let join = move || {
-            nodes.push(start_another(&nodes, "near-faults", 3, FLAGS));
-            wait_until_all_serve(&nodes);
-            nodes
+            cluster.start_node(3);
+            wait_until_all_serve(&cluster);
+            cluster
         };
-        let _nodes = spawn_blocking(join).await.unwrap();
+        let _cluster = spawn_blocking(join).await.unwrap();
         sleep(AGE_MAX + second).await;
         checker.is_over.store(true, Ordering::Relaxed);
         tasks.join_all().await.into_iter().collect::<Result<(), _>>()?;

@@ -1,9 +1,8 @@
 //! A node that returns with its items keeps those that are current, and brings back no old ones.
 
-use super::warm::nodes_with_file;
-use crate::support::cluster::{listed, nodes, wait_until_all_serve};
-use crate::support::node::{Node, wait_until};
-use crate::support::transfers::count;
+use crate::support::cluster::{Cluster, listed, wait_until_all_serve};
+use crate::support::node::Node;
+use crate::support::wait::wait_until;
 use std::ops::Range;
 
 /// Keys in one batch of requests.
@@ -35,7 +34,7 @@ fn count_own_items(node: &Node, prefix: &str) -> usize {
 }
 
 fn sum(nodes: &[Node], command: &str, what: &str) -> usize {
-    nodes.iter().map(|node| count(node, command, what)).sum()
+    nodes.iter().map(|node| node.count(command, what)).sum()
 }
 
 fn wait_until_caught_up(nodes: &[Node]) {
@@ -49,56 +48,63 @@ fn wait_until_caught_up(nodes: &[Node]) {
 #[test]
 fn an_overwritten_value_stays_gone_after_a_stall_although_the_newer_one_has_expired() {
     const KEYS: Range<usize> = 0..200;
-    let nodes = nodes("old-expired", 3, "--profile local");
-    write(&nodes[0], "key", KEYS, 0, "old");
-    nodes[2].stall();
-    wait_until("others take over", || nodes[..2].iter().all(|node| listed(node) == 2));
-    write(&nodes[0], "key", KEYS, 1, "new");
-    wait_until("the new values have expired", || read(&nodes[0], "key", KEYS).is_empty());
-    nodes[2].signal("CONT");
-    wait_until_caught_up(&nodes);
-    let old_values: Vec<usize> = nodes.iter().map(|node| read(node, "key", KEYS).len()).collect();
+    let cluster = Cluster::builder().nodes(3).profile("local").start();
+    write(&cluster[0], "key", KEYS, 0, "old");
+    cluster[2].stall();
+    wait_until("others take over", || cluster[..2].iter().all(|node| listed(node) == 2));
+    write(&cluster[0], "key", KEYS, 1, "new");
+    wait_until("the new values have expired", || read(&cluster[0], "key", KEYS).is_empty());
+    cluster[2].signal("CONT");
+    wait_until_caught_up(&cluster);
+    let old_values: Vec<usize> = cluster.iter().map(|node| read(node, "key", KEYS).len()).collect();
     assert_eq!(old_values, [0, 0, 0], "old values through each node");
 }
 
 /// The other nodes evict while it is away, so it has items that they have forgotten.
 #[test]
+#[ignore = "full suite"]
 fn a_warm_restart_in_a_full_cluster_keeps_unchanged_items_without_sending_them_again() {
     const UNCHANGED: Range<usize> = 0..10_000;
     const CHANGED: Range<usize> = 0..200;
-    let (mut nodes, restart_flags) = nodes_with_file("old-full", 3, "-m 16 --grace 120");
+    let mut cluster = Cluster::builder()
+        .nodes(3)
+        .profile("local")
+        .warm_file()
+        .memory_mb(16)
+        .grace("120s")
+        .start();
     let filler = "x".repeat(4000);
     let mut written = 0;
     let mut write_filler = |node: &Node| {
         write(node, "filler", written..written + BATCH, 0, &filler);
         written += BATCH;
     };
-    while nodes.iter().any(|node| count(node, "stats", "evictions") == 0) {
-        write_filler(&nodes[0]);
+    while cluster.iter().any(|node| node.count("stats", "evictions") == 0) {
+        write_filler(&cluster[0]);
     }
-    write(&nodes[0], "changed", CHANGED, 0, "old");
-    write(&nodes[0], "unchanged", UNCHANGED, 0, &"x".repeat(200));
+    write(&cluster[0], "changed", CHANGED, 0, "old");
+    write(&cluster[0], "unchanged", UNCHANGED, 0, &"x".repeat(200));
     // Items that were read outlast the filler.
-    assert_eq!(read(&nodes[0], "unchanged", UNCHANGED).len(), UNCHANGED.len());
-    let had = count_own_items(&nodes[2], "unchanged");
+    assert_eq!(read(&cluster[0], "unchanged", UNCHANGED).len(), UNCHANGED.len());
+    let had = count_own_items(&cluster[2], "unchanged");
     assert!((UNCHANGED.len() / 2..UNCHANGED.len()).contains(&had), "{had} items");
 
-    let log = nodes.pop().unwrap().stop_by("INT");
+    let log = cluster.pop().stop_by("INT");
     assert!(log.contains(" written: "), "{log}");
-    let sent_before = sum(&nodes, "stats cluster", "moved_items");
-    let evicted_before = sum(&nodes, "stats", "evictions");
-    write(&nodes[0], "changed", CHANGED, 0, "new");
+    let sent_before = sum(&cluster, "stats cluster", "moved_items");
+    let evicted_before = sum(&cluster, "stats", "evictions");
+    write(&cluster[0], "changed", CHANGED, 0, "new");
     let mut writes = CHANGED.len();
-    while sum(&nodes, "stats", "evictions") < evicted_before + 5 * BATCH {
-        write_filler(&nodes[0]);
+    while sum(&cluster, "stats", "evictions") < evicted_before + 5 * BATCH {
+        write_filler(&cluster[0]);
         writes += BATCH;
     }
-    nodes.push(Node::start_as("cluster-old-full-again", &restart_flags));
-    wait_until_caught_up(&nodes);
+    cluster.start_node(2);
+    wait_until_caught_up(&cluster);
 
-    assert!(read(&nodes[2], "changed", CHANGED).iter().all(|value| value == "new"));
-    let has = count_own_items(&nodes[2], "unchanged");
-    let sent = sum(&nodes[..2], "stats cluster", "moved_items") - sent_before;
+    assert!(read(&cluster[2], "changed", CHANGED).iter().all(|value| value == "new"));
+    let has = count_own_items(&cluster[2], "unchanged");
+    let sent = sum(&cluster[..2], "stats cluster", "moved_items") - sent_before;
     let sent_again = sent.saturating_sub(writes);
     assert!(
         has >= had * 9 / 10 + sent_again,

@@ -1,7 +1,9 @@
 //! Operator commands such as `status` and `members`, run against real nodes.
 
-use crate::support::cluster::{listed, nodes, start_another, wait_until_all_serve};
-use crate::support::node::{Node, program, wait_until};
+use crate::support::cluster::{Cluster, listed, wait_until_all_serve};
+use crate::support::node::Node;
+use crate::support::program::program;
+use crate::support::wait::wait_until;
 use serde_json::Value;
 use std::io::{BufRead, BufReader, Write};
 use std::process::Stdio;
@@ -24,14 +26,16 @@ fn is_healthy(node: &Node) -> bool {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn members_lists_the_details_of_every_node() {
-    let nodes = nodes("members", 3, "--zone east --copies 2 --write-ack all");
-    for node in &nodes {
+    let cluster =
+        Cluster::builder().nodes(3).copies(2).flags("--zone east --write-ack all").start();
+    for node in &cluster {
         // The last node to join is linked a moment after it is listed.
         wait_until("the cluster is healthy", || is_healthy(node));
         let (code, text) = ask("members", node);
         assert_eq!((code, text.lines().count()), (0, 4), "{text}");
-        assert!(text.starts_with("NODE  ") && text.contains("cluster-members-1"), "{text}");
+        assert!(text.starts_with("NODE  ") && text.contains("node-1"), "{text}");
         assert_eq!(text.matches("* ").count(), 1, "{text}");
         let report = json("members", node);
         assert_eq!((&report["schema_version"], &report["copies"]), (&2.into(), &2.into()));
@@ -45,7 +49,7 @@ fn members_lists_the_details_of_every_node() {
             let is_me = member["node_id"] == report["node_id"];
             assert_eq!((&member["health"], &member["phase"]), (&"alive".into(), &"serving".into()));
             assert_eq!((&member["zone"], &member["linked"]), (&"east".into(), &true.into()));
-            assert_eq!(member["client"] == node.ready["client"], is_me);
+            assert_eq!(member["client"] == node.ready()["client"], is_me);
             assert!(member["generation"].as_u64().unwrap() > 0);
             assert!(member["report"]["memory"]["limit_bytes"].as_u64().unwrap() > 0, "{member}");
         }
@@ -54,67 +58,71 @@ fn members_lists_the_details_of_every_node() {
 
 /// A cluster with too few nodes for all copies is healthy, but gets a hint.
 #[test]
+#[ignore = "full suite"]
 fn status_hints_at_too_few_nodes_for_all_copies() {
-    let mut nodes = vec![start_another(&[], "lack", 0, "--copies 3 --on-sigterm drain")];
-    let join = nodes[0].ready["peer"].as_str().unwrap().to_owned();
+    let mut cluster = Cluster::builder().nodes(1).copies(3).flags("--on-sigterm drain").start();
+    let join = cluster[0].peer();
     let has_hint = |node: &Node, owners| {
         let hint = format!("only {owners} of 3 copies: start another node with --join {join}");
         ask("status", node).1.contains(&hint)
     };
     for owners in [1, 2] {
-        wait_until("the cluster is healthy", || is_healthy(&nodes[0]));
+        wait_until("the cluster is healthy", || is_healthy(&cluster[0]));
         // A lone node on a loopback address is taken for a plain memcached.
-        assert_eq!(has_hint(&nodes[0], owners), owners == 2);
-        nodes.push(start_another(&nodes, "lack", owners, "--copies 3 --on-sigterm drain"));
-        wait_until_all_serve(&nodes);
+        assert_eq!(has_hint(&cluster[0], owners), owners == 2);
+        cluster.start_node(owners);
+        wait_until_all_serve(&cluster);
     }
-    wait_until("the cluster is healthy", || is_healthy(&nodes[0]));
-    assert!(!ask("status", &nodes[0]).1.contains("copies: start another node"));
-    nodes.remove(2).stop();
-    wait_until("it has left", || has_hint(&nodes[0], 2));
-    let (_, text) = ask("members", &nodes[0]);
-    assert!(text.lines().any(|line| line.starts_with("cluster-lack-2   left")), "{text}");
+    wait_until("the cluster is healthy", || is_healthy(&cluster[0]));
+    assert!(!ask("status", &cluster[0]).1.contains("copies: start another node"));
+    cluster.remove(2).stop();
+    wait_until("it has left", || has_hint(&cluster[0], 2));
+    let (_, text) = ask("members", &cluster[0]);
+    assert!(text.lines().any(|line| line.starts_with("node-2   left")), "{text}");
 }
 
 #[test]
+#[ignore = "full suite"]
 fn a_dead_node_degrades_the_cluster() {
-    let mut nodes = nodes("unhealthy", 3, "--profile local --copies 2");
-    wait_until("the cluster is healthy", || is_healthy(&nodes[0]));
-    drop(nodes.pop());
-    wait_until("the node is marked down", || listed(&nodes[0]) == 2);
-    let (code, text) = ask("status", &nodes[0]);
+    let mut cluster = Cluster::builder().nodes(3).profile("local").copies(2).start();
+    wait_until("the cluster is healthy", || is_healthy(&cluster[0]));
+    drop(cluster.pop());
+    wait_until("the node is marked down", || listed(&cluster[0]) == 2);
+    let (code, text) = ask("status", &cluster[0]);
     assert_eq!(code, 6, "{text}");
-    assert!(text.starts_with("DEGRADED") && text.contains("cluster-unhealthy-2 is down"), "{text}");
-    let ring = &json("status", &nodes[0])["ring"];
+    assert!(text.starts_with("DEGRADED") && text.contains("node-2 is down"), "{text}");
+    let ring = &json("status", &cluster[0])["ring"];
     assert!(ring["slots_with_too_few_copies"].as_u64().unwrap() > 0, "{ring}");
     assert_eq!(ring["slots_without_copy"], 0, "{ring}");
-    assert_eq!(ask("members", &nodes[0]).0, 0);
+    assert_eq!(ask("members", &cluster[0]).0, 0);
 }
 
 #[test]
 fn a_node_that_rejects_writes_is_critical() {
-    let node = start_another(&[], "unwritten", 0, "--min-nodes-for-writes 2");
-    let (code, text) = ask("status", &node);
+    let cluster = Cluster::builder().nodes(1).flags("--min-nodes-for-writes 2").start();
+    let node = &cluster[0];
+    let (code, text) = ask("status", node);
     assert_eq!(code, 7, "{text}");
-    let problem = "critical  cluster-unwritten-0 rejects writes";
+    let problem = "critical  node-0 rejects writes";
     assert!(text.starts_with("CRITICAL") && text.contains(problem), "{text}");
 }
 
 #[test]
 fn a_pause_is_shown_until_it_ends() {
-    let node = start_another(&[], "halted", 0, "");
-    let is_paused = || ask("status", &node).1.contains("rebalancing is paused on cluster-halted-0");
+    let cluster = Cluster::builder().nodes(1).start();
+    let node = &cluster[0];
+    let is_paused = || ask("status", node).1.contains("rebalancing is paused on node-0");
     assert!(!is_paused());
-    assert_eq!(ask("rebalance pause", &node).0, 0);
+    assert_eq!(ask("rebalance pause", node).0, 0);
     assert!(is_paused());
-    assert_eq!(ask("rebalance resume", &node).0, 0);
+    assert_eq!(ask("rebalance resume", node).0, 0);
     assert!(!is_paused());
 }
 
 #[test]
 fn nodes_without_a_cluster_are_asked_at_their_admin_port() {
-    let alone = Node::start("seen-alone", "--peer-listen off --admin-listen 127.0.0.1:0");
-    let admin = alone.ready["admin"].as_str().unwrap().to_owned();
+    let alone = Node::builder().standalone().flags("--admin-listen 127.0.0.1:0").start();
+    let admin = alone.ready()["admin"].as_str().unwrap().to_owned();
     for command in ["status", "members", "top"] {
         let output = program(&format!("{command} --admin {admin}")).output().unwrap();
         let text = String::from_utf8(output.stdout).unwrap();
@@ -131,10 +139,10 @@ fn nodes_without_a_cluster_are_asked_at_their_admin_port() {
 
 #[test]
 fn items_are_written_read_and_found() {
-    let nodes = nodes("items", 3, "--copies 2");
-    assert_eq!(ask("set user:1 one --ttl 1h", &nodes[0]).0, 0);
-    assert_eq!(ask("get user:1", &nodes[1]), (0, "one".to_owned()));
-    let found = &json("ring owner user:1", &nodes[2])["keys"][0];
+    let cluster = Cluster::builder().nodes(3).copies(2).start();
+    assert_eq!(ask("set user:1 one --ttl 1h", &cluster[0]).0, 0);
+    assert_eq!(ask("get user:1", &cluster[1]), (0, "one".to_owned()));
+    let found = &json("ring owner user:1", &cluster[2])["keys"][0];
     let copies = found["copies"].as_array().unwrap();
     assert_eq!((copies.len(), &copies[0]["is_primary"]), (2, &true.into()), "{found}");
     for copy in copies {
@@ -145,62 +153,64 @@ fn items_are_written_read_and_found() {
         );
         assert!((3590.0..=3600.0).contains(&item["expires_in_s"].as_f64().unwrap()), "{found}");
     }
-    assert_eq!(ask("delete user:1", &nodes[2]).0, 0);
-    assert_eq!(ask("get user:1", &nodes[0]), (1, String::new()));
-    assert_eq!(ask("delete user:1", &nodes[0]).0, 1);
+    assert_eq!(ask("delete user:1", &cluster[2]).0, 0);
+    assert_eq!(ask("get user:1", &cluster[0]), (1, String::new()));
+    assert_eq!(ask("delete user:1", &cluster[0]).0, 1);
     let value = b"a\r\nb\0\xff";
-    let mut set = program(&format!("set bytes - --server {}", nodes[0].address()));
+    let mut set = program(&format!("set bytes - --server {}", cluster[0].address()));
     let mut set = set.stdin(Stdio::piped()).spawn().unwrap();
     set.stdin.take().unwrap().write_all(value).unwrap();
     assert!(set.wait().unwrap().success());
-    let get = program(&format!("get bytes --server {}", nodes[1].address())).output().unwrap();
+    let get = program(&format!("get bytes --server {}", cluster[1].address())).output().unwrap();
     assert_eq!(get.stdout, value);
 }
 
 #[test]
 fn events_and_a_drain_by_name_are_seen_from_any_node() {
-    let mut nodes = nodes("watched", 3, "--profile local");
-    let mut watch = program(&format!("watch --server {}", nodes[0].address()));
+    let mut cluster = Cluster::builder().nodes(3).profile("local").start();
+    let mut watch = program(&format!("watch --server {}", cluster[0].address()));
     let mut watch = watch.stdout(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(watch.stdout.take().unwrap()).lines();
     let mut wait_for = |text: &str| lines.any(|line| line.unwrap().contains(text));
-    assert!(wait_for("INFO   cluster-watched-2  this node is serving"));
-    assert_eq!(ask("drain --node cluster-watched-2 --wait", &nodes[0]).0, 0);
-    let (status, log) = nodes.pop().unwrap().end();
+    assert!(wait_for("INFO   node-2  this node is serving"));
+    assert_eq!(ask("drain --node node-2 --wait", &cluster[0]).0, 0);
+    let (status, log) = cluster.pop().end();
     assert_eq!(status.code(), Some(0), "{log}");
-    assert!(wait_for("node cluster-watched-2 is draining"));
+    assert!(wait_for("node node-2 is draining"));
     watch.kill().unwrap();
     watch.wait().unwrap();
-    assert_eq!(ask("drain --node nobody", &nodes[0]).0, 2);
+    assert_eq!(ask("drain --node nobody", &cluster[0]).0, 2);
 }
 
 #[test]
 fn flush_empties_every_node_but_only_when_confirmed() {
-    let nodes = nodes("flushed", 2, "--copies 2");
-    assert_eq!(ask("set k v", &nodes[0]).0, 0);
-    assert_eq!(ask("flush", &nodes[0]).0, 2);
-    assert_eq!(ask("get k", &nodes[1]).0, 0);
-    assert_eq!(ask("flush --yes", &nodes[0]).0, 0);
-    assert_eq!(ask("get k", &nodes[1]).0, 1);
-    let protected = Node::start("unflushable", "-F");
+    let cluster = Cluster::builder().nodes(2).copies(2).start();
+    assert_eq!(ask("set k v", &cluster[0]).0, 0);
+    assert_eq!(ask("flush", &cluster[0]).0, 2);
+    assert_eq!(ask("get k", &cluster[1]).0, 0);
+    assert_eq!(ask("flush --yes", &cluster[0]).0, 0);
+    assert_eq!(ask("get k", &cluster[1]).0, 1);
+    let protected = Node::builder().flags("-F").start();
     assert_eq!(ask("flush --yes", &protected).0, 1);
 }
 
 #[test]
 fn stats_prints_the_statistics_of_one_node() {
-    let node = Node::start("stats", "-m 128");
-    assert_eq!(json("stats", &node)["stats"]["pid"], node.child.id());
+    let node = Node::builder().memory_mb(128).start();
+    assert_eq!(json("stats", &node)["stats"]["pid"], node.pid());
     let (code, text) = ask("stats settings", &node);
     let is_the_limit = |line: &str| line.split_whitespace().eq(["maxbytes", "134217728"]);
     assert!(code == 0 && text.lines().any(is_the_limit), "{text}");
 }
 
 #[test]
+#[ignore = "full suite"]
 fn ring_commands_describe_and_predict_the_running_cluster() {
-    let mut nodes = nodes("planned", 2, "--zone east");
+    let mut cluster = Cluster::builder().start();
+    (0..2).for_each(|number| cluster.start_node_with(number, "--zone east"));
     // Without a name, a node goes by its ID.
-    nodes.push(start_another(&nodes, "planned", 2, "--node-id 00000000000000ff --weight 2"));
-    wait_until_all_serve(&nodes);
+    cluster.start_node_with(2, "--node-id 00000000000000ff --weight 2");
+    wait_until_all_serve(&cluster);
     let wait_for_shares = |predicted: &Value, column: &str, node: &Node| {
         wait_until("the nodes have the predicted shares", || {
             let members = json("members", node)["members"].as_array().unwrap().clone();
@@ -211,13 +221,13 @@ fn ring_commands_describe_and_predict_the_running_cluster() {
             })
         });
     };
-    wait_until("the ring has settled", || is_healthy(&nodes[0]));
-    wait_for_shares(&json("ring show", &nodes[0]), "primaries_share", &nodes[0]);
-    let explained = json("ring owner k --explain", &nodes[0]);
-    let stored = json("ring owner k", &nodes[0]);
+    wait_until("the ring has settled", || is_healthy(&cluster[0]));
+    wait_for_shares(&json("ring show", &cluster[0]), "primaries_share", &cluster[0]);
+    let explained = json("ring owner k --explain", &cluster[0]);
+    let stored = json("ring owner k", &cluster[0]);
     assert_eq!(explained["keys"][0]["owners"][0]["node"], stored["keys"][0]["copies"][0]["node"]);
-    let plan = json("ring plan --add name=cluster-planned-3,zone=west", &nodes[1]);
-    nodes.push(start_another(&nodes, "planned", 3, "--zone west"));
-    wait_until_all_serve(&nodes);
-    wait_for_shares(&plan, "primaries_after", &nodes[0]);
+    let plan = json("ring plan --add name=node-3,zone=west", &cluster[1]);
+    cluster.start_node_with(3, "--zone west");
+    wait_until_all_serve(&cluster);
+    wait_for_shares(&plan, "primaries_after", &cluster[0]);
 }

@@ -1,31 +1,22 @@
 //! Reads from real nodes that need not go to the primary.
 
-use crate::support::cluster::{listed, nodes, start_another, wait_until_all_serve};
+use crate::support::cluster::{Cluster, listed, wait_until_all_serve};
 use crate::support::http::get;
 use crate::support::metrics::{self, scrape};
-use crate::support::node::{Node, wait_until};
+use crate::support::node::Node;
+use crate::support::wait::wait_until;
 use std::fmt::Write as _;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-fn stat(node: &Node, topic: &str, name: &str) -> String {
-    let start = format!("STAT {name} ");
-    let lines = node.connect().lines(&format!("stats {topic}\r\n"));
-    lines.iter().find_map(|line| line.strip_prefix(&start)).unwrap().to_owned()
-}
-
-fn count(node: &Node, name: &str) -> u64 {
-    stat(node, "cluster", name).parse().unwrap()
-}
-
 /// Every owner has all acknowledged writes.
 #[test]
 fn a_replica_answers_reads_unless_told_not_to() {
-    let mut nodes = nodes("read-nearest", 1, "");
-    nodes.push(start_another(&nodes, "read-nearest", 1, "--read-from primary"));
-    wait_until_all_serve(&nodes);
-    let mut client = nodes[0].connect();
+    let mut cluster = Cluster::builder().nodes(1).start();
+    cluster.start_node_with(1, "--read-from primary");
+    wait_until_all_serve(&cluster);
+    let mut client = cluster[0].connect();
     let mut line = "get".to_owned();
     let mut values = String::new();
     for number in 0..60 {
@@ -34,24 +25,27 @@ fn a_replica_answers_reads_unless_told_not_to() {
         write!(values, "VALUE key-{number} 0 1\r\nx\r\n").unwrap();
     }
     wait_until("the first node answers as a replica", || {
-        for node in &nodes {
+        for node in &cluster {
             node.connect().ask(&format!("{line}\r\n"), &format!("{values}END\r\n"));
         }
-        count(&nodes[0], "reads_from_replica") > 100
+        cluster[0].count("stats cluster", "reads_from_replica") > 100
     });
-    assert_eq!(stat(&nodes[1], "settings", "read_from"), "primary");
-    assert_eq!(["reads_from_replica", "mirrors"].map(|name| count(&nodes[1], name)), [0, 0]);
+    assert_eq!(cluster[1].stat("stats settings", "read_from"), "primary");
+    assert_eq!(
+        ["reads_from_replica", "mirrors"].map(|name| cluster[1].count("stats cluster", name)),
+        [0, 0]
+    );
 }
 
 #[test]
 fn a_hot_value_stays_in_each_zone_and_operators_can_see_it() {
-    let mut nodes = Vec::new();
+    let mut cluster = Cluster::builder().start();
     for zone in 0..3 {
-        nodes.push(start_another(&nodes, "read-zones", zone, &format!("--zone z{zone}")));
+        cluster.start_node_with(zone, &format!("--zone z{zone}"));
     }
-    wait_until_all_serve(&nodes);
+    wait_until_all_serve(&cluster);
     let value = "v".repeat(100_000);
-    let mut clients: Vec<_> = nodes.iter().map(Node::connect).collect();
+    let mut clients: Vec<_> = cluster.iter().map(Node::connect).collect();
     clients[0].ask(&format!("set hot 0 0 100000\r\n{value}\r\n"), "STORED\r\n");
     let reply = format!("VALUE hot 0 100000\r\n{value}\r\nEND\r\n");
     let mut read_everywhere = || {
@@ -59,7 +53,7 @@ fn a_hot_value_stays_in_each_zone_and_operators_can_see_it() {
             client.ask("get hot\r\n", &reply);
         }
     };
-    let sum = |name| nodes.iter().map(|node| count(node, name)).sum::<u64>();
+    let sum = |name| cluster.iter().map(|node| node.count("stats cluster", name)).sum::<usize>();
     wait_until("the value is mirrored", || {
         read_everywhere();
         sum("reads_from_mirror") > 0 && sum("reads_from_replica") > 0
@@ -68,11 +62,11 @@ fn a_hot_value_stays_in_each_zone_and_operators_can_see_it() {
         read_everywhere();
     }
     let sent = r#"ringcached_link_sent_bytes_total{to="other_zone"}"#;
-    let across: f64 = nodes.iter().map(|node| metrics::value(&scrape(node), sent).unwrap()).sum();
+    let across: f64 = cluster.iter().map(|node| metrics::value(&scrape(node), sent).unwrap()).sum();
     assert!((300_000.0..0.02 * 1500.0 * 100_000.0).contains(&across), "{across} bytes");
     wait_until("the key is listed as mirrored", || {
         read_everywhere();
-        let report = get(&nodes[0], "/v1/cluster").body;
+        let report = get(&cluster[0], "/v1/cluster").body;
         let rates = [&report["hot_keys"][0], &report["traffic"]];
         rates.iter().all(|it| it["mirror_reads_per_s"].as_f64() > Some(0.0))
     });
@@ -80,11 +74,17 @@ fn a_hot_value_stays_in_each_zone_and_operators_can_see_it() {
 
 /// The writers' copies and invalidations take different links, and overtake each other.
 #[test]
+#[ignore = "full suite"]
 fn no_read_of_a_hot_counter_is_older_than_an_acknowledged_increment() {
-    let nodes = nodes("read-counter", 4, "");
-    nodes[0].connect().ask("set hot 0 0 1\r\n0\r\n", "STORED\r\n");
+    let cluster = Cluster::builder().nodes(4).start();
+    cluster[0].connect().ask("set hot 0 0 1\r\n0\r\n", "STORED\r\n");
     let acknowledged = AtomicU64::new(0);
-    let invalidations = || nodes.iter().map(|it| count(it, "mirror_invalidations")).sum::<u64>();
+    let invalidations = || {
+        cluster
+            .iter()
+            .map(|node| node.count("stats cluster", "mirror_invalidations"))
+            .sum::<usize>()
+    };
     let read_and_count = |node: &Node| {
         let mut client = node.connect();
         for _ in 0..10 {
@@ -99,7 +99,7 @@ fn no_read_of_a_hot_counter_is_older_than_an_acknowledged_increment() {
     };
     wait_until("many mirrors have been invalidated", || {
         thread::scope(|scope| {
-            for node in nodes.iter().chain(&nodes) {
+            for node in cluster.iter().chain(&cluster) {
                 scope.spawn(|| read_and_count(node));
             }
         });
@@ -108,21 +108,24 @@ fn no_read_of_a_hot_counter_is_older_than_an_acknowledged_increment() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn discovery_can_be_limited_to_the_zone() {
-    let mut nodes = nodes("discovery", 2, "--zone east");
-    nodes.push(start_another(&nodes, "discovery", 2, "--zone west"));
-    nodes.push(start_another(&nodes, "discovery", 3, "--zone east --discovery zone"));
-    wait_until("all nodes serve", || listed(&nodes[0]) == 4 && listed(&nodes[3]) == 3);
-    let list = nodes[3].connect().lines("config get cluster\r\n").join(" ") + " ";
-    assert!(!list.contains(&format!("|{} ", nodes[2].address().port())), "{list}");
+    let mut cluster = Cluster::builder().nodes(2).flags("--zone east").start();
+    cluster.start_node_with(2, "--zone west");
+    cluster.start_node_with(3, "--discovery zone");
+    wait_until("all nodes serve", || listed(&cluster[0]) == 4 && listed(&cluster[3]) == 3);
+    let list = cluster[3].connect().lines("config get cluster\r\n").join(" ") + " ";
+    assert!(!list.contains(&format!("|{} ", cluster[2].address().port())), "{list}");
 }
 
 /// Each item is read at its primary only. The other owner's memory is full as well, and it must not
 /// take the items for unread ones.
 #[test]
+#[ignore = "full suite"]
 fn items_that_are_read_survive_the_death_of_their_primary() {
-    let mut nodes = nodes("hot", 2, "-m 16 --read-from primary");
-    let mut client = nodes[0].connect();
+    let mut cluster =
+        Cluster::builder().nodes(2).memory_mb(16).flags("--read-from primary").start();
+    let mut client = cluster[0].connect();
     let hot = 1000;
     let value = "v".repeat(1000);
     let mut write = |from: usize, to: usize| {
@@ -138,13 +141,13 @@ fn items_that_are_read_survive_the_death_of_their_primary() {
     write(0, 12 * hot);
     let since = Instant::now();
     while since.elapsed() < Duration::from_secs(2) {
-        assert_eq!(found(&nodes[0]), hot);
+        assert_eq!(found(&cluster[0]), hot);
     }
     for from in (12 * hot..50 * hot).step_by(200) {
         write(from, from + 200);
-        found(&nodes[0]);
+        found(&cluster[0]);
     }
-    drop(nodes.pop());
-    let left = found(&nodes[0]);
+    drop(cluster.pop());
+    let left = found(&cluster[0]);
     assert!(left > hot * 9 / 10, "{left} of {hot} items are left");
 }

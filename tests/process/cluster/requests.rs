@@ -1,12 +1,13 @@
 //! Any node answers requests for any key.
 
-use crate::support::cluster::nodes;
+use crate::support::cluster::Cluster;
 use crate::support::node::Node;
 
 #[test]
+#[ignore = "full suite"]
 fn every_key_is_readable_through_every_node() {
-    let nodes = nodes("every", 3, "");
-    let mut clients: Vec<_> = nodes.iter().map(Node::connect).collect();
+    let cluster = Cluster::builder().nodes(3).start();
+    let mut clients: Vec<_> = cluster.iter().map(Node::connect).collect();
     for number in 0..200 {
         let key = format!("key-{number}");
         let value = format!("value of {number}");
@@ -20,9 +21,10 @@ fn every_key_is_readable_through_every_node() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn pipelines_are_answered_in_order() {
-    let nodes = nodes("order", 3, "");
-    let mut client = nodes[1].connect();
+    let cluster = Cluster::builder().nodes(3).start();
+    let mut client = cluster[1].connect();
     let mut request = String::new();
     let mut reply = String::new();
     for number in 0..500 {
@@ -35,9 +37,10 @@ fn pipelines_are_answered_in_order() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn multigets_are_answered_in_the_order_asked() {
-    let nodes = nodes("multiget", 3, "");
-    let mut writer = nodes[0].connect();
+    let cluster = Cluster::builder().nodes(3).start();
+    let mut writer = cluster[0].connect();
     let mut line = "get".to_owned();
     let mut reply = String::new();
     for number in 0..100 {
@@ -47,28 +50,29 @@ fn multigets_are_answered_in_the_order_asked() {
         }
         line += &format!(" m{number}");
     }
-    nodes[2].connect().ask(&format!("{line}\r\n"), &format!("{reply}END\r\n"));
+    cluster[2].connect().ask(&format!("{line}\r\n"), &format!("{reply}END\r\n"));
 }
 
 #[test]
 fn large_values_cross_nodes() {
-    let nodes = nodes("large", 3, "");
+    let cluster = Cluster::builder().nodes(3).start();
     let value = "x".repeat(900_000);
     for number in 0..6 {
         let set = format!("set large{number} 0 0 900000\r\n{value}\r\n");
-        nodes[number % 3].connect().ask(&set, "STORED\r\n");
+        cluster[number % 3].connect().ask(&set, "STORED\r\n");
         let reply = format!("VALUE large{number} 0 900000\r\n{value}\r\nEND\r\n");
-        nodes[(number + 1) % 3].connect().ask(&format!("get large{number}\r\n"), &reply);
+        cluster[(number + 1) % 3].connect().ask(&format!("get large{number}\r\n"), &reply);
     }
 }
 
 #[test]
+#[ignore = "full suite"]
 fn replies_larger_than_a_frame_arrive_complete() {
-    let nodes = nodes("pieces", 3, "");
+    let cluster = Cluster::builder().nodes(3).start();
     let value = "y".repeat(500_000);
     let mut line = "get".to_owned();
     let mut reply = String::new();
-    let mut client = nodes[0].connect();
+    let mut client = cluster[0].connect();
     for number in 0..40 {
         client.ask(&format!("set p{number} 0 0 500000\r\n{value}\r\n"), "STORED\r\n");
         line += &format!(" p{number}");
@@ -78,11 +82,12 @@ fn replies_larger_than_a_frame_arrive_complete() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn increments_count_exactly_once() {
-    let nodes = nodes("count", 3, "");
-    nodes[0].connect().ask("set n 0 0 1\r\n0\r\n", "STORED\r\n");
+    let cluster = Cluster::builder().nodes(3).start();
+    cluster[0].connect().ask("set n 0 0 1\r\n0\r\n", "STORED\r\n");
     std::thread::scope(|scope| {
-        for node in &nodes {
+        for node in &cluster {
             scope.spawn(|| {
                 let mut client = node.connect();
                 for _ in 0..200 {
@@ -92,16 +97,17 @@ fn increments_count_exactly_once() {
             });
         }
     });
-    nodes[1].connect().ask("get n\r\n", "VALUE n 0 3\r\n600\r\nEND\r\n");
+    cluster[1].connect().ask("get n\r\n", "VALUE n 0 3\r\n600\r\nEND\r\n");
 }
 
 #[test]
+#[ignore = "full suite"]
 fn leases_have_one_winner_in_the_cluster() {
-    let nodes = nodes("lease", 3, "");
+    let cluster = Cluster::builder().nodes(3).start();
     for number in 0..20 {
         let request = format!("mg lease{number} v N30\r\nget none\r\n");
         let wins = |node: &&Node| node.connect().lines(&request)[0].ends_with('W');
-        let winners = nodes.iter().filter(wins);
+        let winners = cluster.iter().filter(wins);
         assert_eq!(winners.count(), 1, "lease{number}");
     }
 }

@@ -1,10 +1,12 @@
 //! What `status` and its relatives say about nodes that die, stop or stall, and about hot keys.
 
-use crate::support::cluster::{nodes, start_another};
+use crate::support::cluster::Cluster;
 use crate::support::http::get;
 use crate::support::incident::{Repeating, output_of, problems, wait_for_status};
 use crate::support::metrics::{scrape, value};
-use crate::support::node::{Node, program, wait_until};
+use crate::support::node::Node;
+use crate::support::program::program;
+use crate::support::wait::wait_until;
 use serde_json::Value;
 
 fn member(node: &Node, name: &str) -> Value {
@@ -24,103 +26,107 @@ fn dismiss(node: &Node, name: &str) -> (i32, String) {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn a_dead_node_stays_listed_until_it_is_dismissed() {
-    let mut nodes = nodes("dismissed", 3, "--profile local --grace 1s");
-    let dead = "cluster-dismissed-2";
-    drop(nodes.pop());
-    for node in &nodes {
+    let mut cluster = Cluster::builder().nodes(3).profile("local").grace("1s").start();
+    let dead = "node-2";
+    drop(cluster.pop());
+    for node in &cluster {
         wait_for_status(node, "DEGRADED", &format!("run `ringcached dismiss {dead}`"));
         assert_eq!(member(node, dead)["state"], "down");
         assert_eq!(member_up(node, dead), Some(0.0));
     }
-    for (name, advice) in [("cluster-dismissed-1", "ringcached drain"), ("nobody", dead)] {
-        let (code, message) = dismiss(&nodes[0], name);
+    for (name, advice) in [("node-1", "ringcached drain"), ("nobody", dead)] {
+        let (code, message) = dismiss(&cluster[0], name);
         assert!(code == 2 && message.contains(advice), "{message}");
     }
-    assert_eq!(dismiss(&nodes[0], dead), (0, format!("Dismissed {dead}\n")));
-    wait_until("the other node learns of it by itself", || member_up(&nodes[1], dead).is_none());
-    for node in &nodes {
+    assert_eq!(dismiss(&cluster[0], dead), (0, format!("Dismissed {dead}\n")));
+    wait_until("the other node learns of it by itself", || member_up(&cluster[1], dead).is_none());
+    for node in &cluster {
         wait_for_status(node, "HEALTHY", " 2 members ");
     }
 }
 
 /// The metrics are read last, because unlike `status` they ask no other node.
 #[test]
+#[ignore = "full suite"]
 fn a_dead_node_stays_listed_through_a_rolling_restart() {
-    let flags = "--profile local --grace 1s";
-    let mut nodes = nodes("rolled", 3, flags);
-    drop(nodes.pop());
-    wait_for_status(&nodes[0], "DEGRADED", "ringcached dismiss");
+    let mut cluster = Cluster::builder().nodes(3).profile("local").grace("1s").start();
+    drop(cluster.pop());
+    wait_for_status(&cluster[0], "DEGRADED", "ringcached dismiss");
     for number in 0..2 {
-        nodes.remove(0).stop();
-        nodes.push(start_another(&nodes, "rolled", number, flags));
+        cluster.remove(0).stop();
+        cluster.start_node(number);
     }
-    assert_eq!(member_up(&nodes[1], "cluster-rolled-2"), Some(0.0));
+    assert_eq!(member_up(&cluster[1], "node-2"), Some(0.0));
 }
 
 #[test]
+#[ignore = "full suite"]
 fn a_new_node_replaces_a_dead_one() {
-    let flags = "--profile local --grace 1s";
-    let mut nodes = nodes("replaced", 3, flags);
-    drop(nodes.pop());
-    wait_for_status(&nodes[0], "DEGRADED", "ringcached dismiss");
-    nodes.push(start_another(&nodes, "replaced", 3, flags));
-    for node in &nodes {
+    let mut cluster = Cluster::builder().nodes(3).profile("local").grace("1s").start();
+    drop(cluster.pop());
+    wait_for_status(&cluster[0], "DEGRADED", "ringcached dismiss");
+    cluster.start_node(3);
+    for node in &cluster {
         wait_for_status(node, "HEALTHY", " 3 members ");
-        assert_eq!(member_up(node, "cluster-replaced-2"), None);
+        assert_eq!(member_up(node, "node-2"), None);
     }
 }
 
 #[test]
 fn a_dead_node_is_not_catching_up() {
-    let mut nodes = nodes("behind", 3, "--profile local");
-    drop(nodes.pop());
-    wait_for_status(&nodes[0], "DEGRADED", "cluster-behind-2 is down");
-    let mut client = nodes[0].connect();
+    let mut cluster = Cluster::builder().nodes(3).profile("local").start();
+    drop(cluster.pop());
+    wait_for_status(&cluster[0], "DEGRADED", "node-2 is down");
+    let mut client = cluster[0].connect();
     for key in 0..50 {
         client.ask(&format!("set key-{key} 0 0 1\r\nx\r\n"), "STORED\r\n");
     }
-    assert_eq!(member(&nodes[0], "cluster-behind-2")["stale_slots"], 0);
+    assert_eq!(member(&cluster[0], "node-2")["stale_slots"], 0);
 }
 
 #[test]
+#[ignore = "full suite"]
 fn a_planned_scale_in_is_no_failure() {
-    let mut nodes = nodes("scale-in", 3, "--profile local --grace 3s");
-    assert_eq!(problems(&wait_for_status(&nodes[0], "HEALTHY", "")), [""; 0]);
-    nodes.pop().unwrap().stop();
-    wait_for_status(&nodes[0], "REBALANCING", "cluster-scale-in-2 was stopped");
+    let mut cluster = Cluster::builder().nodes(3).profile("local").grace("3s").start();
+    assert_eq!(problems(&wait_for_status(&cluster[0], "HEALTHY", "")), [""; 0]);
+    cluster.pop().stop();
+    wait_for_status(&cluster[0], "REBALANCING", "node-2 was stopped");
     wait_until("the smaller cluster is healthy", || {
-        let status = output_of("status", &nodes[0]);
+        let status = output_of("status", &cluster[0]);
         assert!(!status.contains("is down") && !status.contains("too few copies"), "{status}");
         status.starts_with("HEALTHY") && status.contains(" 2 members ")
     });
 }
 
 #[test]
+#[ignore = "full suite"]
 fn a_node_that_is_frozen_half_of_the_time_is_the_only_one_blamed() {
-    let nodes = nodes("frozen", 4, "--slow-request 200ms");
-    let frozen = "cluster-frozen-3";
+    let cluster = Cluster::builder().nodes(4).flags("--slow-request 200ms").start();
+    let frozen = "node-3";
     let writes =
         || (0..50).map(|key| format!("ms key-{key} 1\r\nx\r\nmg key-{key}0\r\n")).collect();
-    let _load = [0, 1, 3].map(|node| Repeating::requests(&nodes[node], writes()));
-    let _freezes = Repeating::freezes(&nodes[3]);
-    for node in [&nodes[0], &nodes[3]] {
+    let _load = [0, 1, 3].map(|node| Repeating::requests(&cluster[node], writes()));
+    let _freezes = Repeating::freezes(&cluster[3]);
+    for node in [&cluster[0], &cluster[3]] {
         let status = wait_for_status(node, "DEGRADED", &format!("{frozen} is slow: stalled for"));
         assert!(problems(&status).iter().all(|problem| problem.contains(frozen)), "{status}");
     }
-    let slowlog = output_of("slowlog", &nodes[0]);
+    let slowlog = output_of("slowlog", &cluster[0]);
     let mut requests = slowlog.lines().skip(1).peekable();
     assert!(requests.peek().is_some(), "no request was slow");
     assert!(requests.all(|request| request.contains(&format!("{frozen} ("))), "{slowlog}");
 }
 
 #[test]
+#[ignore = "full suite"]
 fn a_hot_key_and_the_work_for_it_show_where_it_is_executed() {
-    let nodes = nodes("celebrity", 3, "--profile local --read-from primary");
-    nodes[0].connect().ask("set celebrity 0 0 1\r\nx\r\n", "STORED\r\n");
-    let copies = get(&nodes[0], "/v1/keys/celebrity").body["copies"].take();
+    let cluster = Cluster::builder().nodes(3).profile("local").flags("--read-from primary").start();
+    cluster[0].connect().ask("set celebrity 0 0 1\r\nx\r\n", "STORED\r\n");
+    let copies = get(&cluster[0], "/v1/keys/celebrity").body["copies"].take();
     let primary = copies[0]["node"].as_str().unwrap();
-    let other = &nodes[usize::from(primary == "cluster-celebrity-0")];
+    let other = &cluster[usize::from(primary == "node-0")];
     let load = Repeating::requests(other, vec!["mg celebrity\r\n".repeat(300)]);
     wait_for_status(other, "HEALTHY", "the key celebrity gets");
     wait_until("the key shows its 3,000 requests per second", || {

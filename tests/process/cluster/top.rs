@@ -1,8 +1,9 @@
 //! Programs in a terminal of their own.
 
-use crate::support::cluster::nodes;
+use crate::support::cluster::Cluster;
 use crate::support::http::address;
-use crate::support::node::wait_until;
+use crate::support::program::program_path;
+use crate::support::wait::wait_until;
 use rustix::fs::{Mode, OFlags};
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 use rustix::termios::{Winsize, tcgetattr, tcsetwinsize};
@@ -37,7 +38,7 @@ impl Terminal {
     fn run(&self, arguments: &[&str]) -> Child {
         // A program is told of a new size only by the terminal that controls its session.
         let mut program = Command::new("setsid");
-        program.args(["--ctty", env!("CARGO_BIN_EXE_ringcached")]).args(arguments);
+        program.arg("--ctty").arg(program_path()).args(arguments);
         let end = || self.program_end.try_clone().unwrap();
         program.stdin(end()).stdout(end()).stderr(end()).spawn().unwrap()
     }
@@ -76,11 +77,11 @@ impl Terminal {
 
 #[test]
 fn top_resizes_with_its_terminal_and_restores_it() {
-    let nodes = nodes("top", 3, "--profile local");
+    let cluster = Cluster::builder().nodes(3).profile("local").start();
     let mut terminal = Terminal::open();
     let before = terminal.state();
-    let mut top = terminal.run(&["top", "--admin", &address(&nodes[0]).to_string()]);
-    for text in ["HEALTHY", "cluster-top-0", "cluster-top-1", "cluster-top-2", "[Hot keys]"] {
+    let mut top = terminal.run(&["top", "--admin", &address(&cluster[0]).to_string()]);
+    for text in ["HEALTHY", "node-0", "node-1", "node-2", "[Hot keys]"] {
         terminal.expect(text);
     }
     terminal.press("s");
@@ -100,6 +101,7 @@ fn top_resizes_with_its_terminal_and_restores_it() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn a_typed_password_is_not_shown() {
     let mut terminal = Terminal::open();
     let before = format!("{:?}", tcgetattr(&terminal.program_end).unwrap());
@@ -116,9 +118,9 @@ fn a_typed_password_is_not_shown() {
 
 #[test]
 fn a_command_under_a_lock_may_read_the_terminal() {
-    let nodes = nodes("lock-terminal", 1, "--profile local");
+    let cluster = Cluster::builder().nodes(1).profile("local").start();
     let mut terminal = Terminal::open();
-    let server = nodes[0].address().to_string();
+    let server = cluster[0].address().to_string();
     let script = "echo name?; read name; echo hello $name";
     let lock = ["lock", "terminal", "--server", &server, "--", "sh", "-c", script];
     let mut program = terminal.run(&lock);

@@ -1,36 +1,16 @@
 //! Warm restarts: nodes that come back with their items.
 
-use crate::support::cluster::{nodes, on_ring, start_another, wait_until_all_serve};
-use crate::support::node::{Node, path, stable_port, wait_until};
-use socket2::{Domain, Socket, Type};
-use std::fs;
-use std::net::{SocketAddr, TcpStream};
-use std::path::PathBuf;
+use crate::support::cluster::{Cluster, on_ring, wait_until_all_serve};
+use crate::support::folder::Folder;
+use crate::support::node::Node;
+use crate::support::reservation::Ports;
+use crate::support::wait::wait_until;
+use rustix::fs::{CWD, Mode, mkfifoat};
+use std::fs::{self, File};
+use std::net::TcpListener;
+use std::net::TcpStream;
 
 const KEYS: usize = 100;
-
-fn warm_file(name: &str) -> PathBuf {
-    path(&format!("cluster-{name}.warm"))
-}
-
-/// Starts nodes of which the last has a warm file. Also returns the flags that restart it.
-pub(super) fn nodes_with_file(name: &str, count: usize, flags: &str) -> (Vec<Node>, String) {
-    let file = warm_file(name);
-    let _ = fs::remove_file(&file);
-    let flags = format!("--profile local {flags}");
-    let mut nodes = nodes(name, count - 1, &flags);
-    let last = count - 1;
-    let first = nodes[0].ready["peer"].as_str().unwrap();
-    let restart_flags = format!(
-        "-p {} -t 2 --peer-listen 127.0.0.1:0 --join {first} --node-id cluster-{name}-{last} \
-         --warm-file {} {flags}",
-        stable_port(),
-        file.display()
-    );
-    nodes.push(Node::start_as(&format!("cluster-{name}-{last}"), &restart_flags));
-    wait_until_all_serve(&nodes);
-    (nodes, restart_flags)
-}
 
 fn fill(node: &Node) {
     let mut client = node.connect();
@@ -43,13 +23,14 @@ fn fill(node: &Node) {
 
 #[test]
 fn items_deleted_during_a_restart_stay_deleted() {
-    change_while_away("warm-gone", "", |_| {});
+    change_while_away("", |_| {});
 }
 
 /// By then its slots have other owners.
 #[test]
+#[ignore = "full suite"]
 fn a_file_is_read_after_the_grace_period() {
-    change_while_away("warm-late", "--grace 1", |others| {
+    change_while_away("--grace 1", |others| {
         wait_until("its slots have other owners", || on_ring(&others[0]) == others.len());
     });
 }
@@ -66,23 +47,27 @@ fn assert_items_kept(nodes: &[Node]) {
 }
 
 /// Deletes and writes made while a node was away are in effect on all nodes.
-fn change_while_away(name: &str, flags: &str, wait: impl FnOnce(&[Node])) {
-    let (mut nodes, restart_flags) = nodes_with_file(name, 3, &format!("--write-ack all {flags}"));
-    fill(&nodes[0]);
-    let log = nodes.pop().unwrap().stop_by("INT");
+fn change_while_away(flags: &str, wait: impl FnOnce(&[Node])) {
+    let mut cluster = Cluster::builder()
+        .nodes(3)
+        .profile("local")
+        .warm_file()
+        .flags(&format!("--write-ack all {flags}"))
+        .start();
+    fill(&cluster[0]);
+    let log = cluster.pop().stop_by("INT");
     assert!(log.contains(" written: "), "{log}");
-    wait(&nodes);
-    let mut client = nodes[0].connect();
+    wait(&cluster);
+    let mut client = cluster[0].connect();
     for number in 0..KEYS {
         client.ask(&format!("delete gone-{number}\r\n"), "DELETED\r\n");
         client.ask(&format!("set new-{number} 0 0 3\r\nnew\r\n"), "STORED\r\n");
     }
-    let back = Node::start_as(&format!("cluster-{name}-again"), &restart_flags);
-    let log = back.wait_for_log(" read: ");
+    cluster.start_node(2);
+    let log = cluster[2].wait_for_log(" read: ");
     assert!(!log.contains(" read: 0 items"), "{log}");
-    nodes.push(back);
-    wait_until_all_serve(&nodes);
-    for node in &nodes {
+    wait_until_all_serve(&cluster);
+    for node in &cluster {
         let mut client = node.connect();
         for number in 0..KEYS {
             client.ask(&format!("get gone-{number}\r\n"), "END\r\n");
@@ -96,30 +81,22 @@ fn change_while_away(name: &str, flags: &str, wait: impl FnOnce(&[Node])) {
 
 #[test]
 fn a_node_that_ran_alone_brings_its_items_into_a_cluster() {
-    let file = warm_file("warm-alone");
-    let _ = fs::remove_file(&file);
-    let port = stable_port();
-    let flags = format!("-p {port} -t 2 --warm-file {}", file.display());
-    let alone = Node::start_as("cluster-warm-alone", &flags);
+    let mut cluster = Cluster::builder().profile("local").warm_file().start();
+    let alone = Node::builder().threads(2).warm_file(cluster.warm_file(0)).start();
     fill(&alone);
     alone.stop_by("TERM");
-    let cluster = "--profile local --peer-listen 127.0.0.1:0";
-    let first = Node::start_as("cluster-warm-alone-0", &format!("{flags} {cluster} --node-id a"));
-    let joined = start_another(std::slice::from_ref(&first), "warm-alone", 1, "--profile local");
-    let nodes = [first, joined];
-    wait_until_all_serve(&nodes);
-    assert_items_kept(&nodes);
+    (0..2).for_each(|number| cluster.start_node(number));
+    wait_until_all_serve(&cluster);
+    assert_items_kept(&cluster);
 }
 
 const MANY: usize = 100_000;
 const CHANGED: usize = 100;
 const BATCH: usize = 1000;
 
-/// Items that a node has sent to others.
-fn transferred_items(node: &Node) -> usize {
-    let lines = node.connect().lines("stats cluster\r\n");
-    let count = lines.iter().find_map(|line| line.strip_prefix("STAT moved_items "));
-    count.unwrap().parse().unwrap()
+/// Items that these nodes have sent to others.
+fn transferred_items(nodes: &[Node]) -> usize {
+    nodes.iter().map(|node| node.count("stats cluster", "moved_items")).sum()
 }
 
 fn write(node: &Node, keys: std::ops::Range<usize>, value: &str) {
@@ -133,17 +110,23 @@ fn write(node: &Node, keys: std::ops::Range<usize>, value: &str) {
 
 /// Items that the node has kept are not sent again.
 #[test]
+#[ignore = "full suite"]
 fn a_warm_restart_transfers_only_what_changed() {
-    let (mut nodes, restart_flags) = nodes_with_file("warm-few", 3, "-m 128 --grace 120");
-    write(&nodes[0], 0..MANY, "old");
-    let log = nodes.pop().unwrap().stop_by("INT");
+    let mut cluster = Cluster::builder()
+        .nodes(3)
+        .profile("local")
+        .warm_file()
+        .memory_mb(128)
+        .grace("120s")
+        .start();
+    write(&cluster[0], 0..MANY, "old");
+    let log = cluster.pop().stop_by("INT");
     assert!(log.contains(" written: "), "{log}");
-    let before: usize = nodes.iter().map(transferred_items).sum();
-    write(&nodes[0], 0..CHANGED, "new");
-    let back = Node::start_as("cluster-warm-few-again", &restart_flags);
-    nodes.push(back);
-    wait_until_all_serve(&nodes);
-    let transferred = nodes[..2].iter().map(transferred_items).sum::<usize>() - before;
+    let before = transferred_items(&cluster);
+    write(&cluster[0], 0..CHANGED, "new");
+    cluster.start_node(2);
+    wait_until_all_serve(&cluster);
+    let transferred = transferred_items(&cluster[..2]) - before;
     // Each changed item may come with the rest of its slot.
     assert!(
         (1..10 * CHANGED).contains(&transferred),
@@ -151,32 +134,34 @@ fn a_warm_restart_transfers_only_what_changed() {
     );
     for (key, value) in [(0, "new"), (CHANGED - 1, "new"), (CHANGED, "old"), (MANY - 1, "old")] {
         let expected = format!("VALUE key-{key} 0 3\r\n{value}\r\nEND\r\n");
-        nodes[2].connect().ask(&format!("get key-{key}\r\n"), &expected);
+        cluster[2].connect().ask(&format!("get key-{key}\r\n"), &expected);
     }
 }
 
 /// Meanwhile the other nodes answer: clients of this node would only wait.
 #[test]
+#[ignore = "full suite"]
 fn no_client_is_accepted_before_the_file_is_read() {
-    let (mut nodes, restart_flags) = nodes_with_file("warm-door", 2, "-m 128");
-    write(&nodes[0], 0..MANY, "old");
-    let last = nodes.pop().unwrap();
-    let file = warm_file("warm-door");
-    let client = last.ready["client"].as_str().unwrap().to_owned();
+    let mut cluster =
+        Cluster::builder().nodes(2).profile("local").warm_file().memory_mb(128).start();
+    write(&cluster[0], 0..MANY, "old");
+    let last = cluster.pop();
+    let file = cluster.warm_file(1);
+    let client = last.address();
     let log = last.stop_by("INT");
     assert!(log.contains(" written: "), "{log}");
-    let mut back = Node::begin_as("cluster-warm-door-again", &restart_flags);
+    let mut back = cluster.node_builder(1).spawn();
     let bytes = fs::metadata(&file).unwrap().len();
-    wait_until("it accepts connections", || TcpStream::connect(&client).is_ok());
+    wait_until("it accepts connections", || TcpStream::connect(client).is_ok());
     assert!(bytes_read(&back) >= bytes, "the file has not been read yet");
     back.become_ready();
-    nodes.push(back);
-    wait_until_all_serve(&nodes);
+    cluster.push(back);
+    wait_until_all_serve(&cluster);
 }
 
 /// Bytes that a node has read from files and pipes so far.
 fn bytes_read(node: &Node) -> u64 {
-    let counts = fs::read_to_string(format!("/proc/{}/io", node.child.id())).unwrap();
+    let counts = fs::read_to_string(format!("/proc/{}/io", node.pid())).unwrap();
     let count = counts.lines().find_map(|line| line.strip_prefix("rchar: "));
     count.unwrap().parse().unwrap()
 }
@@ -184,72 +169,66 @@ fn bytes_read(node: &Node) -> u64 {
 /// A port belongs to the first process that listens on it. Two nodes that still read their warm
 /// files may both have reserved it.
 #[test]
+#[ignore = "full suite"]
 fn a_port_conflict_while_loading_keeps_the_file() {
-    let (mut nodes, restart_flags) = nodes_with_file("warm-clash", 2, "-m 128");
-    write(&nodes[0], 0..MANY, "old");
-    let last = nodes.pop().unwrap();
-    let file = warm_file("warm-clash");
-    let mut node = last;
-    let rival = loop {
-        let address = node.address();
-        let log = node.stop_by("INT");
-        assert!(log.contains(" written: "), "{log}");
-        node = Node::begin_as("cluster-warm-clash-again", &restart_flags);
-        wait_until("it has begun to read", || file.with_extension("warm.new").exists());
-        // If the node already listens, it was faster than this test, which then tries again.
-        match try_listen(address) {
-            Ok(rival) => break rival,
-            Err(_) => node.become_ready(),
-        }
-    };
+    let mut cluster =
+        Cluster::builder().nodes(2).profile("local").warm_file().memory_mb(128).start();
+    fill(&cluster[0]);
+    let address = cluster[1].address();
+    let log = cluster.pop().stop_by("INT");
+    assert!(log.contains(" written: "), "{log}");
+
+    // A node binds its client port, then its peer port, and then opens the draft of its next warm
+    // file. If that is a FIFO, the node blocks there until somebody opens the other end.
+    let file = cluster.warm_file(1);
+    let draft = file.with_extension("warm.new");
+    mkfifoat(CWD, &draft, Mode::RUSR | Mode::WUSR).unwrap();
+    let ports = Ports::reserve();
+    let node = cluster.node_builder(1).peer_listen(format!("127.0.0.1:{}", ports.nth(0))).spawn();
+    wait_until("it has bound its ports", || is_udp_port_bound(ports.nth(0)));
+    let rival = TcpListener::bind(address).unwrap();
+    // The node finds that its draft has been moved away, and creates a real one.
+    let fifo = file.with_extension("fifo");
+    fs::rename(draft, &fifo).unwrap();
+    let _other_end = File::options().read(true).write(true).open(fifo).unwrap();
+
     let (status, log) = node.end();
     assert!(status.code() == Some(1) && log.contains("is taken"), "{log}");
     assert!(file.exists(), "{log}");
     drop(rival);
-    let back = Node::start_as("cluster-warm-clash-again", &restart_flags);
-    back.wait_for_log(" read: ");
-    nodes.push(back);
-    wait_until_all_serve(&nodes);
+    cluster.start_node(1);
+    cluster[1].wait_for_log(" read: ");
+    wait_until_all_serve(&cluster);
 }
 
-/// Listens on an address that another process has reserved, but does not listen on yet.
-fn try_listen(address: SocketAddr) -> std::io::Result<Socket> {
-    let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
-    socket.set_reuse_address(true)?;
-    socket.bind(&address.into())?;
-    socket.listen(1)?;
-    Ok(socket)
+fn is_udp_port_bound(port: u16) -> bool {
+    fs::read_to_string("/proc/net/udp").unwrap().contains(&format!(":{port:04X} "))
 }
 
 /// No other node has a copy.
 #[test]
+#[ignore = "full suite"]
 fn the_only_copy_outlives_a_restart() {
-    let (mut nodes, restart_flags) = nodes_with_file("warm-only", 2, "--copies 1");
-    fill(&nodes[0]);
-    nodes.pop().unwrap().stop_by("INT");
-    let back = Node::start_as("cluster-warm-only-again", &restart_flags);
-    nodes.push(back);
-    wait_until_all_serve(&nodes);
-    assert_items_kept(&nodes);
+    let mut cluster = Cluster::builder().nodes(2).profile("local").warm_file().copies(1).start();
+    fill(&cluster[0]);
+    cluster.pop().stop_by("INT");
+    cluster.start_node(1);
+    wait_until_all_serve(&cluster);
+    assert_items_kept(&cluster);
 }
 
-/// Its file would look as recent as that of a node that has heard of all deletes.
+/// It may have started with the only copies of some items.
 #[test]
-fn a_node_that_is_stopped_while_it_joins_writes_no_file() {
-    let file = warm_file("warm-joins");
-    let _ = fs::remove_file(&file);
+#[ignore = "full suite"]
+fn a_node_that_is_stopped_while_it_joins_writes_its_file() {
+    let folder = Folder::new();
+    let file = folder.join("memory.warm");
     // No node ever answers at this address.
     let seed = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
-    let joins = format!(
-        "-p 0 -t 1 --profile local --node-id joins --join {} --warm-file {}",
-        seed.local_addr().unwrap(),
-        file.display()
-    );
-    let mut node = Node::begin_as("cluster-warm-joins", &joins);
+    let node = Node::builder().id("joins").threads(1).profile("local").warm_file(&file);
+    let node = node.join(seed.local_addr().unwrap()).spawn();
     node.wait_for_log("no node answers");
     node.signal("TERM");
-    wait_until("it has ended", || node.child.try_wait().unwrap().is_some());
-    let log = node.stderr();
-    assert!(log.contains("not written: the node was still joining"), "{log}");
-    assert!(!file.exists());
+    let (_, log) = node.end();
+    assert!(file.exists(), "{log}");
 }

@@ -1,30 +1,16 @@
 //! A node without a write quorum refuses writes, but still answers reads.
 
-use crate::support::cluster::{start_another, wait_until_all_serve};
-use crate::support::node::{Client, Node, program, wait_until};
-use std::io::{Read, Write};
+use crate::support::cluster::{Cluster, wait_until_all_serve};
+use crate::support::connection::{Connection, binary_request};
+use crate::support::node::Node;
+use crate::support::program::program;
+use crate::support::wait::wait_until;
 
 const REFUSED: &str = "SERVER_ERROR not enough live nodes for writes\r\n";
 
-fn stat(node: &Node, name: &str) -> String {
-    let lines = node.connect().lines("stats cluster\r\n");
-    let start = format!("STAT {name} ");
-    lines.iter().find_map(|line| line.strip_prefix(&start)).unwrap().to_owned()
-}
-
 /// The status in the reply to a binary request.
-fn status(node: &Node, opcode: u8, extras: &[u8], key: &str, value: &str) -> u8 {
-    let body = extras.len() + key.len() + value.len();
-    let mut packet = vec![0x80, opcode, 0, key.len() as u8, extras.len() as u8, 0, 0, 0];
-    packet.extend((body as u32).to_be_bytes());
-    packet.extend([0; 12]);
-    packet.extend(extras.iter().copied().chain(key.bytes()).chain(value.bytes()));
-    let mut client = node.connect();
-    client.0.get_mut().write_all(&packet).unwrap();
-    let mut head = [0; 24];
-    client.0.read_exact(&mut head).unwrap();
-    assert_eq!((head[1], head[6]), (opcode, 0));
-    head[7]
+fn status(node: &Node, opcode: u8, extras: &[u8], key: &str, value: &str) -> u16 {
+    node.connect().binary_status(&binary_request(opcode, extras, key, value))
 }
 
 /// Checks that writes are refused in every protocol, and that reads are answered.
@@ -72,48 +58,50 @@ fn assert_refuses_writes(node: &Node) {
     client.ask("get k\r\n", "VALUE k 0 1\r\n7\r\nEND\r\n");
 }
 
-fn is_stored(client: &mut Client, number: usize) -> bool {
+fn is_stored(client: &mut Connection, number: usize) -> bool {
     let set = format!("set key-{number} 0 0 1\r\nx\r\nget none\r\n");
     client.lines(&set) == ["STORED"]
 }
 
 #[test]
 fn a_node_without_a_quorum_refuses_writes() {
-    let flags = "--profile local --copies 2 --grace 1s --min-nodes-for-writes 2";
-    let mut nodes = vec![start_another(&[], "few", 0, flags)];
-    let before = stat(&nodes[0], "writes_refused");
-    nodes[0].connect().ask("set k 0 0 1\r\n7\r\n", REFUSED);
-    assert_ne!(stat(&nodes[0], "writes_refused"), before);
-    nodes.push(start_another(&nodes, "few", 1, flags));
-    wait_until_all_serve(&nodes);
-    for node in &nodes {
+    let mut cluster = Cluster::builder()
+        .nodes(1)
+        .profile("local")
+        .copies(2)
+        .grace("1s")
+        .flags("--min-nodes-for-writes 2")
+        .start();
+    let before = cluster[0].stat("stats cluster", "writes_refused");
+    cluster[0].connect().ask("set k 0 0 1\r\n7\r\n", REFUSED);
+    assert_ne!(cluster[0].stat("stats cluster", "writes_refused"), before);
+    cluster.start_node(1);
+    wait_until_all_serve(&cluster);
+    for node in &cluster {
         node.wait_for_log("writes are accepted: 2 nodes are serving");
-        assert_eq!(stat(node, "takes_writes"), "yes");
+        assert_eq!(node.stat("stats cluster", "takes_writes"), "yes");
         wait_until("writes are accepted", || {
             (0..50).all(|number| is_stored(&mut node.connect(), number))
         });
     }
-    nodes[0].connect().ask("set k 0 0 1\r\n7\r\n", "STORED\r\n");
-    let gone = nodes.pop().unwrap();
+    cluster[0].connect().ask("set k 0 0 1\r\n7\r\n", "STORED\r\n");
+    let gone = cluster.pop();
     gone.signal("KILL");
-    wait_until("it loses its quorum", || stat(&nodes[0], "takes_writes") == "no");
+    wait_until("it loses its quorum", || cluster[0].stat("stats cluster", "takes_writes") == "no");
     // Events are logged a moment after they happen.
     wait_until("it logs the refusal", || {
-        nodes[0].stderr().matches("writes are refused").count() == 2
+        cluster[0].stderr().matches("writes are refused").count() == 2
     });
-    assert_eq!(stat(&nodes[0], "min_nodes_for_writes"), "2");
+    assert_eq!(cluster[0].stat("stats cluster", "min_nodes_for_writes"), "2");
     let get = "get k\r\n";
-    wait_until("its keys are read", || nodes[0].connect().lines(get).len() == 2);
-    assert_refuses_writes(&nodes[0]);
+    wait_until("its keys are read", || cluster[0].connect().lines(get).len() == 2);
+    assert_refuses_writes(&cluster[0]);
     // The node refuses writes even after it has forgotten the other one.
-    wait_until("the dead one has no slots", || {
-        let lines = nodes[0].connect().lines("stats ring\r\n");
-        lines.iter().any(|line| line == "STAT nodes 1")
-    });
-    assert_refuses_writes(&nodes[0]);
-    nodes.push(start_another(&nodes, "few", 2, flags));
-    wait_until_all_serve(&nodes);
-    for node in &nodes {
+    wait_until("the dead one has no slots", || cluster[0].count("stats ring", "nodes") == 1);
+    assert_refuses_writes(&cluster[0]);
+    cluster.start_node(2);
+    wait_until_all_serve(&cluster);
+    for node in &cluster {
         wait_until("writes are accepted", || {
             (0..50).all(|number| is_stored(&mut node.connect(), number))
         });
@@ -124,10 +112,11 @@ fn a_node_without_a_quorum_refuses_writes() {
 /// The node that receives the requests sees enough others; the primary does not.
 #[test]
 fn a_primary_without_a_quorum_refuses_forwarded_writes() {
-    let mut nodes = vec![start_another(&[], "sent", 0, "--min-nodes-for-writes 3")];
-    nodes.push(start_another(&nodes, "sent", 1, ""));
-    wait_until_all_serve(&nodes);
-    let mut client = nodes[1].connect();
+    let mut cluster = Cluster::builder().start();
+    cluster.start_node_with(0, "--min-nodes-for-writes 3");
+    cluster.start_node(1);
+    wait_until_all_serve(&cluster);
+    let mut client = cluster[1].connect();
     let mut answers: Vec<String> = Vec::new();
     for number in 0..40 {
         answers
@@ -136,7 +125,7 @@ fn a_primary_without_a_quorum_refuses_forwarded_writes() {
     let refused = answers.iter().filter(|answer| **answer == REFUSED.trim_end()).count();
     let stored = answers.iter().filter(|answer| *answer == "STORED").count();
     assert!(refused > 0 && stored > 0 && refused + stored == 40, "{answers:?}");
-    assert_eq!(stat(&nodes[0], "writes_refused"), refused.to_string());
+    assert_eq!(cluster[0].stat("stats cluster", "writes_refused"), refused.to_string());
 }
 
 #[test]

@@ -2,11 +2,9 @@
 //! that owns almost nothing.
 
 use crate::support::cleanup::Cleanup;
-use crate::support::cluster::start_with_non_owner;
-use crate::support::node::{Node, PATIENCE, wait_until};
-use std::io::{Read, Write};
-use std::net::TcpStream;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use crate::support::cluster::Cluster;
+use crate::support::connection::{BINARY_MARK, BINARY_MARK_ANSWER, Connection, End};
+use crate::support::wait::wait_until;
 use std::sync::{LazyLock, Mutex, PoisonError};
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -16,18 +14,18 @@ pub(crate) const DIFFERENCES: [(&str, &str); 1] = [
     ("lru_crawler mgdump hash", "OK\r\nEN\r\n"),
 ];
 
-/// Idle clusters. Each is empty after a flush.
-static FREE: Mutex<Vec<Vec<Node>>> = Mutex::new(Vec::new());
+/// Idle clusters, which save the next client in this process a start. Each is empty after a flush.
+static FREE: Mutex<Vec<Cluster>> = Mutex::new(Vec::new());
 static CLEANUP: LazyLock<Cleanup> = LazyLock::new(Cleanup::new);
-static STARTED: AtomicUsize = AtomicUsize::new(0);
 
 /// An exchange that begins this early in a second also ends in it, even on a busy machine.
 const BEGINS_MS: u32 = 200;
 
 /// A connection to a cluster that no other client uses.
 pub(crate) struct Client {
-    nodes: Vec<Node>,
-    stream: TcpStream,
+    /// `None` once it has gone back to the idle ones.
+    cluster: Option<Cluster>,
+    connection: Connection,
     /// `None` before the first request.
     is_binary: Option<bool>,
     pub(crate) closed: bool,
@@ -37,12 +35,10 @@ impl Client {
     /// The only client of empty nodes.
     pub(crate) fn new() -> Self {
         let free = FREE.lock().unwrap_or_else(PoisonError::into_inner).pop();
-        let nodes = free.unwrap_or_else(start);
-        nodes[2].connect().ask("flush_all\r\n", "OK\r\n");
-        let stream = TcpStream::connect(nodes[2].address()).unwrap();
-        stream.set_nodelay(true).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
-        Self { nodes, stream, is_binary: None, closed: false }
+        let cluster = free.unwrap_or_else(start);
+        cluster[2].connect().ask("flush_all\r\n", "OK\r\n");
+        let connection = cluster[2].connect();
+        Self { cluster: Some(cluster), connection, is_binary: None, closed: false }
     }
 
     /// Waits for the start of a second, so that fast checks see a single second.
@@ -72,60 +68,36 @@ impl Client {
         }
         self.is_binary.get_or_insert(bytes.first() == Some(&0x80));
         let (mark, end) = self.mark();
-        // The node may close the connection before it has read everything.
-        let pieces = bytes.chunks(piece).chain([&mark[..]]);
-        let _ = pieces.map(|piece| self.stream.write_all(piece)).collect::<Result<Vec<_>, _>>();
-        self.read_to(&end)
+        let answer = self.connection.exchange(bytes.chunks(piece).chain([mark]), end);
+        assert_ne!(answer.end, End::Silent, "timed out after {}", answer.bytes.escape_ascii());
+        self.closed = answer.end == End::Closed;
+        answer.bytes
     }
 
     /// Requests whose replies mark the end of all earlier ones, and those replies.
-    fn mark(&self) -> (Vec<u8>, Vec<u8>) {
-        if self.is_binary != Some(true) {
-            return (
-                b"mn\r\nversion\r\nmn\r\n".to_vec(),
-                b"MN\r\nVERSION 1.6.45\r\nMN\r\n".to_vec(),
-            );
-        }
-        let no_op = |magic| [&[magic, 0x0a][..], &[0; 10], b"mark", &[0; 8]].concat();
-        (no_op(0x80), no_op(0x81))
-    }
-
-    fn read_to(&mut self, end: &[u8]) -> Vec<u8> {
-        let mut answers = Vec::new();
-        let mut piece = vec![0; 64 << 10];
-        loop {
-            match self.stream.read(&mut piece) {
-                Err(why) if why.kind() == std::io::ErrorKind::WouldBlock => {
-                    panic!("timed out after receiving {}", answers.escape_ascii())
-                }
-                Ok(0) | Err(_) => {
-                    self.closed = true;
-                    return answers;
-                }
-                Ok(len) => answers.extend_from_slice(&piece[..len]),
-            }
-            if answers.ends_with(end) {
-                answers.truncate(answers.len() - end.len());
-                return answers;
-            }
+    fn mark(&self) -> (&'static [u8], &'static [u8]) {
+        if self.is_binary == Some(true) {
+            (&BINARY_MARK, &BINARY_MARK_ANSWER)
+        } else {
+            (b"mn\r\nversion\r\nmn\r\n", b"MN\r\nVERSION 1.6.45\r\nMN\r\n")
         }
     }
 }
 
 impl Drop for Client {
     fn drop(&mut self) {
-        FREE.lock().unwrap_or_else(PoisonError::into_inner).push(std::mem::take(&mut self.nodes));
+        FREE.lock().unwrap_or_else(PoisonError::into_inner).extend(self.cluster.take());
     }
 }
 
-fn start() -> Vec<Node> {
-    let number = STARTED.fetch_add(1, Ordering::Relaxed);
-    let nodes = start_with_non_owner(&format!("through-{number}"), "");
-    for node in &nodes {
-        // Statics are never dropped.
-        CLEANUP.add(&format!("kill -9 {}", node.child.id()));
+fn start() -> Cluster {
+    let cluster = Cluster::builder().nodes(2).start_with_non_owner();
+    // Statics are never dropped.
+    for node in &cluster {
+        CLEANUP.add(&format!("kill -9 {}; rm -r '{}'", node.pid(), node.folder().display()));
     }
-    nodes
+    CLEANUP.add(&format!("rm -r '{}'", cluster.folder().display()));
+    cluster
 }
 
 /// Sends each request and checks its reply.

@@ -41,6 +41,7 @@ fn client() -> Client {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn many_large_values_arrive_complete_and_in_order() {
     let mut client = client();
     let whole = each(|number| value_block(number, &value(number))) + "END\r\n";
@@ -51,6 +52,7 @@ fn many_large_values_arrive_complete_and_in_order() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn a_read_does_not_see_later_pipelined_writes() {
     let mut client = client();
     let gets = each(|number| format!("get large-{number}\r\n"));
@@ -62,6 +64,7 @@ fn a_read_does_not_see_later_pipelined_writes() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn a_large_stale_value_has_one_winner() {
     let mut client = client();
     let stale = each(|number| format!("md large-{number} I T100 q\r\n"));

@@ -9,14 +9,16 @@ mod large_replies;
 #[path = "../../../src/node/tests/transcripts/mod.rs"]
 mod transcripts;
 
-use crate::support::cluster::start_with_non_owner;
-use crate::support::node::{Node, program, wait_until};
+use crate::support::cluster::Cluster;
+use crate::support::node::Node;
+use crate::support::program::program;
+use crate::support::wait::wait_until;
 use serde_json::Value;
 
 #[test]
 fn the_forwarding_node_owns_almost_nothing() {
-    let nodes = start_with_non_owner("thin", "");
-    let thin = &nodes[2];
+    let cluster = Cluster::builder().nodes(2).start_with_non_owner();
+    let thin = &cluster[2];
     let mut client = thin.connect();
     for number in 0..400 {
         client.ask(&format!("set key-{number} 0 0 1\r\nx\r\n"), "STORED\r\n");
@@ -27,15 +29,15 @@ fn the_forwarding_node_owns_almost_nothing() {
     let me = members["members"].as_array().unwrap().iter().find(me).unwrap();
     let owns = me["primary_share"].as_f64();
     assert!(owns.is_some_and(|owns| owns < 0.05), "{owns:?} {members}");
-    let items = |line: &String| line.strip_prefix("STAT curr_items ")?.parse::<u32>().ok();
-    let kept = client.lines("stats\r\n").iter().find_map(items);
-    assert!(kept.is_some_and(|kept| kept < 60), "{kept:?}");
+    let kept = client.count("stats", "curr_items");
+    assert!(kept < 60, "{kept}");
 }
 
 #[test]
+#[ignore = "full suite"]
 fn items_expire_on_all_nodes() {
-    let nodes = start_with_non_owner("expiry", "");
-    let mut clients: Vec<_> = nodes.iter().map(Node::connect).collect();
+    let cluster = Cluster::builder().nodes(2).start_with_non_owner();
+    let mut clients: Vec<_> = cluster.iter().map(Node::connect).collect();
     clients[2].ask("set short 0 1 1\r\nx\r\nset long 0 100 1\r\nx\r\n", "STORED\r\nSTORED\r\n");
     for client in &mut clients {
         wait_until("it expires", || client.lines("get short\r\n").is_empty());

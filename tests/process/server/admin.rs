@@ -1,11 +1,14 @@
 //! The admin port of one node: what it reports, which requests it refuses, and how it behaves under
 //! load.
 
+use crate::support::folder::Folder;
 use crate::support::http::{
     address, ask, bearer, connect, get, parse_reply, raw, reasons, rest, token_of_file,
     token_of_name,
 };
-use crate::support::node::{Node, path, program, secret_file, wait_until};
+use crate::support::node::Node;
+use crate::support::program::program;
+use crate::support::wait::wait_until;
 use ringcached_admin::{ADMIN_HEAD_BYTES_MAX, ADMIN_REQUEST_MS, ADMIN_WAIT_MS, CHALLENGE_HEADER};
 use std::fs::{self, Permissions};
 use std::io::{Read, Write};
@@ -16,7 +19,7 @@ use std::time::{Duration, Instant};
 
 #[test]
 fn a_standalone_node_reports_its_state() {
-    let node = Node::start("admin-alone", "--peer-listen off");
+    let node = Node::builder().standalone().start();
     for path in ["/livez", "/readyz", "/safe-to-stop", "/v1/cluster", "/v1/drain"] {
         let reply = get(&node, path);
         assert_eq!(reply.status, 200, "{path}: {reply:?}");
@@ -25,9 +28,9 @@ fn a_standalone_node_reports_its_state() {
         assert!(reply.head.contains("cache-control: no-store"), "{reply:?}");
     }
     let reply = get(&node, "/v1/cluster");
-    assert_eq!(reply.body["node_id"], node.ready["node_id"]);
+    assert_eq!(reply.body["node_id"], node.ready()["node_id"]);
     assert!(reply.body["cluster"].is_null(), "{reply:?}");
-    assert_eq!(reply.body["members"][0]["client"], node.ready["client"]);
+    assert_eq!(reply.body["members"][0]["client"], node.ready()["client"]);
     assert_eq!(get(&node, "/no/such/thing").status, 404);
     let token = bearer(&token_of_name(""));
     let reply = ask(address(&node), "POST", "/livez", &token);
@@ -37,7 +40,7 @@ fn a_standalone_node_reports_its_state() {
 
 #[test]
 fn a_node_with_the_only_copy_is_not_safe_to_stop() {
-    let node = Node::start("admin-stake", "");
+    let node = Node::builder().start();
     assert_eq!(get(&node, "/safe-to-stop").body["safe"], true, "there is nothing to lose");
     node.connect().ask("set k 0 0 1\r\nv\r\n", "STORED\r\n");
     let reply = get(&node, "/safe-to-stop");
@@ -48,7 +51,7 @@ fn a_node_with_the_only_copy_is_not_safe_to_stop() {
 
 #[test]
 fn changes_need_the_token() {
-    let node = Node::start("admin-token", "--peer-listen off");
+    let node = Node::builder().standalone().start();
     let post = |headers: &str| ask(address(&node), "POST", "/v1/drain", headers);
     let wrong = bearer(&token_of_name("another"));
     for headers in ["", &wrong, "Authorization: Bearer \r\n", "Authorization: Basic eDp5\r\n"] {
@@ -63,7 +66,7 @@ fn changes_need_the_token() {
 
 #[test]
 fn dns_rebinding_and_cross_origin_requests_are_refused() {
-    let node = Node::start("admin-rebinding", "");
+    let node = Node::builder().start();
     let port = address(&node).port();
     let status = |head: String| parse_reply(&raw(address(&node), head.as_bytes())).status;
     for host in ["evil.example", &format!("evil.example:{port}"), "localhost.evil.example", ""] {
@@ -89,7 +92,7 @@ fn dns_rebinding_and_cross_origin_requests_are_refused() {
 
 #[test]
 fn oversized_requests_are_refused() {
-    let node = Node::start("admin-large", "");
+    let node = Node::builder().start();
     let long = format!("X-Long: {}\r\n", "x".repeat(2 * ADMIN_HEAD_BYTES_MAX));
     assert_eq!(ask(address(&node), "GET", "/livez", &long).status, 431);
     let many = "X: 1\r\n".repeat(200);
@@ -117,8 +120,8 @@ fn assert_probe_is_fast(admin: SocketAddr) {
 }
 
 /// Starts a node of a cluster: only such a node has requests that wait.
-fn start_cluster_node(name: &str) -> Node {
-    Node::start(name, "--peer-listen 127.0.0.1:0")
+fn start_cluster_node() -> Node {
+    Node::builder().peer_listen("127.0.0.1:0").start()
 }
 
 /// Sends a request that is answered after this time, and not before.
@@ -130,8 +133,9 @@ fn long_poll(admin: SocketAddr, wait_ms: u64) -> TcpStream {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn idle_connections_do_not_block_probes() {
-    let node = start_cluster_node("admin-silent");
+    let node = start_cluster_node();
     let admin = address(&node);
     let mut pending = long_poll(admin, 500);
     let mut silent: Vec<TcpStream> = (0..64).map(|_| connect(admin)).collect();
@@ -146,7 +150,7 @@ fn idle_connections_do_not_block_probes() {
 /// After a stall, a node finds many new connections at once.
 #[test]
 fn a_pending_request_survives_a_burst_of_connections() {
-    let node = Node::start("admin-many", "");
+    let node = Node::builder().start();
     let admin = address(&node);
     node.signal("STOP");
     let mut pending = connect(admin);
@@ -160,7 +164,7 @@ fn a_pending_request_survives_a_burst_of_connections() {
 /// Clients also reconnect as soon as they are closed.
 #[test]
 fn slow_senders_do_not_block_probes() {
-    let node = Node::start("admin-slow", "");
+    let node = Node::builder().start();
     let admin = address(&node);
     let mut slow: Vec<TcpStream> = (0..64).map(|_| connect(admin)).collect();
     for byte in &HEAD[..HEAD.len() - 2] {
@@ -176,8 +180,9 @@ fn slow_senders_do_not_block_probes() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn long_polls_do_not_block_probes() {
-    let node = start_cluster_node("admin-waits");
+    let node = start_cluster_node();
     let admin = address(&node);
     let mut polls: Vec<TcpStream> = (0..64).map(|_| long_poll(admin, ADMIN_WAIT_MS)).collect();
     assert_probe_is_fast(admin);
@@ -188,8 +193,9 @@ fn long_polls_do_not_block_probes() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn an_idle_connection_times_out() {
-    let node = Node::start("admin-alone-silent", "");
+    let node = Node::builder().start();
     let started = Instant::now();
     assert_eq!(rest(&mut connect(address(&node))), "");
     assert!(
@@ -208,8 +214,9 @@ fn run(line: &str) -> (i32, String, String) {
 
 #[test]
 fn the_token_is_printed_alone() {
-    let file = secret_file("admin-printed").display().to_string();
-    let of_secret = token_of_file(&secret_file("admin-printed"));
+    let folder = Folder::new();
+    let file = folder.secret_file().display().to_string();
+    let of_secret = token_of_file(file.as_ref());
     let of_name = token_of_name("name");
     for (flags, token) in [
         (format!("--secret-file {file}"), &of_secret),
@@ -229,8 +236,9 @@ fn the_token_is_printed_alone() {
 
 #[test]
 fn a_missing_secret_is_asked_for() {
-    let file = secret_file("admin-asked").display().to_string();
-    let node = Node::start("admin-asked", &format!("--secret-file {file}"));
+    let folder = Folder::new();
+    let file = folder.secret_file().display().to_string();
+    let node = Node::builder().secret_file(&file).start();
     let reload = format!("reload --admin {}", address(&node));
     let (code, _, stderr) = run(&reload);
     assert!(code == 1 && stderr.contains("pass --secret-file"), "{stderr}");
@@ -239,10 +247,10 @@ fn a_missing_secret_is_asked_for() {
 
 #[test]
 fn a_node_with_users_shows_key_names_only_for_the_token() {
-    let secret = format!("--secret-file {}", secret_file("admin-users").display());
-    let users = path("admin-users");
-    fs::write(&users, "ann:secret\n").unwrap();
-    let node = Node::start("admin-users", &format!("{secret} -Y {}", users.display()));
+    let folder = Folder::new();
+    let secret = format!("--secret-file {}", folder.secret_file().display());
+    let users = folder.write("users", "ann:secret\n");
+    let node = Node::builder().auth_file(&users).flags(&secret).start();
     let mut client = node.connect();
     client.ask("set auth 0 0 10\r\nann secret\r\n", "STORED\r\n");
     let hotkeys = |flags: &str| run(&format!("hotkeys --admin {} {flags}", address(&node))).1;
@@ -268,7 +276,7 @@ fn head(stream: &mut TcpStream) -> String {
 
 #[test]
 fn a_signature_is_good_for_one_request_on_one_connection() {
-    let node = Node::start("admin-signed", "--peer-listen off");
+    let node = Node::builder().standalone().start();
     let challenged = || {
         let mut stream = connect(address(&node));
         write!(stream, "POST /v1/reload HTTP/1.1\r\n{CHALLENGE_HEADER}: wanted\r\n\r\n").unwrap();
@@ -291,7 +299,8 @@ fn a_signature_is_good_for_one_request_on_one_connection() {
 
 #[test]
 fn a_listener_that_poses_as_a_node_does_not_get_the_token() {
-    let file = secret_file("admin-squatter");
+    let folder = Folder::new();
+    let file = folder.secret_file();
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let at = listener.local_addr().unwrap();
     let squatter = thread::spawn(move || {
@@ -315,7 +324,7 @@ fn a_listener_that_poses_as_a_node_does_not_get_the_token() {
 
 #[test]
 fn empty_lists_are_explained() {
-    let node = Node::start("admin-fast", "--slow-request 1h");
+    let node = Node::builder().flags("--slow-request 1h").start();
     let slowlog = format!("slowlog --admin {}", address(&node));
     let (code, _, stderr) = run(&slowlog);
     assert!(code == 0 && stderr.starts_with("No slow requests. "), "{stderr}");
@@ -328,7 +337,7 @@ fn empty_lists_are_explained() {
 
 #[test]
 fn the_admin_port_can_be_disabled() {
-    let node = Node::start("admin-off", "--admin-listen off");
-    assert!(node.ready["admin"].is_null());
+    let node = Node::builder().flags("--admin-listen off").start();
+    assert!(node.ready()["admin"].is_null());
     assert!(!node.stop().contains("admin "));
 }

@@ -1,20 +1,19 @@
 //! Who may use the admin port: read-only tokens, TLS and client certificates, and the log of changes.
 
 use crate::support::certificates::self_signed;
+use crate::support::folder::Folder;
 use crate::support::http::{address, ask, bearer, get, token_of_file};
-use crate::support::node::{Node, assert_prints, path, program, secret_file};
-use std::fs::{self, Permissions};
-use std::os::unix::fs::PermissionsExt;
+use crate::support::node::Node;
+use crate::support::program::{assert_prints, program};
 
 #[test]
 fn the_read_only_token_reads_everything_and_changes_nothing() {
-    let file = secret_file("read-only");
+    let folder = Folder::new();
+    let file = folder.secret_file();
     // With users, even local programs need a token to see keys.
-    let users = path("read-only-users");
-    fs::write(&users, "ann:word\n").unwrap();
-    fs::set_permissions(&users, Permissions::from_mode(0o600)).unwrap();
+    let users = folder.write("users", "ann:word\n");
     let secret = format!("--secret-file {}", file.display());
-    let node = Node::start("read-only", &format!("{secret} -Y {}", users.display()));
+    let node = Node::builder().auth_file(&users).flags(&secret).start();
     let token = assert_prints(&format!("admin-token --read-only {secret}"), 0, "");
     let token = format!("Authorization: Bearer {}\r\n", token.trim_end());
     assert_eq!(get(&node, "/v1/keys/k").status, 401);
@@ -34,7 +33,7 @@ fn the_read_only_token_reads_everything_and_changes_nothing() {
 
 #[test]
 fn a_change_is_logged_with_the_name_of_the_user() {
-    let node = Node::start("admin-user", "");
+    let node = Node::builder().start();
     let mut reload = program(&format!("reload --admin {}", address(&node)));
     assert!(reload.env("USER", "root").env("SUDO_USER", "ann").output().unwrap().status.success());
     node.wait_for_log(r#"reload by an operator at 127.0.0.1 (user "ann")"#);
@@ -42,31 +41,33 @@ fn a_change_is_logged_with_the_name_of_the_user() {
 
 #[test]
 fn commands_use_https_and_the_certificate_can_be_renewed() {
-    let (cert, key) = self_signed("admin-https", "127.0.0.1");
+    let folder = Folder::new();
+    let (cert, key) = self_signed(&folder, "node", "127.0.0.1");
     let node =
-        Node::start("admin-https", &format!("--admin-tls-cert {cert} --admin-tls-key {key}"));
+        Node::builder().flags(&format!("--admin-tls-cert {cert} --admin-tls-key {key}")).start();
     let admin = format!("--admin {}", address(&node));
     assert_prints(&format!("status {admin} --admin-ca {cert}"), 0, "HEALTHY");
     // Probes and commands on this machine need no certificates.
     assert_eq!(get(&node, "/readyz").status, 200);
 
-    self_signed("admin-https", "127.0.0.1");
+    self_signed(&folder, "node", "127.0.0.1");
     assert_prints(&format!("status {admin} --admin-ca {cert}"), 1, "--admin-ca has to match");
     assert_prints(&format!("reload {admin}"), 0, "the admin port will use the new certificates");
     assert_prints(&format!("status {admin} --admin-ca {cert}"), 0, "HEALTHY");
 
-    let plain = Node::start("admin-plain", "");
+    let plain = Node::builder().start();
     let line = format!("status --admin {} --admin-ca {cert}", address(&plain));
     assert_prints(&line, 1, "--admin-tls-cert");
 }
 
 #[test]
 fn changes_can_require_a_client_certificate_whose_name_is_logged() {
-    let (cert, key) = self_signed("admin-mutual", "127.0.0.1");
-    let (anns, anns_key) = self_signed("admin-ann", "ann");
-    let (eves, eves_key) = self_signed("admin-eve", "eve");
+    let folder = Folder::new();
+    let (cert, key) = self_signed(&folder, "node", "127.0.0.1");
+    let (anns, anns_key) = self_signed(&folder, "ann", "ann");
+    let (eves, eves_key) = self_signed(&folder, "eve", "eve");
     let flags = format!("--admin-tls-cert {cert} --admin-tls-key {key} --admin-tls-ca {anns}");
-    let node = Node::start("admin-mutual", &flags);
+    let node = Node::builder().flags(&flags).start();
     let plain = format!("--admin {}", address(&node));
     let https = format!("{plain} --admin-ca {cert}");
     for access in [&plain, &https] {

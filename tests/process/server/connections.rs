@@ -1,13 +1,13 @@
 //! Client connections: requests, logins, limits and watchers.
 
-use crate::support::node::{Node, path, wait_until};
+use crate::support::folder::Folder;
+use crate::support::node::Node;
+use crate::support::wait::wait_until;
 use std::collections::BTreeSet;
-use std::fs;
-use std::io::BufRead;
 
 #[test]
 fn clients_store_and_read() {
-    let node = Node::start("store", "");
+    let node = Node::builder().start();
     let mut client = node.connect();
     client.ask("set k 5 0 2\r\nhi\r\nget k\r\n", "STORED\r\nVALUE k 5 2\r\nhi\r\nEND\r\n");
     let value = "v".repeat(900_000);
@@ -20,9 +20,9 @@ fn clients_store_and_read() {
 
 #[test]
 fn an_auth_file_requires_a_login() {
-    let users = path("users");
-    fs::write(&users, "ann:secret\n").unwrap();
-    let node = Node::start("users", &format!("-Y {}", users.display()));
+    let folder = Folder::new();
+    let users = folder.write("users", "ann:secret\n");
+    let node = Node::builder().auth_file(&users).start();
     let mut client = node.connect();
     client.ask("get k\r\n", "CLIENT_ERROR unauthenticated\r\n");
     client.ask("set a 0 0 10\r\nann secret\r\nget k\r\n", "STORED\r\nEND\r\n");
@@ -30,12 +30,12 @@ fn an_auth_file_requires_a_login() {
 
 #[test]
 fn connections_are_counted_and_listed() {
-    let node = Node::start("conns", "-c 3");
+    let node = Node::builder().flags("-c 3").start();
     let mut one = node.connect();
     let mut two = node.connect();
     two.ask("version\r\n", "VERSION ");
     let lines = one.lines("stats conns\r\n");
-    let peer = two.0.get_ref().local_addr().unwrap();
+    let peer = two.local_address();
     assert!(lines.iter().any(|line| line.ends_with(&format!("addr tcp:{peer}"))), "{lines:?}");
     let states = lines.iter().filter_map(|line| line.split_once(":state ")).map(|(_, state)| state);
     // In the order of the workers, each of which has one connection.
@@ -61,7 +61,7 @@ fn connections_are_counted_and_listed() {
 
 #[test]
 fn stats_show_when_accepting_is_paused() {
-    let node = Node::start("rests", "-c 1 -o no_maxconns_fast");
+    let node = Node::builder().flags("-c 1 -o no_maxconns_fast").start();
     let mut one = node.connect();
     one.ask("version\r\n", "VERSION ");
     let _waits = node.connect();
@@ -74,14 +74,13 @@ fn stats_show_when_accepting_is_paused() {
 
 #[test]
 fn watchers_receive_events() {
-    let node = Node::start("watch", "-t 2");
+    let node = Node::builder().threads(2).start();
     let mut watcher = node.connect();
     watcher.ask("watch fetchers\r\n", "OK\r\n");
     let mut client = node.connect();
     for _ in 0..3 {
         client.ask("get missing\r\n", "END\r\n");
-        let mut line = String::new();
-        watcher.0.read_line(&mut line).unwrap();
+        let line = watcher.line();
         assert!(line.contains("type=item_get key=missing status=not_found"), "{line}");
     }
 }

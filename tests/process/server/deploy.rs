@@ -1,4 +1,4 @@
-//! The deployment files in `docs/deploy`. `tests/system` checks those that need a tool, and
+//! The deployment files in `bin/deploy`. `tests/system` checks those that need a tool, and
 //! `.ci/deploy` runs them.
 
 use std::fs;
@@ -10,7 +10,7 @@ const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 /// One service with replicas would replace all nodes at once.
 #[test]
 fn compose_names_each_node() {
-    let text = fs::read_to_string(Path::new(ROOT).join("docs/deploy/compose.yaml")).unwrap();
+    let text = fs::read_to_string(Path::new(ROOT).join("bin/deploy/compose.yaml")).unwrap();
     let file = &YamlLoader::load_from_str(&text).unwrap()[0];
     let services = file["services"].as_hash().unwrap();
     assert_eq!(services.len(), 3);
@@ -22,22 +22,22 @@ fn compose_names_each_node() {
 #[test]
 fn images_have_the_programs_version() {
     let image = concat!("ringcached:", env!("CARGO_PKG_VERSION"));
-    for file in ["deploy.md", "deploy/Dockerfile", "deploy/compose.yaml"] {
-        let text = fs::read_to_string(Path::new(ROOT).join("docs").join(file)).unwrap();
+    for file in ["docs/deploy.md", "bin/deploy/Dockerfile", "bin/deploy/compose.yaml"] {
+        let text = fs::read_to_string(Path::new(ROOT).join(file)).unwrap();
         assert!(text.contains(image), "{file} does not name {image}");
     }
 }
 
 #[test]
 fn the_guide_shows_the_tested_haproxy_configuration() {
-    let read = |file| fs::read_to_string(Path::new(ROOT).join("docs").join(file)).unwrap();
-    let block = format!("```haproxy\n{}```", read("deploy/haproxy.cfg"));
-    assert!(read("guides/load-balancer.md").contains(&block));
+    let read = |file| fs::read_to_string(Path::new(ROOT).join(file)).unwrap();
+    let block = format!("```haproxy\n{}```", read("bin/deploy/haproxy.cfg"));
+    assert!(read("docs/guides/load-balancer.md").contains(&block));
 }
 
 #[test]
 fn the_chart_has_the_programs_version() {
     let version = format!("appVersion: {}\n", env!("CARGO_PKG_VERSION"));
-    let chart = fs::read_to_string(Path::new(ROOT).join("docs/deploy/helm/Chart.yaml")).unwrap();
+    let chart = fs::read_to_string(Path::new(ROOT).join("bin/deploy/helm/Chart.yaml")).unwrap();
     assert!(chart.contains(&version), "{chart}");
 }

@@ -1,17 +1,19 @@
 //! The server's flags: those of memcached, and those that it refuses.
 
 use super::refusal;
-use crate::support::node::{Node, path, program};
+use crate::support::folder::Folder;
+use crate::support::node::{Node, NodeBuilder};
 use std::fs;
 
 #[test]
 fn memcached_command_lines_are_accepted() {
+    let folder = Folder::new();
     let flags = "-U 0 -l 127.0.0.1 -m 128 -t 2 -c 200 -I 2m -b 64 -B auto -C -vv -f 1.1 -n 64 \
                  -R 40 -D : -F -X -W -A -r -k -L -o modern,idle_timeout=30,hashpower=20 -P";
-    let pid_file = path("script.pid");
-    let node = Node::start("script", &format!("{flags} {}", pid_file.display()));
+    let pid_file = folder.join("pid");
+    let node = Node::builder().flags(&format!("{flags} {}", pid_file.display())).start();
     let pid: u32 = fs::read_to_string(&pid_file).unwrap().trim().parse().unwrap();
-    assert_eq!(pid, node.child.id());
+    assert_eq!(pid, node.pid());
     let settings = node.connect().lines("stats settings\r\n");
     for line in [
         "STAT maxbytes 134217728",
@@ -29,14 +31,10 @@ fn memcached_command_lines_are_accepted() {
     assert!(!pid_file.exists());
 }
 
-/// Starts a node with arguments that may contain spaces.
-fn start_with_words(name: &str, words: &[&str], variables: &[(&str, &str)]) -> Node {
-    let stderr_file = path(&format!("{name}.stderr"));
-    let mut command = program("");
+/// A node with arguments that may contain spaces.
+fn node_with(words: &[&str]) -> NodeBuilder {
     // The last value wins. The containers don't run as root, so they ignore their `-u`.
-    command.args(words).args(["-p", "0", "-u", "root"]).envs(variables.iter().copied());
-    command.stderr(fs::File::create(&stderr_file).unwrap());
-    Node::spawn(command, path(&format!("{name}.ready")), stderr_file)
+    Node::builder().args(words).flags("-p 0 -u root")
 }
 
 #[test]
@@ -67,7 +65,7 @@ fn the_arguments_of_popular_helm_charts_are_accepted() {
         ),
     ];
     for (chart, arguments) in charts {
-        let node = start_with_words(chart, arguments, &[]);
+        let node = node_with(arguments).start();
         let settings = node.connect().lines("stats settings\r\n");
         for setting in ["maxbytes 8589934592", "maxconns 16384", "item_size_max 5242880"] {
             assert!(settings.contains(&format!("STAT {setting}")), "{chart}: {settings:?}");
@@ -79,7 +77,7 @@ fn the_arguments_of_popular_helm_charts_are_accepted() {
 #[test]
 fn surprises_are_reported_without_the_verbose_flag() {
     let arguments = ["-m", "64MB", "stray", "-o", "drop_privileges,modern"];
-    let log = start_with_words("surprises", &arguments, &[("KUBERNETES_SERVICE_HOST", "x")]).stop();
+    let log = node_with(&arguments).env("KUBERNETES_SERVICE_HOST", "x").start().stop();
     for warning in ["`-m 64MB` as 64", "`stray`", "-o drop_privileges", "add -l 0.0.0.0"] {
         let is_about_it = |line: &str| line.starts_with("warning: ") && line.contains(warning);
         assert!(log.lines().any(is_about_it), "{warning}: {log}");
@@ -89,7 +87,7 @@ fn surprises_are_reported_without_the_verbose_flag() {
 
 #[test]
 fn a_value_that_is_too_large_leads_to_the_flag() {
-    let node = Node::start("too-large", "-I 1k");
+    let node = Node::builder().flags("-I 1k").start();
     let value = "x".repeat(2000);
     let request = format!("set k 0 0 2000\r\n{value}\r\n");
     node.connect().ask(&request, "SERVER_ERROR object too large for cache\r\n");

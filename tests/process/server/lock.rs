@@ -1,6 +1,9 @@
 //! Commands that run while they hold a lock.
 
-use crate::support::node::{Node, path, program, wait_until};
+use crate::support::folder::Folder;
+use crate::support::node::Node;
+use crate::support::program::program;
+use crate::support::wait::wait_until;
 use std::fs;
 use std::io::{BufRead, BufReader};
 use std::os::unix::process::CommandExt;
@@ -8,7 +11,7 @@ use std::process::{Command, Stdio};
 
 #[test]
 fn a_taken_lock_has_an_exit_code_of_its_own() {
-    let node = Node::start("lock-taken", "");
+    let node = Node::builder().start();
     node.connect().ask("add job 0 0 1\r\nx\r\n", "STORED\r\n");
     for (flags, code) in [("", 1), ("-E 75", 75)] {
         let line = format!("lock job --no-wait {flags} --server {} -- false", node.address());
@@ -22,9 +25,9 @@ fn a_taken_lock_has_an_exit_code_of_its_own() {
 /// Otherwise it could overlap with the command of the next lock holder.
 #[test]
 fn a_command_does_not_outlive_its_lock() {
-    let node = Node::start("lock-killed", "");
-    let file = path("lock-killed.pid");
-    let _ = fs::remove_file(&file);
+    let folder = Folder::new();
+    let node = Node::builder().start();
+    let file = folder.join("pid");
     let mut lock = program(&format!("lock job --server {} -- sh -c", node.address()))
         .arg(format!("echo $$ > {0}; exec sleep 60", file.display()))
         .spawn()
@@ -39,8 +42,9 @@ fn a_command_does_not_outlive_its_lock() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn an_unkillable_process_does_not_keep_the_lock() {
-    let node = Node::start("lock-unkillable", "");
+    let node = Node::builder().start();
     let mut lock = program(&format!("lock job --server {} -- sh -c", node.address()));
     lock.arg("echo $$; read line; exit 7").stdin(Stdio::piped());
     let mut lock = lock.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();

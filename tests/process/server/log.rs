@@ -1,22 +1,25 @@
 //! What the program logs while it runs, and at which level.
 
-use crate::support::node::{Node, path, program, secret_file, stable_port, wait_until};
+use crate::support::folder::Folder;
+use crate::support::node::Node;
+use crate::support::reservation::Ports;
 use std::fs::File;
-use std::io::{BufRead, Write};
 use std::os::unix::fs::MetadataExt;
 use std::process::Command;
 use std::thread;
+use tempfile::NamedTempFile;
 
 #[test]
+#[ignore = "full suite"]
 fn dropped_clients_are_logged_at_v() {
-    let node = Node::start("kicks", "-v -c 2 --idle-timeout 1");
+    let node = Node::builder().flags("-v -c 2 --idle-timeout 1").start();
     let mut one = node.connect();
     one.ask("version\r\n", "VERSION ");
     let mut two = node.connect();
     two.ask("version\r\n", "VERSION ");
-    let peer = two.0.get_ref().local_addr().unwrap();
+    let peer = two.local_address();
     let three = node.connect();
-    let refused = three.0.get_ref().local_addr().unwrap();
+    let refused = three.local_address();
     assert_eq!(three.rest(), "ERROR Too many open connections\r\n");
     node.wait_for_log(&format!("client tcp:{refused} refused: 2 connections are open"));
     let log = node.wait_for_log(&format!("from tcp:{peer} closed: idle_timeout"));
@@ -25,18 +28,18 @@ fn dropped_clients_are_logged_at_v() {
 
 #[test]
 fn connections_are_logged_at_vv() {
-    let node = Node::start("comings", "-vv");
+    let node = Node::builder().flags("-vv").start();
     let mut client = node.connect();
-    let peer = client.0.get_ref().local_addr().unwrap();
+    let peer = client.local_address();
     client.ask("quit\r\n", "");
     node.wait_for_log(&format!("connected from tcp:{peer}"));
     node.wait_for_log(&format!("from tcp:{peer} closed: normal"));
     let mut client = node.connect();
-    let peer = client.0.get_ref().local_addr().unwrap();
+    let peer = client.local_address();
     client.ask("verbosity 1\r\n", "OK\r\n");
     drop(client);
     let mut wrong = node.connect();
-    let last = wrong.0.get_ref().local_addr().unwrap();
+    let last = wrong.local_address();
     wrong.ask(&"x".repeat(3000), "");
     drop(wrong);
     let log = node.wait_for_log(&format!("from tcp:{last} closed: refused"));
@@ -53,7 +56,7 @@ fn now() -> String {
 #[test]
 fn log_lines_have_timestamps_but_the_banner_does_not() {
     let before = now();
-    let node = Node::start("times", "-vv");
+    let node = Node::builder().flags("-vv").start();
     drop(node.connect());
     node.wait_for_log("closed: ");
     let log = node.stop();
@@ -70,12 +73,13 @@ fn log_lines_have_timestamps_but_the_banner_does_not() {
 }
 
 /// Runs a node with `JOURNAL_STREAM` set to what `journal` returns for its stderr. Returns its log.
-fn log_with_journal(name: &str, journal: impl Fn(&File) -> String) -> String {
-    let stderr_file = path(&format!("{name}.stderr"));
-    let stderr = File::create(&stderr_file).unwrap();
-    let mut command = program("-p 0");
-    command.env("JOURNAL_STREAM", journal(&stderr)).stderr(stderr);
-    Node::spawn(command, path(&format!("{name}.ready")), stderr_file).stop()
+fn log_with_journal(journal: impl Fn(&File) -> String) -> String {
+    let log = NamedTempFile::new().unwrap();
+    Node::builder()
+        .log_file(log.path())
+        .env("JOURNAL_STREAM", journal(log.as_file()))
+        .start()
+        .stop()
 }
 
 #[test]
@@ -84,16 +88,16 @@ fn timestamps_are_omitted_under_journald() {
         let file = file.metadata().unwrap();
         format!("{}:{}", file.dev(), file.ino())
     };
-    let log = log_with_journal("journal", here);
+    let log = log_with_journal(here);
     assert!(log.contains("\nINFO shutting down: "), "{log}");
     // The variable was inherited from another service, whose log goes elsewhere.
-    let log = log_with_journal("no-journal", |file| format!("{}0", here(file)));
+    let log = log_with_journal(|file| format!("{}0", here(file)));
     assert!(log.contains("Z INFO shutting down: "), "{log}");
 }
 
 #[test]
 fn json_log_lines_are_objects() {
-    let log = Node::start("json", "--log-format json").stop();
+    let log = Node::builder().flags("--log-format json").start().stop();
     let line = log.lines().find(|line| line.contains("shutting down: ")).unwrap();
     let line: serde_json::Value = serde_json::from_str(line).unwrap();
     assert_eq!(line["level"], "INFO");
@@ -103,10 +107,7 @@ fn json_log_lines_are_objects() {
 
 #[test]
 fn rust_log_decides_what_is_logged() {
-    let stderr_file = path("rust-log.stderr");
-    let mut command = program("-p 0 -vv");
-    command.env("RUST_LOG", "warn").stderr(File::create(&stderr_file).unwrap());
-    let node = Node::spawn(command, path("rust-log.ready"), stderr_file);
+    let node = Node::builder().flags("-vv").env("RUST_LOG", "warn").start();
     drop(node.connect());
     let log = node.stop();
     assert!(!log.contains("INFO") && !log.contains("TRACE"), "{log}");
@@ -114,9 +115,9 @@ fn rust_log_decides_what_is_logged() {
 
 #[test]
 fn clients_that_change_a_node_are_named() {
-    let node = Node::start("changes", "-A");
+    let node = Node::builder().flags("-A").start();
     let mut client = node.connect();
-    let address = client.0.get_ref().local_addr().unwrap();
+    let address = client.local_address();
     client.ask("flush_all\r\nflush_all\r\n", "OK\r\nOK\r\n");
     client.ask("cache_memlimit 64\r\nverbosity 0\r\n", "OK\r\nOK\r\n");
     client.ask("shutdown graceful\r\n", "");
@@ -130,19 +131,19 @@ fn clients_that_change_a_node_are_named() {
         let line = line.replace("ADDRESS", &address.to_string());
         assert_eq!(log.matches(&line).count(), 1, "{line}: {log}");
     }
-    let node = Node::start("flushes-later", "");
+    let node = Node::builder().start();
     // `flush_all` of the binary protocol, with a delay of 60 seconds.
     let flush = b"\x80\x08\0\0\x04\0\0\0\0\0\0\x04\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\x3c";
     let mut client = node.connect();
-    let address = client.0.get_ref().local_addr().unwrap();
-    client.0.get_mut().write_all(flush).unwrap();
+    let address = client.local_address();
+    client.send(flush);
     node.wait_for_log(&format!("WARN flush_all by {address}: all items expire in 60 s"));
     assert!(node.stop().contains("INFO received SIGTERM"));
 }
 
 #[test]
 fn eviction_is_logged_once() {
-    let node = Node::start("evicts", "-m 8");
+    let node = Node::builder().memory_mb(8).start();
     let mut client = node.connect();
     let value = "v".repeat(100_000);
     for number in 0..200 {
@@ -155,14 +156,14 @@ fn eviction_is_logged_once() {
 
 #[test]
 fn watchers_see_how_long_evicted_items_had_left() {
-    let node = Node::start("evicted", "-m 8");
+    let node = Node::builder().memory_mb(8).start();
     let mut watcher = node.connect();
     watcher.ask("watch evictions\r\n", "OK\r\n");
     let mut client = node.connect();
     let value = "v".repeat(100_000);
     let mut line = String::new();
     thread::scope(|scope| {
-        let reader = scope.spawn(|| watcher.0.read_line(&mut line).unwrap());
+        let reader = scope.spawn(|| line = watcher.line());
         // Evictions are recorded from the moment the node notices a watcher.
         for number in 0.. {
             client.ask(&format!("set {number} 0 100000 100000\r\n{value}\r\n"), "STORED\r\n");
@@ -177,19 +178,14 @@ fn watchers_see_how_long_evicted_items_had_left() {
 
 #[test]
 fn watchers_see_connections_open_and_close() {
-    let node = Node::start("connevents", "-t 2");
+    let node = Node::builder().threads(2).start();
     let mut watcher = node.connect();
     watcher.ask("watch connevents\r\n", "OK\r\n");
     let mut client = node.connect();
-    let port = client.0.get_ref().local_addr().unwrap().port();
+    let port = client.local_address().port();
     client.ask("mn\r\nquit\r\n", "MN\r\n");
-    let mut next = || {
-        let mut line = String::new();
-        watcher.0.read_line(&mut line).unwrap();
-        line
-    };
-    let came = next();
-    let went = next();
+    let came = watcher.line();
+    let went = watcher.line();
     let who = format!("rip=127.0.0.1 rport={port} transport=tcp");
     assert!(came.contains(&format!("type=conn_new {who} cfd=")), "{came}");
     assert!(went.contains(&format!("type=conn_close {who} reason=normal cfd=")), "{went}");
@@ -197,8 +193,9 @@ fn watchers_see_connections_open_and_close() {
 
 #[test]
 fn stats_settings_reflects_the_flags() {
-    let flags = "-o no_maxconns_fast,read_buf_mem_limit=9,ssl_chain_cert=unused.pem";
-    let node = Node::start("told", flags);
+    let node = Node::builder()
+        .flags("-o no_maxconns_fast,read_buf_mem_limit=9,ssl_chain_cert=unused.pem")
+        .start();
     let settings = node.connect().lines("stats settings\r\n");
     for line in ["maxconns_fast no", "read_buf_mem_limit 9437184", "ssl_enabled no"] {
         assert!(settings.contains(&format!("STAT {line}")), "{line}: {settings:?}");
@@ -207,7 +204,7 @@ fn stats_settings_reflects_the_flags() {
 
 #[test]
 fn a_single_node_is_a_cluster_of_one() {
-    let node = Node::start("cluster", "");
+    let node = Node::builder().start();
     let ip = node.address().ip();
     let port = node.address().port();
     let mut client = node.connect();
@@ -222,7 +219,7 @@ fn a_single_node_is_a_cluster_of_one() {
 
 #[test]
 fn a_blocked_stderr_does_not_prevent_shutdown() {
-    let mut node = Node::start_unread("unread", "-p 0 -vv");
+    let node = Node::builder().flags("-vv").blocked_stderr().start();
     // More lines than the pipe and the queue in front of it hold.
     for _ in 0..3000 {
         drop(node.connect());
@@ -231,19 +228,21 @@ fn a_blocked_stderr_does_not_prevent_shutdown() {
     client.ask("mn\r\n", "MN\r\n");
     node.signal("HUP");
     node.signal("TERM");
-    wait_until("it has stopped", || node.child.try_wait().unwrap().is_some());
-    assert_eq!(node.child.wait().unwrap().code(), Some(0));
+    assert_eq!(node.end().0.code(), Some(0));
 }
 
 /// There are no other nodes that could have the data, and there is no data.
 #[test]
+#[ignore = "full suite"]
 fn a_node_without_data_stops_without_a_warning() {
-    let secret = secret_file("empty").display().to_string();
-    let join = format!("--join 127.0.0.1:{} --secret-file {secret}", stable_port());
-    let alone =
-        Node::start("empty-alone", &format!("--bootstrap --peer-listen 127.0.0.1:0 {join}"));
-    let waiting =
-        Node::begin_as("empty-waiting", &format!("-p 0 --peer-listen 127.0.0.1:0 {join}"));
+    let folder = Folder::new();
+    let unused = Ports::reserve();
+    let options = Node::builder()
+        .peer_listen("127.0.0.1:0")
+        .secret_file(folder.secret_file())
+        .join(format!("127.0.0.1:{}", unused.nth(0)));
+    let alone = options.clone().flags("--bootstrap").start();
+    let waiting = options.spawn();
     waiting.wait_for_log("no node answers");
     for node in [alone, waiting] {
         let log = node.stop();

@@ -2,20 +2,20 @@
 
 use crate::support::node::Node;
 use std::fs;
-use std::io::Write;
 
 const LIMIT_MB: u64 = 64;
 
 /// The number of page faults so far.
 fn page_faults(node: &Node) -> u64 {
-    let stat = fs::read_to_string(format!("/proc/{}/stat", node.child.id())).unwrap();
+    let stat = fs::read_to_string(format!("/proc/{}/stat", node.pid())).unwrap();
     let (_, after_name) = stat.rsplit_once(") ").unwrap();
     after_name.split(' ').nth(7).unwrap().parse().unwrap()
 }
 
 #[test]
+#[ignore = "full suite"]
 fn large_values_of_changing_sizes_stay_within_the_limit() {
-    let node = Node::start("large-values", &format!("-m {LIMIT_MB} -t 2"));
+    let node = Node::builder().memory_mb(LIMIT_MB).threads(2).start();
     let mut client = node.connect();
     let empty = node.peak_kb();
     let mut write = |count: usize, least: usize, step: usize| {
@@ -36,8 +36,7 @@ fn large_values_of_changing_sizes_stay_within_the_limit() {
 #[test]
 fn memory_that_many_namespaces_give_up_is_not_kept_twice() {
     let namespaces: Vec<_> = (0..32).map(|it| format!("--namespace n{it},prefix={it}:")).collect();
-    let node =
-        Node::start("many-namespaces", &format!("-m {LIMIT_MB} -t 2 {}", namespaces.join(" ")));
+    let node = Node::builder().memory_mb(LIMIT_MB).threads(2).flags(&namespaces.join(" ")).start();
     let mut client = node.connect();
     let empty = node.peak_kb();
     // Small segments fill the memory, and then have to make way for large values.
@@ -46,7 +45,7 @@ fn memory_that_many_namespaces_give_up_is_not_kept_twice() {
             let value = "x".repeat(least + number * 7919 % 3000);
             let set =
                 format!("set {}:{number} 0 0 {} noreply\r\n{value}\r\n", number % 32, value.len());
-            client.0.get_mut().write_all(set.as_bytes()).unwrap();
+            client.send(set);
         }
     }
     client.ask("mn\r\n", "MN\r\n");
@@ -57,7 +56,7 @@ fn memory_that_many_namespaces_give_up_is_not_kept_twice() {
 #[test]
 fn large_values_reuse_memory() {
     const WRITES: usize = 400;
-    let node = Node::start("large-values-again", &format!("-m {LIMIT_MB} -t 1"));
+    let node = Node::builder().memory_mb(LIMIT_MB).threads(1).start();
     let mut client = node.connect();
     let mut write = |count: usize, keys: usize| {
         for number in 0..count {

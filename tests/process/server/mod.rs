@@ -18,7 +18,7 @@ mod startup;
 mod users;
 mod warm;
 
-use crate::support::node::program;
+use crate::support::program::program;
 
 /// The exit code and the error message of a command line that is refused.
 fn refusal(line: &str) -> (i32, String) {

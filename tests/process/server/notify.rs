@@ -1,7 +1,8 @@
 //! What a node reports to systemd.
 
-use crate::support::node::{Node, PATIENCE, path, program};
-use std::fs;
+use crate::support::folder::Folder;
+use crate::support::node::Node;
+use crate::support::wait::PATIENCE;
 use std::net::TcpListener;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
@@ -15,16 +16,15 @@ struct Manager {
 
 impl Manager {
     /// Listens at a path.
-    fn at_path(name: &str) -> Self {
-        let path = path(&format!("{name}.notify"));
-        let _ = fs::remove_file(&path);
+    fn in_folder(folder: &Folder) -> Self {
+        let path = folder.join("notify");
         let address = path.to_str().unwrap().to_owned();
         Self::new(UnixDatagram::bind(path).unwrap(), address)
     }
 
     /// Listens at a name without a file.
-    fn at_abstract_name(name: &str) -> Self {
-        let name = format!("ringcached-{name}-{}", std::process::id());
+    fn at_abstract_name() -> Self {
+        let name = format!("ringcached-notify-{}", std::process::id());
         let address = SocketAddr::from_abstract_name(&name).unwrap();
         Self::new(UnixDatagram::bind_addr(&address).unwrap(), format!("@{name}"))
     }
@@ -35,11 +35,8 @@ impl Manager {
     }
 
     /// Starts a node without waiting until it serves.
-    fn begin(&self, name: &str, flags: &str) -> Node {
-        let mut command = program(&format!("-p 0 {flags}"));
-        command.env("NOTIFY_SOCKET", &self.address);
-        command.arg("--ready-file").arg(path(&format!("{name}.ready")));
-        Node::begin_as_told(name, command)
+    fn spawn(&self, flags: &str) -> Node {
+        Node::builder().flags(flags).env("NOTIFY_SOCKET", &self.address).spawn()
     }
 
     /// The lines of the next message.
@@ -59,9 +56,10 @@ fn extension_s(message: &[String]) -> u64 {
 
 #[test]
 fn systemd_is_notified_of_start_reload_and_stop() {
-    let managers = [Manager::at_path("notify-path"), Manager::at_abstract_name("notify-name")];
-    for (number, manager) in managers.iter().enumerate() {
-        let node = manager.begin(&format!("notify-{number}"), "--drain-timeout 100");
+    let folder = Folder::new();
+    let managers = [Manager::in_folder(&folder), Manager::at_abstract_name()];
+    for manager in managers {
+        let node = manager.spawn("--drain-timeout 100");
         assert!(extension_s(&manager.next()) >= 60);
         assert_eq!(manager.next(), ["READY=1", "STATUS=serving"]);
         node.signal("HUP");
@@ -79,9 +77,11 @@ fn systemd_is_notified_of_start_reload_and_stop() {
 
 /// The end of a reload must not look like the end of the start.
 #[test]
+#[ignore = "full suite"]
 fn a_joining_node_does_not_report_ready() {
-    let manager = Manager::at_path("notify-joins");
-    let node = manager.begin("notify-joins", "--peer-listen 127.0.0.1:0 --join 127.0.0.1:1");
+    let folder = Folder::new();
+    let manager = Manager::in_folder(&folder);
+    let node = manager.spawn("--peer-listen 127.0.0.1:0 --join 127.0.0.1:1");
     assert!(extension_s(&manager.next()) >= 60);
     node.wait_for_log("not in a cluster yet");
     node.signal("HUP");
@@ -92,15 +92,15 @@ fn a_joining_node_does_not_report_ready() {
 
 #[test]
 fn systemd_is_told_why_a_start_failed() {
-    let manager = Manager::at_path("notify-fails");
+    let folder = Folder::new();
+    let manager = Manager::in_folder(&folder);
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
-    let node = manager.begin("notify-fails", &format!("-l {}", taken.local_addr().unwrap()));
+    let node = manager.spawn(&format!("-l {}", taken.local_addr().unwrap()));
     assert_eq!(manager.next()[0], "STATUS=starting");
     let [status] = &manager.next()[..] else { panic!("one line") };
     assert!(status.starts_with("STATUS=") && status.contains(" is taken"), "{status}");
     assert_eq!(node.end().0.code(), Some(1));
-    let file = path("notify-fails.toml");
-    fs::write(&file, "tls = 5\n").unwrap();
+    let file = folder.write("options.toml", "tls = 5\n");
     for (flags, why) in [
         ("-t 0".to_owned(), "-t: must be from 1 to 1024".to_owned()),
         (
@@ -108,7 +108,7 @@ fn systemd_is_told_why_a_start_failed() {
             format!("{}:1: expected true or false", file.display()),
         ),
     ] {
-        let node = manager.begin("notify-fails", &flags);
+        let node = manager.spawn(&flags);
         assert_eq!(manager.next(), [format!("STATUS={why}")]);
         assert_eq!(node.end().0.code(), Some(2));
     }
@@ -117,19 +117,18 @@ fn systemd_is_told_why_a_start_failed() {
 /// An address may be left over from a service that has ended.
 #[test]
 fn a_node_needs_no_service_manager() {
-    let gone =
-        Manager { address: path("notify-gone").display().to_string(), ..Manager::at_path("x") };
-    let mut node = gone.begin("notify-gone", "");
-    node.become_ready();
+    let folder = Folder::new();
+    let node = Node::builder().env("NOTIFY_SOCKET", folder.join("gone")).start();
     node.wait_for_log("WARN cannot report to systemd: ");
 }
 
 /// A large warm file may take longer than systemd waits by itself.
 #[test]
 fn a_warm_file_extends_the_start_timeout() {
-    let manager = Manager::at_path("notify-warm");
-    let file = path("notify-warm.file");
-    let node = manager.begin("notify-warm", &format!("-m 10g --warm-file {}", file.display()));
+    let folder = Folder::new();
+    let manager = Manager::in_folder(&folder);
+    let file = folder.join("memory.warm");
+    let node = manager.spawn(&format!("-m 10g --warm-file {}", file.display()));
     assert!(extension_s(&manager.next()) > 500);
     drop(node);
 }

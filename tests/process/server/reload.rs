@@ -1,9 +1,11 @@
 //! Reloading users, options and certificates while the node runs.
 
-use crate::support::node::{Client, Node, path, program};
+use crate::support::connection::Connection;
+use crate::support::folder::Folder;
+use crate::support::node::Node;
+use crate::support::program::program;
 use std::fs::{self, Permissions};
-use std::io::{self, BufRead, BufReader, Read, Write};
-use std::net::TcpStream;
+use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -11,27 +13,16 @@ use tokio_rustls::rustls::pki_types::CertificateDer;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned, crypto};
 
-/// A file of users that only its owner may read.
-fn users(name: &str, text: &str) -> PathBuf {
-    let users = path(name);
-    fs::write(&users, text).unwrap();
-    fs::set_permissions(&users, Permissions::from_mode(0o600)).unwrap();
-    users
-}
-
 /// The reply to a new client that logs in with this name and password.
 fn login(node: &Node, pair: &str) -> String {
-    let Client(mut stream) = node.connect();
-    write!(stream.get_mut(), "set a 0 0 {}\r\n{pair}\r\n", pair.len()).unwrap();
-    let mut line = String::new();
-    stream.read_line(&mut line).unwrap();
-    line
+    node.connect().request(&format!("set a 0 0 {}\r\n{pair}\r\n", pair.len())).unwrap()
 }
 
 #[test]
 fn users_are_reloaded() {
-    let users = users("renewed-users", "ann:one\n");
-    let node = Node::start("renewed", &format!("-Y {}", users.display()));
+    let folder = Folder::new();
+    let users = folder.write("users", "ann:one\n");
+    let node = Node::builder().auth_file(&users).start();
     assert_eq!(login(&node, "ann one"), "STORED\r\n");
     fs::write(&users, "bob:two\ncarol:three\n").unwrap();
     node.signal("HUP");
@@ -41,7 +32,7 @@ fn users_are_reloaded() {
     fs::write(&users, "dan:four\nno colon\n").unwrap();
     node.signal("HUP");
     let log = node.wait_for_log("SIGHUP: nothing has changed");
-    assert!(log.contains("renewed-users:2: "), "{log}");
+    assert!(log.contains("/users:2: "), "{log}");
     assert_eq!(login(&node, "bob two"), "STORED\r\n");
     assert_eq!(login(&node, "dan four"), "CLIENT_ERROR authentication failure\r\n");
     assert!(!log.contains("warning"), "{log}");
@@ -49,18 +40,13 @@ fn users_are_reloaded() {
 
 #[test]
 fn options_are_reloaded_atomically() {
-    let file = path("renewed.toml");
-    fs::write(&file, "memory = 64\nslow-request = \"1h\"\n").unwrap();
-    let node = Node::start("options", &format!("--config {}", file.display()));
-    let setting = |name: &str| {
-        let settings = node.connect().lines("stats settings\r\n");
-        let of_name =
-            |line: &String| Some(line.strip_prefix("STAT ")?.split_once(' ')?.1.to_owned());
-        settings.iter().find(|line| line.contains(&format!(" {name} "))).and_then(of_name).unwrap()
-    };
+    let folder = Folder::new();
+    let file = folder.write("options.toml", "memory = 64\nslow-request = \"1h\"\n");
+    let node = Node::builder().config_file(&file).start();
+    let setting = |name| node.stat("stats settings", name);
     assert_eq!(setting("maxbytes"), (64 << 20).to_string());
 
-    let admin = node.ready["admin"].as_str().unwrap();
+    let admin = node.ready()["admin"].as_str().unwrap();
     let reload = || {
         let output = program(&format!("reload --admin {admin}")).output().unwrap();
         (output.status.code(), String::from_utf8(output.stderr).unwrap())
@@ -72,7 +58,7 @@ fn options_are_reloaded_atomically() {
 
     fs::write(&file, "memory = 256\nslow-request = \"soon\"\n").unwrap();
     let (code, stderr) = reload();
-    assert!(stderr.contains("renewed.toml:2: "), "{stderr}");
+    assert!(stderr.contains("options.toml:2: "), "{stderr}");
     assert_eq!((code, setting("maxbytes")), (Some(1), (128 << 20).to_string()));
     node.signal("HUP");
     // One line, without those that the error quotes.
@@ -89,16 +75,11 @@ fn options_are_reloaded_atomically() {
 
 #[test]
 fn rate_limits_change_for_connected_clients() {
-    let file = path("limited.toml");
-    fs::write(&file, "").unwrap();
-    let node = Node::start("limited", &format!("--config {}", file.display()));
-    let Client(mut stream) = node.connect();
-    let mut answered = || {
-        stream.get_mut().write_all(b"get a b c d e f g h\r\n").unwrap();
-        let mut line = String::new();
-        stream.read_line(&mut line).unwrap();
-        line
-    };
+    let folder = Folder::new();
+    let file = folder.write("options.toml", "");
+    let node = Node::builder().config_file(&file).start();
+    let mut client = node.connect();
+    let mut answered = || client.request("get a b c d e f g h\r\n").unwrap();
     assert_eq!(answered(), "END\r\n");
 
     fs::write(&file, "rate-limit = 4\n").unwrap();
@@ -120,16 +101,16 @@ fn rate_limits_change_for_connected_clients() {
 fn a_memory_limit_above_the_machines_logs_a_warning() {
     let machine = fs::read_to_string("/proc/meminfo").unwrap();
     let total_kb = machine.lines().next().unwrap().split_whitespace().nth(1).unwrap();
-    let node =
-        Node::start("much-memory", &format!("-m {}", total_kb.parse::<u64>().unwrap() / 500));
+    let node = Node::builder().memory_mb(total_kb.parse::<u64>().unwrap() / 500).start();
     assert!(node.stop().contains("warning: -m is "));
 }
 
 #[test]
 fn a_world_readable_auth_file_logs_a_warning() {
-    let users = users("public-users", "ann:one\n");
+    let folder = Folder::new();
+    let users = folder.write("users", "ann:one\n");
     fs::set_permissions(&users, Permissions::from_mode(0o644)).unwrap();
-    let node = Node::start("public", &format!("-Y {}", users.display()));
+    let node = Node::builder().auth_file(&users).start();
     assert_eq!(login(&node, "ann one"), "STORED\r\n");
     assert!(node.stop().contains("warning: -Y"));
 }
@@ -142,9 +123,9 @@ struct Certificate {
 }
 
 impl Certificate {
-    fn new(name: &str) -> Self {
-        let chain = path(&format!("{name}.pem"));
-        let key = path(&format!("{name}.key"));
+    fn new(folder: &Folder) -> Self {
+        let chain = folder.join("chain.pem");
+        let key = folder.join("key.pem");
         let mut certificate = Self { chain, key, pem: String::new() };
         certificate.renew();
         certificate
@@ -168,24 +149,20 @@ impl Certificate {
             .with_no_client_auth();
         let name = "cache.test".try_into().unwrap();
         let session = ClientConnection::new(Arc::new(config), name).unwrap();
-        let Client(plain) = node.connect();
-        let stream: TcpStream = plain.into_inner();
-        let mut stream = BufReader::new(StreamOwned::new(session, stream));
-        stream.get_mut().write_all(format!("{request}\r\nquit\r\n").as_bytes())?;
-        let mut reply = String::new();
-        stream.read_to_string(&mut reply)?;
-        Ok(reply)
+        let stream = StreamOwned::new(session, node.connect().into_stream());
+        Connection::over(stream).finish(&format!("{request}\r\n"))
     }
 }
 
 #[test]
 fn certificates_are_reloaded() {
-    let mut certificate = Certificate::new("renewed");
+    let folder = Folder::new();
+    let mut certificate = Certificate::new(&folder);
     let chain = certificate.chain.display();
     let key = certificate.key.display();
     let key = key.to_string();
     let flags = format!("-Z --tls-cert {chain} --tls-key {key} -o ssl_min_version=3");
-    let node = Node::start("certificates", &flags);
+    let node = Node::builder().flags(&flags).start();
     assert_eq!(certificate.ask(&node, "mn").unwrap(), "MN\r\n");
     let settings = certificate.ask(&node, "stats settings").unwrap();
     for line in ["ssl_enabled yes", &format!("ssl_key {key}"), "ssl_min_version tlsv1.3"] {
@@ -204,7 +181,7 @@ fn certificates_are_reloaded() {
         assert!(stats.contains(&format!("STAT {name}")), "{name}: {stats}");
     }
 
-    let old = Certificate { pem: certificate.pem.clone(), ..Certificate::new("renewed") };
+    let old = Certificate { pem: certificate.pem.clone(), ..Certificate::new(&folder) };
     assert_eq!(old.ask(&node, "refresh_certs").unwrap(), "OK\r\n");
     old.ask(&node, "mn").unwrap_err();
     let new = Certificate { pem: fs::read_to_string(&old.chain).unwrap(), ..old };

@@ -1,16 +1,15 @@
 //! How a node stops: on a signal, or on the `shutdown` command.
 
 use crate::support::node::Node;
-use std::io::Write;
 
 #[test]
 fn sigterm_finishes_open_requests_and_exits() {
-    let node = Node::start("term", "");
+    let node = Node::builder().start();
     let mut client = node.connect();
     client.ask("set k 0 0 1\r\nv\r\n", "STORED\r\n");
     let mut idle = node.connect();
     idle.ask("version\r\n", "VERSION ");
-    client.0.get_mut().write_all(b"get k\r\n").unwrap();
+    client.send(b"get k\r\n");
     let log = node.stop();
     assert_eq!(client.rest(), "VALUE k 0 1\r\nv\r\nEND\r\n");
     assert!(log.contains("shutting down"), "{log}");
@@ -18,11 +17,11 @@ fn sigterm_finishes_open_requests_and_exits() {
 
 #[test]
 fn shutdown_needs_to_be_allowed() {
-    let node = Node::start("no-shutdown", "");
+    let node = Node::builder().start();
     node.connect().ask("shutdown\r\n", "SERVER_ERROR: shutdown not enabled\r\n");
     for command in ["shutdown\r\n", "shutdown graceful\r\n"] {
-        let node = Node::start("shutdown", "-A");
-        node.connect().0.get_mut().write_all(command.as_bytes()).unwrap();
+        let node = Node::builder().flags("-A").start();
+        node.connect().send(command);
         assert_eq!(node.end().0.code(), Some(0));
     }
 }

@@ -1,23 +1,25 @@
 //! How a node starts: its banner, its ports and sockets, and its ready file.
 
 use super::refusal;
-use crate::support::node::{Node, path, program};
+use crate::support::connection::Connection;
+use crate::support::folder::Folder;
+use crate::support::node::Node;
 use std::fs;
-use std::io::{Read, Write};
 use std::net::TcpListener;
 use std::os::unix::net::UnixStream;
 
 #[test]
 fn the_banner_shows_addresses_and_next_steps() {
-    let node = Node::start("banner", "--node-id 00000000000000ff");
+    let folder = Folder::new();
+    let ready_file = folder.join("ready");
+    let node = Node::builder().id("00000000000000ff").ready_file(&ready_file).start();
     let address = node.address();
-    let id = node.ready["node_id"].clone();
+    let id = node.ready()["node_id"].clone();
     assert_eq!(id, "00000000000000ff");
-    assert_eq!(node.ready["pid"], node.child.id());
-    let peer = node.ready["peer"].as_str().unwrap().to_owned();
+    assert_eq!(node.ready()["pid"], node.pid());
+    let peer = node.peer();
     assert!(address.ip().is_loopback());
-    let ready_file = node.ready_file.clone();
-    let admin = node.ready["admin"].as_str().unwrap().to_owned();
+    let admin = node.ready()["admin"].as_str().unwrap().to_owned();
     let log = node.stop();
     assert!(log.contains(&format!("admin    http://{admin}")), "{log}");
     assert!(log.contains(&format!("others join with --join {peer}")), "{log}");
@@ -31,15 +33,15 @@ fn the_banner_shows_addresses_and_next_steps() {
 /// and file permissions.
 #[test]
 fn a_node_with_access_control_has_no_peers_without_a_secret() {
-    let users = path("guarded-users");
-    fs::write(&users, "ann:secret\n").unwrap();
+    let folder = Folder::new();
+    let users = folder.write("users", "ann:secret\n");
     let guards = [
         (format!("-Y {}", users.display()), "a password"),
-        (format!("-s {}", path("guarded.sock").display()), "permissions"),
+        (format!("-s {}", folder.join("socket").display()), "permissions"),
     ];
     for (guard, why) in guards {
-        let node = Node::start("guarded", &guard);
-        assert!(node.ready["peer"].is_null());
+        let node = Node::builder().flags(&guard).start();
+        assert!(node.ready()["peer"].is_null());
         let stderr = node.stop();
         assert!(stderr.contains("peers    none: ") && stderr.contains(why), "{stderr}");
         for flag in ["--peer-listen 127.0.0.1:0", "--join 127.0.0.1:1", "--cluster c"] {
@@ -48,8 +50,8 @@ fn a_node_with_access_control_has_no_peers_without_a_secret() {
             assert!(stderr.contains(why) && stderr.contains("--secret-file"), "{flag}: {stderr}");
         }
     }
-    let node = Node::start("unjoinable", "--peer-listen off");
-    assert!(node.ready["peer"].is_null() && !node.stop().contains("peers "));
+    let node = Node::builder().standalone().start();
+    assert!(node.ready()["peer"].is_null() && !node.stop().contains("peers "));
 }
 
 /// The node logs how to join the other one, but does not join by itself: people run several caches
@@ -57,9 +59,9 @@ fn a_node_with_access_control_has_no_peers_without_a_secret() {
 #[test]
 fn a_second_node_is_told_how_to_join_the_first() {
     // If another process has the default peer port, both nodes name that port.
-    let one = Node::start_as("beside-1", "");
-    let two = Node::start_as("beside-2", "");
-    assert_ne!(one.ready["peer"], two.ready["peer"]);
+    let one = Node::builder().default_port().start();
+    let two = Node::builder().default_port().start();
+    assert_ne!(one.ready()["peer"], two.ready()["peer"]);
     two.wait_for_log("peers    not joined: restart with --join 127.0.0.1:7946 ");
     assert_eq!(one.connect().lines("config get cluster\r\n")[2].split(' ').count(), 1);
 }
@@ -82,8 +84,8 @@ fn explicit_port_that_is_taken_is_an_error() {
 #[test]
 fn default_port_moves_on_when_taken() {
     // Whether or not another process has the default port, the second node cannot get it.
-    let one = Node::start_as("default-1", "");
-    let two = Node::start_as("default-2", "");
+    let one = Node::builder().default_port().start();
+    let two = Node::builder().default_port().start();
     assert_ne!(one.address(), two.address());
     two.connect().ask("get k\r\n", "END\r\n");
     assert!(two.stop().contains("(port 11211 is taken)"));
@@ -91,55 +93,55 @@ fn default_port_moves_on_when_taken() {
 
 #[test]
 fn listening_on_all_interfaces_logs_a_warning() {
-    let log = Node::start("open", "-l 0.0.0.0").stop();
+    let log = Node::builder().flags("-l 0.0.0.0").start().stop();
     assert!(log.contains("warning: anyone who can reach 0.0.0.0"), "{log}");
-    let log = Node::start("closed", "-l 127.0.0.1").stop();
+    let log = Node::builder().flags("-l 127.0.0.1").start().stop();
     assert!(!log.contains("warning"), "{log}");
 }
 
 #[test]
 fn the_port_is_written_to_memcacheds_port_file() {
-    let file = path("ports");
-    let mut command = program("-p -1 -l 127.0.0.1 --admin-listen off");
-    let stderr_file = path("ports.stderr");
-    command.env("MEMCACHED_PORT_FILENAME", &file).stderr(fs::File::create(&stderr_file).unwrap());
-    let node = Node::spawn(command, path("ports.ready"), stderr_file);
+    let folder = Folder::new();
+    let file = folder.join("ports");
+    let node = Node::builder()
+        .flags("-p -1 -l 127.0.0.1 --admin-listen off")
+        .env("MEMCACHED_PORT_FILENAME", &file)
+        .start();
     let written = fs::read_to_string(&file).unwrap();
     assert_eq!(written, format!("TCP INET: {}\n", node.address().port()));
 }
 
 #[test]
 fn a_unix_socket_replaces_tcp() {
-    let socket = path("only.sock");
-    let node = Node::start_as("unix", &format!("-s {} -a 600", socket.display()));
-    assert!(node.ready["client"].is_null());
-    let mut stream = UnixStream::connect(&socket).unwrap();
-    stream.write_all(b"get k\r\nquit\r\n").unwrap();
-    let mut reply = String::new();
-    stream.read_to_string(&mut reply).unwrap();
-    assert_eq!(reply, "END\r\n");
+    let folder = Folder::new();
+    let socket = folder.join("socket");
+    let node =
+        Node::builder().default_port().flags(&format!("-s {} -a 600", socket.display())).start();
+    assert!(node.ready()["client"].is_null());
+    let client = Connection::over(UnixStream::connect(&socket).unwrap());
+    assert_eq!(client.finish("get k\r\n").unwrap(), "END\r\n");
 }
 
 /// A killed node leaves its ready file behind, which must not be mistaken for that of the next
 /// node. A running node keeps its own.
 #[test]
+#[ignore = "full suite"]
 fn a_stale_ready_file_is_removed_at_startup() {
-    let dead = Node::start("stale-dead", "");
-    let left = path("stale-left");
-    let pid = dead.child.id();
-    fs::copy(&dead.ready_file, &left).unwrap();
-    let start = |name| {
-        let mut command =
-            program("-p 0 --listen 127.0.0.1 --peer-listen 127.0.0.1:0 --join 127.0.0.1:1");
-        command.arg("--ready-file").arg(&left);
-        Node::begin_as_told(name, command)
-    };
-    let joins = start("stale-beside");
+    let folder = Folder::new();
+    let left = folder.join("ready");
+    let dead = Node::builder().ready_file(&left).start();
+    let pid = dead.pid();
+    let next = Node::builder()
+        .flags("--listen 127.0.0.1")
+        .peer_listen("127.0.0.1:0")
+        .join("127.0.0.1:1")
+        .ready_file(&left);
+    let joins = next.spawn();
     joins.wait_for_log("127.0.0.1:1");
     assert!(left.exists(), "the ready file stays while process {pid} runs");
     drop(joins);
     drop(dead);
-    let joins = start("stale-after");
+    let joins = next.spawn();
     joins.wait_for_log("127.0.0.1:1");
     assert!(!left.exists());
 }

@@ -1,21 +1,14 @@
 //! Users with rights, from a file.
 
-use crate::support::node::{Client, Node, path, program};
+use crate::support::connection::Connection;
+use crate::support::folder::Folder;
+use crate::support::node::Node;
+use crate::support::program::program;
 use argon2::password_hash::PasswordHasher;
 use argon2::{Argon2, Params};
 use rcgen::{CertificateParams, DnType, KeyPair};
-use std::fs::{self, Permissions};
-use std::io::Write;
-use std::os::unix::fs::PermissionsExt;
+use std::fs;
 use std::path::PathBuf;
-
-/// Writes a file that only its owner may read.
-fn file(name: &str, text: &str) -> PathBuf {
-    let file = path(name);
-    fs::write(&file, text).unwrap();
-    fs::set_permissions(&file, Permissions::from_mode(0o600)).unwrap();
-    file
-}
 
 /// A hash whose check takes this much memory.
 fn hash(password: &str, kib: u32) -> String {
@@ -27,9 +20,11 @@ const NO_KEY: &str = "CLIENT_ERROR permission denied: no access to this key\r\n"
 
 #[test]
 fn rights_are_reloaded() {
+    let folder = Folder::new();
     let app = format!("[app]\npassword = \"{}\"\n", hash("secret", 64));
-    let users = file("rights", &format!("{app}key-prefixes = [\"a:\"]\ncommands = [\"read\"]\n"));
-    let node = Node::start("rights", &format!("-Y {}", users.display()));
+    let users =
+        folder.write("rights", format!("{app}key-prefixes = [\"a:\"]\ncommands = [\"read\"]\n"));
+    let node = Node::builder().auth_file(&users).start();
     let mut client = node.connect();
     client.ask("get a:1\r\n", "CLIENT_ERROR unauthenticated\r\n");
     let failed = "CLIENT_ERROR authentication failure\r\n";
@@ -63,39 +58,38 @@ fn rights_are_reloaded() {
     node.signal("HUP");
     node.wait_for_log("SIGHUP: 1 users");
     client.ask("get b:1\r\nget a:1\r\n", &format!("END\r\n{NO_KEY}"));
-    let stats = client.lines("stats\r\n");
-    assert!(stats.iter().any(|line| line == "STAT requests_denied 3"), "{stats:?}");
+    assert_eq!(client.count("stats", "requests_denied"), 3);
 }
 
 /// A self-signed certificate with this common name and host name, and its key.
-fn certificate(name: &str, host: &str) -> (PathBuf, PathBuf) {
+fn certificate(folder: &Folder, name: &str, host: &str) -> (PathBuf, PathBuf) {
     let mut params = CertificateParams::new([host.to_owned()]).unwrap();
     params.distinguished_name.push(DnType::CommonName, name);
     let key = KeyPair::generate().unwrap();
     let certificate = params.self_signed(&key).unwrap().pem();
-    (file(&format!("{name}.pem"), &certificate), file(&format!("{name}.key"), &key.serialize_pem()))
+    (
+        folder.write(&format!("{name}.pem"), &certificate),
+        folder.write(&format!("{name}.key"), key.serialize_pem()),
+    )
 }
 
 #[test]
 fn certificates_log_in() {
-    let (chain, key) = certificate("node", "127.0.0.1");
+    let folder = Folder::new();
+    let (chain, key) = certificate(&folder, "node", "127.0.0.1");
     let known = [("billing", "x.test"), ("any", "web.test"), ("stranger", "y.test")];
-    let known = known.map(|(name, host)| certificate(name, host));
+    let known = known.map(|(name, host)| certificate(&folder, name, host));
     let all = known.iter().map(|(certificate, _)| fs::read_to_string(certificate).unwrap());
-    let authorities = file("clients.pem", &all.collect::<String>());
+    let authorities = folder.write("clients.pem", all.collect::<String>());
     let users = "[billing]\ncommands = [\"write\"]\nkey-prefixes = [\"\"]\n\
                  [\"web.test\"]\ncommands = [\"read\"]\nkey-prefixes = [\"\"]\n";
-    let users = file("certified", users);
+    let users = folder.write("certified", users);
     let chain = chain.display();
     let key = key.display();
-    let node = Node::start(
-        "certified",
-        &format!(
-            "-Z --tls-cert {chain} --tls-key {key} --tls-ca {} -Y {}",
-            authorities.display(),
-            users.display()
-        ),
-    );
+    let node = Node::builder()
+        .auth_file(&users)
+        .flags(&format!("-Z --tls-cert {chain} --tls-key {key} --tls-ca {}", authorities.display()))
+        .start();
     let ask = |command: &str, (certificate, key): &(PathBuf, PathBuf)| {
         let at = node.address();
         let mine = certificate.display();
@@ -114,32 +108,33 @@ fn certificates_log_in() {
 
 /// A wrong password keeps the node busy for long. Many must neither stop it nor fill its memory.
 #[test]
+#[ignore = "full suite"]
 fn a_flood_of_logins_delays_nobody_else() {
     const CHECK_KIB: u32 = 16 << 10;
     const FLOOD: usize = 300;
+    let folder = Folder::new();
     let users = ["ann", "bob"].map(|name| {
         let rights = "commands = [\"read\", \"stats\"]\nkey-prefixes = [\"\"]";
         format!("[{name}]\npassword = \"{}\"\n{rights}\n", hash(name, CHECK_KIB))
     });
-    let users = file("flooded", &users.concat());
-    let node = Node::start("flooded", &format!("-t 1 -Y {}", users.display()));
+    let users = folder.write("flooded", users.concat());
+    let node = Node::builder().threads(1).auth_file(&users).start();
     let mut ann = node.connect_from("127.0.0.2");
     ann.ask("set auth 0 0 7\r\nann ann\r\n", "STORED\r\n");
     let peak_kb = node.peak_kb();
-    let flood: Vec<Client> = (0..FLOOD)
+    let flood: Vec<Connection> = (0..FLOOD)
         .map(|number| {
             let mut client = node.connect_from("127.0.0.1");
             let login = format!("set auth 0 0 8\r\nann {number:04}\r\n");
-            client.0.get_mut().write_all(login.as_bytes()).unwrap();
+            client.send(login);
             client
         })
         .collect();
     ann.ask("get k\r\n", "END\r\n");
     node.connect_from("127.0.0.2").ask("set auth 0 0 7\r\nann ann\r\n", "STORED\r\n");
     node.connect_from("127.0.0.3").ask("set auth 0 0 7\r\nbob bob\r\n", "STORED\r\n");
-    let stats = ann.lines("stats\r\n");
-    let finished = stats.iter().find_map(|line| line.strip_prefix("STAT auth_cmds ")).unwrap();
-    assert!(finished.parse::<usize>().unwrap() < FLOOD, "most of the {} still wait", flood.len());
+    let finished = ann.count("stats", "auth_cmds");
+    assert!(finished < FLOOD, "most of the {} still wait", flood.len());
     let grown_kb = node.peak_kb() - peak_kb;
     assert!(grown_kb < u64::from(CHECK_KIB), "one check at a time: {grown_kb} KiB");
 }

@@ -1,24 +1,11 @@
 //! Memory that a node keeps over a restart.
 
 use super::refusal;
-use crate::support::node::{Node, path, wait_until};
+use crate::support::folder::Folder;
+use crate::support::node::Node;
+use crate::support::wait::wait_until;
 use std::fs;
-use std::io::Write;
 use std::net::{TcpListener, UdpSocket};
-use std::path::PathBuf;
-
-/// The path of a warm file that does not exist yet.
-fn warm_file(name: &str) -> PathBuf {
-    let file = path(&format!("{name}.warm"));
-    for name in [file.clone(), file.with_extension("warm.refused")] {
-        let _ = fs::remove_file(name);
-    }
-    file
-}
-
-fn start(name: &str, flags: &str) -> Node {
-    Node::start(name, &format!("--warm-file {} {flags}", path(&format!("{name}.warm")).display()))
-}
 
 /// The number before `word` in the log line that contains `line`.
 #[track_caller]
@@ -31,8 +18,9 @@ fn number_before(log: &str, line: &str, word: &str) -> u64 {
 
 #[test]
 fn items_outlive_a_restart() {
-    let file = warm_file("kept");
-    let node = start("kept", "");
+    let folder = Folder::new();
+    let file = folder.join("memory.warm");
+    let node = Node::builder().warm_file(&file).start();
     let mut client = node.connect();
     client.ask("set plain 7 0 5\r\nvalue\r\nset mortal 0 1000 1\r\nm\r\n", "STORED\r\nSTORED\r\n");
     client.ask("ms own 1 E42\r\nx\r\nmd own I T500\r\n", "HD\r\nHD\r\n");
@@ -44,7 +32,7 @@ fn items_outlive_a_restart() {
     let log = node.stop();
     assert_eq!(number_before(&log, "written", "items"), 4, "{log}");
     assert_eq!(number_before(&log, "written", "bytes"), fs::metadata(&file).unwrap().len());
-    let node = start("kept", "");
+    let node = Node::builder().warm_file(&file).start();
     assert!(!file.exists(), "it is not read twice");
     let log = node.wait_for_log("clients");
     assert_eq!(
@@ -64,30 +52,31 @@ fn items_outlive_a_restart() {
     client.ask(&format!("cas plain 0 0 1 {token}\r\ny\r\n"), "EXISTS\r\n");
     // The next restart keeps the current values.
     drop(node.stop());
-    let node = start("kept", "");
+    let node = Node::builder().warm_file(&file).start();
     node.connect().ask("get plain\r\n", "VALUE plain 0 1\r\nx\r\nEND\r\n");
 }
 
 #[test]
 fn items_deleted_after_loading_stay_deleted() {
-    let file = warm_file("twice");
-    let node = start("twice", "");
+    let folder = Folder::new();
+    let file = folder.join("memory.warm");
+    let node = Node::builder().warm_file(&file).start();
     node.connect().ask("set k 0 0 1\r\nv\r\n", "STORED\r\n");
     node.stop();
-    let mut node = start("twice", "");
+    let node = Node::builder().warm_file(&file).start();
     node.connect().ask("delete k\r\n", "DELETED\r\n");
-    node.child.kill().unwrap();
-    node.child.wait().unwrap();
+    drop(node);
     assert!(!file.exists());
-    let node = start("twice", "");
+    let node = Node::builder().warm_file(&file).start();
     node.connect().ask("get k\r\n", "END\r\n");
     node.wait_for_log("does not exist: the node starts empty");
 }
 
 #[test]
 fn a_damaged_file_is_refused_with_a_reason() {
-    let file = warm_file("damaged");
-    let node = start("damaged", "");
+    let folder = Folder::new();
+    let file = folder.join("memory.warm");
+    let node = Node::builder().warm_file(&file).start();
     node.connect().ask("set k 0 0 1\r\nv\r\n", "STORED\r\n");
     node.stop();
     let whole = fs::read(&file).unwrap();
@@ -95,7 +84,7 @@ fn a_damaged_file_is_refused_with_a_reason() {
     changed[whole.len() / 2 + 20] ^= 4;
     for (bytes, reason) in [(&changed[..], "it is damaged"), (&whole[..70], "it is truncated")] {
         fs::write(&file, bytes).unwrap();
-        let node = start("damaged", "");
+        let node = Node::builder().warm_file(&file).start();
         let log = node.wait_for_log(&format!("warm file {} refused: {reason}", file.display()));
         assert!(log.contains("the node starts empty"), "{log}");
         node.connect().ask("get k\r\n", "END\r\n");
@@ -103,7 +92,7 @@ fn a_damaged_file_is_refused_with_a_reason() {
         drop(node);
     }
     fs::write(&file, "notes").unwrap();
-    let node = start("damaged", "");
+    let node = Node::builder().warm_file(&file).start();
     node.wait_for_log("refused: it is not a warm file");
     node.connect().ask("set k 0 0 1\r\nv\r\n", "STORED\r\n");
     node.stop();
@@ -111,10 +100,12 @@ fn a_damaged_file_is_refused_with_a_reason() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn a_file_of_another_node_is_refused() {
-    let file = warm_file("foreign");
+    let folder = Folder::new();
+    let file = folder.join("memory.warm");
     let refused = |flags: &str, reason: &str| {
-        let node = start("foreign", flags);
+        let node = Node::builder().warm_file(&file).flags(flags).start();
         node.wait_for_log(reason);
         node.connect().ask("get k\r\nset k 0 0 1\r\nv\r\n", "END\r\nSTORED\r\n");
         node.stop();
@@ -123,18 +114,20 @@ fn a_file_of_another_node_is_refused() {
     let cluster = "--peer-listen 127.0.0.1:0";
     refused("--node-id a", "does not exist");
     refused("--node-id b", "it belongs to a node with a different --node-id");
-    let begins_cluster = start("foreign", &format!("--node-id b {cluster}"));
+    let begins_cluster = Node::builder().warm_file(&file).id("b").flags(cluster).start();
     begins_cluster.connect().ask("get k\r\n", "VALUE k 0 1\r\nv\r\nEND\r\n");
     begins_cluster.stop();
     refused(&format!("--node-id b {cluster} --cluster x"), "it belongs to another cluster");
-    let node = start("foreign", &format!("--node-id b {cluster} --cluster x"));
+    let node =
+        Node::builder().warm_file(&file).id("b").flags(&format!("{cluster} --cluster x")).start();
     node.connect().ask("get k\r\n", "VALUE k 0 1\r\nv\r\nEND\r\n");
 }
 
 #[test]
 fn two_nodes_do_not_share_a_file() {
-    let file = warm_file("shared");
-    let _node = start("shared", "");
+    let folder = Folder::new();
+    let file = folder.join("memory.warm");
+    let _node = Node::builder().warm_file(&file).start();
     let (code, stderr) = refusal(&format!("-p 0 --warm-file {}", file.display()));
     assert!(
         code == 1 && stderr.contains("another running node uses this file"),
@@ -147,8 +140,10 @@ fn two_nodes_do_not_share_a_file() {
 /// A port is still taken, as if the previous process had not ended yet. The node logs each
 /// conflict, and has its memory back once they are solved.
 #[test]
+#[ignore = "full suite"]
 fn a_failed_start_keeps_the_file() {
-    let file = warm_file("no-start");
+    let folder = Folder::new();
+    let file = folder.join("memory.warm");
     let alone = format!("--node-id a --warm-file {}", file.display());
     let cluster = format!("{alone} --peer-listen 127.0.0.1:0");
     let taken_tcp = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -166,7 +161,7 @@ fn a_failed_start_keeps_the_file() {
     let mut of_cluster = refused(&cluster);
     of_cluster.push(peer);
     for (flags, refusals) in [(&alone, refused(&alone)), (&cluster, of_cluster)] {
-        let node = Node::start("no-start", flags);
+        let node = Node::builder().flags(flags).start();
         node.connect().ask("set k 0 0 1\r\nv\r\n", "STORED\r\n");
         node.stop_by("INT");
         let bytes = fs::read(&file).unwrap();
@@ -175,7 +170,7 @@ fn a_failed_start_keeps_the_file() {
             assert!(code == 1 && stderr.contains(why), "{flags}: {code}: {stderr}");
             assert_eq!(fs::read(&file).ok().as_ref(), Some(&bytes), "{flags}");
         }
-        let node = Node::start("no-start", flags);
+        let node = Node::builder().flags(flags).start();
         node.wait_for_log("read: 1 items");
         node.connect().ask("get k\r\n", "VALUE k 0 1\r\nv\r\nEND\r\n");
         drop(node);
@@ -185,11 +180,12 @@ fn a_failed_start_keeps_the_file() {
 
 #[test]
 fn an_immediate_shutdown_writes_no_file() {
-    let file = warm_file("at-once");
-    let node = start("at-once", "-A");
+    let folder = Folder::new();
+    let file = folder.join("memory.warm");
+    let node = Node::builder().warm_file(&file).flags("-A").start();
     let mut client = node.connect();
     client.ask("set k 0 0 1\r\nv\r\n", "STORED\r\n");
-    client.0.get_mut().write_all(b"shutdown\r\n").unwrap();
+    client.send(b"shutdown\r\n");
     let (status, log) = node.end();
     assert_eq!(status.code(), Some(0));
     assert!(log.contains("not written: the node was told to stop immediately"), "{log}");

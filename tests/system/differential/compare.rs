@@ -1,12 +1,13 @@
 //! Sends sequences of requests to both servers. If the replies differ, it looks for the shortest
 //! sequence that shows the difference.
 
-use crate::differential::connection::{Answer, End, LONG_PATIENCE, Link, PATIENCE};
+use crate::differential::connection::{LONG_PATIENCE, Link, PATIENCE};
 use crate::differential::differences::{After, Case, DIFFERENCES, Difference};
 use crate::differential::normalize::Normal;
 use crate::differential::random::Random;
 use crate::differential::step::{Protocol, Step};
 use crate::differential::{binary, meta, text};
+use crate::support::connection::{Answer, End};
 use std::net::SocketAddr;
 use std::time::Duration;
 

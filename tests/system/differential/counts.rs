@@ -1,11 +1,10 @@
 //! Compares how requests change the statistics of both servers.
 
 use crate::differential::connection::{LONG_PATIENCE, Link};
-use crate::differential::embedded::EmbeddedNode;
 use crate::differential::step::Protocol;
 use crate::memcached::Memcached;
-use crate::support::cluster::start_with_non_owner;
-use std::io::BufRead;
+use crate::support::cluster::Cluster;
+use crate::support::node::Node;
 use std::net::SocketAddr;
 
 /// Each entry is a sequence of requests, of which the last one is compared.
@@ -74,25 +73,24 @@ const COUNTS: [&str; 21] = [
 ];
 
 #[test]
-#[ignore = "needs memcached"]
 fn requests_count_as_in_memcached() {
-    let node = EmbeddedNode::start();
+    let node = Node::builder().standalone().threads(1).start();
     count_as_in_memcached(node.address(), |_| true, &COUNTS);
+    node.stop();
 }
 
 /// Statistics count at the node that is asked, even if other nodes own the keys.
 #[test]
-#[ignore = "needs memcached"]
 fn forwarded_requests_count_as_in_memcached() {
-    let nodes = start_with_non_owner("counts", "");
+    let cluster = Cluster::builder().nodes(2).start_with_non_owner();
     // Other nodes hold the items, so this node cannot count them, nor know whether a counter
     // created its item.
     let counts = &COUNTS[..COUNTS.len() - 1];
     let made = "ma c:e N0";
-    count_as_in_memcached(nodes[2].address(), |request| request != made, counts);
+    count_as_in_memcached(cluster[2].address(), |request| request != made, counts);
 
-    let mut watcher = nodes[2].connect();
-    let mut client = nodes[2].connect();
+    let mut watcher = cluster[2].connect();
+    let mut client = cluster[2].connect();
     watcher.ask("watch fetchers mutations deletions\r\n", "OK\r\n");
     client.ask("set w:a 0 0 3\r\nabc\r\nget w:a\r\n", "STORED\r\nVALUE w:a 0 3\r\nabc\r\nEND\r\n");
     client.ask("delete w:a\r\n", "DELETED\r\n");
@@ -101,8 +99,7 @@ fn forwarded_requests_count_as_in_memcached() {
         "type=item_get key=w%3Aa status=found",
         "type=deleted key=w%3Aa",
     ] {
-        let mut line = String::new();
-        watcher.0.read_line(&mut line).unwrap();
+        let line = watcher.line();
         assert!(line.contains(expected), "{line}");
     }
 }

@@ -8,7 +8,6 @@ mod compare;
 mod connection;
 mod counts;
 mod differences;
-mod embedded;
 mod meta;
 mod normalize;
 mod random;
@@ -16,10 +15,10 @@ mod step;
 mod text;
 
 use crate::memcached::Memcached;
-use crate::support::cluster::start_with_non_owner;
+use crate::support::cluster::Cluster;
+use crate::support::node::Node;
 use compare::{Comparison, Keys};
 use differences::DIFFERENCES;
-use embedded::EmbeddedNode;
 use std::net::SocketAddr;
 use std::ops::Range;
 
@@ -30,21 +29,20 @@ fn seeds() -> Range<u64> {
 }
 
 #[test]
-#[ignore = "needs memcached"]
 fn replies_match_memcached() {
-    let node = EmbeddedNode::start();
+    let node = Node::builder().standalone().threads(1).start();
     assert_matches_memcached(Keys::Here, node.address(), seeds());
+    node.stop();
 }
 
 /// Here other nodes own nearly all keys. Some of the sequences are enough: the replies come from
 /// code that the test above covers.
 #[test]
-#[ignore = "needs memcached"]
 fn forwarded_replies_match_memcached() {
-    let nodes = start_with_non_owner("differential", "-m 8");
+    let cluster = Cluster::builder().nodes(2).memory_mb(8).start_with_non_owner();
     let seeds = seeds();
     let some = seeds.start..seeds.start + (seeds.end - seeds.start).div_ceil(4);
-    assert_matches_memcached(Keys::Remote, nodes[2].address(), some);
+    assert_matches_memcached(Keys::Remote, cluster[2].address(), some);
 }
 
 fn assert_matches_memcached(keys: Keys, server: SocketAddr, seeds: Range<u64>) {

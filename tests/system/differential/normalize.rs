@@ -1,8 +1,8 @@
 //! Normalizes replies. CAS tokens become numbers in the order of their first appearance, seconds
 //! need only be about equal, and sizes are left out.
 
-use crate::differential::connection::{Answer, End};
 use crate::differential::step::Protocol;
+use crate::support::connection::{Answer, End};
 use std::fmt;
 
 /// A part of a reply.

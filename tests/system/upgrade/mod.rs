@@ -3,12 +3,14 @@
 mod previous;
 
 use crate::support::cluster::wait_until_all_serve;
+use crate::support::folder::Folder;
 use crate::support::load::{assert_has_all_writes, run_under_load};
-use crate::support::node::{Node, path, stable_port};
-use std::fs;
+use crate::support::node::{Node, NodeBuilder};
+use crate::support::program::program_path;
+use crate::support::reservation::Ports;
 use std::net::SocketAddr;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
 
@@ -16,39 +18,33 @@ const NAMES: [&str; 3] = ["a", "b", "c"];
 const SOME_WRITES: usize = 300;
 
 /// The nodes of a cluster, each of which can be started again by either program.
-struct Cluster {
-    /// The command line of each node.
-    flags: Vec<String>,
+struct MixedCluster {
     nodes: Vec<Node>,
+    /// The options of each node.
+    options: Vec<NodeBuilder>,
+    _ports: [Ports; 3],
+    _folder: Folder,
 }
 
-impl Cluster {
+impl MixedCluster {
     fn start(program: &Path) -> Self {
         // A node also uses the ports after that of `--peer-listen`.
-        let ports = NAMES.map(|_| [(); 8].map(|()| stable_port()));
-        let seeds: String = ports
-            .iter()
-            .map(|[_, peer, ..]| format!("--join 127.0.0.1:{peer} "))
-            .collect::<Vec<_>>()
-            .concat();
-        let flags = (0..NAMES.len()).map(|at| {
-            let file = path(&format!("upgrade-{}.warm", NAMES[at]));
-            let _ = fs::remove_file(&file);
-            format!(
-                "--node-id {} -p {} --peer-listen 127.0.0.1:{} {seeds} --admin-listen 127.0.0.1:0 \
-                 --profile local -t 2 --warm-file {}",
-                NAMES[at],
-                ports[at][0],
-                ports[at][1],
-                file.display()
-            )
+        let ports = NAMES.map(|_| Ports::reserve());
+        let peer = |ports: &Ports| format!("127.0.0.1:{}", ports.nth(1));
+        let folder = Folder::new();
+        let shared =
+            Node::builder().profile("local").threads(2).flags("--admin-listen 127.0.0.1:0");
+        let shared = ports.iter().map(peer).fold(shared, NodeBuilder::join);
+        let options = NAMES.iter().zip(&ports).map(|(name, ports)| {
+            let node = shared.clone().id(name).warm_file(folder.join(name));
+            node.port(ports.nth(0)).peer_listen(peer(ports))
         });
-        let flags: Vec<String> = flags.collect();
-        let begun: Vec<Node> = (0..NAMES.len()).map(|at| begin(program, at, &flags[at])).collect();
-        let mut cluster = Self { flags, nodes: begun };
-        cluster.nodes.iter_mut().for_each(Node::become_ready);
-        wait_until_all_serve(&cluster.nodes);
-        cluster
+        let options: Vec<NodeBuilder> = options.collect();
+        let mut nodes: Vec<Node> =
+            options.iter().map(|node| node.clone().program(program).spawn()).collect();
+        nodes.iter_mut().for_each(Node::become_ready);
+        wait_until_all_serve(&nodes);
+        Self { nodes, options, _ports: ports, _folder: folder }
     }
 
     fn addresses(&self) -> Vec<SocketAddr> {
@@ -60,23 +56,12 @@ impl Cluster {
         let log = self.nodes.remove(at).stop();
         check_log(&log);
         assert!(log.contains(" written: "), "{log}");
-        let mut node = begin(program, at, &self.flags[at]);
-        node.become_ready();
+        let node = self.options[at].clone().program(program).start();
         let log = node.stderr();
         assert!(log.contains(" read: ") && !log.contains(" read: 0 items"), "{log}");
         self.nodes.insert(at, node);
         wait_until_all_serve(&self.nodes);
     }
-}
-
-fn begin(program: &Path, at: usize, flags: &str) -> Node {
-    let name = format!("upgrade-{}", NAMES[at]);
-    let ready_file = path(&format!("{name}.ready"));
-    let mut command = Command::new(program);
-    command.args(flags.split_whitespace()).stdin(Stdio::null());
-    command.arg("--ready-file").arg(&ready_file);
-    let _ = fs::remove_file(&ready_file);
-    Node::begin_as_told(&name, command)
 }
 
 /// Nodes that do not understand each other say so.
@@ -89,18 +74,17 @@ fn check_log(log: &str) {
 
 /// Runs `status` of one release against a node of another.
 fn check_status(program: &Path, node: &Node) {
-    let admin = node.ready["admin"].as_str().unwrap();
+    let admin = node.ready()["admin"].as_str().unwrap();
     let shown = Command::new(program).args(["status", "--admin", admin]).output().unwrap();
     let shown = String::from_utf8(shown.stdout).unwrap();
     assert!(NAMES.iter().all(|name| shown.contains(&format!("\n{name}"))), "{shown}");
 }
 
 #[test]
-#[ignore = "needs the previous release"]
 fn a_rolling_upgrade_loses_nothing() {
     let old = previous::program();
-    let new = Path::new(env!("CARGO_BIN_EXE_ringcached"));
-    let mut cluster = Cluster::start(&old);
+    let new = &program_path();
+    let mut cluster = MixedCluster::start(&old);
     let report = run_under_load(&cluster.addresses(), |load| {
         // All are upgraded, then one is rolled back and upgraded again.
         for (at, program) in [(0, new), (1, new), (2, new), (0, &old), (0, new)] {

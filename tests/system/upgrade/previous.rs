@@ -6,7 +6,7 @@ use std::process::Command;
 use std::{env, fs};
 
 /// The commit of the previous release.
-const PREVIOUS: &str = "6462bdefb8b24a3834828eb0cf194363ff68cee4";
+const PREVIOUS: &str = "e04ea1970fa95e06ff056362c0d2c931574eeb5f";
 
 /// This variable names a program to use instead.
 const READY_PROGRAM: &str = "PREVIOUS_RINGCACHED";
@@ -24,7 +24,7 @@ pub(crate) fn program() -> PathBuf {
         extract(&source);
     }
     // The versions in the lock file change, and those of the dependencies stay.
-    cargo_in(&source, &format!("build --offline --bin {NAME}"));
+    cargo_in(&source, &format!("build --bin {NAME}"));
     target_folder().join("debug").join(NAME)
 }
 
@@ -46,22 +46,23 @@ fn extract(source: &Path) {
 /// The manifest of a program that can be built beside this release.
 fn adapted(manifest: &str) -> String {
     let program = |name: &str| format!("[[bin]]\nname = \"{name}\"");
-    let manifest = manifest.replace(&program("ringcached"), &program(NAME));
+    // With today's profiles, it shares most dependencies with the build of the tests.
+    let (package, _) = split_off_profiles(manifest);
+    let (_, profiles) = split_off_profiles(include_str!("../../../Cargo.toml"));
+    let manifest = package.replace(&program("ringcached"), &program(NAME)) + profiles;
     let adapt = |line: &str| match line.split_once(" = ") {
         // With equal versions, cargo would take the crates of one commit for those of another.
         Some(("version", version)) => {
             format!("version = \"{}+previous.{PREVIOUS:.8}\"\n", version.trim_matches('"'))
         }
         Some(("default-run", _)) => String::new(),
-        // Without it, a joining node takes seconds to build its ring, and the others log a warning.
-        Some(("ringcached-ring", _)) => format!("{line}\n"),
-        // Unoptimised, the other crates build in a third of the time, and are fast enough.
-        Some((name, _)) if name.starts_with("ringcached-") && line.contains("opt-level") => {
-            String::new()
-        }
         _ => format!("{line}\n"),
     };
     manifest.lines().map(adapt).collect()
+}
+
+fn split_off_profiles(manifest: &str) -> (&str, &str) {
+    manifest.split_at(manifest.find("\n[profile.").expect("the profiles come last"))
 }
 
 #[track_caller]

@@ -42,6 +42,7 @@ fn busy_client_yields_after_a_few_turns() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn stream_of_large_values_does_not_starve_others() {
     // The operating system decides how much of the flood is available at once, so the test runs
     // several times.

@@ -83,6 +83,7 @@ fn workers_share_connections_evenly() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn idle_connection_is_closed() {
     let timeouts = ClientTimeouts { idle_s: 3, ..ClientTimeouts::default() };
     let server = TestServer::with(&ClientsConfig { timeouts, ..config() });
@@ -93,6 +94,7 @@ fn idle_connection_is_closed() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn a_stalled_worker_causes_no_idle_timeouts() {
     let timeouts = ClientTimeouts { idle_s: 2, ..ClientTimeouts::default() };
     let server = TestServer::with(&ClientsConfig { workers: 1, timeouts, ..config() });
@@ -138,8 +140,9 @@ fn client_that_never_reads_is_disconnected() {
     let timeouts = ClientTimeouts { send_s: 1, ..ClientTimeouts::default() };
     // A Unix socket buffers a fixed amount. The buffer of a TCP connection grows, and whatever it
     // takes later looks as if the client had read it.
-    let path = format!("{}/deaf-{}.sock", env!("CARGO_TARGET_TMPDIR"), std::process::id());
-    let listener = Listener::unix(path.as_ref(), 0o700, 128).unwrap();
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("socket");
+    let listener = Listener::unix(&path, 0o700, 128).unwrap();
     let server = TestServer::open(&ClientsConfig { timeouts, ..config() }, None, vec![listener]);
     let mut non_reader = Client::new(UnixStream::connect(&path).unwrap());
     let mut neighbour = server.connect();
@@ -249,8 +252,9 @@ fn memory_hog_is_disconnected_to_make_room() {
 #[test]
 fn unread_large_values_count_against_the_buffer_limit() {
     // A Unix socket buffers little by itself.
-    let path = format!("{}/pins-{}.sock", env!("CARGO_TARGET_TMPDIR"), std::process::id());
-    let listener = Listener::unix(path.as_ref(), 0o700, 128).unwrap();
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("socket");
+    let listener = Listener::unix(&path, 0o700, 128).unwrap();
     let config = ClientsConfig { buffers_bytes: 4 << 20, ..config() };
     let server = TestServer::open(&config, None, vec![listener]);
     let non_reader = || {
@@ -275,9 +279,11 @@ fn unread_large_values_count_against_the_buffer_limit() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn clients_that_never_read_are_disconnected_to_make_room() {
-    let path = format!("{}/room-{}.sock", env!("CARGO_TARGET_TMPDIR"), std::process::id());
-    let listener = Listener::unix(path.as_ref(), 0o700, 128).unwrap();
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("socket");
+    let listener = Listener::unix(&path, 0o700, 128).unwrap();
     let config = ClientsConfig { buffers_bytes: 4 << 20, ..config() };
     let server = TestServer::open(&config, None, vec![listener]);
     // Each of the four clients that do not read holds a third of this.
@@ -366,6 +372,7 @@ fn refused_client_can_read_the_error() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn lingering_close_is_limited_in_bytes_and_time() {
     let server = TestServer::new();
     let mut dripping = server.connect();

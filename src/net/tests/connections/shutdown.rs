@@ -71,6 +71,7 @@ fn graceful_stop_waits_for_the_send_buffer_to_drain() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn lingering_close_continues_during_a_stop() {
     let grace = Duration::from_secs(3600);
     let server = TestServer::with(&ClientsConfig { workers: 1, grace, ..config() });

@@ -136,10 +136,11 @@ fn quit_closes_after_earlier_replies() {
 
 #[test]
 fn clients_can_connect_over_unix_sockets() {
-    let path = format!("{}/server-{}.sock", env!("CARGO_TARGET_TMPDIR"), std::process::id());
-    let listener = Listener::unix(path.as_ref(), 0o700, 128).unwrap();
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("socket");
+    let listener = Listener::unix(&path, 0o700, 128).unwrap();
     assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o700);
-    let taken = Listener::unix(path.as_ref(), 0o700, 128).unwrap_err();
+    let taken = Listener::unix(&path, 0o700, 128).unwrap_err();
     assert_eq!(taken.kind(), std::io::ErrorKind::AddrInUse);
 
     let server = TestServer::open(&config(), None, vec![listener]);
@@ -147,7 +148,7 @@ fn clients_can_connect_over_unix_sockets() {
     client.ask("echo a\nbody 1\nb", "a\ngot 1 98\n");
     server.handle.registry.each(|member| {
         assert_eq!(member.transport, Transport::Unix);
-        assert_eq!(*member.listener, format!("unix:{path}"));
+        assert_eq!(*member.listener, format!("unix:{}", path.display()));
     });
     drop(server);
     assert!(!fs::exists(&path).unwrap(), "the socket file is removed when the server stops");
@@ -155,13 +156,12 @@ fn clients_can_connect_over_unix_sockets() {
 
 #[test]
 fn stale_socket_files_are_replaced() {
-    let path = format!("{}/dead-{}.sock", env!("CARGO_TARGET_TMPDIR"), std::process::id());
-    // An earlier run may have had this process ID, and its leftover file is not a socket.
-    let _ = fs::remove_file(&path);
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("socket");
     // The file stays when the listener of the standard library is dropped.
     drop(std::os::unix::net::UnixListener::bind(&path).unwrap());
-    Listener::unix(path.as_ref(), 0o700, 128).unwrap();
+    Listener::unix(&path, 0o700, 128).unwrap();
     fs::write(&path, "precious").unwrap();
-    Listener::unix(path.as_ref(), 0o700, 128).unwrap_err();
+    Listener::unix(&path, 0o700, 128).unwrap_err();
     assert_eq!(fs::read(&path).unwrap(), b"precious");
 }

@@ -9,9 +9,9 @@ use ringcached_transport::{ClientCertificates, Tls, TlsFiles, TlsVersion};
 use std::fs;
 use std::io::{self, Write};
 use std::net::TcpStream;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use tempfile::TempDir;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned, crypto};
@@ -53,18 +53,17 @@ K3srujoFCPsK+Sq+L8p5oMjrw/6hRANCAASonBHaRF4MKrTly8kqURKMtQqUChSg
 struct Authority {
     issuer: Issuer<'static, KeyPair>,
     pem: String,
-    folder: PathBuf,
+    folder: TempDir,
 }
 
 impl Authority {
-    fn new(name: &str) -> Self {
-        let folder = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(format!("tls-{name}"));
-        fs::create_dir_all(&folder).unwrap();
+    fn new() -> Self {
+        let folder = TempDir::new().unwrap();
         let mut params = CertificateParams::new(Vec::new()).unwrap();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let key = KeyPair::generate().unwrap();
         let pem = params.self_signed(&key).unwrap().pem();
-        fs::write(folder.join("ca.pem"), &pem).unwrap();
+        fs::write(folder.path().join("ca.pem"), &pem).unwrap();
         Self { issuer: Issuer::new(params, key), pem, folder }
     }
 
@@ -78,15 +77,15 @@ impl Authority {
     /// Signs a new certificate for the server and writes it to the folder.
     fn renew(&self, name: &str) {
         let (certificate, key) = self.sign(name);
-        fs::write(self.folder.join("chain.pem"), certificate).unwrap();
-        fs::write(self.folder.join("key.pem"), key).unwrap();
+        fs::write(self.folder.path().join("chain.pem"), certificate).unwrap();
+        fs::write(self.folder.path().join("key.pem"), key).unwrap();
     }
 
     fn files(&self, clients: ClientCertificates) -> TlsFiles {
         TlsFiles {
-            chain: self.folder.join("chain.pem"),
-            key: Some(self.folder.join("key.pem")),
-            client_ca: Some(self.folder.join("ca.pem")),
+            chain: self.folder.path().join("chain.pem"),
+            key: Some(self.folder.path().join("key.pem")),
+            client_ca: Some(self.folder.path().join("ca.pem")),
             clients,
             oldest: TlsVersion::V1_2,
         }
@@ -125,7 +124,7 @@ fn connect(server: &TestServer, name: &str, config: ClientConfig) -> io::Result<
 
 #[test]
 fn requests_work_over_tls() {
-    let authority = Authority::new("plain");
+    let authority = Authority::new();
     authority.renew("cache.test");
     let tls = Arc::new(Tls::open(authority.files(ClientCertificates::Ignored)).unwrap());
     let server = TestServer::open(&config(), Some(tls), Vec::new());
@@ -140,7 +139,7 @@ fn requests_work_over_tls() {
 
 #[test]
 fn clean_close_sends_close_notify() {
-    let authority = Authority::new("ends");
+    let authority = Authority::new();
     authority.renew("cache.test");
     let tls = || Arc::new(Tls::open(authority.files(ClientCertificates::Ignored)).unwrap());
     let timeouts = ClientTimeouts { idle_s: 1, ..ClientTimeouts::default() };
@@ -163,7 +162,7 @@ fn clean_close_sends_close_notify() {
 
 #[test]
 fn silent_clients_do_not_delay_a_stop() {
-    let authority = Authority::new("silent");
+    let authority = Authority::new();
     authority.renew("cache.test");
     let tls = Arc::new(Tls::open(authority.files(ClientCertificates::Ignored)).unwrap());
     // Longer than a handshake may take, so that the stop does not wait for its timeout either.
@@ -180,7 +179,7 @@ fn silent_clients_do_not_delay_a_stop() {
 
 #[test]
 fn silent_client_counts_as_idle_not_as_a_handshake_error() {
-    let authority = Authority::new("idle");
+    let authority = Authority::new();
     authority.renew("cache.test");
     let tls = Arc::new(Tls::open(authority.files(ClientCertificates::Ignored)).unwrap());
     let timeouts = ClientTimeouts { idle_s: 1, ..ClientTimeouts::default() };
@@ -193,7 +192,7 @@ fn silent_client_counts_as_idle_not_as_a_handshake_error() {
 
 #[test]
 fn certificate_reload_keeps_connections_open() {
-    let authority = Authority::new("reload");
+    let authority = Authority::new();
     authority.renew("old.test");
     let tls = Arc::new(Tls::open(authority.files(ClientCertificates::Ignored)).unwrap());
     let server = TestServer::open(&config(), Some(Arc::clone(&tls)), Vec::new());
@@ -204,7 +203,7 @@ fn certificate_reload_keeps_connections_open() {
     new.ask("echo a\n", "a\n");
     old.ask("echo b\n", "b\n");
 
-    fs::write(authority.folder.join("chain.pem"), "no certificate").unwrap();
+    fs::write(authority.folder.path().join("chain.pem"), "no certificate").unwrap();
     let refused = tls.renewal().map(drop).unwrap_err().to_string();
     assert!(refused.contains("chain.pem: it contains no certificate"), "{refused}");
     let mut after_failed_reload =
@@ -214,7 +213,7 @@ fn certificate_reload_keeps_connections_open() {
 
 #[test]
 fn client_certificates_can_be_required() {
-    let authority = Authority::new("mutual");
+    let authority = Authority::new();
     authority.renew("cache.test");
     let tls = Arc::new(Tls::open(authority.files(ClientCertificates::Required)).unwrap());
     let server = TestServer::open(&config(), Some(tls), Vec::new());
@@ -232,11 +231,11 @@ fn client_certificates_can_be_required() {
 
 #[test]
 fn each_listener_has_its_own_client_certificate_policy() {
-    let authority = Authority::new("own");
+    let authority = Authority::new();
     authority.renew("cache.test");
     let tls = Tls::open(authority.files(ClientCertificates::Ignored)).unwrap();
     let known = authority.sign("client.test");
-    let unknown = Authority::new("other").sign("x.test");
+    let unknown = Authority::new().sign("x.test");
     let is_accepted = |tls: &Tls, identity: Option<&(String, String)>| {
         let server = TestServer::open(&config(), Some(Arc::new(tls.clone())), Vec::new());
         let config = authority.client_config(identity.cloned());
@@ -263,7 +262,7 @@ fn each_listener_has_its_own_client_certificate_policy() {
 
 #[test]
 fn key_errors_name_the_file() {
-    let authority = Authority::new("wrong");
+    let authority = Authority::new();
     authority.renew("cache.test");
     let files = authority.files(ClientCertificates::Ignored);
     let key = files.key.clone().unwrap();
@@ -280,9 +279,9 @@ fn key_errors_name_the_file() {
 /// clients check. Many memcached deployments use them.
 #[test]
 fn x509_v1_certificates_are_served() {
-    let folder = Authority::new("old").folder;
-    let chain = folder.join("chain.pem");
-    let key = Some(folder.join("key.pem"));
+    let folder = TempDir::new().unwrap();
+    let chain = folder.path().join("chain.pem");
+    let key = Some(folder.path().join("key.pem"));
     fs::write(&chain, VERSION_1).unwrap();
     fs::write(key.as_ref().unwrap(), VERSION_1_KEY).unwrap();
     let client_ca = None;
@@ -291,14 +290,14 @@ fn x509_v1_certificates_are_served() {
     let tls = Tls::open(TlsFiles { chain, key, client_ca, clients, oldest }).unwrap();
     let server = TestServer::open(&config(), Some(Arc::new(tls)), Vec::new());
     // This client cannot read the certificate. Its error proves that it was sent.
-    let refused = connect(&server, "localhost", Authority::new("any").client_config(None));
+    let refused = connect(&server, "localhost", Authority::new().client_config(None));
     let why = refused.map(drop).unwrap_err().to_string();
     assert!(why.contains("UnsupportedCertVersion"), "{why}");
 }
 
 #[test]
 fn plain_text_fails_the_handshake() {
-    let authority = Authority::new("garbage");
+    let authority = Authority::new();
     authority.renew("cache.test");
     let tls = Arc::new(Tls::open(authority.files(ClientCertificates::Ignored)).unwrap());
     let server = TestServer::open(&config(), Some(tls), Vec::new());

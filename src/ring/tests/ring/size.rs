@@ -45,6 +45,7 @@ fn equal_nodes_stay_below_the_bound() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn unequal_nodes_stay_below_the_bound() {
     let zones: [&[u64]; 4] =
         [&[0], &[0, 1, 2], &[0, 0, 0, 0, 1, 1, 1, 2, 2, 2], &[0, 0, 0, 0, 0, 0, 1, 1, 1, 2]];

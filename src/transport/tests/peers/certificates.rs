@@ -9,23 +9,21 @@ use rcgen::{
 };
 use ringcached_ring::NodeId;
 use ringcached_transport::peers::{CaMode, IssuedCertificate, NodeCertificate, PeerFiles};
-use std::path::PathBuf;
 use std::sync::Arc;
+use tempfile::TempDir;
 use tokio_rustls::rustls::crypto::ring::default_provider;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 use tokio_rustls::rustls::version::TLS13;
 use tokio_rustls::rustls::{self, RootCertStore};
 
 pub(crate) struct Authority {
-    folder: PathBuf,
+    folder: TempDir,
     issuer: CertifiedIssuer<'static, KeyPair>,
 }
 
 impl Authority {
-    pub(crate) fn new(name: &str) -> Self {
-        let folder = format!("ringcached-peers-{name}-{}", std::process::id());
-        let folder = std::env::temp_dir().join(folder);
-        std::fs::create_dir_all(&folder).unwrap();
+    pub(crate) fn new() -> Self {
+        let folder = TempDir::new().unwrap();
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let issuer = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
@@ -57,7 +55,7 @@ impl Authority {
     fn identity_until(&self, last_year: i32, mode: CaMode) -> NodeCertificate {
         let (_, leaf, key) = self.leaf(last_year);
         let write_file = |name: &str, text: String| {
-            let path = self.folder.join(name);
+            let path = self.folder.path().join(name);
             std::fs::write(&path, text).unwrap();
             path
         };
@@ -92,12 +90,6 @@ impl Authority {
             .with_protocol_versions(&[&TLS13])
             .unwrap()
             .with_root_certificates(roots)
-    }
-}
-
-impl Drop for Authority {
-    fn drop(&mut self) {
-        let _ = std::fs::remove_dir_all(&self.folder);
     }
 }
 

@@ -91,8 +91,8 @@ fn another_process_with_the_dialled_id_is_refused() {
 
 #[test]
 fn a_different_certificate_authority_is_refused() {
-    let ours = Authority::new("ours");
-    let theirs = Authority::new("theirs");
+    let ours = Authority::new();
+    let theirs = Authority::new();
     let with = |id, authority: &Authority| NodeSpec {
         identity: Some(authority.identity()),
         ..NodeSpec::of(id)
@@ -103,7 +103,7 @@ fn a_different_certificate_authority_is_refused() {
 
 #[test]
 fn an_expired_certificate_is_refused() {
-    let authority = Authority::new("expired");
+    let authority = Authority::new();
     let expired = Some(authority.expired_identity());
     let one = NodeSpec { identity: expired, ..NodeSpec::of(1) };
     let two = NodeSpec::of(2);
@@ -114,7 +114,7 @@ fn an_expired_certificate_is_refused() {
 
 #[test]
 fn nodes_link_at_each_step_towards_an_own_authority() {
-    let authority = Authority::new("steps");
+    let authority = Authority::new();
     let modes = [None, Some(CaMode::Allow), Some(CaMode::Prefer), Some(CaMode::Require)];
     let with = |id, step: usize| NodeSpec {
         identity: modes[step].map(|mode| authority.identity_in(mode)),
@@ -205,8 +205,8 @@ impl RawClient {
 
 /// Two linked nodes with certificates of one authority, and a client with another certificate of
 /// it.
-fn linked_pair_and_client(name: &str) -> (Authority, Node, Node, RawClient) {
-    let authority = Authority::new(name);
+fn linked_pair_and_client() -> (Authority, Node, Node, RawClient) {
+    let authority = Authority::new();
     let with = |id| NodeSpec { identity: Some(authority.identity()), ..NodeSpec::of(id) };
     let one = with(1).start();
     let two = with(2).start();
@@ -233,7 +233,7 @@ fn framed(body: &[u8]) -> Vec<u8> {
 
 #[test]
 fn an_invalid_hello_closes_the_connection() {
-    let (_authority, one, two, raw) = linked_pair_and_client("garbage");
+    let (_authority, one, two, raw) = linked_pair_and_client();
     let long = [&2000_u32.to_le_bytes()[..], &[0; 2000]].concat();
     for payload in [&b"GET / HTTP/1.1\r\n\r\n"[..], &framed(b"mn\r\n"), &framed(b""), &long] {
         let (connection, _streams) = raw.connect_and_send(&two, payload);
@@ -246,7 +246,7 @@ fn an_invalid_hello_closes_the_connection() {
 
 #[test]
 fn a_frame_that_is_too_long_ends_its_link() {
-    let (_authority, one, two, raw) = linked_pair_and_client("long");
+    let (_authority, one, two, raw) = linked_pair_and_client();
     let mut payload = Vec::new();
     append_frame(&mut payload, |into| NodeSpec::of(0).hello().encode(into));
     payload.extend_from_slice(&framed(b"good"));
@@ -261,7 +261,7 @@ fn a_frame_that_is_too_long_ends_its_link() {
 
 #[test]
 fn a_silent_client_hits_the_handshake_timeout() {
-    let (_authority, one, two, raw) = linked_pair_and_client("silent");
+    let (_authority, one, two, raw) = linked_pair_and_client();
     let connection = raw.connect(&two);
     raw.close_reason(&connection);
     two.events.wait_until("refusal not reported", |seen| seen.refused == ["handshake timed out"]);
@@ -270,7 +270,7 @@ fn a_silent_client_hits_the_handshake_timeout() {
 
 #[test]
 fn a_dial_from_the_larger_id_is_refused() {
-    let (_authority, one, two, raw) = linked_pair_and_client("turn");
+    let (_authority, one, two, raw) = linked_pair_and_client();
     let (connection, _streams) = raw.connect_and_send(&two, &{
         let mut payload = Vec::new();
         append_frame(&mut payload, |into| NodeSpec::of(9).hello().encode(into));
@@ -283,7 +283,7 @@ fn a_dial_from_the_larger_id_is_refused() {
 
 #[test]
 fn a_client_without_a_certificate_is_refused() {
-    let (authority, one, two, _) = linked_pair_and_client("naked");
+    let (authority, one, two, _) = linked_pair_and_client();
     let anonymous = RawClient::new(authority.client_without_certificate());
     let connection = anonymous.connect(&two);
     anonymous.close_reason(&connection);
@@ -296,7 +296,7 @@ fn a_client_without_a_certificate_is_refused() {
 /// Even more silent clients than the limit allows at once do not block a node for long.
 #[test]
 fn silent_clients_do_not_lock_out_real_peers() {
-    let (authority, one, two, raw) = linked_pair_and_client("many");
+    let (authority, one, two, raw) = linked_pair_and_client();
     let connect = || raw.endpoint.connect_with(raw.client.clone(), two.addr, "node.test").unwrap();
     let attempts = async {
         let attempts: Vec<_> = (0..400).map(|_| connect()).collect();

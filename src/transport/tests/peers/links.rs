@@ -137,6 +137,7 @@ fn a_running_node_reconnects_with_a_new_generation() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn an_idle_link_stays_open() {
     let short_timeout = |id| NodeSpec { idle_timeout: Duration::from_secs(2), ..NodeSpec::of(id) };
     let one = short_timeout(1).start();
