@@ -9,7 +9,7 @@ use super::topology::{RoutedNodes, Topology};
 use super::{ClientBuilder, ClientError};
 use bytes::Bytes;
 use futures_util::FutureExt;
-use futures_util::future::join_all;
+use futures_util::future::{join_all, select_ok};
 use ringcached_protocol::item::Key;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -18,6 +18,7 @@ use std::ops::ControlFlow;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use tokio::task::JoinSet;
 use tokio::task::coop::consume_budget;
 use tokio::time::{sleep, timeout_at};
 
@@ -26,6 +27,9 @@ const ROUND_PAUSE: Duration = Duration::from_millis(20);
 
 /// A node that does not answer gets this part of a request's time, before another one is asked.
 const TRIES: u32 = 4;
+
+/// The nodes among which a late write looks for one that answers.
+const PROBED_NODES: usize = 3;
 
 /// A client of a cluster. Clones share its connections.
 #[derive(Clone, Debug)]
@@ -348,25 +352,38 @@ impl Client {
         let mut attempts = 0;
         let mut silent = 0;
         let mut latest = None::<Arc<RoutedNodes>>;
+        let mut probe = None::<JoinSet<_>>;
         loop {
             let nodes = latest.as_deref().unwrap_or(routed);
             let now = Instant::now();
+            let is_late = now + timeout / 2 >= until;
+            if repeat == Repeat::Always
+                && silent > 0
+                && nodes.is_cluster
+                && !nodes.were_all_asked(silent + 1)
+            {
+                // A write may only be waiting for a stalled replica, so its last attempt must not go there.
+                let next = (attempts..attempts + PROBED_NODES).map(|at| nodes.server(owner, at));
+                probe.get_or_insert_with(|| {
+                    JoinSet::from_iter([first_to_answer(next.cloned().collect())])
+                });
+            }
             let patience = match repeat {
                 Repeat::Hedged => timeout / TRIES,
                 // The last attempt of a write gets at least half of the time, in case all nodes are
                 // slow. So does one at the only node that has not been silent.
-                Repeat::Always
-                    if !nodes.were_all_asked(silent + 1) && now + timeout / 2 < until =>
-                {
-                    timeout / TRIES
-                }
+                Repeat::Always if !nodes.were_all_asked(silent + 1) && !is_late => timeout / TRIES,
                 Repeat::Always | Repeat::IfNotSent => timeout,
             };
             let request = async {
                 if attempts == 0 {
                     return first.as_mut().await;
                 }
-                let server = nodes.server(owner, attempts);
+                let responsive = match probe.take_if(|_| is_late) {
+                    Some(mut probe) => probe.join_next().await.and_then(Result::ok).flatten(),
+                    None => None,
+                };
+                let server = responsive.as_ref().unwrap_or(nodes.server(owner, attempts));
                 tokio::select! {
                     Ok(replies) = &mut first, if repeat == Repeat::Hedged => Ok(replies),
                     outcome = Box::pin(attempt(server, attempts, count, &write)) => outcome,
@@ -393,7 +410,9 @@ impl Client {
                 }
                 sleep(ROUND_PAUSE).await;
             }
-            if Instant::now() >= until {
+            // Without time for its reply, another attempt would turn "not executed" into "unconfirmed".
+            let needed = if repeat == Repeat::IfNotSent { timeout / TRIES } else { Duration::ZERO };
+            if Instant::now() + needed >= until {
                 return Err(failure.why);
             }
             // In a newer ring the index may be that of another node. Only a cluster forwards from there.
@@ -414,6 +433,17 @@ async fn attempt(
         None => Ok(replies),
         Some(why) => Err(RequestFailure { was_sent: !why.is_write_refused(), why }),
     }
+}
+
+async fn first_to_answer(servers: Vec<Arc<ServerNode>>) -> Option<Arc<ServerNode>> {
+    let pings = servers.into_iter().map(|server| {
+        async move {
+            let reply = server.request(1, true, |out| out.extend_from_slice(b"mn\r\n")).await;
+            reply.map(|_| server)
+        }
+        .boxed()
+    });
+    select_ok(pings).await.ok().map(|(server, _)| server)
 }
 
 fn time_to_live(ttl: Option<Duration>) -> String {
