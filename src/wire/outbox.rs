@@ -1,9 +1,17 @@
 //! What nodes tell each other about the changes that they pass on to remote caches.
 
+use crate::codec::{CODEC, DecodeError, append, list};
+use bincode::de::BorrowDecoder;
+use bincode::error::DecodeError as BincodeError;
 use bincode::{BorrowDecode, Encode};
+use ringcached_protocol::item::KEY_BYTES_MAX;
+use ringcached_ring::NODES_MAX;
 
 /// The most regions and servers that a cluster passes changes on to.
 pub const OUTBOX_TARGETS_MAX: usize = 1024;
+
+/// The most entries in one [`OutboxEntries`]. More would hold up the leases on the same link.
+pub const OUTBOX_ENTRIES_MAX: usize = 512;
 
 /// What a request has done to a key. A remote that is told of one kind is told of all earlier ones.
 /// A flush counts as the delete that [`KeyChange::of_each_key`] returns.
@@ -52,16 +60,34 @@ pub struct QueuedChange {
     pub change: KeyChange,
 }
 
-/// The state of the sender's outbox. There is no answer. All times are by the clock of versions, in
-/// Unix milliseconds.
+/// The state of the sender's outbox. All times are by the clock of versions, in Unix milliseconds.
 #[derive(Clone, Debug, PartialEq, Eq, Encode)]
 pub struct OutboxReport {
-    /// When the sender's process started. Another value means that the earlier outbox is lost.
+    /// Set in the last report of a process, which waits for an [`Ack`](crate::Ack).
+    pub call: Option<u32>,
+    /// When the sender's process started.
     pub started_ms: u64,
-    /// The sender stops, and has delivered everything.
-    pub is_closed: bool,
+    /// Whether the sender has stopped, and where its entries are then.
+    pub state: OutboxState,
+    /// The ID of the cluster's unbroken history of invalidations, once the sender knows it.
+    pub history: Option<u64>,
+    /// Whether the sender has read its outbox from a warm file.
+    pub is_restored: bool,
     /// One entry for each target.
     pub targets: Vec<TargetProgress>,
+}
+
+/// What has become of an outbox.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
+pub enum OutboxState {
+    /// Its node may still add entries.
+    Open,
+    /// Its node has stopped with nothing left to deliver.
+    Delivered,
+    /// Its node has stopped, and others have taken its entries.
+    HandedOver,
+    /// Its node has stopped with entries that nobody took. Only a warm file can bring them back.
+    Kept,
 }
 
 /// How far a node has got with one region, or one server of a fleet.
@@ -80,4 +106,114 @@ pub struct TargetProgress {
     pub heard_until_ms: u64,
     /// When this cluster last dropped the items that the target may have invalidated.
     pub dropped_at_ms: u64,
+    /// The target's history of invalidations that this cluster's items are in line with.
+    pub heard_history: Option<u64>,
+}
+
+/// Entries that a stopping node could not deliver. The answer is an [`Ack`](crate::Ack), which refuses
+/// them if the receiver lacks the target, or is stopping too.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, BorrowDecode)]
+pub struct HandOverOutbox {
+    /// The call number.
+    pub call: u32,
+    /// The entries.
+    pub entries: OutboxEntries,
+}
+
+/// A part of the backlog for one target.
+#[derive(Clone, Debug, PartialEq, Eq, Encode)]
+pub struct OutboxEntries {
+    /// As in [`TargetProgress`].
+    pub target: u64,
+    /// The entries, in their order.
+    pub entries: Vec<OutboxEntry>,
+}
+
+/// An invalidation that has yet to be delivered.
+#[derive(Clone, Debug, PartialEq, Eq, Encode)]
+pub struct OutboxEntry {
+    /// When the change was made.
+    pub made_ms: u64,
+    /// What has happened to the key.
+    pub change: KeyChange,
+    /// The key or prefix. None stands for all keys.
+    pub key: Option<Box<[u8]>>,
+}
+
+/// An outbox in a warm file.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode)]
+pub struct SavedOutbox {
+    /// The cluster's history, if no node has outlived this one.
+    pub history: Option<u64>,
+    /// The other nodes that have [kept](OutboxState::Kept) entries.
+    pub keepers: Vec<u64>,
+    /// How far the node had got with each target.
+    pub targets: Vec<TargetProgress>,
+    /// The entries that it has kept.
+    pub backlog: Vec<OutboxEntries>,
+}
+
+impl SavedOutbox {
+    /// The bytes for the file.
+    #[must_use]
+    pub fn to_bytes(&self) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        append(&mut bytes, self);
+        bytes
+    }
+
+    /// Reads what [`Self::to_bytes`] has returned.
+    ///
+    /// # Errors
+    /// Refuses any other bytes.
+    pub fn from_bytes(bytes: &[u8]) -> Result<Self, DecodeError> {
+        match bincode::borrow_decode_from_slice(bytes, CODEC) {
+            Ok((saved, used)) if used == bytes.len() => Ok(saved),
+            Ok(_) => Err(DecodeError::Trailing),
+            Err(_) => Err(DecodeError::Malformed),
+        }
+    }
+}
+
+impl<'de, C> BorrowDecode<'de, C> for OutboxReport {
+    fn borrow_decode<D: BorrowDecoder<'de, Context = C>>(d: &mut D) -> Result<Self, BincodeError> {
+        Ok(Self {
+            call: BorrowDecode::borrow_decode(d)?,
+            started_ms: BorrowDecode::borrow_decode(d)?,
+            state: BorrowDecode::borrow_decode(d)?,
+            history: BorrowDecode::borrow_decode(d)?,
+            is_restored: BorrowDecode::borrow_decode(d)?,
+            targets: list(d, OUTBOX_TARGETS_MAX)?,
+        })
+    }
+}
+
+impl<'de, C> BorrowDecode<'de, C> for OutboxEntries {
+    fn borrow_decode<D: BorrowDecoder<'de, Context = C>>(d: &mut D) -> Result<Self, BincodeError> {
+        Ok(Self { target: BorrowDecode::borrow_decode(d)?, entries: list(d, OUTBOX_ENTRIES_MAX)? })
+    }
+}
+
+impl<'de, C> BorrowDecode<'de, C> for OutboxEntry {
+    fn borrow_decode<D: BorrowDecoder<'de, Context = C>>(d: &mut D) -> Result<Self, BincodeError> {
+        Ok(Self {
+            made_ms: BorrowDecode::borrow_decode(d)?,
+            change: BorrowDecode::borrow_decode(d)?,
+            key: match Option::<&[u8]>::borrow_decode(d)? {
+                Some(key) if key.len() > KEY_BYTES_MAX => return Err(BincodeError::LimitExceeded),
+                key => key.map(Box::from),
+            },
+        })
+    }
+}
+
+impl<'de, C> BorrowDecode<'de, C> for SavedOutbox {
+    fn borrow_decode<D: BorrowDecoder<'de, Context = C>>(d: &mut D) -> Result<Self, BincodeError> {
+        Ok(Self {
+            history: BorrowDecode::borrow_decode(d)?,
+            keepers: list(d, NODES_MAX)?,
+            targets: list(d, OUTBOX_TARGETS_MAX)?,
+            backlog: list(d, usize::MAX)?,
+        })
+    }
 }

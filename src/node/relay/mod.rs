@@ -1,19 +1,14 @@
 //! The thread that passes invalidations on to remotes. It keeps a connection to each target, and tells
 //! the other nodes how far it has got. A node without remotes has no such thread.
 
+pub(crate) mod reporter;
 mod sender;
 
-use crate::flushes::FlushOrder;
-use crate::remotes::config::{RemoteTarget, RemotesConfig};
-use crate::remotes::{ClusterFacts, OutboxEvent, StaleReason};
-use crate::router::Router;
+use crate::remotes::config::RemotesConfig;
 use crate::shared::{Shared, StopOnPanic};
-use ringcached_cluster::ClusterView;
-use ringcached_ring::NodeId;
+use reporter::OutboxReporter;
 use ringcached_sync::Locked;
-use ringcached_wire::{Message, OutboxReport};
 use std::io;
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
@@ -27,7 +22,7 @@ use tracing::warn;
 /// since the last report.
 const REPORT_PERIOD: Duration = Duration::from_millis(500);
 
-/// How long a node that stops tries to deliver its backlog. What is left is for its replicas.
+/// How long a node that stops tries to deliver the backlog that no other node has taken over.
 const LAST_DELIVERY: Duration = Duration::from_secs(1);
 
 /// Passes the changes of a node on to its remotes.
@@ -86,15 +81,13 @@ impl Relay {
 
 struct RelayLoop {
     shared: Arc<Shared>,
-    /// Only looks at the view.
-    router: Router,
+    reporter: OutboxReporter,
     senders: JoinSet<()>,
 }
 
 impl RelayLoop {
     fn new(shared: Arc<Shared>) -> Self {
-        let router = Router::new(&shared, shared.control_worker());
-        Self { shared, router, senders: JoinSet::new() }
+        Self { reporter: OutboxReporter::new(&shared), shared, senders: JoinSet::new() }
     }
 
     async fn run(mut self, mut changed: watch::Receiver<()>) {
@@ -108,7 +101,7 @@ impl RelayLoop {
                 () = self.shared.remotes.report_due() => {}
                 () = sleep(REPORT_PERIOD), if !self.senders.is_empty() => {}
             }
-            self.tick();
+            self.reporter.tick();
         }
     }
 
@@ -119,64 +112,6 @@ impl RelayLoop {
         }
     }
 
-    fn tick(&self) {
-        let remotes = &self.shared.remotes;
-        let now = self.shared.cluster_time();
-        for event in remotes.tick(self.cluster_facts(), now) {
-            match event {
-                OutboxEvent::DropStale(region, reason) => self.drop_stale(&region, reason),
-                OutboxEvent::Lost(target, node) => warn!(
-                    "invalidations for {} may have been lost with node {} and its replicas, so the keys \
-                     there will be dropped",
-                    target.remote().name,
-                    self.shared.cluster.overview().name(node)
-                ),
-            }
-        }
-        self.tell_others(remotes.report(now));
-    }
-
-    fn cluster_facts(&self) -> ClusterFacts {
-        let cluster = &self.shared.cluster;
-        let replica = self.router.replica();
-        let on_ring =
-            |view: &ClusterView| view.roster().on_read_ring().map(|it| view.node(it)).collect();
-        let mut owners: Vec<NodeId> = self.router.view(on_ring);
-        owners.retain(|&node| node != cluster.me);
-        let mut executing = self.router.view(|view| view.nodes().to_vec());
-        executing.retain(|&node| node != cluster.me && replica.executes(node));
-        let is_in_touch = replica.is_up_to_date(self.shared.now())
-            && !cluster.leases.in_minority.load(Ordering::Relaxed);
-        ClusterFacts { owners, executing, copies: replica.copies_per_key(), is_in_touch }
-    }
-
-    /// Drops the keys that a region may have invalidated, on all nodes. Those that miss the call learn of
-    /// it when they catch up.
-    fn drop_stale(&self, region: &RemoteTarget, reason: StaleReason) {
-        let name = &region.remote().name;
-        match reason {
-            StaleReason::Lag(lag) => warn!(
-                "dropping the keys that are shared with {name}, because its invalidations are {} s \
-                 behind. If that region is gone for good, remove it from --remotes",
-                lag.as_secs()
-            ),
-            StaleReason::Restart => warn!(
-                "dropping the keys that are shared with {name}, because all its nodes have restarted \
-                 and may have lost invalidations"
-            ),
-        }
-        FlushOrder::for_remote(&self.shared, region.prefixes(), self.shared.now())
-            .announce(&self.shared);
-    }
-
-    fn tell_others(&self, report: OutboxReport) {
-        let cluster = &self.shared.cluster;
-        let message = Message::OutboxReport(report);
-        for peer in cluster.peers.all() {
-            cluster.tell(peer.node, &message);
-        }
-    }
-
     async fn close(self) {
         let remotes = &self.shared.remotes;
         let delivered = async {
@@ -184,12 +119,11 @@ impl RelayLoop {
                 sleep(Duration::from_millis(5)).await;
             }
         };
-        let is_closed = timeout(LAST_DELIVERY, delivered).await.is_ok();
-        if !is_closed {
+        if timeout(LAST_DELIVERY, delivered).await.is_err() {
             warn!(
-                "stopping with invalidations that were not delivered; the other nodes take them over"
+                "stopping with invalidations that were not delivered, and that no other node took over; \
+                 only --warm-file keeps them"
             );
         }
-        self.tell_others(OutboxReport { is_closed, ..remotes.report(self.shared.cluster_time()) });
     }
 }

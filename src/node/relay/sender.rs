@@ -1,8 +1,8 @@
 //! Delivers the backlog of one target, and connects again whenever that fails.
 
+use crate::remotes::Invalidation;
 use crate::remotes::config::RemoteTarget;
 use crate::remotes::lookup::LookupSource;
-use crate::remotes::{ClusterProgress, Invalidation};
 use crate::shared::Shared;
 use crate::users::KeyPrefixes;
 use futures_util::future::LocalBoxFuture;
@@ -265,14 +265,8 @@ impl<'a> RemoteConnection<'a> {
 /// Says who this node is, and tells a region how far this cluster has got.
 fn hello(shared: &Shared, target: &RemoteTarget) -> String {
     let hello = format!("remote hello {} {}", shared.cluster.me.0, shared.generation());
-    let now = shared.cluster_time();
-    let region = shared.remotes.region().filter(|_| target.fleet_server().is_none());
-    match region.zip(shared.remotes.progress(target.id(), now)) {
-        Some((region, ClusterProgress { current_until, oldest_start: Some(start) })) => {
-            let [lag_ms, uptime_ms] =
-                [current_until, start].map(|time| now.since(time).as_millis());
-            format!("{hello} {region} {lag_ms} {uptime_ms}")
-        }
+    match shared.remotes.heartbeat(target.id(), shared.cluster_time()) {
+        Some(heartbeat) if target.fleet_server().is_none() => format!("{hello} {heartbeat}"),
         _ => hello,
     }
 }

@@ -1,7 +1,7 @@
 //! The invalidations that one target has yet to acknowledge.
 
 use ringcached_protocol::item::Timestamp;
-use ringcached_wire::KeyChange;
+use ringcached_wire::{KeyChange, OUTBOX_ENTRIES_MAX, OutboxEntries, OutboxEntry};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -10,14 +10,14 @@ const ENTRY_BYTES: usize = size_of::<Invalidation>() + 24;
 
 /// One entry of a backlog.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Invalidation {
+pub struct Invalidation {
     /// Counts the entries of one process, for all its targets.
     pub(crate) number: u64,
     /// When the change was made.
     pub(crate) made: Timestamp,
     pub(crate) change: KeyChange,
     /// The key, or the prefix of a flush. None for a flush of all keys that the target is told about.
-    pub(crate) key: Option<Arc<[u8]>>,
+    pub key: Option<Arc<[u8]>>,
 }
 
 /// A bounded queue that never loses an invalidation: when it is full, one flush replaces all entries.
@@ -74,6 +74,19 @@ impl Backlog {
         let from = self.entries.partition_point(|entry| entry.number <= sent);
         let keys = self.entries.range(from..).take(keys_max).take_while(|it| it.key.is_some());
         self.entries.range(from..).take(keys.count().max(1)).cloned().collect()
+    }
+
+    /// All entries in portions for a message or a file, each with the number of its last entry.
+    pub(super) fn portions(&self, target: u64) -> impl Iterator<Item = (OutboxEntries, u64)> {
+        (0..self.len()).step_by(OUTBOX_ENTRIES_MAX).map(move |from| {
+            let until = self.len().min(from + OUTBOX_ENTRIES_MAX);
+            let entries = self.entries.range(from..until).map(|entry| OutboxEntry {
+                made_ms: entry.made.unix_ms(),
+                change: entry.change,
+                key: entry.key.as_deref().map(Box::from),
+            });
+            (OutboxEntries { target, entries: entries.collect() }, self.entries[until - 1].number)
+        })
     }
 
     /// The number up to which a standby needs no entries, if the last one was given `last`. A flush

@@ -6,24 +6,27 @@
 
 mod backlog;
 pub(crate) mod config;
+mod history;
+mod inbound;
 pub(crate) mod lookup;
 mod outbox;
 mod peer_outbox;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use backlog::Invalidation;
-pub(crate) use outbox::{ClusterFacts, ClusterProgress, OutboxEvent, StaleReason};
+pub use backlog::Invalidation;
+pub(crate) use inbound::StaleReason;
+pub(crate) use outbox::{ClusterFacts, OutboxEvent};
 
 use config::{RemoteTarget, RemotesConfig};
 use lookup::LookupSource;
-use outbox::RemoteOutbox;
+use outbox::{ClusterProgress, RemoteOutbox};
 use ringcached_protocol::item::{Timestamp, Version};
 use ringcached_protocol::memcache::text::RegionHeartbeat;
 use ringcached_report::RemoteReport;
 use ringcached_ring::NodeId;
 use ringcached_sync::{Locked, Published};
-use ringcached_wire::{KeyChange, OutboxReport, QueuedChange};
+use ringcached_wire::{KeyChange, OutboxEntries, OutboxReport, QueuedChange, SavedOutbox};
 use std::mem;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -38,7 +41,7 @@ const LOOKUP_BYTES_MAX: usize = 256 << 20;
 
 /// The remotes of this node. All times are by the cluster's clock of versions.
 #[derive(Debug)]
-pub(crate) struct Remotes {
+pub struct Remotes {
     has_targets: AtomicBool,
     tells_writes_apart: AtomicBool,
     reads_through: AtomicBool,
@@ -90,7 +93,8 @@ impl Remotes {
         }
     }
 
-    pub(crate) fn configure(&self, config: &RemotesConfig, now: Timestamp) {
+    /// Replaces the remotes. Those that stay keep their backlog.
+    pub fn configure(&self, config: &RemotesConfig, now: Timestamp) {
         let mut state = self.state.locked();
         state.outbox.configure(config, now);
         state.region.clone_from(&config.region);
@@ -174,12 +178,7 @@ impl Remotes {
 
     /// What to send to a target after the entry with number `sent`. If there is nothing, this waits
     /// until there may be, and returns nothing.
-    pub(crate) async fn next_batch(
-        &self,
-        target: u64,
-        sent: u64,
-        keys_max: usize,
-    ) -> Vec<Invalidation> {
+    pub async fn next_batch(&self, target: u64, sent: u64, keys_max: usize) -> Vec<Invalidation> {
         let queued = self.queued.notified();
         let batch = {
             let mut state = self.state.locked();
@@ -193,13 +192,13 @@ impl Remotes {
         batch
     }
 
-    /// See [`RemoteOutbox::acknowledge`].
-    pub(crate) fn acknowledge(&self, target: u64, last: &Invalidation) {
+    /// Notes that a target has executed a batch, and all before it.
+    pub fn acknowledge(&self, target: u64, last: &Invalidation) {
         self.state.locked().outbox.acknowledge(target, last);
     }
 
-    /// See [`RemoteOutbox::set_error`].
-    pub(crate) fn set_error(&self, target: u64, error: Option<String>) -> Option<String> {
+    /// Notes why a target cannot be reached, or that it can. Returns the previous reason.
+    pub fn set_error(&self, target: u64, error: Option<String>) -> Option<String> {
         self.state.locked().outbox.set_error(target, error)
     }
 
@@ -224,7 +223,8 @@ impl Remotes {
         events
     }
 
-    pub(crate) fn report(&self, now: Timestamp) -> OutboxReport {
+    /// What this node tells the others of its outbox.
+    pub fn report(&self, now: Timestamp) -> OutboxReport {
         self.state.locked().outbox.report(now)
     }
 
@@ -236,19 +236,64 @@ impl Remotes {
         }
     }
 
-    pub(crate) fn progress(&self, target: u64, now: Timestamp) -> Option<ClusterProgress> {
+    /// The words of `remote hello` that tell a region how far this cluster has got, if this node knows.
+    pub fn heartbeat(&self, target: u64, now: Timestamp) -> Option<String> {
+        let ClusterProgress { current_until, history } = self.progress(target, now)?;
+        Some(format!("{} {} {}", self.region()?, now.since(current_until).as_millis(), history?))
+    }
+
+    fn progress(&self, target: u64, now: Timestamp) -> Option<ClusterProgress> {
         self.state.locked().outbox.progress(target, now)
     }
 
     pub(crate) fn note_heartbeat(&self, heartbeat: RegionHeartbeat<'_>, now: Timestamp) {
-        let ago = |ms| now - Duration::from_millis(ms);
+        let current_until = now - Duration::from_millis(heartbeat.lag_ms);
         let region = RemoteTarget::id_of(heartbeat.name);
         let outbox = &mut self.state.locked().outbox;
-        outbox.note_heartbeat(region, ago(heartbeat.lag_ms), ago(heartbeat.uptime_ms));
+        outbox.note_heartbeat(region, current_until, heartbeat.history);
     }
 
     pub(crate) fn reports(&self, now: Timestamp) -> Vec<RemoteReport> {
         self.state.locked().outbox.reports(now)
+    }
+
+    // Stops and restarts.
+
+    /// Does what [`RemoteOutbox::close`] does, and returns the possible heirs.
+    pub(crate) fn close(&self, live: &[NodeId], now: Timestamp) -> Vec<NodeId> {
+        let mut state = self.state.locked();
+        state.queue_due_flush(now);
+        let events = state.outbox.close(live, now);
+        state.events.extend(events);
+        self.report_due.notify_one();
+        state.outbox.heirs(now)
+    }
+
+    /// The next entries for an heir, and the number of the last one.
+    pub(crate) fn next_portion(&self) -> Option<(OutboxEntries, u64)> {
+        self.state.locked().outbox.portions().next()
+    }
+
+    /// See [`RemoteOutbox::release`].
+    pub(crate) fn release(&self, target: u64, last: u64) {
+        self.state.locked().outbox.release(target, last);
+    }
+
+    /// See [`RemoteOutbox::inherit`].
+    pub(crate) fn inherit(&self, portion: &OutboxEntries, now: Timestamp) -> bool {
+        let is_taken = self.state.locked().outbox.inherit(portion, now);
+        self.report_due.notify_one();
+        is_taken
+    }
+
+    /// The outbox for a warm file. None without remotes.
+    pub fn save(&self, now: Timestamp) -> Option<SavedOutbox> {
+        self.has_targets().then(|| self.state.locked().outbox.save(now))
+    }
+
+    /// Takes over the outbox of the previous process. Call it before [`Self::configure`].
+    pub fn restore(&self, saved: SavedOutbox) {
+        self.state.locked().outbox.restore(saved);
     }
 
     // Imports and lookups.

@@ -4,14 +4,21 @@
 //! A primary queues each change, and its replicas keep the entry until the primary reports that it is
 //! delivered. If the reports stop, the replicas deliver it. So an entry is on as many nodes as its
 //! item, and is only lost if all of them fail. Where that cannot be ruled out, the target is flushed.
+//!
+//! A node that stops hands its entries over to other nodes, its heirs. Without heirs, it keeps them in
+//! its warm file. Its last report says which it was, so nobody has to guess.
 
 use super::backlog::{Backlog, Invalidation};
 use super::config::{RemoteTarget, RemotesConfig};
+use super::history::OutboxHistory;
+use super::inbound::{Inbound, StaleReason};
 use super::peer_outbox::{PeerOutbox, flush_from};
 use ringcached_protocol::item::Timestamp;
 use ringcached_report::RemoteReport;
 use ringcached_ring::NodeId;
-use ringcached_wire::{KeyChange, OutboxReport, QueuedChange, TargetProgress};
+use ringcached_wire::{
+    KeyChange, OutboxEntries, OutboxReport, OutboxState, QueuedChange, SavedOutbox, TargetProgress,
+};
 use std::collections::BTreeMap;
 use std::mem;
 use std::sync::Arc;
@@ -24,8 +31,9 @@ const ADOPT_AFTER: Duration = Duration::from_secs(3);
 /// By then, a node that has failed together with it has been noticed too.
 const JUDGE_AFTER: Duration = Duration::from_secs(5);
 
-/// How long a region has to be overdue. A node that has just woken up must first hear the others.
-const OVERDUE_MIN: Duration = Duration::from_secs(2);
+/// How long a target has to be back before it is flushed for a node that has left the ring. If this node
+/// was the one that was cut off, it hears from the others again by then.
+const HEAL_WAIT: Duration = Duration::from_secs(15);
 
 /// This node's queues.
 #[derive(Debug)]
@@ -36,8 +44,13 @@ pub(super) struct RemoteOutbox {
     queues: Vec<TargetQueue>,
     peers: BTreeMap<NodeId, PeerOutbox>,
     cluster: ClusterFacts,
-    /// Entries from before this time are on fewer nodes than the cluster has copies.
-    copies_raised_at: Timestamp,
+    /// Entries from before this time may be on fewer nodes than the cluster has copies.
+    underreplicated_until: Timestamp,
+    history: OutboxHistory,
+    /// The contents of the warm file, until the targets are known.
+    restored: SavedOutbox,
+    /// Once the node is stopping, its report from before it handed anything over.
+    last_report: Option<OutboxReport>,
 }
 
 /// What the outbox has to know of the cluster.
@@ -50,6 +63,8 @@ pub(crate) struct ClusterFacts {
     pub(crate) copies: usize,
     /// Whether this node serves, and is in touch with a majority. If not, silence proves nothing.
     pub(crate) is_in_touch: bool,
+    /// Whether this node has a lower ID than all others that execute.
+    pub(crate) is_first: bool,
 }
 
 #[derive(Debug)]
@@ -61,19 +76,9 @@ struct TargetQueue {
     inbound: Inbound,
     /// Why the last connection failed, until the next one works.
     error: Option<String>,
+    failed_at: Timestamp,
     delivered: u64,
     flushes: u64,
-}
-
-/// How far the invalidations of another region have reached this cluster.
-#[derive(Debug, Default)]
-struct Inbound {
-    heard_until: Timestamp,
-    dropped_at: Timestamp,
-    overdue_since: Option<Timestamp>,
-    /// All nodes of the region have started since it was last current.
-    has_gap: bool,
-    drops: u64,
 }
 
 /// Something that the caller has to do, or to tell the operator.
@@ -85,19 +90,13 @@ pub(crate) enum OutboxEvent {
     Lost(RemoteTarget, NodeId),
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum StaleReason {
-    Lag(Duration),
-    Restart,
-}
-
 /// How far all nodes of the cluster have got with a target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ClusterProgress {
     /// The target has all changes from before this time.
     pub(crate) current_until: Timestamp,
-    /// When the oldest node started. None unless this node has heard all others.
-    pub(crate) oldest_start: Option<Timestamp>,
+    /// The ID of the cluster's history. None unless this node has heard all others.
+    pub(crate) history: Option<u64>,
 }
 
 impl RemoteOutbox {
@@ -109,7 +108,10 @@ impl RemoteOutbox {
             queues: Vec::new(),
             peers: BTreeMap::new(),
             cluster: ClusterFacts::default(),
-            copies_raised_at: started,
+            underreplicated_until: started,
+            history: OutboxHistory::default(),
+            restored: SavedOutbox::default(),
+            last_report: None,
         }
     }
 
@@ -124,6 +126,11 @@ impl RemoteOutbox {
             });
         }
         self.queue_bytes = config.queue_bytes;
+        let restored = mem::take(&mut self.restored);
+        self.merge_inbound(&restored.targets, now);
+        for portion in &restored.backlog {
+            self.inherit(portion, now);
+        }
         if self.queues.is_empty() {
             self.peers.clear();
         }
@@ -185,16 +192,25 @@ impl RemoteOutbox {
     // The other nodes.
 
     pub(super) fn report(&self, now: Timestamp) -> OutboxReport {
+        if let Some(report) = &self.last_report {
+            return report.clone();
+        }
         let progress = |queue: &TargetQueue| TargetProgress {
             target: queue.target.id(),
             settled: queue.backlog.settled(self.last_number),
             owes_flush: queue.backlog.owes_flush(),
             current_until_ms: queue.current_until(now).unix_ms(),
-            heard_until_ms: queue.inbound.heard_until.unix_ms(),
-            dropped_at_ms: queue.inbound.dropped_at.unix_ms(),
+            ..queue.inbound.progress()
         };
         let targets = self.queues.iter().map(progress).collect();
-        OutboxReport { started_ms: self.started.unix_ms(), is_closed: false, targets }
+        OutboxReport {
+            call: None,
+            started_ms: self.started.unix_ms(),
+            state: OutboxState::Open,
+            history: self.history.id(),
+            is_restored: self.history.is_restored(),
+            targets,
+        }
     }
 
     pub(super) fn note_report(
@@ -209,20 +225,32 @@ impl RemoteOutbox {
             self.judge(from, Ending::Certain, now, &mut events);
         }
         self.peers.entry(from).or_insert_with(|| PeerOutbox::new(now)).note_report(report, now);
-        for progress in &report.targets {
-            if let Some(TargetQueue { inbound, .. }) = self.queue_mut(progress.target) {
-                let time = |ms| Timestamp::from_unix_ms(ms).min(now);
-                inbound.heard_until = inbound.heard_until.max(time(progress.heard_until_ms));
-                inbound.dropped_at = inbound.dropped_at.max(time(progress.dropped_at_ms));
+        if report.state == OutboxState::HandedOver {
+            self.underreplicated_until = now;
+        }
+        self.history.merge(report.history);
+        self.merge_inbound(&report.targets, now);
+        events
+    }
+
+    fn merge_inbound(&mut self, targets: &[TargetProgress], now: Timestamp) {
+        for progress in targets {
+            if let Some(queue) = self.queue_mut(progress.target) {
+                queue.inbound.merge(progress, now);
             }
         }
-        events
     }
 
     /// Deals with the nodes and regions that have fallen silent. Call it about as often as nodes report.
     pub(super) fn tick(&mut self, cluster: ClusterFacts, now: Timestamp) -> Vec<OutboxEvent> {
+        if self.last_report.is_some() {
+            return Vec::new();
+        }
+        for queue in self.queues.iter_mut().filter(|queue| queue.error.is_some()) {
+            queue.failed_at = now;
+        }
         if cluster.copies > self.cluster.copies {
-            self.copies_raised_at = now;
+            self.underreplicated_until = now;
         }
         self.cluster = cluster;
         for &owner in &self.cluster.owners {
@@ -240,11 +268,12 @@ impl RemoteOutbox {
             }
             if silence >= JUDGE_AFTER {
                 let is_gone = self.cluster.is_in_touch && !self.cluster.owners.contains(&node);
-                let ending = if is_gone { Ending::Certain } else { Ending::Possible };
+                let ending = if is_gone { Ending::Likely } else { Ending::Possible };
                 self.judge(node, ending, now, &mut events);
             }
         }
         self.forget_old_peers(now);
+        self.settle_histories(now);
         let is_in_touch = self.cluster.is_in_touch;
         for TargetQueue { target, inbound, .. } in self.queues.iter_mut().filter(|_| is_in_touch) {
             if let Some(reason) = inbound.take_stale_reason(target.max_lag(), now) {
@@ -252,6 +281,26 @@ impl RemoteOutbox {
             }
         }
         events
+    }
+
+    /// Decides on the histories that no node knows: that of this cluster, and those of new regions.
+    fn settle_histories(&mut self, now: Timestamp) {
+        let has_reported = |node| self.peers.get(node).is_some_and(PeerOutbox::has_reports);
+        if !self.cluster.is_in_touch || !self.cluster.executing.iter().all(has_reported) {
+            return;
+        }
+        let restored = self.peers_matching(PeerOutbox::is_restored);
+        self.history.try_resume(&restored);
+        if self.cluster.is_first {
+            self.history.try_found(&restored, now);
+        }
+        for queue in &mut self.queues {
+            queue.inbound.accept_first_history();
+        }
+    }
+
+    fn peers_matching(&self, matches: impl Fn(&PeerOutbox) -> bool) -> Vec<NodeId> {
+        self.peers.iter().filter(|(_, peer)| matches(peer)).map(|(&node, _)| node).collect()
     }
 
     /// Moves the entries that this node has kept for another one into its own queues.
@@ -282,12 +331,20 @@ impl RemoteOutbox {
         let targets: Vec<RemoteTarget> =
             self.queues.iter().map(|queue| queue.target.clone()).collect();
         for target in targets {
-            let oldest = self.peers.get(&node).and_then(|peer| peer.current_until(target.id()));
-            let Some(oldest) = oldest else { continue };
-            let is_new_here = self.queue(target.id()).is_some_and(|queue| queue.since >= oldest);
-            let absent = 1 + self.peers_absent_since(oldest, node) + usize::from(is_new_here);
-            let may_have_lost = absent >= self.cluster.copies || self.copies_raised_at >= oldest;
-            if may_have_lost && ending == Ending::Possible {
+            let Some((peer, queue)) = self.peers.get(&node).zip(self.queue(target.id())) else {
+                continue;
+            };
+            let Some(oldest) = peer.current_until(target.id()) else { continue };
+            let absent =
+                1 + self.peers_absent_since(oldest, node) + usize::from(queue.since >= oldest);
+            let may_have_lost = peer.state() != OutboxState::HandedOver
+                && (absent >= self.cluster.copies || self.underreplicated_until >= oldest);
+            let may_return = match ending {
+                Ending::Certain => false,
+                Ending::Likely => now < queue.failed_at + HEAL_WAIT,
+                Ending::Possible => true,
+            };
+            if may_have_lost && may_return {
                 continue;
             }
             if let Some(peer) = self.peers.get_mut(&node) {
@@ -329,26 +386,85 @@ impl RemoteOutbox {
             self.cluster.is_in_touch && self.cluster.executing.iter().all(has_reported);
         let own = queue.current_until(now);
         let own = if has_heard_all { own } else { own.min(queue.since) };
-        let reporting = || self.peers.values().filter(|peer| peer.current_until(target).is_some());
-        let current_until =
-            reporting().filter_map(|it| it.current_until(target)).fold(own, Ord::min);
-        let oldest_start = reporting().filter_map(PeerOutbox::started).fold(self.started, Ord::min);
-        Some(ClusterProgress { current_until, oldest_start: has_heard_all.then_some(oldest_start) })
+        let others = self.peers.values().filter_map(|peer| peer.current_until(target));
+        let history = if has_heard_all { self.history.id() } else { None };
+        Some(ClusterProgress { current_until: others.fold(own, Ord::min), history })
+    }
+
+    // Stops and restarts.
+
+    /// Takes no more entries from others. Call it once this node executes nothing any more.
+    pub(super) fn close(&mut self, live: &[NodeId], now: Timestamp) -> Vec<OutboxEvent> {
+        let mut events = Vec::new();
+        // Nodes that have started since a failure know nothing of it, so it cannot be left to them.
+        for node in self.peers_matching(|peer| peer.state() == OutboxState::Open) {
+            if !live.contains(&node) {
+                self.adopt(node);
+                self.judge(node, Ending::Certain, now, &mut events);
+            }
+        }
+        self.last_report = Some(self.report(now));
+        events
+    }
+
+    /// The nodes that may take over entries.
+    pub(super) fn heirs(&self, now: Timestamp) -> Vec<NodeId> {
+        self.peers_matching(|peer| {
+            peer.state() == OutboxState::Open && peer.silence(now) < ADOPT_AFTER
+        })
+    }
+
+    /// See [`Backlog::portions`].
+    pub(super) fn portions(&self) -> impl Iterator<Item = (OutboxEntries, u64)> {
+        self.queues.iter().flat_map(|queue| queue.backlog.portions(queue.target.id()))
+    }
+
+    /// Drops the entries up to a number, because an heir has them.
+    pub(super) fn release(&mut self, target: u64, last: u64) {
+        if let Some(queue) = self.queue_mut(target) {
+            queue.backlog.acknowledge(last);
+        }
+    }
+
+    /// Takes over entries of a process that stops. Returns whether it did.
+    pub(super) fn inherit(&mut self, portion: &OutboxEntries, now: Timestamp) -> bool {
+        if self.last_report.is_some() || self.queue(portion.target).is_none() {
+            return false;
+        }
+        for entry in &portion.entries {
+            let made = Timestamp::from_unix_ms(entry.made_ms).min(now);
+            let key = entry.key.as_deref().map(Arc::from);
+            self.enqueue_adopted(
+                portion.target,
+                Invalidation { number: 0, made, change: entry.change, key },
+            );
+        }
+        true
+    }
+
+    pub(super) fn save(&self, now: Timestamp) -> SavedOutbox {
+        let peers_in =
+            |state| self.peers_matching(|peer| peer.has_reports() && peer.state() == state);
+        SavedOutbox {
+            history: if peers_in(OutboxState::Open).is_empty() { self.history.id() } else { None },
+            keepers: peers_in(OutboxState::Kept).iter().map(|node| node.0).collect(),
+            targets: self.report(now).targets,
+            backlog: self.portions().map(|(portion, _)| portion).collect(),
+        }
+    }
+
+    /// Call it before [`Self::configure`].
+    pub(super) fn restore(&mut self, saved: SavedOutbox) {
+        self.history = OutboxHistory::restored(&saved);
+        self.restored = saved;
     }
 
     // The other regions.
 
     /// Notes how far a region has got with its invalidations for this cluster.
-    pub(super) fn note_heartbeat(
-        &mut self,
-        region: u64,
-        current_until: Timestamp,
-        oldest_start: Timestamp,
-    ) {
-        if let Some(TargetQueue { inbound, .. }) = self.queue_mut(region) {
-            let known_until = inbound.heard_until.max(inbound.dropped_at);
-            inbound.has_gap |= inbound.was_heard() && oldest_start > known_until;
-            inbound.heard_until = inbound.heard_until.max(current_until);
+    pub(super) fn note_heartbeat(&mut self, region: u64, current_until: Timestamp, history: u64) {
+        if let Some(queue) = self.queue_mut(region) {
+            queue.inbound.hear(current_until, history);
         }
     }
 
@@ -368,9 +484,8 @@ impl RemoteOutbox {
             owes_flush: queue.backlog.owes_flush(),
             delivered: queue.delivered,
             flushes: queue.flushes,
-            inbound_lag_s: (queue.inbound.was_heard())
-                .then(|| now.since(queue.inbound.heard_until).as_secs_f64()),
-            drops: queue.inbound.drops,
+            inbound_lag_s: queue.inbound.lag(now).as_ref().map(Duration::as_secs_f64),
+            drops: queue.inbound.drops(),
         };
         self.queues.iter().map(report).collect()
     }
@@ -388,6 +503,8 @@ impl RemoteOutbox {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Ending {
     Certain,
+    /// It has lost its place on the ring.
+    Likely,
     /// It may be stalled or cut off, and deliver its entries later.
     Possible,
 }
@@ -400,6 +517,7 @@ impl TargetQueue {
             since,
             inbound: Inbound::default(),
             error: None,
+            failed_at: Timestamp::default(),
             delivered: 0,
             flushes: 0,
         }
@@ -407,32 +525,5 @@ impl TargetQueue {
 
     fn current_until(&self, now: Timestamp) -> Timestamp {
         self.backlog.oldest().map_or(now, |oldest| oldest.min(now))
-    }
-}
-
-impl Inbound {
-    /// A region that has never been heard may not pass anything on to this one.
-    fn was_heard(&self) -> bool {
-        self.heard_until > Timestamp::default()
-    }
-
-    /// Why the region's keys have to be dropped now, if they have to.
-    fn take_stale_reason(
-        &mut self,
-        max_lag: Option<Duration>,
-        now: Timestamp,
-    ) -> Option<StaleReason> {
-        let unsure_for = now.since(self.heard_until.max(self.dropped_at));
-        let is_overdue = self.was_heard() && max_lag.is_some_and(|max_lag| unsure_for > max_lag);
-        self.overdue_since = is_overdue.then(|| self.overdue_since.unwrap_or(now));
-        let reason = if mem::take(&mut self.has_gap) {
-            StaleReason::Restart
-        } else {
-            self.overdue_since.take_if(|since| now.since(*since) >= OVERDUE_MIN)?;
-            StaleReason::Lag(now.since(self.heard_until))
-        };
-        self.dropped_at = now;
-        self.drops += 1;
-        Some(reason)
     }
 }

@@ -2,7 +2,7 @@
 
 use super::backlog::{Backlog, Invalidation};
 use ringcached_protocol::item::Timestamp;
-use ringcached_wire::{KeyChange, OutboxReport, TargetProgress};
+use ringcached_wire::{KeyChange, OutboxReport, OutboxState, TargetProgress};
 use std::collections::BTreeMap;
 use std::mem;
 use std::time::Duration;
@@ -13,6 +13,8 @@ pub(super) struct PeerOutbox {
     /// When its process started; none before its first report.
     started: Option<Timestamp>,
     heard_at: Timestamp,
+    state: OutboxState,
+    is_restored: bool,
     /// The last time at which it is known to have held nothing for other nodes.
     absent_at: Timestamp,
     /// Its last report for each target, until it has ended and nothing is missing.
@@ -26,6 +28,8 @@ impl PeerOutbox {
         Self {
             started: None,
             heard_at: now,
+            state: OutboxState::Open,
+            is_restored: false,
             absent_at: Timestamp::default(),
             progress: BTreeMap::new(),
             standby: BTreeMap::new(),
@@ -42,13 +46,19 @@ impl PeerOutbox {
     }
 
     pub(super) fn note_report(&mut self, report: &OutboxReport, now: Timestamp) {
+        if self.state != OutboxState::Open && !self.has_restarted(report) {
+            // The last report comes from another thread, and has overtaken this one.
+            return;
+        }
+        self.state = report.state;
+        self.is_restored = report.is_restored;
         let started = Timestamp::from_unix_ms(report.started_ms);
         self.started = Some(started);
         self.heard_at = now;
         // It keeps no entries once it stops, and kept none for a target before it had that.
         let has_new_target =
             report.targets.iter().any(|it| !self.progress.contains_key(&it.target));
-        if report.is_closed || has_new_target {
+        if self.state != OutboxState::Open || has_new_target {
             self.absent_at = now;
         }
         self.progress = report.targets.iter().map(|it| (it.target, *it)).collect();
@@ -56,8 +66,14 @@ impl PeerOutbox {
             // A node that no longer has a target has given up its entries.
             backlog.acknowledge(self.progress.get(target).map_or(u64::MAX, |it| it.settled));
         }
-        if report.is_closed {
-            self.progress.clear();
+        match self.state {
+            OutboxState::Delivered => self.progress.clear(),
+            // Its progress counts a little longer, until the reports of its heirs include the entries.
+            OutboxState::HandedOver => {
+                self.standby.clear();
+                self.progress.values_mut().for_each(|progress| progress.owes_flush = false);
+            }
+            OutboxState::Open | OutboxState::Kept => {}
         }
     }
 
@@ -90,8 +106,12 @@ impl PeerOutbox {
         !self.progress.is_empty()
     }
 
-    pub(super) fn started(&self) -> Option<Timestamp> {
-        self.started
+    pub(super) fn state(&self) -> OutboxState {
+        self.state
+    }
+
+    pub(super) fn is_restored(&self) -> bool {
+        self.is_restored
     }
 
     pub(super) fn silence(&self, now: Timestamp) -> Duration {

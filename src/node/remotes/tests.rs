@@ -1,12 +1,13 @@
 //! Three outboxes that report to each other, with a clock that the tests move.
 
 use super::config::{InvalidateOn, Remote, RemoteKind, RemoteTarget, RemotesConfig};
-use super::outbox::{ClusterFacts, OutboxEvent, RemoteOutbox, StaleReason};
+use super::inbound::StaleReason;
+use super::outbox::{ClusterFacts, OutboxEvent, RemoteOutbox};
 use crate::users::KeyPrefixes;
 use ringcached_client::ClientBuilder;
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::NodeId;
-use ringcached_wire::{KeyChange, OutboxReport};
+use ringcached_wire::{KeyChange, OutboxReport, OutboxState};
 use std::time::Duration;
 
 const MAX_LAG: Duration = Duration::from_secs(100);
@@ -80,6 +81,7 @@ impl OutboxCluster {
             executing: others().filter(|&other| self.nodes[other].is_some()).map(id).collect(),
             copies: self.copies,
             is_in_touch: self.cut_off != Some(node),
+            is_first: self.nodes[..node].iter().all(Option::is_none),
         };
         let Some(outbox) = &mut self.nodes[node] else { return };
         for event in outbox.tick(facts, self.now) {
@@ -130,10 +132,10 @@ impl OutboxCluster {
         now.since(self.node(node).progress(eu(), now).unwrap().current_until).as_secs()
     }
 
-    /// Has the other region say that it is current, and has been up for this long.
-    fn heartbeat(&mut self, node: usize, uptime_s: u64) {
+    /// Has the other region say that it is current.
+    fn heartbeat(&mut self, node: usize, history: u64) {
         let now = self.now;
-        self.node(node).note_heartbeat(eu(), now, now - Duration::from_secs(uptime_s));
+        self.node(node).note_heartbeat(eu(), now, history);
     }
 }
 
@@ -209,7 +211,7 @@ fn the_target_is_flushed_if_all_nodes_with_an_entry_may_have_failed() {
 fn the_target_is_flushed_if_the_replica_has_left_or_never_was_one() {
     let replica_leaves = |cluster: &mut OutboxCluster| {
         let now = cluster.now;
-        let report = OutboxReport { is_closed: true, ..cluster.node(1).report(now) };
+        let report = OutboxReport { state: OutboxState::Delivered, ..cluster.node(1).report(now) };
         cluster.owners.remove(1);
         cluster.nodes[1] = None;
         cluster.tell(1, &report);
@@ -242,7 +244,7 @@ fn restarts_flush_nothing_while_the_target_keeps_up() {
 fn with_one_copy_a_crash_flushes_the_target_and_a_stop_does_not() {
     let mut cluster = OutboxCluster::new(1);
     let now = cluster.now;
-    let report = OutboxReport { is_closed: true, ..cluster.node(0).report(now) };
+    let report = OutboxReport { state: OutboxState::Delivered, ..cluster.node(0).report(now) };
     cluster.tell(0, &report);
     cluster.start(0);
     cluster.run_s(10);
@@ -312,10 +314,14 @@ fn the_keys_of_a_region_are_dropped_if_all_its_nodes_have_restarted() {
     let mut cluster = OutboxCluster::new(2);
     cluster.heartbeat(0, 1);
     cluster.run_s(20);
-    cluster.heartbeat(1, 21);
+    cluster.heartbeat(1, 1);
     cluster.run_s(20);
     assert_eq!(cluster.drops, []);
-    cluster.heartbeat(2, 10);
-    cluster.run_s(1);
+    // The node that hears of it has only just started itself.
+    cluster.start(2);
+    cluster.heartbeat(2, 2);
+    cluster.run_s(4);
+    cluster.heartbeat(0, 2);
+    cluster.run_s(10);
     assert_eq!(cluster.drops, [StaleReason::Restart]);
 }

@@ -58,7 +58,7 @@ pub enum AdminCommand<'a> {
 /// What another cluster or an import asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RemoteCommand<'a> {
-    /// `remote hello NODE GENERATION [REGION LAG_MS UPTIME_MS]`: a node of another cluster says who it
+    /// `remote hello NODE GENERATION [REGION LAG_MS HISTORY]`: a node of another cluster says who it
     /// is.
     Hello {
         /// The ID of that node.
@@ -82,8 +82,8 @@ pub struct RegionHeartbeat<'a> {
     pub name: &'a [u8],
     /// The age of the oldest invalidation that one of its nodes may still have.
     pub lag_ms: u64,
-    /// For how long the oldest of its nodes has run. It knows nothing of the time before.
-    pub uptime_ms: u64,
+    /// The ID of its history of invalidations. Another ID means that some may have been lost.
+    pub history: u64,
 }
 
 impl<'a> RemoteCommand<'a> {
@@ -96,7 +96,7 @@ impl<'a> RemoteCommand<'a> {
                     Some(name) => Some(RegionHeartbeat {
                         name,
                         lag_ms: unsigned(words.next()?)?,
-                        uptime_ms: unsigned(words.next()?)?,
+                        history: unsigned(words.next()?)?,
                     }),
                     None => None,
                 };

@@ -118,7 +118,8 @@ pub struct StoreHead<'a> {
 /// # Errors
 /// Returns the refusal to reply with. A value may follow the line nevertheless: see
 /// [`claimed_body`].
-#[inline]
+#[expect(clippy::inline_always, reason = "the command is large, and a return copies it")]
+#[inline(always)]
 pub fn parse(line: &[u8]) -> Result<Command<'_>, Refusal> {
     let (name, rest) = line.split_at(token_len(line));
     let words = Tokens::new(rest);
