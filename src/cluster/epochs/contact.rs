@@ -1,0 +1,225 @@
+//! What this node and one other live node have told each other.
+
+use super::epoch::{Epoch, EpochState, RunId, end_of};
+use super::log::EpochLog;
+use super::report::{EpochReport, PeerTerms};
+use super::standing::NodeStanding;
+use ringcached_protocol::item::Timestamp;
+
+/// What the caller knows of a live node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct PeerFacts {
+    /// Its generation in gossip.
+    pub generation: u64,
+    /// Whether it has to answer. It need not if it cannot be reached, or is shutting down.
+    pub is_awaited: bool,
+    /// Whether it executes requests.
+    pub executes: bool,
+    /// Whether it is present in the epochs that this node opens.
+    pub is_present: bool,
+}
+
+/// The exchange of reports with one generation of a node.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Contact {
+    pub(super) facts: PeerFacts,
+    /// Its last report, without the records.
+    heard: Option<EpochReport>,
+    /// The last report that asked it for a reply.
+    told: Option<Told>,
+    owes_reply: bool,
+    trusted_from: Option<u64>,
+    has_taken_values: bool,
+    refills: u64,
+}
+
+#[derive(Clone, Debug)]
+struct Told {
+    sequence: u64,
+    at: Timestamp,
+    terms: PeerTerms,
+    standing: NodeStanding,
+    log_changes: u64,
+    is_answered: bool,
+}
+
+/// After this long, a report without an answer is repeated, and news that nobody waits for is sent.
+pub(super) const REPORT_PAUSE_MS: u64 = 500;
+
+/// A report takes no more records once they have this size.
+const RECORDS_BYTES_HIGH: usize = 256 << 10;
+
+impl Contact {
+    pub(super) fn heard(&self) -> Option<&EpochReport> {
+        self.heard.as_ref()
+    }
+
+    pub(super) fn run(&self) -> Option<RunId> {
+        self.heard()?.sender()
+    }
+
+    /// Its last report, if that answers one of this node's after this sequence.
+    pub(super) fn answer_after(&self, me: RunId, sequence: u64) -> Option<&EpochReport> {
+        self.heard()
+            .filter(|report| report.echo.is_some_and(|echo| echo.0 == me && echo.1 > sequence))
+    }
+
+    pub(super) fn has(&self, epoch: &Epoch) -> bool {
+        self.heard().is_some_and(|report| report.position(epoch.id.writer) >= epoch.position())
+    }
+
+    /// Returns whether the node asks for a sync.
+    pub(super) fn receive(&mut self, report: EpochReport, me: RunId) -> bool {
+        match self.heard() {
+            Some(last) if last.runs != report.runs => {
+                *self = Self { facts: self.facts, ..Self::default() }
+            }
+            Some(last) if last.sequence >= report.sequence => return false,
+            _ => {}
+        }
+        match (&mut self.told, report.echo) {
+            (Some(told), Some((run, sequence))) if run == me => {
+                told.is_answered |= sequence >= told.sequence;
+            }
+            _ => self.start_over(),
+        }
+        self.owes_reply |= report.wants_reply;
+        let refills = report.terms.refills;
+        refills > self.heard.replace(report).map_or(0, |last| last.terms.refills)
+    }
+
+    /// Makes a report due at once.
+    pub(super) fn start_over(&mut self) {
+        self.told = None;
+    }
+
+    /// Rule 5. Values may have been overwritten in an epoch that either node has missed, unless they were
+    /// read after their sender had accounted for it. `own_runs` ends with `me`.
+    pub(super) fn update_trust(
+        &mut self,
+        log: &EpochLog,
+        me: RunId,
+        own_runs: &[RunId],
+        slept_at_sequence: u64,
+    ) {
+        let Some(report) = self
+            .heard()
+            .filter(|_| slept_at_sequence == 0)
+            .or(self.answer_after(me, slept_at_sequence))
+        else {
+            return;
+        };
+        let is_open = |epoch: &&Epoch| epoch.state == EpochState::Open;
+        let matters = |epoch: &Epoch| {
+            !is_open(&epoch)
+                && epoch.may_have_writes()
+                && (epoch.was_missed_by(&report.runs) || epoch.was_missed_by(own_runs))
+        };
+        let lacks_record = log.progress().any(|(run, mine)| {
+            let theirs = report.position(run);
+            let is_forgotten = theirs == 0 && run.started <= report.horizon;
+            theirs < mine.position
+                && (theirs < end_of(mine.trimmed) && !is_forgotten
+                    || log.after(run, theirs).any(matters))
+        });
+        // One node with a broken link must not set the serving ones against each other.
+        let counts = |epoch: &&Epoch| epoch.id.writer == me || !self.facts.executes;
+        let is_left_out = log
+            .last_of_each()
+            .filter(is_open)
+            .filter(counts)
+            .any(|epoch| epoch.may_have_writes() && epoch.was_missed_by(&report.runs));
+        let since = self.trusted_from.unwrap_or(report.sequence);
+        self.trusted_from = (!lacks_record && !is_left_out).then_some(since);
+    }
+
+    /// Stops taking the values that are on their way.
+    pub(super) fn distrust(&mut self) {
+        self.trusted_from = None;
+    }
+
+    pub(super) fn trusted_from(&self) -> Option<u64> {
+        self.trusted_from
+    }
+
+    /// A node whose values have never been taken has its first sync still to do.
+    pub(super) fn ask_for_refill(&mut self) {
+        self.refills += u64::from(self.has_taken_values);
+    }
+
+    pub(super) fn has_heard_of_refills(&self) -> bool {
+        self.refills == 0
+            || self
+                .told
+                .as_ref()
+                .is_some_and(|told| told.is_answered && told.terms.refills == self.refills)
+    }
+
+    /// Completes the report for this node, if one is due.
+    pub(super) fn poll_report(
+        &mut self,
+        mut report: EpochReport,
+        log: &EpochLog,
+        now: Timestamp,
+    ) -> Option<EpochReport> {
+        let terms = &mut report.terms;
+        terms.refills = self.refills;
+        terms.is_present = self.facts.is_present;
+        terms.takes_values &= self.trusted_from.is_some();
+        terms.ring.take_if(|_| self.heard().is_some_and(|heard| heard.terms.is_present));
+        let me = report.sender()?;
+        report.wants_reply = self.has_news(&report, me, log, now);
+        if !std::mem::take(&mut self.owes_reply) && !report.wants_reply {
+            return None;
+        }
+        if report.wants_reply {
+            let mut bytes = 0;
+            let fits = |epoch: &&Epoch| {
+                let has_room = bytes < RECORDS_BYTES_HIGH;
+                bytes += epoch.bytes();
+                has_room
+            };
+            report.epochs = self.wanted_records(me, log).take_while(fits).cloned().collect();
+            self.told = Some(Told {
+                sequence: report.sequence,
+                at: now,
+                terms: report.terms,
+                standing: report.standing.clone(),
+                log_changes: log.changes(),
+                is_answered: false,
+            });
+        }
+        self.has_taken_values |= report.terms.takes_values;
+        report.echo = self.heard().and_then(|heard| Some((heard.sender()?, heard.sequence)));
+        report.progress = log.progress().collect();
+        Some(report)
+    }
+
+    fn has_news(&self, report: &EpochReport, me: RunId, log: &EpochLog, now: Timestamp) -> bool {
+        let Some(told) = &self.told else { return true };
+        let has_paused = now >= told.at.after_ms(REPORT_PAUSE_MS);
+        if told.terms != report.terms || told.standing != report.standing {
+            return true;
+        }
+        if !told.is_answered {
+            return has_paused;
+        }
+        let is_mutual = self.trusted_from.is_some()
+            && self.heard().is_some_and(|heard| heard.terms.takes_values);
+        told.log_changes != log.changes() && (has_paused || !is_mutual)
+            || self.wanted_records(me, log).next().is_some()
+    }
+
+    fn wanted_records<'a>(
+        &'a self,
+        me: RunId,
+        log: &'a EpochLog,
+    ) -> impl Iterator<Item = &'a Epoch> {
+        self.heard.iter().flat_map(move |heard| {
+            let runs = log.progress().filter(move |&(run, mine)| {
+                (run == me || heard.terms.wants_all) && mine.continues(heard.position(run))
+            });
+            runs.flat_map(|(run, _)| log.after(run, heard.position(run)))
+        })
+    }
+}

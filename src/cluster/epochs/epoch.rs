@@ -1,0 +1,215 @@
+//! The record of one epoch.
+
+use ringcached_protocol::item::Timestamp;
+use ringcached_ring::{KeyHash, NodeId};
+use std::sync::Arc;
+
+/// A period in which one process writes to the same slots, with the same processes present.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Epoch {
+    /// Its ID.
+    pub id: EpochId,
+    /// Only decides which records are trimmed first, and which of a node's runs is the latest.
+    pub opened_at: Timestamp,
+    /// What its writer has promised.
+    pub terms: EpochTerms,
+    /// How far it has come.
+    pub state: EpochState,
+}
+
+/// One process of a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct RunId {
+    /// The node.
+    pub node: NodeId,
+    /// The generation with which the process started.
+    pub started: u64,
+}
+
+/// Names an epoch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct EpochId {
+    /// The process that writes in it.
+    pub writer: RunId,
+    /// Counts the epochs of that process, from one.
+    pub number: u32,
+}
+
+/// What stays the same throughout an epoch.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct EpochTerms {
+    /// The other processes that get every write to the slots that they keep, in order.
+    pub present: Vec<RunId>,
+    /// The process with the second copy of the journal.
+    pub keeper: Option<RunId>,
+    /// The slots whose writes enter the journal.
+    pub journaled: SlotList,
+    /// The writer's other slots. Any of their keys may have been written.
+    pub unjournaled: SlotList,
+}
+
+/// The stages of an epoch, in their order.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum EpochState {
+    /// Its writer is going to close it.
+    Open,
+    /// Its writer has gone down, and its journal has not turned up.
+    Abandoned,
+    /// It is over, and these are the [fingerprints](KeyHash::fingerprint) in its journal.
+    Closed(Arc<[u32]>),
+}
+
+impl Epoch {
+    /// Whether a store with these runs may lack writes of the epoch.
+    pub(super) fn was_missed_by(&self, runs: &[RunId]) -> bool {
+        !runs
+            .iter()
+            .any(|run| *run == self.id.writer || self.terms.present.binary_search(run).is_ok())
+    }
+
+    pub(super) fn may_have_writes(&self) -> bool {
+        let has_keys = match &self.state {
+            EpochState::Closed(keys) => !keys.is_empty(),
+            EpochState::Open | EpochState::Abandoned => !self.terms.journaled.is_empty(),
+        };
+        has_keys || !self.terms.unjournaled.is_empty()
+    }
+
+    pub(super) fn is_closed(&self) -> bool {
+        matches!(self.state, EpochState::Closed(_))
+    }
+
+    /// Orders all stages of all epochs of one writer.
+    pub(super) fn position(&self) -> u64 {
+        let stages_left = match self.state {
+            EpochState::Open => 2,
+            EpochState::Abandoned => 1,
+            EpochState::Closed(_) => 0,
+        };
+        end_of(self.id.number).saturating_sub(stages_left)
+    }
+
+    pub(super) fn with_state(&self, state: EpochState) -> Self {
+        Self { state, ..self.clone() }
+    }
+
+    /// Closes the epoch without its journal.
+    pub(super) fn written_off(&self) -> Self {
+        let mut closed = self.with_state(EpochState::Closed(Arc::default()));
+        closed.terms.journaled = SlotList::default();
+        closed.terms.unjournaled = self.terms.slots();
+        closed
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        let EpochTerms { present, journaled, unjournaled, .. } = &self.terms;
+        let keys =
+            if let EpochState::Closed(keys) = &self.state { size_of_val(&**keys) } else { 0 };
+        size_of::<Self>()
+            + size_of_val(&present[..])
+            + journaled.0.len()
+            + unjournaled.0.len()
+            + keys
+    }
+}
+
+/// The [position](Epoch::position) of this epoch once it is closed.
+pub(super) fn end_of(number: u32) -> u64 {
+    3 * u64::from(number)
+}
+
+impl EpochTerms {
+    /// All slots of the writer.
+    #[must_use]
+    pub fn slots(&self) -> SlotList {
+        let mut slots: Vec<u32> = self.journaled.iter().chain(self.unjournaled.iter()).collect();
+        slots.sort_unstable();
+        slots.dedup();
+        SlotList::of_ascending(slots)
+    }
+}
+
+/// Slots in run-length encoding: pairs of bytes that say how many to skip and how many to take.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SlotList(Arc<[u8]>);
+
+impl SlotList {
+    /// Encodes slots, of which each has to be greater than the one before.
+    pub fn of_ascending(slots: impl IntoIterator<Item = u32>) -> Self {
+        let mut bytes: Vec<u8> = Vec::new();
+        let mut next = 0;
+        for slot in slots {
+            let gap = slot - next;
+            next = slot + 1;
+            match bytes.last_mut() {
+                Some(taken) if gap == 0 && *taken < u8::MAX => *taken += 1,
+                _ => {
+                    (0..gap / 255).for_each(|_| bytes.extend([255, 0]));
+                    bytes.extend([(gap % 255) as u8, 1]);
+                }
+            }
+        }
+        Self(bytes.into())
+    }
+
+    /// Returns none if the list goes beyond the slots that any ring can have.
+    #[must_use]
+    pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
+        let end: u64 = bytes.iter().copied().map(u64::from).sum();
+        (end <= 1 << ringcached_ring::SLOT_BITS_MAX).then(|| Self(bytes.into()))
+    }
+
+    /// The encoding.
+    #[must_use]
+    pub fn bytes(&self) -> &[u8] {
+        &self.0
+    }
+
+    /// Whether there is no slot.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// The slots, in order.
+    pub fn iter(&self) -> impl Iterator<Item = u32> {
+        let mut next = 0;
+        self.0.as_chunks().0.iter().flat_map(move |&[skipped, taken]| {
+            let first = next + u32::from(skipped);
+            next = first + u32::from(taken);
+            first..next
+        })
+    }
+}
+
+/// The keys that were written in an open epoch.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Journal(Vec<u32>);
+
+/// The most keys in the journal of one epoch, so that its record fits into a message.
+pub const JOURNAL_KEYS_MAX: usize = 1 << 16;
+
+impl Journal {
+    /// Adds all these keys, or returns false if there is no room for them.
+    pub(super) fn add(&mut self, keys: &[KeyHash]) -> bool {
+        if self.0.len() + keys.len() > JOURNAL_KEYS_MAX {
+            self.compact();
+            // A journal that is nearly full would be sorted again and again.
+            if self.0.len() + keys.len() > JOURNAL_KEYS_MAX / 4 * 3 {
+                return false;
+            }
+        }
+        self.0.extend(keys.iter().map(|key| key.fingerprint()));
+        true
+    }
+
+    pub(super) fn close(mut self) -> EpochState {
+        self.compact();
+        EpochState::Closed(self.0.into())
+    }
+
+    fn compact(&mut self) {
+        self.0.sort_unstable();
+        self.0.dedup();
+    }
+}

@@ -1,0 +1,132 @@
+//! The epochs that one node knows of. Those of each writer are learnt in order, so a version vector says
+//! which ones another node lacks.
+
+use super::epoch::{Epoch, RunId, end_of};
+use std::collections::{BTreeMap, VecDeque};
+
+/// The records of all writers.
+#[derive(Clone, Debug, Default)]
+pub(super) struct EpochLog {
+    runs: BTreeMap<RunId, RunRecords>,
+    bytes: usize,
+    changes: u64,
+    /// The latest start of a run that has been forgotten altogether.
+    horizon: u64,
+}
+
+#[derive(Clone, Debug, Default)]
+struct RunRecords {
+    trimmed: u32,
+    /// Only the last one may not be closed.
+    epochs: VecDeque<Epoch>,
+}
+
+/// How much a node knows of one writer's epochs.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct RunProgress {
+    /// The last stage of the last epoch that the node has accounted for.
+    pub position: u64,
+    /// It no longer has the records up to this number.
+    pub trimmed: u32,
+}
+
+/// Beyond this many writers, those without records are forgotten. Every report lists all of them.
+pub const RUNS_MAX: usize = 4096;
+
+impl RunRecords {
+    fn progress(&self) -> RunProgress {
+        let position = self.epochs.back().map_or(end_of(self.trimmed), Epoch::position);
+        RunProgress { position, trimmed: self.trimmed }
+    }
+}
+
+impl RunProgress {
+    /// Whether the node has the record that follows a position.
+    pub(super) fn continues(self, position: u64) -> bool {
+        (end_of(self.trimmed)..self.position).contains(&position)
+    }
+}
+
+impl EpochLog {
+    pub(super) fn changes(&self) -> u64 {
+        self.changes
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub(super) fn progress(&self) -> impl Iterator<Item = (RunId, RunProgress)> {
+        self.runs.iter().map(|(&run, records)| (run, records.progress()))
+    }
+
+    pub(super) fn position(&self, run: RunId) -> u64 {
+        self.runs.get(&run).map_or(0, |records| records.progress().position)
+    }
+
+    /// Whether another node knows more of a writer, and that still matters.
+    pub(super) fn is_behind(&self, run: RunId, theirs: RunProgress) -> bool {
+        let position = self.position(run);
+        let is_forgotten = position == 0
+            && run.started <= self.horizon
+            && theirs.position == end_of(theirs.trimmed);
+        position < theirs.position && !is_forgotten
+    }
+
+    pub(super) fn last_of(&self, run: RunId) -> Option<&Epoch> {
+        self.runs.get(&run)?.epochs.back()
+    }
+
+    pub(super) fn last_of_each(&self) -> impl Iterator<Item = &Epoch> {
+        self.runs.values().filter_map(|records| records.epochs.back())
+    }
+
+    pub(super) fn after(&self, run: RunId, position: u64) -> impl Iterator<Item = &Epoch> {
+        self.runs.get(&run).into_iter().flat_map(move |RunRecords { epochs, .. }| {
+            epochs.range(epochs.partition_point(|epoch| epoch.position() <= position)..)
+        })
+    }
+
+    /// Adds a record if it is the next one of its writer, or a later stage of the last.
+    pub(super) fn add(&mut self, epoch: &Epoch) -> bool {
+        let follows = end_of(epoch.id.number.saturating_sub(1))..epoch.position();
+        if !follows.contains(&self.position(epoch.id.writer)) {
+            return false;
+        }
+        let epochs = &mut self.runs.entry(epoch.id.writer).or_default().epochs;
+        if let Some(earlier) = epochs.back().filter(|last| last.id == epoch.id) {
+            self.bytes -= earlier.bytes();
+            epochs.pop_back();
+        }
+        epochs.push_back(epoch.clone());
+        self.bytes += epoch.bytes();
+        self.changes += 1;
+        true
+    }
+
+    /// The closed record that was opened first.
+    pub(super) fn oldest(&self) -> Option<&Epoch> {
+        let first = self.runs.values().filter_map(|records| records.epochs.front());
+        first.filter(|epoch| epoch.is_closed()).min_by_key(|epoch| epoch.opened_at)
+    }
+
+    /// Does without a writer's records up to this number, whether they are here or not.
+    pub(super) fn trim(&mut self, run: RunId, number: u32) {
+        let records = self.runs.entry(run).or_default();
+        records.trimmed = number.max(records.trimmed);
+        let count = records.epochs.partition_point(|epoch| epoch.id.number <= number);
+        self.bytes -= records.epochs.drain(..count).map(|epoch| epoch.bytes()).sum::<usize>();
+        self.changes += 1;
+        if self.runs.len() > RUNS_MAX {
+            let empty = self.runs.iter().filter(|(_, records)| records.epochs.is_empty());
+            if let Some(oldest) = empty.map(|(&run, _)| run).min_by_key(|run| run.started) {
+                self.runs.remove(&oldest);
+                self.horizon = self.horizon.max(oldest.started);
+            }
+        }
+    }
+
+    pub(super) fn horizon(&self) -> u64 {
+        self.horizon
+    }
+}

@@ -1,0 +1,627 @@
+//! One node's part in the rules, as a state machine.
+
+use super::contact::{Contact, PeerFacts, REPORT_PAUSE_MS};
+use super::epoch::{Epoch, EpochId, EpochState, EpochTerms, Journal, RunId, SlotList, end_of};
+use super::log::EpochLog;
+use super::report::{EpochReport, OWN_RUNS_MAX, PeerTerms};
+use super::standing::{Founding, NodeStanding, Peers, Waking};
+use ringcached_protocol::item::Timestamp;
+use ringcached_ring::{KeyHash, NodeId};
+use std::collections::BTreeMap;
+use std::mem;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How long an absent node's writes are journaled, and how long hidden items wait for the nodes that can
+/// clear them. It covers the reboot of a machine or a switch.
+pub const RETENTION: Duration = Duration::from_secs(600);
+
+/// The epochs that a node knows of, its own open epoch, and what it has heard from the live nodes.
+///
+/// After any input, call [`Epochs::advance`] and apply the doubts that it returns. Only then may
+/// [`Epochs::poll_reports`] tell other nodes that this one has accounted for them.
+#[derive(Clone, Debug)]
+pub struct Epochs {
+    me: RunId,
+    /// The processes that have had this store, up to this one.
+    runs: Vec<RunId>,
+    /// How long the writer of an open epoch has to get in touch.
+    patience: Duration,
+    log: EpochLog,
+    own: Option<OwnEpoch>,
+    /// The journals of which this node is the keeper.
+    kept: BTreeMap<EpochId, Journal>,
+    /// The epochs that aren't closed and whose writers aren't live, and since when.
+    orphans: BTreeMap<EpochId, Timestamp>,
+    contacts: BTreeMap<NodeId, Contact>,
+    founding: Option<Founding>,
+    peers: Peers,
+    asleep_since: Option<Timestamp>,
+    is_unheard: bool,
+    sequence: u64,
+    /// Answers to the reports up to this one are from before the node last fell asleep.
+    slept_at_sequence: u64,
+    doubts: Vec<Doubt>,
+
+    facts: OwnFacts,
+    is_informed: bool,
+    /// Nothing can be due before this time, unless there is an input.
+    idle_until: Timestamp,
+}
+
+#[derive(Clone, Debug)]
+struct OwnEpoch {
+    record: Epoch,
+    journal: Journal,
+    is_active: bool,
+}
+
+/// What the caller knows of its own node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct OwnFacts {
+    /// Tells the ring that it follows from any other.
+    pub ring: Option<u64>,
+    /// Whether its store is ready for the values of a sync.
+    pub takes_values: bool,
+}
+
+/// What a node has to do to the items that it has now.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Doubt {
+    /// Neither serve nor send those of these slots, or of all, until the doubt is settled.
+    Hide(DoubtCause, Option<SlotList>),
+    /// Drop those with these keys, and those in these slots, or in all. If the cause has hidden items,
+    /// the slots apply only to them, and the others are shown again.
+    Settle(DoubtCause, Arc<[u32]>, Option<SlotList>),
+}
+
+/// Why items may have been overwritten.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum DoubtCause {
+    /// The node was absent from this epoch.
+    Missed(EpochId),
+    /// It has stalled or restarted, and may not have heard of all epochs.
+    Slept,
+    /// No live node has the records of some epochs any more.
+    Trimmed,
+}
+
+impl Epochs {
+    /// The state of a new store.
+    #[must_use]
+    pub fn new(me: RunId, patience: Duration) -> Self {
+        Self {
+            me,
+            runs: vec![me],
+            patience,
+            log: EpochLog::default(),
+            own: None,
+            kept: BTreeMap::new(),
+            orphans: BTreeMap::new(),
+            contacts: BTreeMap::new(),
+            founding: None,
+            peers: Peers::new(),
+            asleep_since: None,
+            is_unheard: false,
+            sequence: 0,
+            slept_at_sequence: 0,
+            doubts: Vec::new(),
+
+            facts: OwnFacts::default(),
+            is_informed: false,
+            idle_until: Timestamp::default(),
+        }
+    }
+
+    /// What has to be saved with the items, hidden ones included.
+    #[must_use]
+    pub fn save(&self) -> EpochReport {
+        let mut closed = self.clone();
+        closed.close();
+        let mut saved = closed.draft();
+        saved.standing.sleeper_peers = Some(closed.peers);
+        saved.progress = closed.log.progress().collect();
+        saved.epochs =
+            saved.progress.keys().flat_map(|&run| closed.log.after(run, 0)).cloned().collect();
+        saved
+    }
+
+    /// Continues with the store of an earlier process.
+    pub fn restore(&mut self, saved: EpochReport, now: Timestamp) {
+        self.runs =
+            [&saved.runs[saved.runs.len().saturating_sub(OWN_RUNS_MAX - 1)..], &[self.me]].concat();
+        self.founding = saved.standing.founding;
+        self.peers = saved.standing.sleeper_peers.unwrap_or_default();
+        for (run, progress) in saved.progress {
+            self.log.trim(run, progress.trimmed);
+        }
+        for epoch in &saved.epochs {
+            if epoch.is_closed() {
+                self.log.add(epoch);
+            } else {
+                self.learn(epoch);
+            }
+        }
+        self.fall_asleep(now);
+    }
+
+    // Rule 1: record.
+
+    /// Closes this node's epoch, and opens the next one.
+    pub fn open(&mut self, terms: EpochTerms, now: Timestamp) {
+        self.close();
+        self.founding.get_or_insert(Founding(now.unix_ms()));
+        let id = EpochId {
+            writer: self.me,
+            number: (self.log.position(self.me) / end_of(1)) as u32 + 1,
+        };
+        let record = Epoch { id, opened_at: now, terms, state: EpochState::Open };
+        self.learn(&record);
+        self.own = Some(OwnEpoch { record, journal: Journal::default(), is_active: false });
+    }
+
+    /// Closes this node's epoch, if it has one.
+    pub fn close(&mut self) {
+        let Some(OwnEpoch { mut record, journal, is_active }) = self.own.take() else { return };
+        if !is_active {
+            // Writes to the other slots have relied on the epoch before.
+            record.terms.journaled = record.terms.slots();
+            record.terms.unjournaled = SlotList::default();
+        }
+        self.learn(&record.with_state(journal.close()));
+    }
+
+    /// Closes an epoch in which any key may have been written.
+    pub fn write_off(&mut self) {
+        if let Some(own) = self.own.take() {
+            self.learn(&own.record.written_off());
+        }
+    }
+
+    /// Closes an epoch in which nothing was written but what is in its journal.
+    pub fn close_unused(&mut self) {
+        if let Some(own) = &mut self.own {
+            own.is_active = false;
+        }
+        self.close();
+    }
+
+    /// This node's epoch, unless it is closed, or another node has taken this one for dead.
+    #[must_use]
+    pub fn own_epoch(&self) -> Option<&Epoch> {
+        self.log.last_of(self.me).filter(|epoch| epoch.state == EpochState::Open)
+    }
+
+    /// Whether all live nodes have the record of this node's epoch.
+    #[must_use]
+    pub fn is_active(&self) -> bool {
+        self.own_epoch().is_some() && self.own.as_ref().is_some_and(|own| own.is_active)
+    }
+
+    /// Whether all live nodes have all of this node's records.
+    #[must_use]
+    pub fn has_told_all(&self) -> bool {
+        self.log.last_of(self.me).is_none_or(|last| self.awaited().all(|contact| contact.has(last)))
+    }
+
+    // Rule 2: journal.
+
+    /// Adds keys to this node's journal. Returns false if that takes a new epoch.
+    pub fn journal(&mut self, keys: &[KeyHash]) -> bool {
+        self.own_epoch().is_some() && self.own.as_mut().is_some_and(|own| own.journal.add(keys))
+    }
+
+    /// The keeper for this node's next epoch: the next live node, and one that executes if possible.
+    #[must_use]
+    pub fn next_keeper(&self) -> Option<RunId> {
+        let runs =
+            self.awaited().filter_map(|contact| Some((contact.run()?, contact.facts.executes)));
+        runs.min_by_key(|&(run, executes)| (!executes, run < self.me)).map(|(run, _)| run)
+    }
+
+    /// Adds keys to another node's journal, as its keeper. Returns false if that takes a new epoch.
+    pub fn keep(&mut self, id: EpochId, keeper: RunId, keys: &[KeyHash]) -> bool {
+        let is_open = self.log.position(id.writer) < end_of(id.number);
+        keeper == self.me
+            && is_open
+            && self.run_of(id.writer.node) == Some(id.writer)
+            && self.kept.entry(id).or_default().add(keys)
+    }
+
+    // Rule 3: spread.
+
+    /// Sets the other live nodes.
+    pub fn set_contacts(&mut self, live: &[(NodeId, PeerFacts)]) {
+        if self
+            .contacts
+            .iter()
+            .map(|(&node, contact)| (node, contact.facts))
+            .eq(live.iter().copied())
+        {
+            return;
+        }
+        let mut before = mem::take(&mut self.contacts);
+        for &(node, facts) in live {
+            let mut contact = before
+                .remove(&node)
+                .filter(|known| known.facts.generation == facts.generation)
+                .unwrap_or_default();
+            contact.facts = facts;
+            self.contacts.insert(node, contact);
+        }
+        for run in before.values().filter_map(Contact::run) {
+            self.abandon(run);
+        }
+        self.stir();
+    }
+
+    /// Repeats the last report to a node, because it may have been lost with a link.
+    pub fn report_again(&mut self, node: NodeId) {
+        self.contacts.entry(node).and_modify(Contact::start_over);
+        self.stir();
+    }
+
+    /// Handles a report, unless this generation of its sender isn't live. Returns
+    /// whether the sender asks for a sync.
+    pub fn handle_report(&mut self, generation: u64, mut report: EpochReport) -> bool {
+        let Some(sender) = report.sender() else { return false };
+        let Some(contact) =
+            self.contacts.get_mut(&sender.node).filter(|live| live.facts.generation == generation)
+        else {
+            return false;
+        };
+        let epochs = mem::take(&mut report.epochs);
+        let known = self.peers.entry(sender).or_default();
+        *known = known.iter().chain(&report.standing.founding).min().copied();
+        if self.asleep_since.is_none() {
+            *known = report.standing.founding;
+        }
+        let wants_refill = contact.receive(report, self.me);
+        for epoch in &epochs {
+            self.learn(epoch);
+        }
+        self.stir();
+        wants_refill
+    }
+
+    /// Draws the conclusions from the inputs so far, and returns what the store has to do.
+    pub fn advance(&mut self, now: Timestamp) -> Vec<Doubt> {
+        if now >= self.idle_until {
+            self.end_orphans(now);
+            let has_all_answers = self.awaited().count() == self.answers().count();
+            if has_all_answers {
+                self.skip_trimmed_records();
+            }
+            let has_heard_all = has_all_answers
+                && !self.answers().any(|report| {
+                    report.progress.iter().any(|(&run, &theirs)| self.log.is_behind(run, theirs))
+                });
+            if has_heard_all && !self.is_unheard {
+                self.try_to_wake(now);
+            }
+            self.forget_lost_peers();
+            let is_left_out = |epoch: &Epoch| {
+                let is_harmless = self
+                    .contacts
+                    .get(&epoch.id.writer.node)
+                    .is_some_and(|writer| !writer.facts.executes && !writer.facts.is_awaited);
+                epoch.state == EpochState::Open
+                    && epoch.may_have_writes()
+                    && epoch.was_missed_by(&self.runs)
+                    && !is_harmless
+            };
+            self.is_informed = has_heard_all && !self.log.last_of_each().any(is_left_out);
+            let is_active = self.own_epoch().is_some() && self.has_told_all();
+            if let Some(own) = &mut self.own {
+                own.is_active |= is_active;
+            }
+            for contact in self.contacts.values_mut() {
+                contact.update_trust(&self.log, self.me, &self.runs, self.slept_at_sequence);
+            }
+        }
+
+        mem::take(&mut self.doubts)
+    }
+
+    /// Whether there has been an input since the last reports were taken.
+    #[must_use]
+    pub fn has_input(&self) -> bool {
+        self.idle_until == Timestamp::default()
+    }
+
+    /// Takes the reports that are due.
+    pub fn poll_reports(&mut self, facts: OwnFacts, now: Timestamp) -> Vec<(NodeId, EpochReport)> {
+        if mem::replace(&mut self.facts, facts) == facts && now < self.idle_until {
+            return Vec::new();
+        }
+        self.idle_until = now.after_ms(REPORT_PAUSE_MS / 2);
+        self.sequence += 1;
+        let draft = self.draft();
+        // One source at a time, so that a node which returns doesn't get each journal from everybody.
+        let has_more = |report: &&EpochReport| {
+            report.progress.iter().any(|(&run, theirs)| theirs.continues(self.log.position(run)))
+        };
+        let source = self.answers().find(has_more).and_then(EpochReport::sender);
+        let poll = |(&node, contact): (&NodeId, &mut Contact)| {
+            let mut report = draft.clone();
+            report.terms.wants_all = source.is_some_and(|source| source.node == node);
+            Some((node, contact.poll_report(report, &self.log, now)?))
+        };
+        self.contacts.iter_mut().filter_map(poll).collect()
+    }
+
+    /// Whether this node has accounted for all epochs that the live nodes know of, and is present in
+    /// those that are open. It must not begin to serve before.
+    #[must_use]
+    pub fn is_informed(&self) -> bool {
+        self.is_informed
+    }
+
+    /// The process of a live node, once it has reported.
+    #[must_use]
+    pub fn run_of(&self, node: NodeId) -> Option<RunId> {
+        self.contacts.get(&node)?.run()
+    }
+
+    /// What a live node has last said to this one.
+    #[must_use]
+    pub fn terms_of(&self, node: NodeId) -> PeerTerms {
+        self.contacts
+            .get(&node)
+            .and_then(Contact::heard)
+            .map(|report| report.terms)
+            .unwrap_or_default()
+    }
+
+    /// The latest epoch of each node. It tells in which slots the node may have items.
+    #[must_use]
+    pub fn latest_epochs(&self) -> BTreeMap<NodeId, &Epoch> {
+        let mut last: Vec<&Epoch> = self.log.last_of_each().collect();
+        last.sort_by_key(|epoch| epoch.opened_at);
+        last.into_iter().map(|epoch| (epoch.id.writer.node, epoch)).collect()
+    }
+
+    /// Drops the oldest records until the rest fit into `bytes`. One that a live node lacks goes only
+    /// beyond `bytes_max`, because that node would have to drop all its items.
+    pub fn trim(&mut self, bytes: usize, bytes_max: usize) {
+        while self.log.bytes() > bytes
+            && let Some(oldest) = self.log.oldest()
+            && (self.log.bytes() > bytes_max || self.awaited().all(|contact| contact.has(oldest)))
+        {
+            self.log.trim(oldest.id.writer, oldest.id.number);
+        }
+    }
+
+    /// Ends the epochs whose writers aren't there to do it.
+    fn end_orphans(&mut self, now: Timestamp) {
+        let mut before = mem::take(&mut self.orphans);
+        let unclosed = self
+            .log
+            .last_of_each()
+            .filter(|epoch| !epoch.is_closed() && epoch.id.writer != self.me);
+        for id in unclosed.map(|epoch| epoch.id).collect::<Vec<_>>() {
+            let contact = self.contacts.get(&id.writer.node);
+            if contact.is_some_and(|live| live.run().is_none_or(|run| run == id.writer)) {
+                continue;
+            }
+            let since = before.remove(&id).unwrap_or(now);
+            self.orphans.insert(id, since);
+            if self.is_replaced(id.writer) || now >= since + self.patience {
+                self.abandon(id.writer);
+            }
+            let Some(epoch) = self.log.last_of(id.writer).filter(|epoch| !epoch.is_closed()) else {
+                continue;
+            };
+            let is_gone = |run: RunId| {
+                self.is_replaced(run)
+                    && !self
+                        .contacts
+                        .values()
+                        .filter_map(Contact::heard)
+                        .any(|report| report.position(id.writer) > epoch.position())
+            };
+            if now >= since + RETENTION
+                || is_gone(id.writer) && epoch.terms.keeper.is_none_or(is_gone)
+            {
+                self.learn(&epoch.written_off());
+            }
+        }
+        // Keys may arrive before their epoch's record. None of them is acknowledged until it is here.
+        self.kept.retain(|id, _| {
+            let position = self.log.position(id.writer);
+            position < end_of(id.number)
+                && (position > end_of(id.number - 1) || self.contacts.contains_key(&id.writer.node))
+        });
+    }
+
+    fn is_replaced(&self, run: RunId) -> bool {
+        let present = if run.node == self.me.node { Some(self.me) } else { self.run_of(run.node) };
+        present.is_some_and(|present| present != run)
+    }
+
+    fn abandon(&mut self, writer: RunId) {
+        let Some(epoch) = self.log.last_of(writer).filter(|epoch| !epoch.is_closed()) else {
+            return;
+        };
+        let state = if epoch.terms.keeper == Some(self.me) || epoch.terms.journaled.is_empty() {
+            self.kept.remove(&epoch.id).unwrap_or_default().close()
+        } else {
+            EpochState::Abandoned
+        };
+        self.learn(&epoch.with_state(state));
+    }
+
+    // Rule 4: doubt.
+
+    fn learn(&mut self, epoch: &Epoch) {
+        self.stir();
+        if !self.log.add(epoch) || epoch.state == EpochState::Open {
+            return;
+        }
+        let has_missed = epoch.was_missed_by(&self.runs);
+        for contact in self.contacts.values_mut().filter(|_| epoch.may_have_writes()) {
+            if has_missed || contact.heard().is_some_and(|report| epoch.was_missed_by(&report.runs))
+            {
+                contact.distrust();
+            }
+        }
+        if !has_missed {
+            return;
+        }
+        let cause = DoubtCause::Missed(epoch.id);
+        self.doubts.push(match &epoch.state {
+            EpochState::Open | EpochState::Abandoned => {
+                Doubt::Hide(cause, Some(epoch.terms.slots()))
+            }
+            EpochState::Closed(keys) => {
+                Doubt::Settle(cause, Arc::clone(keys), Some(epoch.terms.unjournaled.clone()))
+            }
+        });
+    }
+
+    fn skip_trimmed_records(&mut self) {
+        let mut trimmed: BTreeMap<RunId, u32> = BTreeMap::new();
+        for (&run, &theirs) in self.answers().flat_map(|report| &report.progress) {
+            let has_next = |report: &EpochReport| {
+                report
+                    .progress
+                    .get(&run)
+                    .is_some_and(|other| other.continues(self.log.position(run)))
+            };
+            if self.log.is_behind(run, theirs) && !self.answers().any(has_next) {
+                trimmed.insert(run, theirs.trimmed);
+            }
+        }
+        let mut has_gap = false;
+        for (run, number) in trimmed {
+            if let Some(last) = self.log.last_of(run) {
+                self.learn(&last.written_off());
+            }
+            has_gap |= self.log.position(run) < end_of(number);
+            self.log.trim(run, number);
+        }
+        if has_gap {
+            self.contacts.values_mut().for_each(Contact::distrust);
+            self.doubts.push(Doubt::Settle(DoubtCause::Trimmed, Arc::default(), None));
+        }
+    }
+
+    // Rule 5: trust.
+
+    /// The sequence of the last reports. Copies carry that from before they were read.
+    #[must_use]
+    pub fn sequence(&self) -> u64 {
+        self.sequence
+    }
+
+    /// For each live node, the sequence from which on its values are taken, if they are.
+    pub fn trust(&self) -> impl Iterator<Item = (NodeId, Option<u64>)> {
+        self.contacts.iter().map(|(&node, contact)| (node, contact.trusted_from()))
+    }
+
+    /// Asks some nodes to sync this one again.
+    pub fn ask_for_refills(&mut self, is_asked: impl Fn(NodeId) -> bool) {
+        self.contacts
+            .iter_mut()
+            .filter(|(node, _)| is_asked(**node))
+            .for_each(|(_, contact)| contact.ask_for_refill());
+        self.stir();
+    }
+
+    /// Whether the nodes that were asked for a sync have heard of it.
+    #[must_use]
+    pub fn are_refills_heard(&self) -> bool {
+        self.awaited().all(Contact::has_heard_of_refills)
+    }
+
+    // Rule 6: wake.
+
+    /// Call it when the others may have taken this node for dead although no link was cut, and before it
+    /// hears that any of them is down.
+    pub fn fall_asleep(&mut self, now: Timestamp) {
+        self.slept_at_sequence = self.sequence;
+        for contact in self.contacts.values_mut() {
+            contact.start_over();
+            contact.distrust();
+        }
+        self.is_informed = false;
+        if !self.peers.is_empty() {
+            self.asleep_since = Some(now);
+            self.doubts.push(Doubt::Hide(DoubtCause::Slept, None));
+        }
+        self.stir();
+    }
+
+    /// Keeps this node asleep while the others don't count on it, because it has withdrawn or is shutting down.
+    pub fn set_unheard(&mut self, is_unheard: bool, now: Timestamp) {
+        if mem::replace(&mut self.is_unheard, is_unheard) != is_unheard {
+            self.fall_asleep(now);
+        }
+    }
+
+    fn try_to_wake(&mut self, now: Timestamp) {
+        if let Some(since) = self.asleep_since {
+            let own = self.draft();
+            let reports: Vec<&EpochReport> = self.answers().chain([&own]).collect();
+            // A node without a founding has never served, and has nothing to lose.
+            let waking =
+                self.founding.map_or(Waking::GiveUp, |_| Waking::of(self.founding, &reports));
+            let dropped = match waking {
+                Waking::Wake => Some(SlotList::default()),
+                Waking::Wait if now < since + RETENTION => return,
+                Waking::Wait | Waking::GiveUp => {
+                    self.founding = self.founding.map(|Founding(before)| {
+                        Founding(now.unix_ms().max(before.saturating_add(1)))
+                    });
+                    None
+                }
+            };
+            self.doubts.push(Doubt::Settle(DoubtCause::Slept, Arc::default(), dropped));
+            self.asleep_since = None;
+        }
+        let awake = self
+            .answers()
+            .map(|report| &report.standing)
+            .filter(|standing| standing.sleeper_peers.is_none());
+        self.founding = awake.filter_map(|standing| standing.founding).chain(self.founding).min();
+    }
+
+    /// A sleeper forgets none, because they may have served after it.
+    fn forget_lost_peers(&mut self) {
+        if self.asleep_since.is_none() {
+            self.peers.retain(|peer, _| {
+                self.contacts
+                    .get(&peer.node)
+                    .is_some_and(|live| live.run().is_none_or(|run| run == *peer))
+            });
+        }
+    }
+
+    fn awaited(&self) -> impl Iterator<Item = &Contact> {
+        self.contacts.values().filter(|contact| contact.facts.is_awaited)
+    }
+
+    fn answers(&self) -> impl Iterator<Item = &EpochReport> {
+        self.awaited().filter_map(|contact| contact.answer_after(self.me, self.slept_at_sequence))
+    }
+
+    /// What all reports have in common.
+    pub(super) fn draft(&self) -> EpochReport {
+        let OwnFacts { ring, takes_values } = self.facts;
+        EpochReport {
+            runs: self.runs.clone(),
+            sequence: self.sequence,
+            standing: NodeStanding {
+                founding: self.founding,
+                sleeper_peers: self.asleep_since.map(|_| self.peers.clone()),
+            },
+            terms: PeerTerms { ring, takes_values, ..PeerTerms::default() },
+            horizon: self.log.horizon(),
+            ..EpochReport::default()
+        }
+    }
+
+    fn stir(&mut self) {
+        self.idle_until = Timestamp::default();
+    }
+}

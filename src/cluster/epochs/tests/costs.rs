@@ -1,0 +1,56 @@
+//! What faults cost. Dropping everything would satisfy the invariants too.
+
+use super::model::Step::{Crash, Heal, Isolate, RestoreSnapshot, Stall, Start, Stop, Trim, Write};
+use super::model::{ALL, Flaw, Model, Step};
+
+const SETTLE: (usize, Step) = (0, Step::Settle(ALL));
+const NOTHING: [usize; 0] = [];
+
+/// The keys that the first of three nodes has after these steps, without any transfer.
+fn hits_after(parts: &[&[(usize, Step)]]) -> Vec<usize> {
+    let mut model = Model::new(3, Flaw::None);
+    for &part in parts {
+        part.iter().chain([&SETTLE]).for_each(|&(node, step)| model.step(node, step));
+    }
+    model.hits(0)
+}
+
+#[test]
+fn a_partition_costs_only_the_keys_that_other_sides_have_written() {
+    let writes = [(0, Write(0)), (0, Write(1)), (1, Write(1)), (2, Write(2)), (0, Heal)];
+    assert_eq!(hits_after(&[&[(0, Isolate(0)), (1, Isolate(0))], &writes]), [0, 3]);
+}
+
+#[test]
+fn the_keeper_stands_in_for_a_writer_that_has_died() {
+    assert_eq!(hits_after(&[&[(0, Stall)], &[(1, Write(0)), (1, Crash), (0, Start)]]), [1, 2, 3]);
+}
+
+#[test]
+fn items_are_hidden_until_a_node_that_knows_is_back() {
+    let alone: [&[_]; 2] = [&[(0, Stall)], &[(1, Write(0)), (1, Stall), (2, Stall), (0, Start)]];
+    assert_eq!(hits_after(&alone), NOTHING);
+    assert_eq!(hits_after(&[alone[0], alone[1], &[(1, Start), (2, Start)]]), [1, 2, 3]);
+}
+
+#[test]
+fn a_warm_restart_of_all_nodes_needs_only_the_file_of_the_last() {
+    let start = [(0, Start), (1, Start), (2, Start)];
+    assert_eq!(hits_after(&[&[(0, Stop)], &[(1, Crash)], &[(2, Stop)], &start]), [0, 1, 2, 3]);
+    assert_eq!(hits_after(&[&[(0, Stop)], &[(1, Stop)], &[(2, Crash)], &start]), NOTHING);
+}
+
+#[test]
+fn a_stale_snapshot_loses_what_was_written_since() {
+    assert_eq!(
+        hits_after(&[&[(0, Stop), (0, Start)], &[(1, Write(0)), (0, RestoreSnapshot), (0, Start)]]),
+        [1, 2, 3]
+    );
+}
+
+#[test]
+fn trimmed_records_cost_nothing_while_another_node_has_them() {
+    let away: [&[_]; 2] = [&[(0, Stall)], &[(1, Stop), (1, Start)]];
+    assert_eq!(hits_after(&[away[0], away[1], &[(1, Trim), (0, Start)]]), [0, 1, 2, 3]);
+    assert_eq!(hits_after(&[away[0], away[1], &[(1, Trim), (2, Trim), (0, Start)]]), NOTHING);
+}
