@@ -1,7 +1,7 @@
 //! What the coordinator of ring changes decides beside the next phase: whether it still leads, and
 //! which nodes should own slots.
 
-use super::{Liveness, Member, Members, NodeInfo, NodeState, RingPhase, RingState};
+use super::{Liveness, Members, NodeInfo, NodeState, RingPhase, RingState};
 use ringcached_ring::{Node, NodeId};
 use std::collections::BTreeMap;
 
@@ -108,7 +108,7 @@ impl RingState {
         let joining = joining.chain(added).map(NodeInfo::ring_node);
         // A node that started after another one went down does not know since when it is down.
         // So it waits for a full grace period before that node loses its slots.
-        let keeps_forgotten = input.started_lately || self.may_regain_majority(input);
+        let keeps_forgotten = input.started_lately || self.minority_waits(input);
         let staying = |node: &Node| match members.find(node.id) {
             _ if node.id == input.me.node => unless_leaving(input.me),
             None => keeps_forgotten.then_some(*node),
@@ -118,18 +118,18 @@ impl RingState {
         before.iter().filter_map(staying).chain(joining).collect()
     }
 
-    /// Whether the live nodes are no majority, but would be with those whose grace period is still running.
-    /// If they began to remove an owner now, they would split off as a minority for good.
-    fn may_regain_majority(&self, input: &OwnerInput<'_>) -> bool {
-        let has_majority = |counts: fn(&Member) -> bool| {
-            self.is_majority(|node| {
-                let member = input.members.find(node).filter(|member| member.is_compatible());
-                node == input.me.node || member.is_some_and(counts)
-            })
+    /// Whether the live nodes are no majority, and the grace period of some other owner is still running.
+    /// If they began to remove an owner now, they would split off for good, and might give slots whose
+    /// items they have to nodes that are down.
+    fn minority_waits(&self, input: &OwnerInput<'_>) -> bool {
+        let member = |node| input.members.find(node).filter(|member| member.is_compatible());
+        let is_alive = |node| {
+            node == input.me.node
+                || member(node).is_some_and(|member| member.liveness == Liveness::Alive)
         };
         self.phase == RingPhase::Settled
-            && !has_majority(|member| member.liveness == Liveness::Alive)
-            && has_majority(|_| true)
+            && !self.is_majority(is_alive)
+            && self.old.iter().any(|node| member(node.id).is_some() && !is_alive(node.id))
     }
 }
 

@@ -7,6 +7,7 @@ mod bootstrap;
 mod checking;
 mod claim;
 mod coordinator;
+pub mod epochs;
 mod event;
 mod fallback;
 mod fitness;

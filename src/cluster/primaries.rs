@@ -31,13 +31,6 @@ impl<'a> Primaries<'a> {
         ahead(owners).chain(ahead(write_only)).any(|it| it == node)
     }
 
-    /// The primary of each slot when all nodes serve.
-    #[must_use]
-    pub fn first_owners(self) -> Vec<NodeId> {
-        let first = self.0.read_table().slots().map_while(|owners| owners.iter().next());
-        first.map(|owner| self.0.node(owner)).collect()
-    }
-
     /// For each slot, whether a node owns it as a mere replica.
     pub fn replica_slots(self, node: NodeId) -> impl Iterator<Item = bool> + use<'a> {
         self.0.slot_owners_for_write().map(move |rings| {

@@ -187,7 +187,8 @@ impl ClusterView {
     ///
     /// `None` while the key is handed over. Also `None` while all its live owners catch up: their
     /// data may be older than what was acknowledged.
-    #[inline]
+    #[expect(clippy::inline_always, reason = "every request of a cluster looks it up")]
+    #[inline(always)]
     #[must_use]
     pub fn primary(&self, hash: KeyHash) -> Option<NodeId> {
         let owners = self.read_owners(hash);
@@ -221,6 +222,7 @@ impl ClusterView {
     pub fn receives_writes(&self, hash: KeyHash, node: NodeId) -> bool {
         let (owners, write_only) = self.owners_for_write(hash);
         owners.iter().chain(write_only).any(|owner| self.node(owner) == node)
+            || self.receives_slot_writes(self.slot(hash), node)
     }
 
     /// Whether a node gets the writes of a slot, as a present, future or former owner.
@@ -286,6 +288,18 @@ impl ClusterView {
         let tables = std::iter::once(&self.read).chain(&self.write_only);
         let owned = tables.flat_map(|table| self.slots_in(table, node));
         owned.chain(self.fallback_slots(node)).collect()
+    }
+
+    /// The slots that any of some nodes owns on either ring.
+    pub fn slots_of_any(&self, is_given: impl Fn(NodeId) -> bool) -> Vec<u32> {
+        let given: Vec<bool> = self.nodes().iter().copied().map(is_given).collect();
+        let tables =
+            std::iter::once(&self.read).chain(&self.write_only).filter(|_| given.contains(&true));
+        let slots = tables.flat_map(|table| (0..).zip(table.slots()));
+        slots
+            .filter(|(_, owners)| owners.iter().any(|owner| given[usize::from(owner)]))
+            .map(|(slot, _)| slot)
+            .collect()
     }
 
     fn slots_in(&self, table: &Table, node: NodeId) -> Vec<u32> {
@@ -368,13 +382,6 @@ impl ClusterView {
             successors.extend(self.fallback.primary_without(me));
         }
         successors
-    }
-
-    /// Whether an owner of a slot is not down.
-    #[must_use]
-    pub fn has_live_owner(&self, slot: u32) -> bool {
-        let mut owners = self.read.slot_owners(slot).into_iter().flat_map(Owners::iter);
-        owners.any(|owner| !self.roster.is_down(owner))
     }
 
     /// Whether an owner of a slot executes for it.

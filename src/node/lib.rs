@@ -73,6 +73,8 @@ pub mod testing {
     pub use crate::control::controller::{ControlEffect, Controller, ControllerConfig, Transmit};
     pub use crate::observe::counters::Sums;
     pub use crate::peers::copies::BATCH_BYTES_HIGH;
+    pub use crate::relay::reporter::OutboxReporter;
+    pub use crate::remotes::{Invalidation, Remotes};
     pub use crate::replication::transfer::SlotTransfer;
     pub use crate::rpc::reply_memory::REPLY_BYTES_HIGH;
     pub use crate::session::Session;

@@ -25,6 +25,7 @@ use crate::settings::Settings;
 use crate::settings::write_ack::WriteAck;
 use crate::shared_view::SharedView;
 use crate::users::{KeyPrefixes, Rights};
+use ringcached_cluster::epochs::EpochReport;
 use ringcached_cluster::{ClusterSettings, Member, NodeState, ReadFrom};
 use ringcached_namespace::{NamespaceError, NamespaceList};
 use ringcached_net::Budget;
@@ -91,7 +92,7 @@ pub struct Shared {
     /// Copies of other nodes' hot items.
     pub(crate) mirrors: Mirrors,
     /// The other caches that are told of changes.
-    pub(crate) remotes: Remotes,
+    pub remotes: Remotes,
     /// The current owners of every key.
     pub view: SharedView,
     /// The other nodes.
@@ -166,6 +167,8 @@ pub struct Shared {
     pub(crate) delays: Delays,
     /// When the last flush of a client takes or took effect, and the address of that client.
     pub(crate) last_flush: Mutex<Option<(Timestamp, Option<SocketAddr>)>>,
+    /// When this node last dropped items for safety, and which.
+    pub(crate) last_drop: Mutex<Option<(Timestamp, String)>>,
     /// The delayed flushes of prefixes: at most one for each set of them that rights are limited to.
     pub(crate) scheduled_flushes: Mutex<Vec<(KeyPrefixes, Timestamp)>>,
     /// Counters of each worker, for requests that other nodes forwarded.
@@ -226,6 +229,7 @@ impl Shared {
             slow_log: SlowLog::new(settings.slow_request_ms, threads),
             delays: Delays::new(threads),
             last_flush: Mutex::default(),
+            last_drop: Mutex::default(),
             scheduled_flushes: Mutex::default(),
             peer_counters: counters(),
             sums_at_reset: Mutex::default(),
@@ -266,6 +270,20 @@ impl Shared {
         self.joinable(me, write_ack)
     }
 
+    /// Lets `status` say that this node has dropped items for safety.
+    pub(crate) fn report_drop(&self, items: String) {
+        *self.last_drop.locked() = Some((self.now(), items));
+    }
+
+    /// Sets the epochs that belong to the items of the store, while no controller runs.
+    pub fn set_saved_epochs(&self, saved: Option<EpochReport>) {
+        *self.cluster.saved_epochs.locked() = saved;
+    }
+
+    pub(crate) fn take_saved_epochs(&self) -> Option<EpochReport> {
+        self.cluster.saved_epochs.locked().take()
+    }
+
     /// Lets other nodes join this one.
     #[must_use]
     pub fn joinable(self, me: NodeId, write_ack: WriteAck) -> Self {
@@ -294,7 +312,7 @@ impl Shared {
     }
 
     /// The current time by the clock of versions, which all nodes share.
-    pub(crate) fn cluster_time(&self) -> Timestamp {
+    pub fn cluster_time(&self) -> Timestamp {
         self.store.version_time(self.now())
     }
 

@@ -32,8 +32,9 @@ pub use key::{CopyReport, ItemReport, KeyReport, RingMap};
 pub use latency::{LATENCY_BOUNDS_US, latency_quantile};
 pub use namespace::{ChangedNamespaces, NamespaceReport};
 pub use node::{
-    ActivityLists, Event, EventLevel, Failures, FlushReport, HotKey, KeyPrefix, LargeKey, Latency,
-    MemoryReport, Misses, NodeAnswer, NodeReport, RejectedPeer, SlowRequest, Traffic,
+    ActivityLists, DropReport, Event, EventLevel, Failures, FlushReport, HotKey, KeyPrefix,
+    LargeKey, Latency, MemoryReport, Misses, NodeAnswer, NodeReport, RejectedPeer, SlowRequest,
+    Traffic,
 };
 pub use problem::{Health, Problem, Severity};
 pub use reload::ReloadReport;

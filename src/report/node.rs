@@ -51,6 +51,10 @@ pub struct NodeReport {
     pub nearest_round_trip_s: Option<f64>,
     /// The last `flush_all` that a client sent to this node. Null if there was none.
     pub last_flush: Option<FlushReport>,
+    /// The last time that the node dropped items for safety. Null if it never has.
+    pub last_drop: Option<DropReport>,
+    /// The slots whose older items the node hides, until it learns whether they were overwritten.
+    pub hidden_slots: u64,
     /// The namespaces that the node follows.
     pub namespaces: Vec<NamespaceReport>,
     /// When an operator last changed them, in milliseconds since 1970. Zero if none has.
@@ -96,6 +100,17 @@ pub struct FlushReport {
     pub ago_s: f64,
     /// The address of the client.
     pub client: String,
+}
+
+/// Items that were dropped because they may have been out of date.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(default)]
+pub struct DropReport {
+    /// How long ago.
+    pub ago_s: f64,
+    /// How many or which, and why.
+    pub items: String,
 }
 
 /// A machine whose gossip or links a node rejects.

@@ -101,7 +101,7 @@ impl EvictionScan {
         now: Timestamp,
     ) {
         let LiveRecord { place, record, hash, .. } = live;
-        if shared.is_expired(record, now) {
+        if shared.is_garbage(record, now) {
             return log.remove_expired(shared, hash, place, record);
         }
         if record.is_tombstone() {
@@ -140,7 +140,7 @@ pub(super) fn queue_with_garbage(
     group: GroupId,
     now: Timestamp,
 ) -> Option<QueueId> {
-    let is_needed = |record: Record<'_>| !record.is_dead() && !shared.is_expired(record, now);
+    let is_needed = |record: Record<'_>| !record.is_dead() && !shared.is_garbage(record, now);
     let in_group = |id: GroupId| {
         let group = log.groups().get(id).filter(|it| it.has_item_segments())?;
         let has_garbage = |kind| group.queue(kind).has_free_step(is_needed).then(|| id.queue(kind));

@@ -345,6 +345,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "full suite"]
     fn tables_do_not_double_as_items_come_and_go() {
         let hash = |n: u32| KeyHash::new(0, &n.to_le_bytes());
         let bytes_each = |items: u32, rebuild: bool| {

@@ -19,9 +19,7 @@ mod forgotten;
 mod found;
 mod ghost;
 mod group;
-mod hints;
 mod index;
-mod key_filter;
 mod key_pages;
 mod large_values;
 mod largest;
@@ -56,13 +54,13 @@ pub use evictions::Evicted;
 pub use figures::{Crawled, MissCounts, NamespaceStats, StoreStats};
 pub use forgotten::Forgotten;
 pub use found::StoredItem;
-pub use hints::Hints;
 pub use large_values::SharedValue;
 pub use merge::{CopySource, IN_FLIGHT_MS, MergeOutcome, TOMBSTONE_S};
 pub use prefix_floors::PREFIX_FLOORS_MAX;
-pub use purge::{PurgeAction, Purged};
+pub use purge::Purged;
 pub use recent_reads::RECENT_READS_MAX;
 pub use record::INLINE_VALUE_BYTES_MAX;
+pub use retired::RetiredBy;
 pub use state::{Store, WalkPosition, lock_wait};
 pub use walk::FullWalk;
 
@@ -74,7 +72,7 @@ use ringcached_namespace::{Copies, NamespaceTable};
 use ringcached_protocol::item::{
     FLUSH_AHEAD_MS, HashedKey, Key, Op, Outcome, ReplicatedItem, Timestamp, Version,
 };
-use ringcached_ring::{KeyHash, NodeId};
+use ringcached_ring::KeyHash;
 use shared::StoreShared;
 use state::{StripeLock, lock};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -196,8 +194,7 @@ impl Store {
         self.stripe(key.hash).clear_expired(&self.shared, request);
     }
 
-    /// Shows the item or tombstone with this hash, whatever its key. It shows what [`Store::list`]
-    /// shows, so if there is nothing, [`Store::forgotten`] covers whatever there was.
+    /// Shows the item or tombstone with this hash, whatever its key. It may have expired a moment ago.
     pub fn find<R>(
         &self,
         hash: KeyHash,
@@ -210,6 +207,9 @@ impl Store {
         if self.shared.hash(record) != hash {
             return None;
         }
+        if self.shared.is_hidden(record) {
+            return None;
+        }
         if self.shared.is_removable(record, now) {
             self.shared.forget(hash, record);
             return None;
@@ -217,9 +217,7 @@ impl Store {
         Some(visit(record.key(&mut KeyRoom::new()), &self.shared.stored_item(record)))
     }
 
-    /// Removes the item with this hash if it still has this version, because another owner cannot
-    /// confirm it. Returns whether it did. The item counts as forgotten, because a third node may still
-    /// have the value that it replaced.
+    /// Removes the item with this hash as an eviction would, if it has this version. Returns whether it did.
     pub fn discard(&self, hash: KeyHash, version: Version) -> bool {
         let mut stripe = self.stripe(hash);
         let has_version = |place: &Place| {
@@ -227,7 +225,7 @@ impl Store {
             segment.is_some_and(|segment| Record::at(&segment, place.word).version() == version)
         };
         let Some(place) = self.shared.index.place(hash).filter(has_version) else { return false };
-        self.shared.forgotten.add_discarded(hash, self.slot(hash), version);
+        self.shared.forgotten.raise(self.slot(hash), version);
         stripe.log_mut().remove(&self.shared, hash, place);
         true
     }
@@ -236,28 +234,6 @@ impl Store {
     #[must_use]
     pub fn forgotten(&self) -> &Forgotten {
         &self.shared.forgotten
-    }
-
-    /// The writes that the primaries may have missed. None until this store is asked to keep track of them.
-    #[inline]
-    #[must_use]
-    pub fn hints(&self) -> Option<&Hints> {
-        self.shared.forgotten.hints()
-    }
-
-    /// Keeps [`Hints`] from now on, for these primaries of the slots. Call it again whenever they change.
-    pub fn keep_hints_for(&self, primaries: &[NodeId]) {
-        let forgotten = self.forgotten();
-        forgotten.keep_hints().set_primaries(primaries, || {
-            let last = self.last_version();
-            move |slot| last.max(forgotten.highest(slot))
-        });
-    }
-
-    /// Takes over the hints of the previous process, after all its other memory. Returns whether they
-    /// are valid.
-    pub fn restore_hints(&self, saved: &[u64]) -> bool {
-        self.forgotten().keep_hints().restore(saved)
     }
 
     /// The slot of a hash.

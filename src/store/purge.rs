@@ -1,26 +1,16 @@
-//! Removes the items of retired slots, and others that the caller selects.
+//! Removes retired items.
 //!
 //! Without the purge, a node that loses a slot and later owns it again would bring deleted items
-//! back. The slot's owners still have the purged items, so a purge leaves no tombstones and counts
+//! back. Other nodes have the purged items or newer ones, so a purge leaves no tombstones and counts
 //! in no statistics.
 
 use super::arena::{Place, Segment};
 use super::log::RecordLog;
 use super::record::Record;
+use super::retired::RetiredBy;
 use super::state::{Store, WalkPosition};
 use super::walk::{FullWalk, WALK_ITEMS};
 use ringcached_protocol::item::Version;
-
-/// What a purge does with an item or a tombstone.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum PurgeAction {
-    /// Keep it, unless it is retired.
-    Keep,
-    /// Remove it without a trace.
-    Remove,
-    /// Remove it, and count it as forgotten.
-    Forget,
-}
 
 /// The result of one step of a purge.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -37,16 +27,28 @@ pub struct Purged {
 const LARGE_BYTES_PER_STEP: usize = 4 << 20;
 
 impl Store {
-    /// Hides all present items of these slots, from readers and from other nodes, until a purge
-    /// removes them. The slots start anew: nothing counts as forgotten in them, and they take no
-    /// copies that are as old as the hidden ones.
-    pub fn retire(&self, slots: impl Iterator<Item = u32>) {
+    /// A version that no present item exceeds, and that all later writes do.
+    pub fn present_fence(&self) -> Version {
         let last = self.last_version();
         self.advance_clocks(last);
-        for slot in slots {
-            self.shared.retired.add(slot, last);
-            self.shared.forgotten.clear(slot);
-        }
+        last
+    }
+
+    /// Hides the items of these slots up to a version, from readers and from other nodes, until a purge
+    /// removes them. Meanwhile the slots take no copies that are as old.
+    pub fn retire(&self, slots: impl Iterator<Item = u32>, up_to: Version) {
+        slots.for_each(|slot| self.shared.retired.add(slot, up_to));
+    }
+
+    /// Retires the present items whose keys have these [fingerprints](ringcached_ring::KeyHash::fingerprint).
+    pub fn retire_keys(&self, fingerprints: &[u32]) {
+        self.shared.retired.add_keys(fingerprints, self.present_fence());
+    }
+
+    /// Hides the items of each slot up to its version in this list, and shows all others again. Only
+    /// [`Store::list`] shows hidden items. Writes replace them as usual.
+    pub fn set_hidden(&self, up_to: Vec<Version>) {
+        self.shared.retired.set_hidden(up_to);
     }
 
     /// Whether a slot may still have retired items.
@@ -61,25 +63,17 @@ impl Store {
         self.shared.retired.clear();
     }
 
-    /// Removes some items and tombstones that are retired or not kept, continuing
+    /// Removes some items and tombstones that are retired, continuing
     /// where the last call with this walk stopped. Writes reuse their memory, and
     /// [`Store::crawl`] frees empty segments.
     ///
-    /// The walk reaches every item that exists from its beginning to its end. Items written
-    /// meanwhile need another walk, and so do slots that `decide` gives up only during the walk. A
-    /// [`Store::digest`] of zero means that a slot has no items left.
+    /// The walk reaches every item that exists from its beginning to its end.
     ///
-    /// `decide` runs under the lock of the item's stripe. It must not block and must not call the
-    /// store. If it reflects the present owners, a slot that is owned again loses none of its new
-    /// writes.
-    pub fn purge(
-        &self,
-        walk: &mut FullWalk,
-        decide: impl Fn(u32, Version) -> PurgeAction,
-    ) -> Purged {
+    /// `visit` is told of each item, but of no tombstone. It runs under the lock of a stripe.
+    pub fn purge(&self, walk: &mut FullWalk, visit: &mut dyn FnMut(RetiredBy)) -> Purged {
         let mut items = 0;
         let more = self.advance_walk(walk, |from| {
-            let (reached, next, removed) = self.purge_segment(from, decide);
+            let (reached, next, removed) = self.purge_segment(from, visit);
             items = removed;
             (reached, next)
         });
@@ -91,26 +85,26 @@ impl Store {
     fn purge_segment(
         &self,
         from: WalkPosition,
-        decide: impl Fn(u32, Version) -> PurgeAction,
+        visit: &mut dyn FnMut(RetiredBy),
     ) -> (WalkPosition, Option<WalkPosition>, usize) {
         let purged = self.with_locked_segment(from.segment, |log, segment| {
             let from = from.within(segment);
             let place = Place::new(from.segment, from.word);
-            let (word, removed) = self.purge_records(log, segment, place, decide);
+            let (word, removed) = self.purge_records(log, segment, place, visit);
             let reached = WalkPosition { word, ..from };
             (reached, (word < segment.filled()).then_some(reached), removed)
         });
         purged.unwrap_or((from, None, 0))
     }
 
-    /// Removes the items that are not kept among some records of a segment, starting at `from`.
+    /// Removes the retired items among some records of a segment, starting at `from`.
     /// Returns the word it reached, and how many items it removed.
     fn purge_records(
         &self,
         log: &mut RecordLog,
         segment: &Segment,
         from: Place,
-        decide: impl Fn(u32, Version) -> PurgeAction,
+        visit: &mut dyn FnMut(RetiredBy),
     ) -> (u32, usize) {
         let shared = &self.shared;
         let mut place = from;
@@ -124,12 +118,10 @@ impl Store {
             if !record.is_dead() {
                 let hash = shared.hash(record);
                 let slot = shared.digests.slot(hash);
-                let version = record.version();
-                let action = decide(slot as u32, version);
-                if action == PurgeAction::Forget {
-                    shared.forgotten.add(hash, slot as u32, version);
-                }
-                if action != PurgeAction::Keep || shared.retired.covers(slot, version) {
+                if let Some(cause) = shared.retired.cause(slot, hash, record.version()) {
+                    if !record.is_tombstone() {
+                        visit(cause);
+                    }
                     log.remove(shared, hash, place);
                     removed += 1;
                 }

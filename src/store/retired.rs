@@ -1,51 +1,109 @@
-//! Items of slots that this node has given up, and that a purge has not reached yet.
+//! Items that other nodes may have overwritten, and that a purge has not reached yet.
 //!
-//! A purge of a large store takes minutes, and other nodes overwrite the items meanwhile. So they
-//! count as gone from its first moment, as after a flush. Newer items are not affected: the node
-//! may have to stand in for the new owners.
+//! A purge of a large store takes minutes, so the items count as gone from its first moment, as after a
+//! flush. Items can also be hidden, until it turns out whether they have to go. Newer ones are not affected.
 
 use ringcached_protocol::item::Version;
+use ringcached_ring::KeyHash;
+use ringcached_sync::Published;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// For each slot, the version up to which its items are retired.
+/// The versions up to which items are retired or hidden. Only one thread may change them.
 #[derive(Debug)]
 pub(super) struct Retired {
     slots: Box<[AtomicU64]>,
-    /// The greatest of them. It is zero unless a purge runs, so that reads need not look further.
+    keys: Published<RetiredKeys>,
+    /// By slot. It is empty if nothing is hidden.
+    hidden: Published<Vec<Version>>,
+    /// The greatest of them all. It is usually zero, so that reads need not look further.
     highest: AtomicU64,
+}
+
+#[derive(Debug, Default)]
+struct RetiredKeys {
+    up_to: Version,
+    /// In order.
+    fingerprints: Vec<u32>,
+}
+
+/// What has retired an item.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RetiredBy {
+    /// [`Store::retire_keys`](crate::Store::retire_keys).
+    Key,
+    /// [`Store::retire`](crate::Store::retire), for this slot.
+    Slot(u32),
 }
 
 impl Retired {
     pub(super) fn new(slot_bits: u8) -> Self {
-        Self { slots: bytemuck::zeroed_slice_box(1 << slot_bits), highest: AtomicU64::new(0) }
+        Self {
+            slots: bytemuck::zeroed_slice_box(1 << slot_bits),
+            keys: Published::default(),
+            hidden: Published::default(),
+            highest: AtomicU64::new(0),
+        }
     }
 
-    /// Whether an item of this version is retired in any slot.
+    /// Whether any item of this version is retired or hidden.
     #[inline]
     pub(super) fn may_cover(&self, version: Version) -> bool {
         version.0 <= self.highest.load(Ordering::Acquire)
     }
 
-    pub(super) fn covers(&self, slot: usize, version: Version) -> bool {
-        version.0 <= self.slots[slot].load(Ordering::Acquire)
+    #[inline(never)]
+    pub(super) fn cause(&self, slot: usize, hash: KeyHash, version: Version) -> Option<RetiredBy> {
+        if version.0 <= self.slots[slot].load(Ordering::Acquire) {
+            return Some(RetiredBy::Slot(slot as u32));
+        }
+        let keys = self.keys.load();
+        (version <= keys.up_to && keys.fingerprints.binary_search(&hash.fingerprint()).is_ok())
+            .then_some(RetiredBy::Key)
+    }
+
+    pub(super) fn hides(&self, slot: usize, version: Version) -> bool {
+        self.hidden.load().get(slot).is_some_and(|&up_to| version <= up_to)
     }
 
     pub(super) fn add(&self, slot: u32, up_to: Version) {
         if let Some(word) = self.slots.get(slot as usize) {
             self.highest.fetch_max(up_to.0, Ordering::AcqRel);
-            word.store(up_to.0, Ordering::Release);
+            word.fetch_max(up_to.0, Ordering::AcqRel);
         }
+    }
+
+    pub(super) fn add_keys(&self, added: &[u32], up_to: Version) {
+        let mut fingerprints = [&self.keys.load().fingerprints, added].concat();
+        #[expect(clippy::stable_sort_primitive, reason = "it merges sorted runs in linear time")]
+        fingerprints.sort();
+        fingerprints.dedup();
+        self.highest.fetch_max(up_to.0, Ordering::AcqRel);
+        self.keys.publish(RetiredKeys { up_to, fingerprints });
+    }
+
+    pub(super) fn set_hidden(&self, hidden: Vec<Version>) {
+        self.hidden.publish(hidden);
+        self.update_highest();
     }
 
     pub(super) fn has_slot(&self, slot: u32) -> bool {
         self.slots.get(slot as usize).is_some_and(|word| word.load(Ordering::Acquire) != 0)
     }
 
+    /// Hidden items stay hidden.
     pub(super) fn clear(&self) {
-        self.highest.store(0, Ordering::Release);
+        self.keys.publish(RetiredKeys::default());
         // A store into a word that is zero already would take a page of memory.
         for word in self.slots.iter().filter(|word| word.load(Ordering::Relaxed) != 0) {
             word.store(0, Ordering::Release);
         }
+        self.update_highest();
+    }
+
+    fn update_highest(&self) {
+        let hidden = self.hidden.load().iter().copied().fold(self.keys.load().up_to, Version::max);
+        let highest =
+            self.slots.iter().map(|word| word.load(Ordering::Relaxed)).fold(hidden.0, u64::max);
+        self.highest.store(highest, Ordering::Release);
     }
 }

@@ -20,7 +20,7 @@ use super::retired::Retired;
 use ringcached_protocol::item::{
     COUNTS_GRANTED, HashedKey, Key, Outcome, Timestamp, VERSION_AHEAD_MS, Version,
 };
-use ringcached_ring::{KeyHash, NodeId};
+use ringcached_ring::KeyHash;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -75,7 +75,7 @@ impl StoreShared {
             large_values: LargeValues::default(),
             pool,
             digests: Digests::new(slot_bits),
-            forgotten: Forgotten::new(NodeId(config.node), slot_bits, memory),
+            forgotten: Forgotten::new(slot_bits),
             retired: Retired::new(slot_bits),
             prefix_floors: PrefixFloors::default(),
             evictions: Evictions::default(),
@@ -203,23 +203,39 @@ impl StoreShared {
     /// Whether the record only waits for a purge.
     #[inline]
     pub(super) fn is_retired(&self, record: Record<'_>) -> bool {
-        self.retired.may_cover(record.version()) && self.is_in_retired_slot(record)
+        self.retired.may_cover(record.version()) && self.has_retired_key(record)
     }
 
     #[cold]
     #[inline(never)]
-    fn is_in_retired_slot(&self, record: Record<'_>) -> bool {
-        self.retired.covers(self.digests.slot(self.hash(record)), record.version())
+    fn has_retired_key(&self, record: Record<'_>) -> bool {
+        let hash = self.hash(record);
+        self.retired.cause(self.digests.slot(hash), hash, record.version()).is_some()
     }
 
-    /// Whether the record was flushed or retired, together with all older ones of its slot.
+    pub(super) fn is_hidden(&self, record: Record<'_>) -> bool {
+        self.retired.may_cover(record.version())
+            && self.retired.hides(self.digests.slot(self.hash(record)), record.version())
+    }
+
+    /// Whether the record was flushed or retired.
     #[inline]
     pub(super) fn is_dropped(&self, record: Record<'_>) -> bool {
-        let version = record.version();
-        let may_be_dropped = version <= self.floor()
+        self.may_be_dropped(record.version()) && self.is_flushed_or_retired(record)
+    }
+
+    #[inline]
+    fn may_be_dropped(&self, version: Version) -> bool {
+        version <= self.floor()
             || self.retired.may_cover(version)
-            || self.prefix_floors.may_cover(version);
-        may_be_dropped && self.is_flushed_or_retired(record)
+            || self.prefix_floors.may_cover(version)
+    }
+
+    /// In this order, because items are retired before they stop being hidden.
+    #[cold]
+    #[inline(never)]
+    fn is_hidden_or_dropped(&self, record: Record<'_>) -> bool {
+        self.is_hidden(record) || self.is_flushed_or_retired(record)
     }
 
     /// Kept apart, so that the check before it is small enough to be inlined into every read.
@@ -229,9 +245,16 @@ impl StoreShared {
         self.is_flushed(record) || self.is_retired(record)
     }
 
-    /// Whether the item has expired, or was flushed or retired.
+    /// Whether the item has expired, or was flushed, retired or hidden.
     #[inline]
     pub(super) fn is_expired(&self, record: Record<'_>, now: Timestamp) -> bool {
+        record.expiry().has_passed(now)
+            || self.may_be_dropped(record.version()) && self.is_hidden_or_dropped(record)
+    }
+
+    /// Whether no reader is ever going to see the item again.
+    #[inline]
+    pub(super) fn is_garbage(&self, record: Record<'_>, now: Timestamp) -> bool {
         record.expiry().has_passed(now) || self.is_dropped(record)
     }
 
@@ -257,7 +280,7 @@ impl StoreShared {
         // The flush floor already keeps out every copy that is as old as a flushed record, and
         // the owners of a retired one still have it.
         if !self.is_dropped(record) {
-            self.forgotten.add(hash, self.digests.slot(hash) as u32, record.version());
+            self.forgotten.raise(self.digests.slot(hash) as u32, record.version());
         }
     }
 

@@ -537,8 +537,8 @@ impl Stripe {
     ) -> MergeOutcome {
         let version = copied.version;
         let slot = shared.digests.slot(request.key.hash) as u32;
-        let is_retired =
-            shared.retired.may_cover(version) && shared.retired.covers(slot as usize, version);
+        let is_retired = shared.retired.may_cover(version)
+            && shared.retired.cause(slot as usize, request.key.hash, version).is_some();
         if shared.is_version_flushed(request.key.key, version) || is_retired {
             return MergeOutcome::Outdated;
         }
@@ -684,7 +684,7 @@ impl Stripe {
         version: Version,
     ) {
         let hash = request.key.hash;
-        shared.forgotten.add(hash, shared.digests.slot(hash) as u32, version);
+        shared.forgotten.raise(shared.digests.slot(hash) as u32, version);
         let (local, _) = shared.version_of(request.key);
         if let Some(place) = shared.index.place(hash).filter(|_| local != Version::ZERO) {
             self.log.remove(shared, hash, place);

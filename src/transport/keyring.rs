@@ -379,7 +379,8 @@ mod tests {
 
     #[test]
     fn a_file_is_read_if_it_is_secret() {
-        let path = std::env::temp_dir().join(format!("ringcached-secret-{}", std::process::id()));
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("secret");
         write(&path, format!(" {SECRET}\n")).unwrap();
         set_permissions(&path, Permissions::from_mode(0o644)).unwrap();
         let public = KeyringText::read(&path).unwrap_err().to_string();

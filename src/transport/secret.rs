@@ -208,7 +208,8 @@ mod tests {
     /// Kubernetes replaces all files of a secret at once, by replacing the link `..data`.
     #[test]
     fn a_secret_mounted_by_kubernetes_may_be_readable() {
-        let folder = std::env::temp_dir().join(format!("ringcached-mount-{}", std::process::id()));
+        let mount = tempfile::tempdir().unwrap();
+        let folder = mount.path();
         fs::create_dir_all(folder.join("..2026_12_24")).unwrap();
         let mounted = folder.join("..2026_12_24/secret");
         write(&mounted, "correct horse battery staple").unwrap();
@@ -223,7 +224,6 @@ mod tests {
         write(&beside, "correct horse battery staple").unwrap();
         set_permissions(&beside, Permissions::from_mode(0o644)).unwrap();
         let beside = KeyringText::read(&beside);
-        fs::remove_dir_all(&folder).unwrap();
         assert_eq!(secret.unwrap().secrets().used(), "correct horse battery staple");
         assert!(matches!(direct, Err(SecretError::Public(_))));
         assert!(matches!(beside, Err(SecretError::Public(_))));
@@ -231,9 +231,9 @@ mod tests {
 
     #[test]
     fn a_secret_of_a_container_may_be_readable() {
-        let root = std::env::temp_dir().join(format!("ringcached-root-{}", std::process::id()));
+        let folder = tempfile::tempdir().unwrap();
+        let root = fs::canonicalize(&folder).unwrap();
         fs::create_dir_all(root.join("run/secrets")).unwrap();
-        let root = fs::canonicalize(root).unwrap();
         let mounted = root.join("run/secrets/ringcached");
         let other = root.join("run/other");
         write(&mounted, "correct horse battery staple").unwrap();
@@ -241,7 +241,6 @@ mod tests {
         let on_host = is_container_secret(&mounted, &root);
         write(root.join(".dockerenv"), "").unwrap();
         let in_container = [&mounted, &other].map(|file| is_container_secret(file, &root));
-        fs::remove_dir_all(&root).unwrap();
         assert!(!on_host);
         assert_eq!(in_container, [true, false]);
     }

@@ -3,7 +3,6 @@
 
 use super::frame::{FRAME_PREFIX_BYTES, append_frame};
 use super::message::{Execute, Executed, Message, ReplicaBody, ReplicaItem, Replicate};
-use super::outbox::{OUTBOX_TARGETS_MAX, OutboxReport};
 use crate::frame::FRAME_BYTES_MAX;
 use bincode::config::{Configuration, Limit, LittleEndian, Varint};
 use bincode::de::BorrowDecoder;
@@ -138,7 +137,7 @@ impl Writer for Pieces<'_> {
 
 /// Decodes a list of at most `length_max` values. Memory grows as the values arrive, because an
 /// empty message of a few bits may take a hundred bytes in memory.
-fn list<'de, T: BorrowDecode<'de, D::Context>, D: BorrowDecoder<'de>>(
+pub(super) fn list<'de, T: BorrowDecode<'de, D::Context>, D: BorrowDecoder<'de>>(
     decoder: &mut D,
     length_max: usize,
 ) -> Result<Vec<T>, BincodeError> {
@@ -159,16 +158,6 @@ const LIST_CAPACITY_MAX: usize = 16;
 fn key<'de, D: BorrowDecoder<'de>>(decoder: &mut D) -> Result<&'de [u8], BincodeError> {
     let key = <&[u8]>::borrow_decode(decoder)?;
     if key.len() > KEY_BYTES_MAX { Err(BincodeError::LimitExceeded) } else { Ok(key) }
-}
-
-impl<'de, C> BorrowDecode<'de, C> for OutboxReport {
-    fn borrow_decode<D: BorrowDecoder<'de, Context = C>>(d: &mut D) -> Result<Self, BincodeError> {
-        Ok(Self {
-            started_ms: BorrowDecode::borrow_decode(d)?,
-            is_closed: BorrowDecode::borrow_decode(d)?,
-            targets: list(d, OUTBOX_TARGETS_MAX)?,
-        })
-    }
 }
 
 impl<'de, C> BorrowDecode<'de, C> for Execute<'de> {
@@ -200,6 +189,7 @@ impl<'de, C> BorrowDecode<'de, C> for Replicate<'de> {
             call: BorrowDecode::borrow_decode(d)?,
             floor: BorrowDecode::borrow_decode(d)?,
             current_until: BorrowDecode::borrow_decode(d)?,
+            sequence: BorrowDecode::borrow_decode(d)?,
             items: list(d, REPLICATE_ITEMS_MAX)?,
         })
     }

@@ -249,8 +249,6 @@ pub enum GossipMessage<'a> {
         founded: (u64, u64),
         /// Whether the sender serves and sees a majority of the owners.
         has_majority: bool,
-        /// Whether the sender has lost a majority that had carried on without the receiver.
-        had_majority: bool,
     },
     /// Tells another process with the sender's node id that the id is in use.
     IdInUse {
@@ -415,14 +413,8 @@ mod tests {
                 [&[6], &IDENTITY[..], &[1, 20, 21, 2, 1, b'c', 2, b'd', b'e']].concat(),
             ),
             (
-                GossipMessage::Dispute {
-                    from: of,
-                    of,
-                    founded: (4, 5),
-                    has_majority: true,
-                    had_majority: false,
-                },
-                [&[7], &IDENTITY[..], &IDENTITY, &[4, 5, 1, 0]].concat(),
+                GossipMessage::Dispute { from: of, of, founded: (4, 5), has_majority: true },
+                [&[7], &IDENTITY[..], &IDENTITY, &[4, 5, 1]].concat(),
             ),
             (GossipMessage::IdInUse { by: of, of }, [&[8], &IDENTITY[..], &IDENTITY].concat()),
             (GossipMessage::Time, vec![9]),

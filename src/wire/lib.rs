@@ -5,6 +5,7 @@
 //! arrived.
 
 mod codec;
+mod epochs;
 mod frame;
 pub mod gossip;
 mod hello;
@@ -21,6 +22,7 @@ mod tests;
 mod version;
 
 pub use codec::{DecodeError, EXECUTE_REQUESTS_MAX, REPLICATE_ITEMS_MAX};
+pub use epochs::{KeepJournal, decode_epochs, encode_epochs};
 pub use frame::{
     FRAME_BYTES_MAX, FRAME_HEADROOM_BYTES, FRAME_PREFIX_BYTES, FrameTooLong, Frames, append_frame,
 };
@@ -30,14 +32,17 @@ pub use hello::{
 };
 pub use info::{NODE_INFO_BYTES_MAX, NodeInfoError, decode_info, encode_info};
 pub use message::{
-    Ack, Announce, ApplyPhase, Clocks, CompareDigests, CompareItems, Confirm, Execute, Executed,
-    Flush, FlushProposal, Inspect, Inspected, Invalidate, LeaseRequest, Message, NeverServed,
-    PathProbe, PhaseApplied, ReadLease, RecentReads, ReplicaBody, ReplicaItem, Replicate, Role,
-    SampledAccesses, SyncAnswer, SyncDone,
+    Ack, Announce, ApplyPhase, Clocks, CompareDigests, CompareItems, Execute, Executed, Flush,
+    FlushProposal, Inspect, Inspected, Invalidate, LeaseRequest, Message, PathProbe, PhaseApplied,
+    ReadLease, RecentReads, ReplicaBody, ReplicaItem, Replicate, Role, SampledAccesses, SyncAnswer,
+    SyncDone,
 };
 pub use namespaces::{NamespacesNotice, NamespacesVersion};
-pub use outbox::{KeyChange, OUTBOX_TARGETS_MAX, OutboxReport, QueuedChange, TargetProgress};
+pub use outbox::{
+    HandOverOutbox, KeyChange, OUTBOX_ENTRIES_MAX, OUTBOX_TARGETS_MAX, OutboxEntries, OutboxEntry,
+    OutboxReport, OutboxState, QueuedChange, SavedOutbox, TargetProgress,
+};
 pub use request::{ForwardedRequest, MirrorRequest, MirrorTerms, Reply};
 pub use rings::{RingDecodeError, decode_rings, encode_rings};
-pub use sync::{ForgottenSlot, ListedItem, PrefixFlush, SYNC_ENTRIES_MAX, Verdict};
+pub use sync::{ListedItem, PrefixFlush, SYNC_ENTRIES_MAX};
 pub use version::{MESSAGES, PROTOCOL_VERSION, Versions, knows_message};

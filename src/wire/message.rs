@@ -1,7 +1,7 @@
 //! Messages between nodes. Values are borrowed from the frame that they arrived in.
 
 use super::namespaces::NamespacesNotice;
-use super::outbox::{OutboxReport, QueuedChange};
+use super::outbox::{HandOverOutbox, OutboxReport, QueuedChange};
 use super::request::{ForwardedRequest, Reply};
 use bincode::{BorrowDecode, Encode};
 
@@ -33,9 +33,9 @@ pub enum Message<'a> {
     CompareDigests(CompareDigests<'a>),
     /// Asks which of these items the receiver has.
     CompareItems(CompareItems<'a>),
-    /// What the sender has forgotten, and which of the receiver's items must be confirmed.
-    Confirm(Confirm<'a>),
-    /// The answer to one of the three messages of a slot sync, or to a [`FlushProposal`].
+    /// A report on epochs, as [`encode_epochs`](crate::encode_epochs) writes it.
+    Epochs(&'a [u8]),
+    /// The answer to one of the two messages of a slot sync, or to a [`FlushProposal`].
     SyncAnswer(SyncAnswer<'a>),
     /// The clocks of the sender.
     Clocks(Clocks),
@@ -47,8 +47,8 @@ pub enum Message<'a> {
     Inspected(Inspected<'a>),
     /// Tests whether a link carries full-size packets.
     PathProbe(PathProbe<'a>),
-    /// The sender has not served since its process started.
-    NeverServed(NeverServed),
+    /// Keys for the journal that the receiver keeps for the sender.
+    KeepJournal(crate::KeepJournal<'a>),
     /// Grants a lease that covers reads too.
     ReadLease(ReadLease),
     /// Asks for a read lease back.
@@ -63,6 +63,10 @@ pub enum Message<'a> {
     Refill(RecentReads<'a>),
     /// Requests for keys that the receiver simulates.
     SampledAccesses(SampledAccesses<'a>),
+    /// Deliver these invalidations in place of the sender.
+    HandOverOutbox(HandOverOutbox),
+    /// Refuses the [`Replicate`] with this call number for lack of room. The older items are gone all the same.
+    NoRoom(u32),
 }
 
 /// Client requests to be executed in order.
@@ -119,6 +123,8 @@ pub struct Replicate<'a> {
     /// No acknowledged write below this version has replaced the items. A receiver that has
     /// forgotten a higher version in an item's slot cannot rule out that this one did.
     pub current_until: u64,
+    /// The sequence of the sender's last report on epochs before it read the items.
+    pub sequence: u64,
     /// The items.
     pub items: Vec<ReplicaItem<'a>>,
 }
@@ -265,7 +271,7 @@ pub struct CompareDigests<'a> {
 }
 
 /// Lists items of the sender without their values. The answer is a [`SyncAnswer`] with one byte for
-/// each item, or a refusing [`Ack`] if the sender is down in the receiver's view.
+/// each item, which is 1 if the receiver wants it, or a refusing [`Ack`] if the sender is down in the receiver's view.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
 pub struct CompareItems<'a> {
     /// The call number.
@@ -276,20 +282,7 @@ pub struct CompareItems<'a> {
     pub items: &'a [u8],
 }
 
-/// Ends a slot sync. The answer is a [`SyncAnswer`] with one byte: 1 once the receiver has confirmed
-/// or dropped all items that the sender has doubted, and 0 until then. The sender asks again with an
-/// empty list.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
-pub struct Confirm<'a> {
-    /// The call number.
-    pub call: u32,
-    /// No more slots follow, so the receiver can begin.
-    pub is_last: bool,
-    /// The slots, as [`ForgottenSlot`](crate::ForgottenSlot) encodes them.
-    pub slots: &'a [u8],
-}
-
-/// The answer to a [`CompareDigests`], a [`CompareItems`] or a [`Confirm`].
+/// The answer to a [`CompareDigests`] or a [`CompareItems`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
 pub struct SyncAnswer<'a> {
     /// The call number.
@@ -354,15 +347,6 @@ pub struct PathProbe<'a> {
     pub call: u32,
     /// Bytes without a meaning.
     pub padding: &'a [u8],
-}
-
-/// The first message on each link of a node that has not served since its process started. Gossip
-/// says the same, but a node that returns from a stall cannot tell how old gossip is. There is no
-/// answer.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
-pub struct NeverServed {
-    /// The generation of the receiver. A later one must not rely on the message.
-    pub receiver_generation: u64,
 }
 
 /// Removes items up to a version. The answer is an [`Ack`], once the receiver has applied the

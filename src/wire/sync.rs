@@ -2,7 +2,7 @@
 
 use crate::DecodeError;
 use ringcached_protocol::item::Version;
-use ringcached_ring::{KeyHash, NodeId};
+use ringcached_ring::KeyHash;
 
 /// Maximum entries in one list of a slot sync.
 pub const SYNC_ENTRIES_MAX: usize = 4096;
@@ -86,67 +86,6 @@ impl<'a> PrefixFlush<'a> {
     }
 }
 
-/// What a node says about a [`ListedItem`]. It is sent as one byte.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
-    /// The node neither wants the item nor doubts it: it has this write or a newer one, or knows that
-    /// there is no newer one.
-    Held = 0,
-    /// The node wants the item, and knows that it is not outdated: it has an older write or another
-    /// expiry, or can rule out a later write.
-    Newer = 1,
-    /// The node has nothing for the key, and wants the item.
-    Missing = 2,
-    /// The node has nothing for the key, and has forgotten either the item or what replaced it.
-    Forgotten = 3,
-}
-
-impl Verdict {
-    /// The verdict that a byte stands for.
-    #[must_use]
-    pub fn from_byte(byte: u8) -> Option<Self> {
-        [Self::Held, Self::Newer, Self::Missing, Self::Forgotten].get(usize::from(byte)).copied()
-    }
-}
-
-/// A slot in a [`Confirm`](crate::Confirm).
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ForgottenSlot {
-    /// The slot.
-    pub slot: u32,
-    /// The highest version that the sender has forgotten in it.
-    pub forgotten: Version,
-    /// The receiver keeps items up to this version only if the sender has their keys too.
-    pub doubted: Version,
-    /// The slot's primary, if the sender knows that it has had all those writes. None is sent as zero.
-    pub known_to: Option<NodeId>,
-}
-
-impl ForgottenSlot {
-    const BYTES: usize = 28;
-
-    /// Appends the entry to a list.
-    pub fn append_to(self, list: &mut Vec<u8>) {
-        list.extend(self.slot.to_le_bytes());
-        list.extend(self.forgotten.0.to_le_bytes());
-        list.extend(self.doubted.0.to_le_bytes());
-        list.extend(self.known_to.map_or(0, |node| node.0).to_le_bytes());
-    }
-
-    /// Reads a list.
-    ///
-    /// # Errors
-    /// Refuses a list that is too long, or ends within an entry.
-    pub fn read_list(list: &[u8]) -> Result<impl Iterator<Item = Self>, DecodeError> {
-        Ok(entries::<{ Self::BYTES }>(list)?.iter().map(|entry| Self {
-            slot: u32::from_le_bytes(field(entry, 0)),
-            forgotten: Version(u64::from_le_bytes(field(entry, 4))),
-            doubted: Version(u64::from_le_bytes(field(entry, 12))),
-            known_to: Some(u64::from_le_bytes(field(entry, 20))).filter(|&it| it != 0).map(NodeId),
-        }))
-    }
-}
-
 fn entries<const BYTES: usize>(list: &[u8]) -> Result<&[[u8; BYTES]], DecodeError> {
     match list.as_chunks() {
         (entries, _) if entries.len() > SYNC_ENTRIES_MAX => Err(DecodeError::LimitExceeded),
@@ -174,21 +113,6 @@ mod tests {
         let tombstone = ListedItem { is_tombstone: true, is_won: false, ..item };
         tombstone.append_to(&mut list);
         assert!(ListedItem::read_list(&list).unwrap().eq([item, tombstone]));
-
-        let slot = ForgottenSlot {
-            slot: 1,
-            forgotten: Version(3),
-            doubted: Version(2),
-            known_to: Some(NodeId(4)),
-        };
-        list.clear();
-        slot.append_to(&mut list);
-        assert_eq!(list, b"\x01\0\0\0\x03\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0\x04\0\0\0\0\0\0\0");
-        assert!(ForgottenSlot::read_list(&list).unwrap().eq([slot]));
-
-        for byte in 0..=u8::MAX {
-            assert_eq!(Verdict::from_byte(byte).map(|it| it as u8), (byte < 4).then_some(byte));
-        }
     }
 
     #[test]

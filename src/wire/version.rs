@@ -5,7 +5,7 @@
 //!
 //! | version | release | new in it |
 //! |---|---|---|
-//! | 11 | 0.1.0 | everything: earlier versions were in no release |
+//! | 12 | 0.1.0 | everything: earlier versions were in no release |
 //!
 //! Whatever a release writes, the release before it must understand:
 //!
@@ -22,13 +22,13 @@
 use std::fmt;
 
 /// The newest version of the node protocol that this program speaks.
-pub const PROTOCOL_VERSION: u16 = 11;
+pub const PROTOCOL_VERSION: u16 = 12;
 
 /// The oldest version of the node protocol that this program speaks: that of the previous release.
-const PROTOCOL_VERSION_MIN: u16 = 11;
+const PROTOCOL_VERSION_MIN: u16 = 12;
 
 /// Versions that added messages, each with the number of all its messages.
-pub const MESSAGES: [(u16, u8); 1] = [(11, 27)];
+pub const MESSAGES: [(u16, u8); 1] = [(12, 29)];
 
 /// A range of protocol versions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

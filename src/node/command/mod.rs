@@ -247,11 +247,12 @@ impl<'a> Executor<'a> {
         queued: Option<QueuedChange>,
     ) {
         let router = self.router;
+        router.journal(key.hash);
         router.view(|view| {
             if !view.is_alone() {
                 let makes_version = !matches!(op, Op::Get(_) | Op::Touch(_));
-                let write = CopiedWrite { slot: view.slot(key.hash), makes_version, queued };
-                router.replica().note_write(router.cluster().me, key.hash);
+                let write = CopiedWrite { key: key.hash, makes_version, queued };
+
                 let copies = router.replica().copies_of(key.key, item);
                 router.cluster().replicate(&mut router.copies(), view, key, write, item, copies);
             }

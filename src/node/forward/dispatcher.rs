@@ -8,7 +8,7 @@ use crate::authority::Primary;
 use crate::command::execution::CallExecutor;
 use crate::mirrors::MirrorFetch;
 use crate::peers::completion::CallOutcome;
-use crate::peers::copies::{CopyBatch, SentCopies};
+use crate::peers::copies::SentCopies;
 use crate::peers::replies::Replies;
 use crate::router::Router;
 use ringcached_net::Reserved;
@@ -34,9 +34,6 @@ pub(super) struct Dispatcher {
     /// The copies of what the batch had written here before it had to wait.
     own_copies: Option<SentCopies>,
     unsent: RefCell<Calls>,
-    /// Copies that have to reach a primary before the unsent requests do.
-    offers: RefCell<CopyBatch>,
-    has_sent_offers: Cell<bool>,
     holdup: Cell<Option<Holdup>>,
 }
 
@@ -58,8 +55,6 @@ impl Dispatcher {
             clock: BatchClock::start(router),
             own_copies: router.send_copies(),
             unsent: RefCell::default(),
-            offers: RefCell::default(),
-            has_sent_offers: Cell::default(),
             holdup: Cell::default(),
         }
     }
@@ -87,9 +82,6 @@ impl Dispatcher {
 
     /// Asks a node to execute the open requests for a key.
     pub(super) fn ask(&self, key: KeyRequests, node: NodeId, role: Role) -> Attempt {
-        if node != self.me() {
-            self.offer_own_copy(node, key.hash());
-        }
         let target = CallTarget { node, role, only_reads: self.requests.only_reads(key) };
         let mut unsent = self.unsent.borrow_mut();
         let at = unsent.iter().position(|call| call.target() == target).unwrap_or_else(|| {
@@ -143,38 +135,8 @@ impl Dispatcher {
         })
     }
 
-    /// Sends this node's copy of an item ahead, if the other node's may be stale. After a network
-    /// partition, for example, the other side then continues from what was written on this one.
-    fn offer_own_copy(&self, to: NodeId, hash: KeyHash) {
-        let router = &*self.router;
-        let cluster = router.cluster();
-        // While this node catches up, the others may not be marked as stale yet.
-        if !cluster.stale.has(to, router.view(|it| it.slot(hash)))
-            && router.replica().executes(self.me())
-        {
-            return;
-        }
-        let since = cluster.in_sync_until();
-        router.shared().store.find(hash, router.now(), |key, item| {
-            if item.meta().version >= since {
-                self.offers.borrow_mut().add_unconfirmed(to, key.bytes(), item);
-            }
-        });
-        if self.offers.borrow().is_full() {
-            self.send_offers();
-        }
-    }
-
-    fn send_offers(&self) {
-        if !self.offers.borrow().is_empty() {
-            self.router.rpc().replicate(&self.offers.take(), self.router.now());
-            self.has_sent_offers.set(true);
-        }
-    }
-
     /// Sends the calls that have been asked for, and returns them.
     pub(super) fn send(&self) -> Calls {
-        self.send_offers();
         let calls = self.unsent.take();
         for call in &calls {
             if call.target().node == self.me() {
@@ -212,9 +174,7 @@ impl Dispatcher {
             room_bytes: room_bytes as u32,
             requests: requests.collect(),
         };
-        // A message that shares its large values could overtake the offers.
-        let may_share = !self.has_sent_offers.get();
-        let shared = if may_share { self.requests.large_values(&numbers) } else { Vec::new() };
+        let shared = self.requests.large_values(&numbers);
         call.sent(rpc.execute(node, now, execute, &shared), room, now);
     }
 

@@ -9,13 +9,14 @@ use crate::peers::copies::SentCopies;
 use crate::peers::overview::InfoVersion;
 use crate::peers::replies::Replies;
 use crate::replication::refill::{Refills, note_reads};
-use crate::replication::verdict::{judge_list, note_forgotten};
+use crate::replication::verdict::judge_list;
 use crate::router::Router;
 use crate::rpc;
 use crate::rpc::reply_memory::room_on_link;
 use crate::rpc::timers::Timer;
 use crate::statistics::node_report;
 use bytes::Bytes;
+use ringcached_cluster::epochs::{EpochId, EpochReport, JOURNAL_KEYS_MAX, RunId};
 use ringcached_cluster::{NodeInfo, RingState, RingVersion};
 use ringcached_protocol::item::{
     Expiry, HashedKey, Key, RecacheState, ReplicatedBody, ReplicatedItem, Request, Timestamp,
@@ -27,9 +28,10 @@ use ringcached_sync::Locked;
 use ringcached_transport::gossip::ClusterTime;
 use ringcached_transport::peers::{CALL_MS, Link, PEER_IDLE_MS};
 use ringcached_wire::{
-    Ack, Announce, ApplyPhase, CompareDigests, CompareItems, Confirm, Execute, Flush, Inspect,
-    Inspected, Invalidate, LeaseRequest, Message, NeverServed, PhaseApplied, REPLICATE_ITEMS_MAX,
-    ReadLease, RecentReads, Replicate, Reply, SYNC_ENTRIES_MAX, SyncAnswer, SyncDone,
+    Ack, Announce, ApplyPhase, CompareDigests, CompareItems, Execute, Flush, HandOverOutbox,
+    Inspect, Inspected, Invalidate, KeepJournal, LeaseRequest, Message, PhaseApplied,
+    REPLICATE_ITEMS_MAX, ReadLease, RecentReads, Replicate, Reply, SYNC_ENTRIES_MAX, SyncAnswer,
+    SyncDone,
 };
 use smallvec::SmallVec;
 use std::collections::BTreeMap;
@@ -64,8 +66,14 @@ pub(crate) enum ControlMessage {
     LeaseRequest(LeaseRequest),
     /// The sender wants its read lease back, with this call.
     RevokeReadLease(u32),
-    /// The sender has not served since its process started.
-    NeverServed(NeverServed),
+    Epochs(Box<EpochReport>),
+    /// Keys for the second copy of the sender's journal.
+    KeepJournal {
+        call: u32,
+        epoch: EpochId,
+        keeper: RunId,
+        keys: Vec<KeyHash>,
+    },
 }
 
 /// The state of a node that has synced another one.
@@ -161,13 +169,14 @@ impl PeerExecutor {
                     if ack.accepted { CallOutcome::Accepted } else { CallOutcome::Refused };
                 self.router.rpc().answered(link, ack.call, outcome, now);
             }
-            message @ (Message::CompareDigests(_)
-            | Message::CompareItems(_)
-            | Message::Confirm(_)) => {
+            message @ (Message::CompareDigests(_) | Message::CompareItems(_)) => {
                 self.answer_sync(link, &message, now)?;
             }
             Message::SyncAnswer(SyncAnswer { call, bytes }) => {
                 self.router.rpc().answered(link, call, CallOutcome::Answered(bytes.into()), now);
+            }
+            Message::NoRoom(call) => {
+                self.router.rpc().answered(link, call, CallOutcome::NoRoom, now);
             }
             Message::Execute(message) => self.execute(link, &message, now),
             Message::Replicate(message) => self.store_copies(link, &message, now),
@@ -197,6 +206,13 @@ impl PeerExecutor {
             Message::OutboxReport(report) => {
                 let shared = self.router.shared();
                 shared.remotes.note_report(link.node(), &report, shared.store.version_time(now));
+                if let Some(call) = report.call {
+                    acknowledge(link, call, true);
+                }
+            }
+            Message::HandOverOutbox(HandOverOutbox { call, entries }) => {
+                let shared = self.router.shared();
+                acknowledge(link, call, shared.remotes.inherit(&entries, shared.cluster_time()));
             }
             Message::SampledAccesses(batch) => {
                 self.router.shared().forecast.receive(link.node(), &batch);
@@ -257,7 +273,28 @@ impl PeerExecutor {
                 .map_err(|_| InvalidMessage)?;
                 None
             }
-            Message::NeverServed(message) => Some(ControlMessage::NeverServed(message)),
+            Message::Epochs(bytes) => {
+                let is_own = |report: &EpochReport| {
+                    report.runs.last().is_some_and(|run| run.node == link.node())
+                };
+                let report = ringcached_wire::decode_epochs(bytes).ok().filter(is_own);
+                Some(ControlMessage::Epochs(report.ok_or(InvalidMessage)?.into()))
+            }
+            Message::KeepJournal(KeepJournal {
+                call,
+                writer_started,
+                keeper_started,
+                number,
+                hashes,
+            }) => Some(ControlMessage::KeepJournal {
+                call,
+                epoch: EpochId {
+                    writer: RunId { node: link.node(), started: writer_started },
+                    number,
+                },
+                keeper: RunId { node: self.router.cluster().me, started: keeper_started },
+                keys: words(hashes, JOURNAL_KEYS_MAX)?.into_iter().map(KeyHash).collect(),
+            }),
             _ => None,
         })
     }
@@ -375,29 +412,36 @@ impl PeerExecutor {
     }
 
     fn store_copies(&mut self, link: &Arc<Link>, message: &Replicate<'_>, now: Timestamp) {
-        let mut accepted = self.router.replica().accepts_copies_from(link.node());
-        if accepted {
-            if Version(message.floor) > self.router.shared().store.flush_floor(now) {
-                self.router.shared().apply_flush(Version(message.floor));
-            }
-            let source = CopySource {
-                current_until: Version(message.current_until),
-                has_current_expiry: !self.router.replica().is_syncing(link.node()),
-            };
-            let mut hashes = SmallVec::<[_; PREFETCH_MAX]>::new();
-            let seed = self.router.seed();
-            for items in message.items.chunks(PREFETCH_MAX) {
-                hashes.clear();
-                hashes.extend(items.iter().map(|item| KeyHash::new(seed, item.key)));
-                self.router.shared().store.prefetch(&hashes);
-                for (item, &hash) in items.iter().zip(&hashes) {
-                    accepted &= self.store_copy(link.node(), hash, source, item, now);
-                }
+        if !self.router.replica().accepts_copies_from(link.node()) {
+            return acknowledge(link, message.call, false);
+        }
+        let is_trusted = self.router.cluster().trust.admits(link.node(), message.sequence);
+        let mut worst = CopyOutcome::Accepted;
+        if Version(message.floor) > self.router.shared().store.flush_floor(now) {
+            self.router.shared().apply_flush(Version(message.floor));
+        }
+        let source = CopySource {
+            current_until: Version(message.current_until),
+            has_current_expiry: !self.router.replica().is_syncing(link.node()),
+        };
+        let mut hashes = SmallVec::<[_; PREFETCH_MAX]>::new();
+        let seed = self.router.seed();
+        for items in message.items.chunks(PREFETCH_MAX) {
+            hashes.clear();
+            hashes.extend(items.iter().map(|item| KeyHash::new(seed, item.key)));
+            self.router.shared().store.prefetch(&hashes);
+            for (item, &hash) in items.iter().zip(&hashes) {
+                let item = if is_trusted { item } else { &without_value(item) };
+                worst = worst.max(self.store_copy(link.node(), hash, source, item, now));
             }
         }
         // No client waits for the invalidations that the copies may have caused.
         self.router.send_copies();
-        acknowledge(link, message.call, accepted);
+        if worst == CopyOutcome::NoRoom {
+            respond(link, &Message::NoRoom(message.call));
+        } else {
+            acknowledge(link, message.call, worst == CopyOutcome::Accepted);
+        }
     }
 
     fn flush(&self, link: &Link, Flush { call, floors, proposal }: Flush<'_>) {
@@ -458,13 +502,7 @@ impl PeerExecutor {
             Message::CompareItems(list) if router.replica().accepts_copies_from(from) => {
                 (list.call, judge_list(router, from, list, now).map_err(|_| InvalidMessage)?)
             }
-            Message::Confirm(list) if router.replica().accepts_copies_from(from) => {
-                let is_settled =
-                    note_forgotten(router, from, list, now).map_err(|_| InvalidMessage)?;
-                (list.call, vec![is_settled.into()])
-            }
-            &(Message::CompareItems(CompareItems { call, .. })
-            | Message::Confirm(Confirm { call, .. })) => {
+            &Message::CompareItems(CompareItems { call, .. }) => {
                 acknowledge(link, call, false);
                 return Ok(());
             }
@@ -481,30 +519,40 @@ impl PeerExecutor {
         source: CopySource,
         item: &ringcached_wire::ReplicaItem<'_>,
         now: Timestamp,
-    ) -> bool {
-        let Ok(key) = Key::new(item.key) else { return false };
+    ) -> CopyOutcome {
+        let Ok(key) = Key::new(item.key) else { return CopyOutcome::Refused };
         let key = HashedKey { key, hash };
         if let Some(queued) = item.queued {
             let shared = self.router.shared();
             shared.remotes.keep(from, key.bytes(), queued, shared.store.version_time(now));
         }
-        let is_sender_catching_up = !source.has_current_expiry;
+
         let is_first = item.body.is_some_and(|body| body.is_first);
         let source =
             CopySource { has_current_expiry: source.has_current_expiry && !is_first, ..source };
         match self.router.replica().merge(key, &to_replicated_item(item, now), source, now) {
-            Some(outcome) => {
-                self.router.replica().note_write(from, hash);
-                if is_sender_catching_up {
-                    self.router.replica().pass_on(from, [self.router.shared().store.slot(hash)]);
-                }
-                matches!(outcome, MergeOutcome::Stored | MergeOutcome::Outdated)
-            }
+            Some(MergeOutcome::Stored | MergeOutcome::Outdated) => CopyOutcome::Accepted,
+            Some(MergeOutcome::NoRoom) => CopyOutcome::NoRoom,
             // An owner sends needless copies at the end of a ring change. Any other sender stands in
             // for owners that this node still takes for live, and counts on this copy.
-            None => self.router.replica().receives_writes(hash, from),
+            None if self.router.replica().receives_writes(hash, from) => CopyOutcome::Accepted,
+            None | Some(MergeOutcome::InvalidVersion) => CopyOutcome::Refused,
         }
     }
+}
+
+/// What has become of a copy, the best outcome first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum CopyOutcome {
+    Accepted,
+    NoRoom,
+    Refused,
+}
+
+/// Turns a copy into a tombstone that removes older values, and loses to the item itself.
+fn without_value<'a>(item: &ringcached_wire::ReplicaItem<'a>) -> ringcached_wire::ReplicaItem<'a> {
+    let version = item.body.map_or(item.version, |_| Version(item.version).predecessor().0);
+    ringcached_wire::ReplicaItem { version, body: None, ..*item }
 }
 
 /// How long replies wait for a replica. They go out before the caller gives up, so that only the

@@ -86,8 +86,9 @@ mod tests {
     }
 
     /// Begins a call that carries copies for these slots.
-    fn call(cluster: &ClusterPeers, slots: Vec<u32>) -> u32 {
-        let call = Call { slots, ..Call::awaited_by(&Arc::new(Completion::for_all(1)), 0, NOW) };
+    fn call(cluster: &ClusterPeers, keys: Vec<u64>) -> u32 {
+        let keys = keys.into_iter().map(ringcached_ring::KeyHash).collect();
+        let call = Call { keys, ..Call::awaited_by(&Arc::new(Completion::for_all(1)), 0, NOW) };
         let mut call_number = 0;
         let peer = cluster.peers.get(OTHER).unwrap();
         let send = |number, _: &Link| {

@@ -3,6 +3,7 @@
 use super::completion::{CallOutcome, Completion};
 use super::mirror_holders::Holding;
 use ringcached_protocol::item::Timestamp;
+use ringcached_ring::KeyHash;
 use ringcached_transport::peers::CALL_MS;
 use std::sync::Arc;
 
@@ -15,8 +16,10 @@ const CALLS_MAX: usize = 1 << 16;
 pub(crate) struct Call {
     /// The batch that waits for the outcome, and the number of this call within the batch.
     pub(crate) waiter: (Arc<Completion>, u16),
-    /// The slots to mark as stale if the call fails.
-    pub(crate) slots: Vec<u32>,
+    /// The keys of the writes whose copies the call carries.
+    pub(crate) keys: Vec<KeyHash>,
+    /// Whether one of those is acknowledged even if the call fails.
+    pub(crate) is_optional: bool,
     /// The mirrors that the call invalidates.
     pub(crate) holdings: Vec<Holding>,
     /// Whether the call forwards requests.
@@ -30,7 +33,8 @@ impl Call {
     pub(crate) fn awaited_by(completion: &Arc<Completion>, number: u16, now: Timestamp) -> Self {
         Self {
             waiter: (Arc::clone(completion), number),
-            slots: Vec::new(),
+            keys: Vec::new(),
+            is_optional: false,
             holdings: Vec::new(),
             has_requests: false,
             deadline: now.after_ms(CALL_MS),

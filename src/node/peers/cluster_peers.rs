@@ -10,24 +10,24 @@ use super::departures::Departures;
 use super::directory::PeerDirectory;
 use super::draining::DrainHandle;
 use super::held_leases::HeldLeases;
+use super::journal_queue::JournalQueue;
 use super::link_traffic::{LinkTraffic, SentBytes};
 use super::mirror_holders::MirrorHolders;
-use super::outdated::OutdatedSlots;
 use super::overview::{ClientRoster, ClusterOverview, OverviewCell};
 use super::peer::{FailedCall, Peer};
 use super::purge::Purges;
 use super::reach::UnreachableNodes;
 use super::readers::Readers;
-use super::sent_slots::SentSlots;
 use super::slots::SharedSlotSet;
 use super::stale_slots::StaleSlots;
 use super::stall::StallWatch;
 use super::transfers::Transfers;
-use super::unconfirmed::Unconfirmed;
+use super::trust::Trust;
 use super::wait_times::WaitTimes;
 use super::wall_clocks::WallClocks;
 use crate::peers::breaker::BREAKER_FAILURES;
 use crate::settings::write_ack::WriteAck;
+use ringcached_cluster::epochs::EpochReport;
 use ringcached_cluster::{ClusterSettings, ClusterView, NodeInfo};
 use ringcached_namespace::Copies;
 use ringcached_protocol::item::{HashedKey, Timestamp, Version};
@@ -46,8 +46,10 @@ pub(crate) struct ClusterPeers {
     pub(crate) me: NodeId,
     pub(crate) write_ack: WriteAck,
     pub(crate) stale: StaleSlots,
-    pub(crate) unconfirmed: Unconfirmed,
-    pub(crate) sent_slots: Mutex<SentSlots>,
+    pub(crate) journal: JournalQueue,
+    pub(crate) trust: Trust,
+    /// The epochs of a warm file, before the controller starts and after it has ended.
+    pub(crate) saved_epochs: Mutex<Option<EpochReport>>,
     pub(crate) transfers: Transfers,
     pub(crate) wait_times: WaitTimes,
     pub(crate) sync_counters: SyncCounters,
@@ -65,15 +67,10 @@ pub(crate) struct ClusterPeers {
     pub(crate) drain: DrainHandle,
     /// The last settings that an operator has asked this node for.
     pub(crate) requested_settings: Mutex<Option<ClusterSettings>>,
-    pub(crate) outdated: Mutex<OutdatedSlots>,
     pub(crate) purges: Purges,
     pub(crate) unreachable_nodes: UnreachableNodes,
     /// This node sees too few serving nodes, and refuses writes.
     pub(crate) lacks_write_quorum: AtomicBool,
-    /// This node has announced that it serves, so its peers count on it, but not all have answered yet.
-    pub(crate) is_about_to_serve: AtomicBool,
-    /// All owners had every write with a version before this time, in Unix milliseconds.
-    pub(crate) in_sync_until_ms: AtomicU64,
     pub(crate) breakers: Breakers,
     /// The nodes that have gone, for operators.
     pub(crate) departures: Mutex<Departures>,
@@ -86,6 +83,7 @@ pub(crate) struct ClusterPeers {
     pub(crate) overviews: OverviewCell,
     /// The highest flush version that was announced to all other nodes, or is being announced.
     announced_floor: AtomicU64,
+    last_own_version: AtomicU64,
 }
 
 impl ClusterPeers {
@@ -96,7 +94,17 @@ impl ClusterPeers {
         let held_back = SharedSlotSet::new(slots);
         let active_batches = ActiveBatches::new(threads);
         let peers = PeerDirectory::new(threads.saturating_sub(1));
-        Self { me, write_ack, stale, held_back, active_batches, peers, ..Self::default() }
+        Self {
+            me,
+            write_ack,
+            stale,
+            held_back,
+            active_batches,
+            peers,
+            journal: JournalQueue::new(slots),
+            purges: Purges::new(slots),
+            ..Self::default()
+        }
     }
 
     /// Adds copies of an item that was written here for all other live owners.
@@ -114,7 +122,11 @@ impl ClusterPeers {
         let needs_owners = needs_all || self.write_ack == WriteAck::All;
         let (owners, write_only) = view.owners_for_write(hash);
         let others = write_only.iter().filter(|&owner| !owners.contains(owner));
-        let others = others.map(|owner| (owner, needs_all));
+        // While fallback nodes serve the key, an owner that is about to lose it may be catching up.
+        let on_ring = if view.is_changing() { view.read_table().owners(hash) } else { owners };
+        let bypassed =
+            on_ring.iter().filter(|&owner| !owners.contains(owner) && !write_only.contains(owner));
+        let others = others.chain(bypassed).map(|owner| (owner, needs_all));
         for (owner, is_required) in owners.iter().map(|owner| (owner, needs_owners)).chain(others) {
             let node = view.node(owner);
             if node == self.me {
@@ -122,7 +134,7 @@ impl ClusterPeers {
             }
             let content = CopyContent::for_owner(node, self.me, copies, view, hash);
             if !view.roster().keeps_copies(owner) {
-                self.stale.mark_missed(node, [write.slot]);
+                self.stale.mark_missed(node, [view.slot(hash)]);
                 if is_required {
                     batch.leave_out(node);
                 }
@@ -152,11 +164,6 @@ impl ClusterPeers {
         count
     }
 
-    /// The version below which all owners have had every write.
-    pub(crate) fn in_sync_until(&self) -> Version {
-        Version::start_of(Timestamp::from_unix_ms(self.in_sync_until_ms.load(Ordering::Relaxed)))
-    }
-
     pub(crate) fn linked(&self, link: &Arc<Link>) {
         let node = link.node();
         let peer = self.peers.get_or_add(node);
@@ -184,7 +191,7 @@ impl ClusterPeers {
     /// Handles the news that a node is down: its links end, and all calls to it.
     pub(crate) fn declared_down(&self, node: NodeId) {
         self.down(node);
-        self.unconfirmed.forget(node);
+
         if let Some(peer) = self.peers.get(node) {
             peer.end_links();
         }
@@ -225,7 +232,6 @@ impl ClusterPeers {
         self.down(node);
         self.peers.remove(node);
         self.stale.forget(node);
-        self.unconfirmed.forget(node);
     }
 
     /// Sends a node a message without a reply. It is lost if there is no link, or no room on it.
@@ -297,6 +303,15 @@ impl ClusterPeers {
         self.overviews.last()
     }
 
+    /// The newest version that this node had at its start, or when it last stopped executing.
+    pub(crate) fn last_own_version(&self) -> Version {
+        Version(self.last_own_version.load(Ordering::Relaxed))
+    }
+
+    pub(crate) fn note_last_own_version(&self, version: Version) {
+        self.last_own_version.store(version.0, Ordering::Relaxed);
+    }
+
     /// Stops executing requests. Other nodes take over as soon as they learn of it.
     pub(crate) fn step_down(&self) {
         self.stepped_down.store(true, Ordering::SeqCst);
@@ -348,10 +363,12 @@ impl ClusterPeers {
     }
 
     /// Marks the slots of copies that did not reach a node as stale, and has their writes wait until
-    /// the node answers no reads.
+    /// they are journaled and the node answers no reads.
     pub(crate) fn settle(&self, node: NodeId, failed: FailedCall) {
-        self.stale.mark_missed(node, failed.slots);
-        if let Some(call) = failed.held {
+        self.stale.mark_keys_missed(node, &failed.keys);
+        if failed.is_missed {
+            self.journal.add(&failed.keys, Some(node), failed.held.map(|call| (node, call)));
+        } else if let Some(call) = failed.held {
             self.readers.end_with_lease(node, call);
         }
     }

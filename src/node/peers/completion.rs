@@ -21,6 +21,8 @@ pub(crate) enum CallOutcome {
     ReadLeaseGranted,
     /// The other node refused the message, for example because it considers this node down.
     Refused,
+    /// The other node had no room for some copies, and has dropped what they replace.
+    NoRoom,
     /// The call was never sent, so it had no effect.
     Unsent,
     /// The call was sent and not answered. Its effect is unknown.

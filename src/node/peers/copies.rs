@@ -115,7 +115,15 @@ impl CopyBatch {
         item: &StoredItem<'_>,
         content: CopyContent,
     ) {
-        self.add_item(to, Some(write), key, item, content);
+        let call = self.add_item(to, Some(write), key, item, content);
+        self.calls[call].is_optional = true;
+    }
+
+    /// Makes the reply to the current request wait until its key is in the journal of this node.
+    pub(crate) fn add_to_journal(&mut self, me: NodeId, key: KeyHash) {
+        let call = self.call_to(me, Cargo::Journal);
+        self.calls[call].journaled.push(key);
+        self.require(call);
     }
 
     /// Adds an item of a slot sync, which is repeated as a whole if a message fails.
@@ -128,13 +136,6 @@ impl CopyBatch {
     ) {
         let call = self.add_item(to, None, key, item, content);
         self.calls[call].is_awaited = true;
-    }
-
-    /// Adds a copy that the receiver keeps only if it can rule out a later write. It is not sent
-    /// again if it fails, and no later message overtakes it.
-    pub(crate) fn add_unconfirmed(&mut self, to: NodeId, key: &[u8], item: &StoredItem<'_>) {
-        let call = self.add_item(to, None, key, item, CopyContent::Whole);
-        self.calls[call].has_unconfirmed = true;
     }
 
     /// Ends the current request. Returns the calls that must be acknowledged before the client gets
@@ -174,8 +175,7 @@ impl CopyBatch {
 /// The write that a copy is made for.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct CopiedWrite {
-    /// The slot to mark as stale if the copy fails.
-    pub(crate) slot: u32,
+    pub(crate) key: KeyHash,
     /// False if the write has only changed the item's expiry, or who may recache it.
     pub(crate) makes_version: bool,
     /// Its entry in the outbox, if remotes are told of it.
@@ -214,6 +214,8 @@ impl CopyContent {
 pub(crate) enum Cargo {
     Items,
     Invalidations,
+    /// Keys for the control thread of this node.
+    Journal,
     /// The node is down, so the call is never sent.
     Nothing,
 }
@@ -228,8 +230,8 @@ pub(crate) struct CopyCall {
     bytes: Vec<u8>,
     holdings: Vec<Holding>,
     is_awaited: bool,
-    /// Whether one of the copies may have been replaced without this node's knowledge.
-    has_unconfirmed: bool,
+    is_optional: bool,
+    journaled: Vec<KeyHash>,
 }
 
 /// A copied item. Its key ends at `key_end`, and its value at `value_end` unless it is large.
@@ -254,7 +256,8 @@ impl CopyCall {
             bytes,
             holdings: Vec::new(),
             is_awaited: false,
-            has_unconfirmed: false,
+            is_optional: false,
+            journaled: Vec::new(),
         }
     }
 
@@ -297,8 +300,9 @@ impl CopyCall {
         &self.holdings
     }
 
-    pub(crate) fn has_unconfirmed(&self) -> bool {
-        self.has_unconfirmed
+    /// Whether one of the writes is acknowledged without waiting for its copy.
+    pub(crate) fn is_optional(&self) -> bool {
+        self.is_optional
     }
 
     /// The items with the lifetime that is left at `now`, and the values among them that may be
@@ -318,7 +322,7 @@ impl CopyCall {
             ReplicaItem { key, version: version.0, left_s: expiry.to_left(now), body, queued }
         });
         let large_values = self.items.iter().filter_map(|item| item.large_value.clone());
-        (items.collect(), large_values.filter(|_| !self.has_unconfirmed).collect())
+        (items.collect(), large_values.collect())
     }
 
     /// The number of items, and the bytes of their keys and values.
@@ -327,9 +331,13 @@ impl CopyCall {
         (self.items.len(), self.bytes.len() + large_values.map(Bytes::len).sum::<usize>())
     }
 
-    /// The slots to mark as stale if the call fails.
-    pub(crate) fn slots(&self) -> Vec<u32> {
-        self.items.iter().filter_map(|item| Some(item.write?.slot)).collect()
+    /// The keys of the writes whose copies it has.
+    pub(crate) fn keys(&self) -> Vec<KeyHash> {
+        self.items.iter().filter_map(|item| Some(item.write?.key)).collect()
+    }
+
+    pub(crate) fn journaled(&self) -> &[KeyHash] {
+        &self.journaled
     }
 }
 

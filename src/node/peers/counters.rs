@@ -30,7 +30,6 @@ pub(crate) struct SyncCounters {
     compared: AtomicU64,
     differing: AtomicU64,
     repaired: AtomicU64,
-    dropped: AtomicU64,
 }
 
 /// The values of [`SyncCounters`].
@@ -40,8 +39,6 @@ pub(crate) struct SyncCounts {
     pub(crate) slots_differing: u64,
     /// Items that a periodic check has sent.
     pub(crate) items_repaired: u64,
-    /// Items of this node that no other owner could confirm.
-    pub(crate) items_dropped: u64,
 }
 
 impl SyncCounters {
@@ -54,16 +51,11 @@ impl SyncCounters {
         self.repaired.fetch_add(items, Ordering::Relaxed);
     }
 
-    pub(crate) fn count_dropped(&self, items: u64) {
-        self.dropped.fetch_add(items, Ordering::Relaxed);
-    }
-
     pub(crate) fn counts(&self) -> SyncCounts {
         SyncCounts {
             slots_compared: self.compared.load(Ordering::Relaxed),
             slots_differing: self.differing.load(Ordering::Relaxed),
             items_repaired: self.repaired.load(Ordering::Relaxed),
-            items_dropped: self.dropped.load(Ordering::Relaxed),
         }
     }
 }

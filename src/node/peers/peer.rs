@@ -6,7 +6,7 @@ use super::latency::PeerLatency;
 use super::mirror_holders::Holding;
 use super::readers::HeldCall;
 use ringcached_protocol::item::Timestamp;
-use ringcached_ring::NodeId;
+use ringcached_ring::{KeyHash, NodeId};
 use ringcached_sync::Locked;
 use ringcached_transport::peers::{CALL_MS, Link, SendRefused};
 use ringcached_wire::BULK_LANE;
@@ -105,7 +105,9 @@ impl Drop for LockedCalls<'_> {
 /// A call that has failed. Its caller has to [settle](super::ClusterPeers::settle) it.
 #[derive(Debug)]
 pub(crate) struct FailedCall {
-    pub(crate) slots: Vec<u32>,
+    pub(crate) keys: Vec<KeyHash>,
+    /// Whether their writes count although the node may still have the older values.
+    pub(crate) is_missed: bool,
     /// Set if the call has not ended yet, because its writes may be acknowledged without the node.
     pub(crate) held: Option<HeldCall>,
 }
@@ -220,7 +222,7 @@ impl Peer {
         let Some(call) = call else { return Ok(Vec::new()) };
         self.latency.note(now.unix_ms().saturating_sub(started_ms(&call)), now);
         match outcome {
-            CallOutcome::Refused => Err(self.fail(call, outcome)),
+            CallOutcome::Refused | CallOutcome::NoRoom => Err(self.fail(call, outcome)),
             outcome => {
                 call.end(outcome);
                 Ok(call.holdings)
@@ -333,7 +335,7 @@ impl Peer {
     /// `includes_requests`, those that forward requests too.
     pub(super) fn in_flight(&self, includes_requests: bool) -> Vec<(usize, u32)> {
         let is_match =
-            |call: &Call| !call.slots.is_empty() || includes_requests && call.has_requests;
+            |call: &Call| !call.keys.is_empty() || includes_requests && call.has_requests;
         let links = self.lanes().enumerate();
         let numbers = |(lane, state): (usize, LockedCalls<'_>)| {
             state.calls.numbers_matching(is_match).map(|number| (lane, number)).collect::<Vec<_>>()
@@ -415,16 +417,21 @@ fn unsent(call: Call) -> FailedCall {
 }
 
 pub(crate) fn failed(call: Call, outcome: CallOutcome) -> FailedCall {
+    let is_missed = match outcome {
+        CallOutcome::PeerDown => !call.keys.is_empty(),
+        CallOutcome::NoRoom => false,
+        _ => call.is_optional,
+    };
     let later = match outcome {
         _ if !call.holdings.is_empty() => CallOutcome::ReadLeaseOver,
-        CallOutcome::PeerDown if !call.slots.is_empty() => CallOutcome::PeerDown,
+        CallOutcome::PeerDown if !call.keys.is_empty() => CallOutcome::PeerDown,
         outcome => {
             call.end(outcome);
-            return FailedCall { slots: call.slots, held: None };
+            return FailedCall { keys: call.keys, is_missed, held: None };
         }
     };
     let (completion, number) = call.waiter;
-    FailedCall { slots: call.slots, held: Some(HeldCall::new(completion, number, later)) }
+    FailedCall { keys: call.keys, is_missed, held: Some(HeldCall::new(completion, number, later)) }
 }
 
 #[cfg(test)]

@@ -29,6 +29,10 @@ impl HeldCall {
         Self { completion, number, outcome }
     }
 
+    pub(crate) fn fail(self) {
+        self.completion.answer(self.number, CallOutcome::Lost);
+    }
+
     fn end(self) {
         self.completion.answer(self.number, self.outcome);
     }

@@ -27,9 +27,19 @@ impl SlotSet {
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = u32> {
-        let words = (0..).zip(&self.0).filter(|&(_, &word)| word != 0);
-        let slots = words.flat_map(|(number, _): (u32, _)| number * 64..(number + 1) * 64);
-        slots.filter(|&slot| self.contains(slot))
+        (0..).zip(&self.0).flat_map(|(number, &word): (u32, _)| {
+            let mut left = word;
+            iter::from_fn(move || {
+                let bit = left.trailing_zeros();
+                left &= left.checked_sub(1)?;
+                Some(number * 64 + bit)
+            })
+        })
+    }
+
+    pub(crate) fn without(&self, other: &Self) -> Self {
+        let others = other.0.iter().chain(iter::repeat(&0));
+        Self(self.0.iter().zip(others).map(|(word, other)| word & !other).collect())
     }
 
     pub(crate) fn len(&self) -> u32 {
@@ -38,6 +48,12 @@ impl SlotSet {
 
     pub(crate) fn is_empty(&self) -> bool {
         self.0.iter().all(|&word| word == 0)
+    }
+}
+
+impl PartialEq for SlotSet {
+    fn eq(&self, other: &Self) -> bool {
+        self.without(other).is_empty() && other.without(self).is_empty()
     }
 }
 
@@ -101,6 +117,25 @@ impl SharedSlotSet {
         for (at, bits) in self.snapshot().0.into_iter().enumerate().filter(|&(_, it)| it != 0) {
             other.add_bits(at, bits);
             self.remove_bits(at, bits);
+        }
+    }
+
+    pub(crate) fn add_all(&self, slots: &SlotSet) {
+        for (at, &bits) in
+            slots.0.iter().enumerate().take(self.words.len()).filter(|&(_, &bits)| bits != 0)
+        {
+            self.add_bits(at, bits);
+        }
+    }
+
+    /// Slots that are in both sets are never missing meanwhile.
+    pub(crate) fn replace(&self, slots: &SlotSet) {
+        for at in 0..self.words.len() {
+            let bits = slots.0.get(at).copied().unwrap_or(0);
+            if self.words[at].load(SeqCst) != bits {
+                self.add_bits(at, bits);
+                self.remove_bits(at, !bits);
+            }
         }
     }
 

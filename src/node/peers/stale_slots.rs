@@ -1,16 +1,14 @@
-//! Stale slots: which copies on other nodes may lack writes, and since when. Marks take a few bits
+//! Stale slots: which copies on other nodes may lack writes. Marks take a few bits
 //! for each slot and node, and store no items.
 //!
-//! While a node is down, workers mark a slot for every write and look one up for every forwarded
-//! request. They take no lock for either.
+//! While a node is down, workers mark a slot for every write, without a lock.
 
 use super::slots::{SharedSlotSet, SlotSet};
 use super::transfers::TransferOutcome;
-use ringcached_protocol::item::{Timestamp, Version};
-use ringcached_ring::{NODES_MAX, NodeId};
-use ringcached_store::Forgotten;
+use ringcached_protocol::item::Timestamp;
+use ringcached_ring::{KeyHash, NodeId};
 use ringcached_sync::{Locked, Published};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 /// Milliseconds between two attempts to sync a node.
@@ -27,13 +25,6 @@ pub(crate) struct StaleSlots {
     slots: u32,
     /// An entry stays until its node is forgotten, because a worker may be about to mark it.
     copies: Published<BTreeMap<NodeId, Arc<StaleCopies>>>,
-    /// Nodes that have been away, each with the lowest version that it may have missed.
-    absences: Mutex<BTreeMap<NodeId, Version>>,
-    /// Nodes that were down when this one last served, if it had a majority then.
-    left_behind: Mutex<BTreeSet<NodeId>>,
-    /// The slots that this node has served, and has not purged since. In other slots, the lack of an
-    /// item means nothing.
-    served: Mutex<Arc<SlotSet>>,
 }
 
 /// The copies of one node that may lack writes.
@@ -74,10 +65,6 @@ pub(crate) struct Marks {
 impl SharedMarks {
     fn new(slots: u32) -> Self {
         Self { may_differ: SharedSlotSet::new(slots), missed: SharedSlotSet::new(slots) }
-    }
-
-    fn contains(&self, slot: u32) -> bool {
-        self.may_differ.contains(slot) || self.missed.contains(slot)
     }
 
     fn is_empty(&self) -> bool {
@@ -140,41 +127,6 @@ impl SyncAttempts {
     }
 }
 
-/// What one node may have missed of the writes that this one has had.
-#[derive(Debug)]
-pub(crate) struct Doubts {
-    absent_since: Option<Version>,
-    missed: SlotSet,
-    served: Arc<SlotSet>,
-    has_carried_on: bool,
-}
-
-impl Doubts {
-    /// The version up to which the node's items of a slot may have been replaced by a write that this
-    /// node has forgotten. Zero if there is no such write.
-    pub(crate) fn up_to(&self, slot: u32, forgotten: &Forgotten) -> Version {
-        let highest = forgotten.highest_served(slot).max(self.lost_until(slot, forgotten));
-        let may_have_missed =
-            self.missed.contains(slot) || self.absent_since.is_some_and(|since| highest >= since);
-        if may_have_missed && self.has_served(slot) { highest } else { Version::ZERO }
-    }
-
-    /// For a node that serves while this one catches up. It knows the history that this one has lost.
-    pub(crate) fn of_witness(self) -> Self {
-        Self { has_carried_on: true, ..self }
-    }
-
-    /// The version up to which neither node may know what was written to a slot.
-    pub(crate) fn lost_until(&self, slot: u32, forgotten: &Forgotten) -> Version {
-        if self.has_carried_on { Version::ZERO } else { forgotten.lost_until(slot) }
-    }
-
-    /// Whether this node has had all writes of a slot.
-    pub(crate) fn has_served(&self, slot: u32) -> bool {
-        self.served.contains(slot)
-    }
-}
-
 impl StaleSlots {
     /// Creates the marks for a ring with this many slots.
     pub(crate) fn new(slots: u32) -> Self {
@@ -196,6 +148,13 @@ impl StaleSlots {
         self.add(node, slots, |marks| &marks.missed);
     }
 
+    pub(crate) fn mark_keys_missed(&self, node: NodeId, keys: &[KeyHash]) {
+        self.mark_missed(
+            node,
+            keys.iter().map(|key| key.slot(u64::BITS - self.slots.ilog2()) as u32),
+        );
+    }
+
     /// Whether a node has missed a write that it has not been sent since.
     pub(crate) fn has_missed(&self, node: NodeId) -> bool {
         let has_missed = |copies: &StaleCopies| {
@@ -203,66 +162,6 @@ impl StaleSlots {
                 && !copies.attempts().are_refused()
         };
         self.look(node, has_missed).unwrap_or(false)
-    }
-
-    /// Notes that a node does not serve, and may miss writes from this version on. An absence
-    /// outlasts the node's membership, because the node may return after a long partition.
-    pub(crate) fn begin_absence(&self, node: NodeId, since: Version) {
-        let mut absences = self.absences.locked();
-        if absences.len() >= 2 * NODES_MAX && !absences.contains_key(&node) {
-            let oldest = absences.iter().min_by_key(|&(_, since)| since).map(|(&node, _)| node);
-            absences.retain(|&node, _| Some(node) != oldest);
-        }
-        absences.entry(node).or_insert(since);
-    }
-
-    /// Notes that the absent nodes which still do not serve may have missed writes of any age.
-    pub(crate) fn backdate_absences(&self, serves: impl Fn(NodeId) -> bool) {
-        for (_, since) in self.absences.locked().iter_mut().filter(|(node, _)| !serves(**node)) {
-            *since = Version::ZERO;
-        }
-    }
-
-    pub(crate) fn set_left_behind(&self, nodes: BTreeSet<NodeId>) {
-        *self.left_behind.locked() = nodes;
-    }
-
-    /// If such a node serves now, it may be doing so in a minority.
-    pub(crate) fn was_left_behind(&self, node: NodeId) -> bool {
-        self.left_behind.locked().contains(&node)
-    }
-
-    /// Whether a node is away, or has not been synced since.
-    pub(crate) fn is_absent(&self, node: NodeId) -> bool {
-        self.absences.locked().contains_key(&node)
-    }
-
-    /// Ends the absences of the nodes that serve again, and that this node has synced.
-    pub(crate) fn end_absences(&self, serves: impl Fn(NodeId) -> bool) {
-        self.absences.locked().retain(|&node, _| !(serves(node) && self.is_synced(node)));
-    }
-
-    /// Adds slots that this node serves.
-    pub(crate) fn note_served(&self, slots: impl IntoIterator<Item = u32>) {
-        Arc::make_mut(&mut self.served.locked()).extend(slots);
-    }
-
-    /// Removes slots that this node has given up from the served ones.
-    pub(crate) fn remove_served(&self, given_up: &SlotSet) {
-        let mut served = self.served.locked();
-        *served = Arc::new(served.iter().filter(|&slot| !given_up.contains(slot)).collect());
-    }
-
-    /// What a node may have missed, as far as it is known now.
-    pub(crate) fn doubts(&self, node: NodeId) -> Doubts {
-        let Marks { missed, .. } = self.look(node, StaleCopies::snapshot).unwrap_or_default();
-        let absent_since = self.absences.locked().get(&node).copied();
-        Doubts {
-            absent_since,
-            missed,
-            served: Arc::clone(&self.served.locked()),
-            has_carried_on: false,
-        }
     }
 
     /// Takes all marks of a node for a sync. No other sync of the node may be in progress.
@@ -315,10 +214,9 @@ impl StaleSlots {
         self.copies.load().values().all(|copies| copies.is_clean())
     }
 
-    /// Whether a slot is stale on a node.
-    #[inline]
+    #[cfg(test)]
     pub(crate) fn has(&self, node: NodeId, slot: u32) -> bool {
-        self.look(node, |copies| copies.marks().iter().any(|it| it.contains(slot))).unwrap_or(false)
+        self.look(node, |copies| copies.snapshot().slots.contains(slot)).unwrap_or(false)
     }
 
     /// The nodes that have had stale slots, and have not been forgotten since.
@@ -346,10 +244,6 @@ impl StaleSlots {
     /// Removes the marks of a node whose copies no longer count. A sync in progress still ends by
     /// [`StaleSlots::end_sync`].
     pub(crate) fn forget(&self, node: NodeId) {
-        if self.has_missed(node) {
-            // It may have missed a new expiry for an item of any age.
-            self.absences.locked().entry(node).and_modify(|since| *since = Version::ZERO);
-        }
         let is_running = self.look(node, |copies| {
             let mut attempts = copies.attempts.locked();
             copies.marks().into_iter().for_each(SharedMarks::clear);
@@ -384,8 +278,8 @@ impl StaleSlots {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::test_nodes::{START_MS, node_of};
-    use std::sync::atomic::AtomicU64;
+    use crate::test_nodes::START_MS;
+
     use std::sync::mpsc;
     use std::thread;
     use std::time::Duration;
@@ -422,7 +316,7 @@ mod tests {
         let stale = StaleSlots::new(256);
         stale.mark(NODE, [3]);
         let copies = Arc::clone(&stale.copies.load()[&NODE]);
-        let held = (copies.attempts.locked(), stale.absences.locked(), stale.served.locked());
+        let held = copies.attempts.locked();
         let (done, result) = mpsc::channel();
         thread::scope(|scope| {
             scope.spawn(|| {
@@ -468,30 +362,5 @@ mod tests {
     fn a_lost_sync_is_repeated_for_ever_and_a_refused_one_a_few_times() {
         assert_eq!(attempts(TransferOutcome::Lost), 10);
         assert_eq!(attempts(TransferOutcome::Refused), SYNC_TRIES);
-    }
-
-    #[test]
-    fn only_forgotten_writes_that_a_node_may_have_missed_raise_doubts() {
-        let shared = node_of(&[NodeId(1), NODE], &Arc::new(AtomicU64::new(START_MS)));
-        let forgotten = shared.store.forgotten();
-        for (slot, version) in [(1, 10), (2, 10), (3, 30), (4, 30)] {
-            forgotten.raise(slot, Version(version));
-        }
-        let stale = StaleSlots::new(256);
-        let doubted = || [0, 1, 2, 3, 4].map(|slot| stale.doubts(NODE).up_to(slot, forgotten).0);
-        stale.note_served(0..4);
-        assert_eq!(doubted(), [0; 5]);
-        stale.mark_missed(NODE, [0, 1]);
-        stale.begin_absence(NODE, Version(20));
-        stale.begin_absence(NODE, Version(40));
-        assert_eq!(doubted(), [0, 10, 0, 30, 0], "this node has never served the last slot");
-        stale.end_absences(|_| true);
-        stale.remove_served(&(0..2).collect());
-        assert_eq!(doubted(), [0, 0, 0, 30, 0], "the node is not synced yet");
-        stale.forget(NODE);
-        stale.end_absences(|_| false);
-        assert_eq!(doubted(), [0, 0, 10, 30, 0], "the node does not serve yet");
-        stale.end_absences(|_| true);
-        assert_eq!(doubted(), [0; 5]);
     }
 }

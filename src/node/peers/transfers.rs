@@ -19,7 +19,6 @@ pub struct Transfers {
     items: AtomicU64,
     bytes: AtomicU64,
     is_paused: AtomicBool,
-    absences: AtomicU64,
     /// The current rate limit; zero if nothing is transferred or no limit applies.
     bytes_per_s: AtomicU64,
 }
@@ -92,17 +91,6 @@ impl Transfers {
     pub(crate) fn request(&self, to: NodeId, scope: SyncScope) {
         self.state.locked().requested.insert(to, scope);
         self.wakeup.notify_one();
-    }
-
-    /// Notes that other nodes may have continued without this one, which ends all transfers so far.
-    pub(crate) fn note_absence(&self) {
-        self.absences.fetch_add(1, Ordering::AcqRel);
-        self.wakeup.notify_one();
-    }
-
-    /// How often this node has been away.
-    pub(crate) fn absences(&self) -> u64 {
-        self.absences.load(Ordering::Acquire)
     }
 
     /// Takes all transfers that were requested since the last call.
@@ -234,8 +222,6 @@ pub(crate) struct SyncScope {
     pub(crate) slots: SlotSet,
     /// Those whose items may differ.
     pub(crate) differing: SlotSet,
-    /// Those in which the receiver had no items, and so no old ones.
-    pub(crate) empty: SlotSet,
 }
 
 impl SyncScope {

@@ -38,7 +38,9 @@ impl InFlight {
             for (call, to) in sent.receivers() {
                 match sent.completion.take(call) {
                     Some(CallOutcome::Accepted) => {}
-                    Some(CallOutcome::Refused) => failed.push((to, TransferOutcome::Refused)),
+                    Some(CallOutcome::Refused | CallOutcome::NoRoom) => {
+                        failed.push((to, TransferOutcome::Refused));
+                    }
                     _ => failed.push((to, TransferOutcome::Lost)),
                 }
             }

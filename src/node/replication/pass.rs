@@ -1,23 +1,18 @@
 //! One pass over this node's memory, for the slot syncs of one or more other nodes.
 //!
 //! The pass lists items by hash and version, and each node answers with a verdict for each item. So
-//! a node that returns with its memory is sent only the values that have changed. The same lists
-//! serve the other way round: if another node doubts some items here, this node drops those that the
-//! other one lacks.
+//! a node that returns with its memory is sent only the values that have changed.
 
 use super::in_flight::InFlight;
 use super::verdict::listed;
 use crate::peers::completion::Completion;
 use crate::peers::copies::{CopyBatch, CopyContent};
 use crate::peers::transfers::{SyncReason, SyncScope, TransferOutcome};
-use crate::peers::unconfirmed::DoubtedVersions;
 use crate::router::Router;
 use ringcached_protocol::item::{Timestamp, Version};
-use ringcached_protocol::memcache::ChangeNotice;
 use ringcached_ring::{KeyHash, NodeId};
 use ringcached_store::{FullWalk, PREFETCH_MAX, StoredItem};
-use ringcached_sync::Locked;
-use ringcached_wire::{CompareItems, ListedItem, Message, SYNC_ENTRIES_MAX, Verdict};
+use ringcached_wire::{CompareItems, ListedItem, Message, SYNC_ENTRIES_MAX};
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -40,38 +35,24 @@ const AHEAD_BYTES_MAX: usize = 8 << 20;
 /// What an item counts beside its value.
 const ITEM_BYTES_MIN: usize = 64;
 
-/// What a pass does for one node.
-#[derive(Debug)]
-pub(super) enum PassTask {
-    /// Send the node the items that it wants.
-    Send(SyncScope),
-    /// Drop the items that the node doubts and lacks.
-    Confirm(DoubtedVersions),
-}
-
-impl PassTask {
-    fn lists(&self, slot: u32, item: &StoredItem<'_>) -> bool {
-        match self {
-            // Tombstones are in no digest.
-            Self::Send(scope) if item.is_tombstone() => scope.slots.contains(slot),
-            Self::Send(scope) => scope.differing.contains(slot),
-            Self::Confirm(doubted) => {
-                !item.is_tombstone() && item.meta().version <= doubted.of_slot(slot)
-            }
-        }
-    }
-
-    pub(super) fn is_periodic(&self) -> bool {
-        matches!(self, Self::Send(scope) if scope.reason == SyncReason::Periodic)
-    }
-}
-
-/// A node's task, and how it has gone so far.
+/// What a pass does for one node, and how it has gone so far.
 #[derive(Debug)]
 pub(super) struct Part {
     pub(super) node: NodeId,
-    pub(super) task: PassTask,
+    scope: SyncScope,
     pub(super) outcome: TransferOutcome,
+}
+
+impl Part {
+    fn lists(&self, slot: u32, item: &StoredItem<'_>) -> bool {
+        // Tombstones are in no digest.
+        let slots = if item.is_tombstone() { &self.scope.slots } else { &self.scope.differing };
+        slots.contains(slot)
+    }
+
+    pub(super) fn is_periodic(&self) -> bool {
+        self.scope.reason == SyncReason::Periodic
+    }
 }
 
 /// One pass over this node's memory.
@@ -100,7 +81,6 @@ struct SentList {
 #[derive(Clone, Copy)]
 struct Entry {
     hash: KeyHash,
-    version: Version,
     bytes: usize,
 }
 
@@ -112,12 +92,12 @@ struct WantedItem {
 
 impl Pass {
     pub(super) fn new(
-        tasks: impl IntoIterator<Item = (NodeId, PassTask)>,
+        scopes: impl IntoIterator<Item = (NodeId, SyncScope)>,
         began: Duration,
     ) -> Self {
-        let part = |(node, task)| (node, Part { node, task, outcome: TransferOutcome::Done });
+        let part = |(node, scope)| (node, Part { node, scope, outcome: TransferOutcome::Done });
         Self {
-            parts: tasks.into_iter().map(part).collect(),
+            parts: scopes.into_iter().map(part).collect(),
             walk: FullWalk::default(),
             is_scanned: false,
             lists: VecDeque::new(),
@@ -131,11 +111,6 @@ impl Pass {
 
     pub(super) fn parts(&self) -> impl Iterator<Item = &Part> {
         self.parts.values()
-    }
-
-    /// Whether the pass confirms this node's items, instead of sending them.
-    pub(super) fn confirms(&self) -> bool {
-        self.parts().any(|part| matches!(part.task, PassTask::Confirm(_)))
     }
 
     pub(super) fn began(&self) -> Duration {
@@ -158,7 +133,7 @@ impl Pass {
         while self.lists.front().is_some_and(|list| list.answer.is_over(waker))
             && let Some(list) = self.lists.pop_front()
         {
-            self.take_verdicts(router, &list);
+            self.take_verdicts(&list);
         }
         for (node, outcome) in self.sent.reap(waker) {
             self.note_outcome(node, outcome);
@@ -180,40 +155,18 @@ impl Pass {
         self.parts.entry(node).and_modify(|part| part.outcome = outcome.max(part.outcome));
     }
 
-    fn take_verdicts(&mut self, router: &Router, list: &SentList) {
+    fn take_verdicts(&mut self, list: &SentList) {
         self.ahead_bytes -= list.entries.iter().map(|entry| entry.bytes).sum::<usize>();
-        let answer = list.answer.take_answer().filter(|answer| answer.len() == list.entries.len());
-        let verdicts: Option<Vec<Verdict>> =
-            answer.and_then(|answer| answer.iter().copied().map(Verdict::from_byte).collect());
-        let (Some(verdicts), Some(part)) = (verdicts, self.parts.get(&list.to)) else {
+        let Some(answer) =
+            list.answer.take_answer().filter(|answer| answer.len() == list.entries.len())
+        else {
             return self.note_outcome(list.to, TransferOutcome::Lost);
         };
-        let shared = router.shared();
-        let now = shared.now();
-        let mut dropped = 0;
-        let mut invalidations = CopyBatch::default();
-        for (&entry, verdict) in list.entries.iter().zip(verdicts) {
-            match (&part.task, verdict) {
-                (PassTask::Send(_), Verdict::Newer | Verdict::Missing) => {
-                    self.ahead_bytes += entry.bytes;
-                    let listed_at = list.listed_at;
-                    self.wanted.push_back(WantedItem { by: list.to, entry, listed_at });
-                }
-                (PassTask::Confirm(_), Verdict::Missing | Verdict::Forgotten) => {
-                    dropped += u64::from(shared.store.discard(entry.hash, entry.version));
-                    let count =
-                        shared.cluster.invalidate_mirrors(&mut invalidations, entry.hash, now);
-                    router.counters().mirror_invalidations.add(count);
-                }
-                _ => {}
-            }
-        }
-        if !invalidations.is_empty() {
-            router.rpc().replicate(&invalidations, now);
-        }
-        if dropped > 0 {
-            shared.cluster.sync_counters.count_dropped(dropped);
-            shared.watch.announce(ChangeNotice::All, now);
+        for (&entry, _) in
+            list.entries.iter().zip(&*answer).filter(|&(_, &is_wanted)| is_wanted == 1)
+        {
+            self.ahead_bytes += entry.bytes;
+            self.wanted.push_back(WantedItem { by: list.to, entry, listed_at: list.listed_at });
         }
     }
 
@@ -241,7 +194,7 @@ impl Pass {
     fn send_lists(&mut self, router: &Router, now: Timestamp, waker: &Waker) -> usize {
         let mut bytes = 0;
         for (to, (entries, items)) in self.scan(router, now) {
-            let is_periodic = self.parts[&to].task.is_periodic();
+            let is_periodic = self.parts[&to].is_periodic();
             let message =
                 |call| Message::CompareItems(CompareItems { call, is_periodic, items: &items });
             let answer = router.rpc().call(to, now, message);
@@ -261,11 +214,11 @@ impl Pass {
         for _ in 0..SCANS_MAX {
             let has_more = store.list(&mut self.walk, now, |hash, _, item| {
                 let slot = store.slot(hash);
-                for part in self.parts.values().filter(|part| part.task.lists(slot, item)) {
+                for part in self.parts.values().filter(|part| part.lists(slot, item)) {
                     let listed = listed(hash, item, now);
                     let bytes = ITEM_BYTES_MIN + item.value_len();
                     let (entries, encoded) = lists.entry(part.node).or_default();
-                    entries.push(Entry { hash, version: listed.version, bytes });
+                    entries.push(Entry { hash, bytes });
                     ListedItem::append_to(listed, encoded);
                     self.listed_bytes += bytes as u64;
                     self.ahead_bytes += bytes;
@@ -282,11 +235,12 @@ impl Pass {
 
     /// Sends the next of the wanted items, as they are now.
     fn send_wanted(&mut self, router: &Router, now: Timestamp, waker: &Waker) -> usize {
+        let sequence = router.cluster().trust.own_sequence();
         let mut total_bytes = 0;
         for batch in self.take_wanted(router, now).into_values().filter(|it| !it.is_empty()) {
             let bytes = batch.bytes();
             router.cluster().transfers.count(batch.calls());
-            let sent = router.rpc().replicate(&batch, now);
+            let sent = router.rpc().replicate(&batch, sequence, now);
             // This registers the waker. If the call is already over, it could not be sent.
             let is_over = sent.completion.is_over(waker);
             self.sent.push(sent, if is_over { 0 } else { bytes });
@@ -303,7 +257,7 @@ impl Pass {
         // A node that does not serve may lack newer writes, and relies on the receiver's verdict.
         let known_at = if router.replica().is_up_to_date(now) { now } else { first.listed_at };
         let store = &router.shared().store;
-        let outdated = router.cluster().outdated.locked().clone();
+
         let fence = LazyCell::new(|| store.fence(now));
         let mut repaired = 0;
         for number in 0..self.wanted.len() {
@@ -314,25 +268,20 @@ impl Pass {
             let Some(WantedItem { by, entry, .. }) = self.wanted.pop_front() else { break };
             self.ahead_bytes -= entry.bytes;
             let Some(part) = self.parts.get(&by) else { continue };
-            let slot = store.slot(entry.hash);
-            let has_other_source = || router.replica().catches_up_on(by, slot);
-            let Some(as_of) = outdated.current_until(slot, by, known_at, has_other_source) else {
+            // The ring may have changed since the sync began.
+            if !router.replica().receives_writes(entry.hash, router.cluster().me) {
                 continue;
-            };
+            }
             // A busy receiver has forgotten a write of the last seconds in most slots. Only the primary can
             // promise that it wasn't one of this key.
-            let current_until = if as_of == now && router.is_primary_at(entry.hash, now) {
+            let current_until = if known_at == now && router.is_primary_at(entry.hash, now) {
                 *fence
             } else {
-                store.delivered_until(as_of)
+                store.delivered_until(known_at)
             };
             let batch = batches
                 .entry(current_until)
                 .or_insert_with(|| CopyBatch::for_transfer(current_until));
-            // In a periodic check, the receiver declines whatever it has heard to be in doubt.
-            if !part.task.is_periodic() {
-                router.cluster().sent_slots.locked().add(by, slot);
-            }
             let added = store.find(entry.hash, now, |key, item| {
                 let copies = router.replica().copies_of(key, item);
                 let content = router.view(|view| {
@@ -341,7 +290,7 @@ impl Pass {
                 batch.add_transferred(by, key.bytes(), item, content);
                 content
             });
-            repaired += u64::from(added == Some(CopyContent::Whole) && part.task.is_periodic());
+            repaired += u64::from(added == Some(CopyContent::Whole) && part.is_periodic());
             if batch.is_full() {
                 break;
             }

@@ -20,10 +20,6 @@ pub(crate) fn note_reads(
 ) -> BTreeMap<NodeId, Vec<u8>> {
     let mut by_primary: BTreeMap<NodeId, Vec<u8>> = BTreeMap::new();
     let lacking = router.shared().store.mark_recently_read(hashes, now);
-    // A node that is back from a partition may have told this one of a write, but not yet the primary.
-    if router.view(|view| view.roster().is_any_catching_up()) {
-        return by_primary;
-    }
     for hash in lacking {
         if let Some(primary) =
             router.view(|view| view.primary(hash)).filter(|&it| it != router.cluster().me)
@@ -48,6 +44,7 @@ impl Refills {
         }
         let store = &router.shared().store;
         let now = router.now();
+        let sequence = router.cluster().trust.own_sequence();
         let mut batch = CopyBatch::for_refill(store.fence(now));
         for &hash in hashes {
             // Only the primary knows that no write below the fence is still on its way.
@@ -67,7 +64,7 @@ impl Refills {
             }
         }
         if !batch.is_empty() {
-            self.0.insert(to, router.rpc().replicate(&batch, now));
+            self.0.insert(to, router.rpc().replicate(&batch, sequence, now));
         }
     }
 }

@@ -8,12 +8,10 @@
 //! Bulk data would delay the requests on a shared link. So syncs use a link of their own if the
 //! other node has an address for it.
 
-use super::confirmation::{CONFIRM_POLL_MS, Confirmation};
-use super::pass::{Part, Pass, PassTask};
+use super::pass::Pass;
 use super::transfer_rate::TransferRate;
 use crate::peers::purge::PurgeWalk;
-use crate::peers::stale_slots::SYNC_PAUSE_MS;
-use crate::peers::transfers::{CheckState, SyncScope, TransferOutcome, TransferProgress};
+use crate::peers::transfers::{CheckState, SyncScope, TransferProgress};
 use crate::router::Router;
 use crate::shared::Shared;
 use ringcached_protocol::item::Timestamp;
@@ -60,12 +58,9 @@ pub struct SlotTransfer {
     passes: Vec<Pass>,
     /// The pass of the periodic check.
     check: Option<Pass>,
-    confirmations: Vec<Confirmation>,
     purge: PurgeWalk,
     /// Nodes with an open link, and the time of its last use.
     open_links: BTreeMap<NodeId, Timestamp>,
-    /// How often this node had been away at the last step.
-    absences: u64,
 }
 
 impl SlotTransfer {
@@ -80,10 +75,8 @@ impl SlotTransfer {
             waiting: BTreeMap::new(),
             passes: Vec::new(),
             check: None,
-            confirmations: Vec::new(),
             purge: PurgeWalk::default(),
             open_links: BTreeMap::new(),
-            absences: 0,
         }
     }
 
@@ -93,10 +86,6 @@ impl SlotTransfer {
         if !self.router.cluster().stalls.has_ticked_lately(now) {
             return NextStep::After(LINK_CHECK);
         }
-        let absences = self.router.cluster().transfers.absences();
-        if mem::replace(&mut self.absences, absences) != absences {
-            self.abandon_sending(now);
-        }
         self.begin_passes(now);
         self.close_idle_links(now);
         let mut next_step = self.step_passes(now, waker);
@@ -104,33 +93,10 @@ impl SlotTransfer {
         if self.purge.step(&router.cluster().purges, &router.shared().store) {
             next_step = NextStep::AtOnce;
         }
-        self.confirmations.retain_mut(|confirmation| {
-            let Some(outcome) = confirmation.step(router, now, waker) else { return true };
-            end_sync(router, confirmation.receiver(), outcome, now);
-            false
-        });
-        if !self.confirmations.is_empty() {
-            next_step = next_step.min(NextStep::After(Duration::from_millis(CONFIRM_POLL_MS)));
-        }
         if !self.waiting.is_empty() || !self.open_links.is_empty() {
             next_step = next_step.min(NextStep::After(LINK_CHECK));
         }
         next_step
-    }
-
-    /// Fails the syncs that were decided on before this node was away. They would send items that may
-    /// have been overwritten since. Each is begun again when it is known which ones.
-    fn abandon_sending(&mut self, now: Timestamp) {
-        let transfers = &self.router.cluster().transfers;
-        let sending: Vec<Pass> = self.passes.extract_if(.., |pass| !pass.confirms()).collect();
-        let receivers = sending.iter().flat_map(Pass::parts).map(|part| part.node);
-        let waiting = mem::take(&mut self.waiting).into_keys();
-        for node in receivers.chain(waiting).chain(transfers.take_requested().into_keys()) {
-            end_sync(&self.router, node, TransferOutcome::Lost, now);
-        }
-        if self.check.take().is_some() {
-            transfers.end_check(CheckState::Interrupted);
-        }
     }
 
     fn begin_passes(&mut self, now: Timestamp) {
@@ -138,34 +104,20 @@ impl SlotTransfer {
             self.open_link(to, now);
             self.waiting.insert(to, (scope, now));
         }
-        if self.passes.iter().filter(|pass| !pass.confirms()).count() < PASSES_MAX {
+        if self.passes.len() < PASSES_MAX {
             let ready = self.take_ready(now);
             let progress =
                 ready.iter().map(|(to, scope)| TransferProgress::new(*to, scope.differing.len()));
             self.router.cluster().transfers.begin(progress);
-            let pass =
-                self.new_pass(ready.into_iter().map(|(to, scope)| (to, PassTask::Send(scope))));
+            let pass = self.new_pass(ready.into_iter());
             self.passes.extend(pass);
         }
-        // One such pass at a time, so that the doubts of many nodes share the next one. These nodes
-        // have a link open already.
-        if !self.passes.iter().any(Pass::confirms) {
-            let can_ask = |node| {
-                self.router.replica().is_live(node) && self.router.cluster().peers.is_linked(node)
-            };
-            let doubted = self.router.cluster().unconfirmed.begin(now, can_ask).into_iter();
-            let pass =
-                self.new_pass(doubted.map(|(node, versions)| (node, PassTask::Confirm(versions))));
-            self.passes.extend(pass);
-        }
-
         let check = self.router.cluster().transfers.take_check();
         if !check.is_empty() {
             for &to in check.keys() {
                 self.open_link(to, now);
             }
-            self.check =
-                self.new_pass(check.into_iter().map(|(to, scope)| (to, PassTask::Send(scope))));
+            self.check = self.new_pass(check.into_iter());
         }
         // What the check has compared may be out of date when the other passes are over.
         if self.check.take_if(|_| !self.passes.is_empty()).is_some() {
@@ -173,14 +125,14 @@ impl SlotTransfer {
         }
     }
 
-    fn new_pass(&mut self, tasks: impl Iterator<Item = (NodeId, PassTask)>) -> Option<Pass> {
-        let mut tasks = tasks.peekable();
-        tasks.peek()?;
+    fn new_pass(&mut self, scopes: impl Iterator<Item = (NodeId, SyncScope)>) -> Option<Pass> {
+        let mut scopes = scopes.peekable();
+        scopes.peek()?;
         let began = self.router.shared().elapsed();
         if self.passes.is_empty() {
             self.rate.begin(&self.router.cluster().wait_times, began);
         }
-        Some(Pass::new(tasks, began))
+        Some(Pass::new(scopes, began))
     }
 
     /// Takes the syncs whose link is ready or has timed out.
@@ -211,7 +163,7 @@ impl SlotTransfer {
     fn close_idle_links(&mut self, now: Timestamp) {
         let parts = self.passes.iter().chain(&self.check).flat_map(Pass::parts);
         let in_use = parts.map(|part| part.node).chain(self.waiting.keys().copied());
-        for node in in_use.chain(self.confirmations.iter().map(Confirmation::receiver)) {
+        for node in in_use {
             self.open_links.entry(node).and_modify(|last| *last = now);
         }
         self.open_links.retain(|node, last| {
@@ -251,20 +203,21 @@ impl SlotTransfer {
 
     /// Sends one message to each node of a pass, if the window and the rate allow it.
     fn step_pass(&mut self, pass: &mut Pass, now: Timestamp, waker: &Waker) -> NextStep {
-        for part in pass.reap(&self.router, waker) {
-            self.end_part(&part, now);
+        // The next check finds what a periodic one has left.
+        for part in pass.reap(&self.router, waker).iter().filter(|part| !part.is_periodic()) {
+            self.router.cluster().transfers.end(part.node);
+            self.router.cluster().stale.end_sync(part.node, part.outcome, now);
         }
         if pass.is_over() {
             return NextStep::AtOnce;
         }
         let transfers = &self.router.cluster().transfers;
         let at = self.router.shared().elapsed();
-        if !pass.confirms() {
-            let took = at.saturating_sub(pass.began());
-            let receivers = pass.parts().map(|part| part.node);
-            transfers.update_progress(receivers, pass.share_done(&self.router), took);
-        }
-        if !pass.can_send() || transfers.is_paused() && !pass.confirms() {
+
+        let took = at.saturating_sub(pass.began());
+        let receivers = pass.parts().map(|part| part.node);
+        transfers.update_progress(receivers, pass.share_done(&self.router), took);
+        if !pass.can_send() || transfers.is_paused() {
             return NextStep::WhenWoken;
         }
         let wait = self.rate.wait(at);
@@ -275,35 +228,4 @@ impl SlotTransfer {
         self.rate.take(pass.send(&self.router, now, waker), at);
         NextStep::AtOnce
     }
-
-    fn end_part(&mut self, part: &Part, now: Timestamp) {
-        let unconfirmed = &self.router.cluster().unconfirmed;
-        let node = part.node;
-        match (&part.task, part.outcome) {
-            // The next check finds what this one has left.
-            (task, _) if task.is_periodic() => {}
-            (PassTask::Send(_), TransferOutcome::Lost) => {
-                end_sync(&self.router, node, part.outcome, now);
-            }
-            (PassTask::Send(scope), outcome) => {
-                match Confirmation::begin(&self.router, node, scope, outcome) {
-                    Some(confirmation) => self.confirmations.push(confirmation),
-                    None => end_sync(&self.router, node, outcome, now),
-                }
-            }
-            (PassTask::Confirm(versions), TransferOutcome::Done) => {
-                // Also where nothing was dropped: this node may have evicted an item since it sent it.
-                self.router.replica().pass_on(node, versions.slots());
-                unconfirmed.end(node);
-            }
-            (PassTask::Confirm(versions), _) => {
-                unconfirmed.put_back(node, versions, now.after_ms(SYNC_PAUSE_MS));
-            }
-        }
-    }
-}
-
-fn end_sync(router: &Router, to: NodeId, outcome: TransferOutcome, now: Timestamp) {
-    router.cluster().transfers.end(to);
-    router.cluster().stale.end_sync(to, outcome, now);
 }

@@ -12,6 +12,7 @@ use crate::observe::latency::BatchMarks;
 use crate::peers::ClusterPeers;
 use crate::peers::copies::{CopyBatch, SentCopies};
 use crate::rpc::Rpc;
+use crate::settings::write_ack::WriteAck;
 use crate::shared::Shared;
 use crate::shared_view::ViewReader;
 use replica::LocalReplica;
@@ -39,6 +40,8 @@ pub(crate) struct Router {
     copies: RefCell<CopyBatch>,
     /// When the current batch began.
     now: Cell<Timestamp>,
+    /// The sequence of the last reports on epochs then.
+    sequence: Cell<u64>,
     /// When the current batch first checked its lease for a read.
     first_read_at: Cell<Option<Timestamp>>,
     age: Cell<RequestAge>,
@@ -56,6 +59,7 @@ impl Router {
             marks: BatchMarks::new(shared.counters(worker)),
             copies: RefCell::default(),
             now: Cell::new(shared.now()),
+            sequence: Cell::default(),
             first_read_at: Cell::default(),
             age: Cell::default(),
         }
@@ -66,6 +70,7 @@ impl Router {
     #[inline]
     pub(crate) fn begin_batch(router: &Rc<Self>) -> BatchGuard {
         router.now.set(router.shared.now());
+        router.sequence.set(router.shared.cluster.trust.own_sequence());
         router.shared.cluster.active_batches.begin(router.worker);
         router.view.borrow_mut().pin();
         BatchGuard(Rc::clone(router))
@@ -219,16 +224,33 @@ impl Router {
             self.rpc.with_linked_peer(node, |peer| !peer.is_silent(self.now())) == Some(true)
         };
         let replica = self.view(|view| view.replicas_in_zone(hash, self.me()).find(is_responsive));
-        // This node may have a write that it has yet to pass on, and offers that to the primary.
-        let is_primary_stale = |view: &ClusterView| {
-            view.primary(hash).is_some_and(|it| self.cluster().stale.has(it, view.slot(hash)))
-        };
-        replica.filter(|_| !self.view(is_primary_stale) && self.has_read_lease(hash))
+        replica.filter(|_| self.has_read_lease(hash))
     }
 
     /// The copies of what the current batch has written.
     pub(crate) fn copies(&self) -> RefMut<'_, CopyBatch> {
         self.copies.borrow_mut()
+    }
+
+    /// Journals a write of the current batch, if an absent node may have an older value.
+    #[inline]
+    pub(crate) fn journal(&self, hash: KeyHash) {
+        if !self.cluster().journal.slots().is_empty() {
+            self.journal_if_missed(hash);
+        }
+    }
+
+    #[cold]
+    fn journal_if_missed(&self, hash: KeyHash) {
+        let ClusterPeers { journal, write_ack, me, .. } = self.cluster();
+        if !journal.slots().contains(self.shared.store.slot(hash)) {
+            return;
+        }
+        if *write_ack == WriteAck::One || self.view(ClusterView::is_alone) {
+            journal.add(&[hash], None, None);
+        } else {
+            self.copies().add_to_journal(*me, hash);
+        }
     }
 
     /// Adds invalidations to the current batch, for the mirrors of a key that has just changed.
@@ -241,7 +263,7 @@ impl Router {
     /// Sends the copies of the current batch, if it has any.
     pub(crate) fn send_copies(&self) -> Option<SentCopies> {
         let has_copies = !self.copies().is_empty();
-        has_copies.then(|| self.rpc.replicate(&self.copies.take(), self.now()))
+        has_copies.then(|| self.rpc.replicate(&self.copies.take(), self.sequence.get(), self.now()))
     }
 
     /// Counts a request towards the hot keys.

@@ -3,13 +3,11 @@
 use super::Router;
 use crate::observe::watch::Topic;
 use crate::peers::slots::SlotSet;
-use crate::peers::stale_slots::Doubts;
 use ringcached_cluster::ClusterView;
 use ringcached_namespace::Copies;
 use ringcached_protocol::item::{HashedKey, Key, ReplicatedItem, Timestamp};
 use ringcached_ring::{KeyHash, NodeId};
 use ringcached_store::{CopySource, MergeOutcome, StoredItem};
-use ringcached_sync::Locked;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// This node as one of the owners of its keys, by the view of a router.
@@ -52,13 +50,6 @@ impl<'a> LocalReplica<'a> {
         shared
     }
 
-    /// Those of these slots that no owner serves.
-    pub(crate) fn slots_without_executing_owner(self, slots: &SlotSet) -> SlotSet {
-        let mut reader = self.router.view.borrow_mut();
-        let view = reader.view();
-        slots.iter().filter(|&slot| !view.has_executing_owner(slot)).collect()
-    }
-
     /// Whether `node` keeps copies.
     pub(crate) fn is_live(self, node: NodeId) -> bool {
         self.router.view(|view| view.roster().is_available(node))
@@ -69,27 +60,20 @@ impl<'a> LocalReplica<'a> {
         self.router.view(|view| view.roster().accepts_writes_from(node))
     }
 
-    /// The slots that `node` owns by the ring for reads.
+    /// The slots that a node owns by the ring for reads, as far as this one receives their writes.
     pub(crate) fn slots_of(self, node: NodeId) -> Vec<u32> {
-        self.router.view(|view| view.slots_of(node))
-    }
-
-    /// The slots whose writes this node receives.
-    pub(crate) fn own_slots(self) -> SlotSet {
-        self.router.view(|view| view.slots_kept_by(self.router.me()).into_iter().collect())
-    }
-
-    /// The slots that this node owns and shares with none of the given peers.
-    pub(crate) fn own_slots_without(self, is_given: impl Fn(NodeId) -> bool) -> SlotSet {
         self.router.view(|view| {
-            let Some(me) = view.roster().index_of(self.router.me()) else {
-                return SlotSet::default();
-            };
-            let given: Vec<bool> = view.nodes().iter().copied().map(is_given).collect();
-            let slots = (0..).zip(view.read_table().slots()).filter(|(_, owners)| {
-                owners.contains(me) && !owners.iter().any(|index| given[usize::from(index)])
-            });
-            slots.map(|(slot, _)| slot).collect()
+            let kept: SlotSet = view.slots_kept_by(self.router.me()).into_iter().collect();
+            view.slots_of(node).into_iter().filter(|&slot| kept.contains(slot)).collect()
+        })
+    }
+
+    /// The slots whose writes both this node and another one receive.
+    pub(crate) fn slots_kept_with(self, node: NodeId) -> Vec<u32> {
+        self.router.view(|view| {
+            let mut slots = view.slots_kept_by(self.router.me());
+            slots.retain(|&slot| view.receives_slot_writes(slot, node));
+            slots
         })
     }
 
@@ -135,20 +119,6 @@ impl<'a> LocalReplica<'a> {
         !self.executes(node) && self.has_executor()
     }
 
-    /// Whether a node does not execute, and an owner of the slot does.
-    pub(crate) fn catches_up_on(self, node: NodeId, slot: u32) -> bool {
-        !self.executes(node) && self.router.view(|view| view.has_executing_owner(slot))
-    }
-
-    /// What a node may have missed of the writes that this one has had.
-    pub(crate) fn doubts(self, node: NodeId) -> Doubts {
-        let stale = &self.router.cluster().stale;
-        let doubts = stale.doubts(node);
-        let is_witness =
-            self.executes(node) && !self.executes(self.router.me()) && !stale.was_left_behind(node);
-        if is_witness { doubts.of_witness() } else { doubts }
-    }
-
     /// Whether the view lets any node execute.
     pub(crate) fn has_executor(self) -> bool {
         self.router.view(|view| view.roster().has_executor())
@@ -162,32 +132,6 @@ impl<'a> LocalReplica<'a> {
     /// Whether the view sends a node the writes of a key.
     pub(crate) fn receives_writes(self, hash: KeyHash, node: NodeId) -> bool {
         self.router.view(|view| view.receives_writes(hash, node))
-    }
-
-    /// Leaves a hint of a write that the store has just applied, unless it came from the key's primary.
-    #[inline]
-    pub(crate) fn note_write(self, from: NodeId, hash: KeyHash) {
-        let store = &self.router.shared.store;
-        if let Some(hints) = store.hints() {
-            hints.note_write(from, store.slot(hash), hash);
-        }
-    }
-
-    /// Notes that a node has brought news of writes in these slots. If it is returning from an absence, the
-    /// nodes that may have got older values from this one are synced again.
-    #[cold]
-    pub(crate) fn pass_on(self, from: NodeId, slots: impl IntoIterator<Item = u32>) {
-        let cluster = self.router.cluster();
-        if self.executes(from) || !self.executes(cluster.me) {
-            return;
-        }
-        for slot in slots {
-            for node in cluster.sent_slots.locked().receivers(slot) {
-                if node != from && self.router.view(|view| view.receives_slot_writes(slot, node)) {
-                    cluster.stale.mark_missed(node, [slot]);
-                }
-            }
-        }
     }
 
     /// Stores another node's copy of an item, unless the copy is of no use.

@@ -11,7 +11,7 @@ pub(crate) mod timers;
 use crate::peers::ClusterPeers;
 use crate::peers::calls::Call;
 use crate::peers::completion::{CallOutcome, Completion};
-use crate::peers::copies::{Cargo, CopyBatch, CopyCall, SentCopies};
+use crate::peers::copies::{Cargo, CopyBatch, SentCopies};
 use crate::peers::directory::PeerMap;
 use crate::peers::latency::HEDGE_MS;
 use crate::peers::mirror_holders::Holding;
@@ -20,7 +20,7 @@ use crate::peers::readers::HeldCall;
 use crate::shared::Shared;
 use bytes::Bytes;
 use reply_memory::ReplyMemory;
-use ringcached_protocol::item::{Timestamp, Version};
+use ringcached_protocol::item::Timestamp;
 use ringcached_ring::NodeId;
 use ringcached_store::IN_FLIGHT_MS;
 use ringcached_sync::Subscriber;
@@ -90,14 +90,20 @@ impl Rpc {
     ) -> Arc<Completion> {
         let completion = Arc::new(Completion::for_all(1));
         let call = Call { has_requests: true, ..Call::awaited_by(&completion, 0, now) };
+        // After a partition, the node may not have heard yet of what this one's clients have written.
+        if !self.cluster().trust.includes(to) {
+            call.end(CallOutcome::Unsent);
+            return completion;
+        }
         self.send(to, call, |call, link| {
             send(link, &Message::Execute(Execute { call, ..requests }), large_values)
         });
         completion
     }
 
-    /// Sends copies of items to their other owners, and invalidates their mirrors.
-    pub(crate) fn replicate(&self, batch: &CopyBatch, now: Timestamp) -> SentCopies {
+    /// Sends copies of items to their other owners, and invalidates their mirrors. They were read
+    /// after the report on epochs with this `sequence`.
+    pub(crate) fn replicate(&self, batch: &CopyBatch, sequence: u64, now: Timestamp) -> SentCopies {
         let sent = SentCopies::new(batch, now);
         let is_awaited = !sent.completion.is_complete();
         for (number, copies) in (0..).zip(batch.calls()) {
@@ -105,16 +111,23 @@ impl Rpc {
             let call = Call::awaited_by(&sent.completion, number, now);
             match copies.cargo() {
                 Cargo::Items => {
-                    self.send(to, Call { slots: copies.slots(), ..call }, |call, link| {
+                    let call =
+                        Call { keys: copies.keys(), is_optional: copies.is_optional(), ..call };
+                    self.send(to, call, |call, link| {
                         let (items, large_values) = copies.items(now);
                         let floor = self.shared.store.flush_floor(now).0;
-                        let current_until = self.current_until(batch, copies, now).0;
-                        let message =
-                            Message::Replicate(Replicate { call, floor, current_until, items });
-                        if copies.has_unconfirmed() {
-                            // The requests that follow an offer must not overtake it.
-                            send(link, &message, &[])
-                        } else if is_awaited || !large_values.is_empty() {
+                        let current_until = batch
+                            .current_until()
+                            .unwrap_or_else(|| self.shared.store.delivered_until(now))
+                            .0;
+                        let message = Message::Replicate(Replicate {
+                            call,
+                            floor,
+                            current_until,
+                            sequence,
+                            items,
+                        });
+                        if is_awaited || !large_values.is_empty() {
                             send(link, &message, &large_values)
                         } else {
                             // Copies that no client waits for can share a packet with later messages.
@@ -123,6 +136,11 @@ impl Rpc {
                     });
                 }
                 Cargo::Invalidations => self.invalidate(to, copies.holdings(), call),
+                Cargo::Journal => {
+                    let (completion, number) = call.waiter;
+                    let call = HeldCall::new(completion, number, CallOutcome::Accepted);
+                    self.cluster().journal.add(copies.journaled(), None, Some((to, call)));
+                }
                 Cargo::Nothing => {
                     let (completion, number) = call.waiter;
                     let call = HeldCall::new(completion, number, CallOutcome::PeerDown);
@@ -131,14 +149,6 @@ impl Rpc {
             }
         }
         sent
-    }
-
-    /// The version below which no acknowledged write has replaced these copies.
-    fn current_until(&self, batch: &CopyBatch, copies: &CopyCall, now: Timestamp) -> Version {
-        if copies.has_unconfirmed() {
-            return Version::ZERO;
-        }
-        batch.current_until().unwrap_or_else(|| self.shared.store.delivered_until(now))
     }
 
     fn invalidate(&self, to: NodeId, holdings: &[Holding], call: Call) {

@@ -21,6 +21,7 @@ use crate::shared::BUFFERS_BYTES_MIN;
 use crate::shared::Shared;
 use crate::shared_view::SharedView;
 use crate::users::KeyPrefixes;
+use crate::warm::write::WarmContents;
 use crate::warm::{ConsumedFile, LoadedMemory, WarmFile, WarmRestart, WarmStop};
 use bind::BoundListeners;
 use crawler::CrawlerThread;
@@ -273,7 +274,7 @@ impl Running {
         let peers = bind::peers(&config)?;
         let clients = clients_config(&config);
         let server = ServerHandle::new(&clients);
-        let (store, read) = memory(&config, &layout)?;
+        let LoadedMemory { store, outbox, epochs, read, .. } = memory(&config, &layout)?;
         bind::open(&listeners)?;
         let cluster_config = config.cluster.as_ref();
         let settings = Settings {
@@ -303,6 +304,10 @@ impl Running {
             config.log,
         );
         let crawler = CrawlerThread::start(Arc::clone(&shared)).map_err(StartError::Thread)?;
+        shared.set_saved_epochs(epochs);
+        if let Some(saved) = outbox {
+            shared.remotes.restore(saved);
+        }
         let relay = RelayGuard(Arc::new(Relay::new(&shared)));
         relay.0.configure(&config.remotes).map_err(StartError::Thread)?;
         let (mut control, lanes) = match config.cluster.zip(peers) {
@@ -317,8 +322,7 @@ impl Running {
             }
         };
         let sessions = Arc::clone(&shared);
-        let lanes: Vec<_> = lanes.into_iter().map(Some).collect();
-        let lanes = Arc::new(Mutex::new(lanes));
+        let lanes = Arc::new(Mutex::new(lanes.into_iter().map(Some).collect::<Vec<_>>()));
         let start_lock = Arc::clone(&lanes);
         // This lock keeps the workers from starting until the warm file is discarded. Every step
         // that can fail comes before that, so a failed start leaves the file in place.
@@ -464,10 +468,10 @@ impl Running {
     /// If a worker failed.
     pub fn wait(self) -> io::Result<()> {
         self.clients.wait_for_connections();
-        drop(self.relay);
         let warm_stop = WarmStop::of(&self.shared);
         // The node leaves the cluster while the workers' lanes still answer other nodes.
         drop(self.control);
+        drop(self.relay);
         let mut ended = self.clients.wait();
         drop(self.crawler);
         if self.shared.has_panicked.load(Ordering::Relaxed) {
@@ -475,7 +479,14 @@ impl Running {
         }
         // After a worker has failed, its memory is not worth a warm file.
         if let (Some(warm), Ok(())) = (self.warm, &ended) {
-            info!("{}", warm.write(&self.shared.store, warm_stop, &self.server.stopper));
+            let outbox = self.shared.remotes.save(self.shared.cluster_time());
+            let epochs = self.shared.take_saved_epochs();
+            let contents = WarmContents {
+                store: &self.shared.store,
+                outbox: outbox.as_ref(),
+                epochs: epochs.as_ref(),
+            };
+            info!("{}", warm.write(contents, warm_stop, &self.server.stopper));
         }
         ended
     }
@@ -508,26 +519,24 @@ fn clients_config(config: &ServerConfig) -> ClientsConfig {
 }
 
 /// Creates the memory, and fills it from the warm file if there is one.
-fn memory(
-    config: &ServerConfig,
-    layout: &Layout,
-) -> Result<(Store, Option<ConsumedFile>), StartError> {
+fn memory(config: &ServerConfig, layout: &Layout) -> Result<LoadedMemory, StartError> {
     let empty = || {
         let store = Store::new(&store_config(config, layout), now());
         store.set_namespaces(&config.settings.namespaces.clone().into());
         store
     };
-    let Some(file) = config.warm_file.clone() else { return Ok((empty(), None)) };
+    let Some(file) = config.warm_file.clone() else {
+        return Ok(LoadedMemory::without_file(empty()));
+    };
     let path = file.path.clone();
     let loaded = WarmRestart::begin(file, layout, config.cluster.as_ref(), now(), empty);
-    let LoadedMemory { store, read, summary: message, is_refused } =
-        loaded.map_err(|error| StartError::WarmFile(path, error))?;
-    if is_refused {
-        warn!("{message}");
+    let loaded = loaded.map_err(|error| StartError::WarmFile(path, error))?;
+    if loaded.is_refused {
+        warn!("{}", loaded.summary);
     } else {
-        info!("{message}");
+        info!("{}", loaded.summary);
     }
-    Ok((store, read))
+    Ok(loaded)
 }
 
 /// Discards a warm file that was read, so that it is never read again. If that fails, the node

@@ -5,10 +5,10 @@ use crate::authority::Primary;
 use crate::observe::counters::Sums;
 use crate::peer_server::executor::PeerExecutor;
 use crate::test_nodes::{START_MS, node_of};
-use ringcached_protocol::item::{Expiry, Key, Op, Outcome, Response, StoreMode, StoreOp};
+use ringcached_protocol::item::{Key, Outcome, Response};
 use ringcached_ring::NodeId;
 use ringcached_transport::peers::Link;
-use ringcached_wire::{Executed, FRAME_PREFIX_BYTES, Frames, Message, Reply};
+use ringcached_wire::{Executed, FRAME_PREFIX_BYTES, Message, Reply};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -163,27 +163,6 @@ fn a_write_is_not_acknowledged_without_an_owner_that_this_node_lets_serve() {
         scene.forward(|key| format!("delete {key}\r\n"), deleted, &[left_out]);
         assert_eq!(scene.finish(), expected);
     }
-}
-
-#[test]
-fn a_large_write_does_not_overtake_the_copy_that_is_offered_for_its_key() {
-    let mut scene = Scene::new(&[ME, OTHER]);
-    let link = scene.link();
-    let key = scene.key_of(Primary::Other(OTHER));
-    let hashed = scene.session.router.hashed(Key::new(key.as_bytes()).unwrap());
-    let set = Op::Store(StoreOp::new(StoreMode::Set, b"newer here", Expiry::Never));
-    let Shared { store, cluster, .. } = &*scene.shared;
-    store.apply(hashed, scene.shared.now(), &set, |_, _| ());
-    cluster.stale.mark_missed(OTHER, [store.slot(hashed.hash)]);
-    assert_eq!(scene.send(&format!("append {key} 0 0 100000\r\n")).0, Next::Body(100_002));
-    scene.session.body([&vec![7; 100_000][..], b"\r\n"].concat(), &mut Output::default());
-    // These are the frames of the stream that keeps their order.
-    let mut frames = Frames::new(1 << 20);
-    frames.push(&link.take_outgoing());
-    let offer = frames.next_frame().unwrap().map(Message::decode);
-    assert!(matches!(offer, Some(Ok(Message::Replicate(_)))));
-    let write = frames.next_frame().unwrap().map(Message::decode);
-    assert!(matches!(write, Some(Ok(Message::Execute(_)))));
 }
 
 #[test]

@@ -52,7 +52,10 @@ pub(super) fn report(shared: &Shared, now: Timestamp, report: &mut StatsWriter<'
     report.stat("slots_compared", syncs.slots_compared);
     report.stat("slots_differing", syncs.slots_differing);
     report.stat("items_repaired", syncs.items_repaired);
-    report.stat("items_unconfirmed", syncs.items_dropped);
+    let dropped = cluster.purges.dropped();
+    report.stat("items_dropped_overwritten", dropped.overwritten);
+    report.stat("items_dropped_unjournaled", dropped.unjournaled);
+    report.stat("slots_hidden", cluster.purges.hidden_slots());
     let others = || overview.members.iter().filter(|&(node, _)| node != me.node);
     report.stat("members", others().count() + 1);
     node_info(me, report);

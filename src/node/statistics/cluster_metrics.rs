@@ -159,10 +159,18 @@ fn transfers(cluster: &ClusterPeers) {
         "Items that anti-entropy sent to owners that were missing them",
         syncs.items_repaired,
     );
-    count(
-        "ringcached_items_unconfirmed_total",
-        "Items dropped because they may have been overwritten while this node was away",
-        syncs.items_dropped,
+    let dropped = cluster.purges.dropped();
+    let name = "ringcached_items_dropped_total";
+    describe_counter!(
+        name,
+        "Items dropped because they may have been overwritten while this node was away"
+    );
+    counter!(name, "reason" => "overwritten").absolute(dropped.overwritten);
+    counter!(name, "reason" => "unjournaled").absolute(dropped.unjournaled);
+    set(
+        "ringcached_slots_hidden",
+        "Slots whose older items miss until a node that is down returns",
+        cluster.purges.hidden_slots() as f64,
     );
 }
 

@@ -7,15 +7,16 @@
 //! | … | chunks of items |
 //! | … | chunks of what the node has forgotten |
 //! | … | chunks of the floors of flushed prefixes |
-//! | … | chunks of hints, as words of 8 bytes |
+//! | … | chunks of the encoded epochs |
+//! | … | chunks of the outbox for remotes |
 //! | 16 | the end: the head of an empty chunk |
 //!
 //! A chunk consists of the length of its items in bytes (4 bytes), their number (4), a checksum
 //! (8), and the items. An item consists of an [`ItemHead`] with the key, and the value. All numbers
 //! are little-endian. A chunk that claims no items has slots instead: for each, its number (4) and
 //! the highest version that was forgotten in it (8). One that claims [`PREFIX_FLOORS`] items has
-//! floors: for each, its version (8), the length of its prefix (1) and the prefix. The chunks of
-//! namespaces and hints are marked in the same way. A node without a cluster writes only items.
+//! floors: for each, its version (8), the length of its prefix (1) and the prefix. The other
+//! kinds are marked in the same way. A node without a cluster writes only items and its outbox.
 //!
 //! Each checksum is seeded with that of the header and the number of the chunk. So a chunk from
 //! another file, or from another place in the same file, is refused.
@@ -49,7 +50,8 @@ pub(super) const BESIDE_VALUE_BYTES_MAX: usize = ITEM_HEAD_BYTES + KEY_BYTES_MAX
 /// In place of the number of items, these mark the other kinds of chunks.
 pub(super) const PREFIX_FLOORS: u32 = u32::MAX;
 pub(super) const NAMESPACES: u32 = u32::MAX - 1;
-pub(super) const HINTS: u32 = u32::MAX - 2;
+pub(super) const EPOCHS: u32 = u32::MAX - 2;
+pub(super) const OUTBOX: u32 = u32::MAX - 3;
 
 const HAS_CLUSTER: u32 = 1;
 const HAS_NODE: u32 = 2;

@@ -25,15 +25,18 @@ use draft::{Draft, with_path, with_suffix};
 use format::{FileHeader, FileOrigin, ReadError};
 use read::{ReadIn, Requirements};
 use ringcached_cluster::NodeState;
+use ringcached_cluster::epochs::EpochReport;
 use ringcached_net::{Stop, Stopper};
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::{Layout, NodeId};
 use ringcached_store::Store;
+use ringcached_wire::SavedOutbox;
 use ringcached_wire::layout_fingerprint;
 use std::fs::{self, File};
 use std::io::{self, BufReader};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
+use write::WarmContents;
 
 /// The file that keeps a node's memory over a restart.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -50,20 +53,33 @@ pub(crate) struct WarmRestart {
     path: PathBuf,
     origin: FileOrigin,
     draft: Draft,
-    /// When the file that this node started with was written.
-    as_of: Option<Timestamp>,
 }
 
 /// The memory that a node starts with.
 #[derive(Debug)]
 pub(crate) struct LoadedMemory {
     pub(crate) store: Store,
+    pub(crate) outbox: Option<SavedOutbox>,
+    pub(crate) epochs: Option<EpochReport>,
     /// None if no file is to be written at the end.
     pub(crate) read: Option<ConsumedFile>,
     /// The log line about the file.
     pub(crate) summary: String,
     /// Whether the file was refused.
     pub(crate) is_refused: bool,
+}
+
+impl LoadedMemory {
+    pub(crate) fn without_file(store: Store) -> Self {
+        Self {
+            store,
+            outbox: None,
+            epochs: None,
+            read: None,
+            summary: String::new(),
+            is_refused: false,
+        }
+    }
 }
 
 /// A file that must be removed or renamed before the node serves.
@@ -96,8 +112,7 @@ pub(crate) struct WarmStop {
     wall: Timestamp,
     view: ViewReader,
     node: NodeId,
-    /// Whether the node had all data that it owns.
-    has_all: bool,
+    is_joining: bool,
 }
 
 impl WarmStop {
@@ -108,12 +123,13 @@ impl WarmStop {
         let node = shared.cluster.me;
         let mut view = shared.view.reader();
         view.pin();
-        let has_all = shared.joinable_cluster().is_none_or(|cluster| {
-            let overview = cluster.overview();
-            let joins = overview.info.as_ref().is_none_or(|info| info.state == NodeState::Joining);
-            cluster.may_execute(now) && !joins
-        });
-        Self { now, wall: Timestamp::from_unix_ms(clock::wall_ms()), view, node, has_all }
+        let is_joining = shared
+            .cluster
+            .overview()
+            .info
+            .as_ref()
+            .is_some_and(|info| info.state == NodeState::Joining);
+        Self { now, wall: Timestamp::from_unix_ms(clock::wall_ms()), view, node, is_joining }
     }
 
     /// The slots that this node owns, now or after the present ring change. It does not learn of
@@ -144,12 +160,14 @@ impl WarmRestart {
         let started = Instant::now();
         let mut store = empty();
         let shown = path.display();
-        let mut as_of = None;
+        let mut epochs = None;
+        let mut outbox = None;
         let outcome = match open(&path) {
             Ok(None) => Ok(format!("warm file {shown} does not exist: the node starts empty")),
             Ok(Some((content, bytes))) => {
-                read::read(content, bytes, &wanted, &store).map(|read_in| {
-                    as_of = Some(Timestamp::from_unix_ms(read_in.written_ms));
+                read::read(content, bytes, &wanted, &store).map(|mut read_in| {
+                    outbox = read_in.outbox.take();
+                    epochs = read_in.epochs.take();
                     read_summary(&path, &read_in, started.elapsed())
                 })
             }
@@ -170,43 +188,37 @@ impl WarmRestart {
                 (format!("warm file {shown} refused: {why}; {end}"), Some(Disposal::Rename))
             }
         };
-        let read = disposal
-            .map(|disposal| ConsumedFile { warm: Self { path, origin, draft, as_of }, disposal });
-        Ok(LoadedMemory { store, read, summary, is_refused })
+        let read =
+            disposal.map(|disposal| ConsumedFile { warm: Self { path, origin, draft }, disposal });
+        Ok(LoadedMemory { store, outbox, epochs, read, summary, is_refused })
     }
 
     /// Writes the memory, which must not change any more. Returns what to log about it.
     pub(crate) fn write(
         self,
-        store: &Store,
+        contents: WarmContents<'_>,
         mut stop_state: WarmStop,
         stopper: &Stopper,
     ) -> String {
         let shown = self.path.display().to_string();
-        // The data of a node that never finished joining is only as recent as the file that it
-        // started with.
-        let Some(written) = (if stop_state.has_all { Some(stop_state.wall) } else { self.as_of })
-        else {
-            return format!(
-                "warm file {shown} not written: the node was still joining, and may have missed \
-                 deletes"
-            );
-        };
         let started = Instant::now();
+        let store = contents.store;
         let now = stop_state.now;
         let wall = stop_state.wall;
         let flushes_in_ms = |at: Timestamp| at.unix_ms().saturating_sub(now.unix_ms());
         let header = FileHeader {
             origin: self.origin,
-            written,
+            written: wall,
             floor: store.flush_floor(now),
             flush_at: store.scheduled_flush().map(|at| wall.after_ms(flushes_in_ms(at))),
         };
         let is_cut_short = || stopper.requested() == Some(Stop::Now);
         let kept = stop_state.kept_slots();
-        let keeps = |slot| kept.contains(slot);
+        // A node that waits for a place on the ring holds on to what it had.
+        let keeps_all = stop_state.is_joining && kept.is_empty();
+        let keeps = |slot| keeps_all || kept.contains(slot);
         let Self { path, draft, .. } = self;
-        let written = write::write(store, &header, now, wall, keeps, is_cut_short, draft.file());
+        let written = write::write(contents, &header, now, wall, keeps, is_cut_short, draft.file());
         let kept = written.and_then(|written| {
             draft.keep_as(&path)?;
             Ok(written)

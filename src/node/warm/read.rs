@@ -2,14 +2,16 @@
 //! at a time, and never for more than the largest valid chunk.
 
 use super::format::{
-    BESIDE_VALUE_BYTES_MAX, CHUNK_HEAD_BYTES, ChecksumSeeds, ChunkHead, FileHeader, FileOrigin,
-    HEADER_BYTES, HINTS, Item, NAMESPACES, PREFIX_FLOORS, ReadError, forgotten, item,
+    BESIDE_VALUE_BYTES_MAX, CHUNK_HEAD_BYTES, ChecksumSeeds, ChunkHead, EPOCHS, FileHeader,
+    FileOrigin, HEADER_BYTES, Item, NAMESPACES, OUTBOX, PREFIX_FLOORS, ReadError, forgotten, item,
 };
 use crate::flushes;
 use crate::warm::format::WARM_CHUNK_BYTES;
+use ringcached_cluster::epochs::EpochReport;
 use ringcached_namespace::NamespaceList;
 use ringcached_protocol::item::{HashedKey, ReplicatedItem, Timestamp};
 use ringcached_store::{INLINE_VALUE_BYTES_MAX, MergeOutcome, Store};
+use ringcached_wire::SavedOutbox;
 use std::io::Read;
 use std::mem;
 use xxhash_rust::xxh3::Xxh3;
@@ -29,7 +31,7 @@ pub(super) struct Requirements {
 }
 
 /// The outcome of reading a file.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct ReadIn {
     /// Items that were stored. Some may have been evicted again, because the memory was full.
     pub(super) items: u64,
@@ -39,8 +41,8 @@ pub(super) struct ReadIn {
     pub(super) refused: u64,
     /// The size of the file in bytes.
     pub(super) bytes: u64,
-    /// When the file was written, in milliseconds since 1970.
-    pub(super) written_ms: u64,
+    pub(super) outbox: Option<SavedOutbox>,
+    pub(super) epochs: Option<EpochReport>,
 }
 
 /// Reads a file of `bytes` bytes into an empty store.
@@ -61,15 +63,21 @@ pub(super) fn read(
     let remaining = bytes.saturating_sub(HEADER_BYTES as u64);
     let mut reading = Reading::new(from, remaining, &header, wanted, store);
     while reading.chunk()? {}
-    if !reading.hints.is_empty() && !store.restore_hints(&reading.hints) {
-        return Err(ReadError::Damaged);
+    if !reading.epochs.is_empty() {
+        let saved =
+            ringcached_wire::decode_epochs(&reading.epochs).map_err(|_| ReadError::Damaged)?;
+        reading.read_in.epochs = Some(saved);
+    }
+    if !reading.outbox.is_empty() {
+        let saved = SavedOutbox::from_bytes(&reading.outbox).map_err(|_| ReadError::Damaged)?;
+        reading.read_in.outbox = Some(saved);
     }
     // In a cluster a scheduled flush ends with the node.
     if let (Some(at), None) = (header.flush_at, wanted.origin.cluster) {
         let in_ms = at.unix_ms().saturating_sub(header.written.unix_ms());
         store.flush(header.written.min(wanted.now).after_ms(in_ms), wanted.now);
     }
-    Ok(ReadIn { bytes, written_ms: header.written.unix_ms(), ..reading.read_in })
+    Ok(ReadIn { bytes, ..reading.read_in })
 }
 
 impl Requirements {
@@ -102,7 +110,8 @@ pub(super) struct Reading<'a, R> {
     wanted: &'a Requirements,
     store: &'a Store,
     read_in: ReadIn,
-    hints: Vec<u64>,
+    epochs: Vec<u8>,
+    outbox: Vec<u8>,
 }
 
 impl<'a, R: Read> Reading<'a, R> {
@@ -117,7 +126,18 @@ impl<'a, R: Read> Reading<'a, R> {
         let read_in = ReadIn::default();
         let seeds = ChecksumSeeds::of(header);
         let written = header.written;
-        Self { from, remaining, seeds, written, body, wanted, store, read_in, hints: Vec::new() }
+        Self {
+            from,
+            remaining,
+            seeds,
+            written,
+            body,
+            wanted,
+            store,
+            read_in,
+            epochs: Vec::new(),
+            outbox: Vec::new(),
+        }
     }
 
     /// Reads a chunk. Returns false at the end of the file.
@@ -175,11 +195,8 @@ impl<'a, R: Read> Reading<'a, R> {
             PREFIX_FLOORS => {
                 self.store.raise_prefix_floors(&flushes::decode(mem::take(&mut body))?);
             }
-            HINTS => {
-                let (words, rest) = body.as_chunks();
-                self.hints.extend(words.iter().copied().map(u64::from_le_bytes));
-                body = rest;
-            }
+            OUTBOX => self.outbox.extend(mem::take(&mut body)),
+            EPOCHS => self.epochs.extend(mem::take(&mut body)),
             0 => {
                 while !body.is_empty() {
                     let (slot, version) = forgotten(&mut body)?;

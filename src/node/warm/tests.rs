@@ -1,5 +1,6 @@
 use super::format::{CHUNK_HEAD_BYTES, ChunkHead, HEADER_BYTES};
 use super::read::{Reading, read};
+use super::write::WarmContents;
 use super::write::{WrittenFile, write};
 use super::*;
 use crate::shared_view::SharedView;
@@ -14,9 +15,9 @@ use ringcached_protocol::item::{
 use ringcached_ring::{KeyHash, Node, Ring};
 use ringcached_store::{FullWalk, MergeOutcome, StoreConfig};
 use std::collections::BTreeMap;
-use std::env;
 use std::io::Read;
 use std::os::unix::fs::MetadataExt;
+use tempfile::TempDir;
 
 const NOW: Timestamp = Timestamp::from_unix_ms(1_800_000_000_000);
 const SEED: u64 = 11;
@@ -90,13 +91,17 @@ fn header(store: &Store) -> FileHeader {
 fn written(store: &Store) -> Vec<u8> {
     let mut bytes = Vec::new();
     let WrittenFile { bytes: count, .. } =
-        write(store, &header(store), NOW, NOW, |_| true, || false, &mut bytes).unwrap();
+        write(only(store), &header(store), NOW, NOW, |_| true, || false, &mut bytes).unwrap();
     assert_eq!(count, bytes.len() as u64);
     bytes
 }
 
 fn wanted(now: Timestamp) -> Requirements {
     Requirements { origin: ALONE, joins: false, seed: SEED, now }
+}
+
+fn only(store: &Store) -> WarmContents<'_> {
+    WarmContents { store, outbox: None, epochs: None }
 }
 
 fn read_again(bytes: &[u8], now: Timestamp, store: &Store) -> Result<ReadIn, ReadError> {
@@ -116,7 +121,8 @@ fn all_items_are_read_as_they_were_written() {
         expired: 0,
         refused: 0,
         bytes: bytes.len() as u64,
-        written_ms: NOW.unix_ms(),
+        epochs: None,
+        outbox: None,
     };
     assert_eq!(read_in, expected);
     assert_eq!(all(&after, later(1)), all(&before, NOW));
@@ -134,7 +140,7 @@ fn a_node_of_a_cluster_remembers_its_flushed_prefixes() {
     let origin = FileOrigin { cluster: Some(1), node: Some(NodeId(1)) };
     let header = FileHeader { origin, ..header(&before) };
     let mut bytes = Vec::new();
-    write(&before, &header, NOW, NOW, |_| true, || false, &mut bytes).unwrap();
+    write(only(&before), &header, NOW, NOW, |_| true, || false, &mut bytes).unwrap();
     let after = empty();
     let wanted = Requirements { origin, ..wanted(NOW) };
     assert_eq!(read(&bytes[..], bytes.len() as u64, &wanted, &after).unwrap().items, 3);
@@ -198,7 +204,7 @@ fn a_cluster_node_remembers_what_it_has_forgotten() {
     let origin = FileOrigin { cluster: Some(1), node: Some(NodeId(1)) };
     let mut bytes = Vec::new();
     let header = FileHeader { origin, ..header(&before) };
-    write(&before, &header, NOW, NOW, |slot| slot != 8, || false, &mut bytes).unwrap();
+    write(only(&before), &header, NOW, NOW, |slot| slot != 8, || false, &mut bytes).unwrap();
     let after = empty();
     read(&bytes[..], bytes.len() as u64, &Requirements { origin, ..wanted(later(200)) }, &after)
         .unwrap();
@@ -208,22 +214,32 @@ fn a_cluster_node_remembers_what_it_has_forgotten() {
 }
 
 #[test]
-fn a_cluster_node_keeps_its_hints_and_the_namespaces_that_it_followed() {
+fn a_cluster_node_keeps_its_epochs_and_the_namespaces_that_it_followed() {
     let table = |text: &str| text.parse::<NamespaceList>().unwrap().into();
     let before = mixed();
     before.set_namespaces(&table("default,copies=hot"));
-    before.keep_hints_for(&[NodeId(2); 256]);
-    before.hints().unwrap().note_write(NodeId(1), 7, KeyHash(1));
+    let epochs = ringcached_cluster::epochs::EpochReport { sequence: 7, ..Default::default() };
     let origin = FileOrigin { cluster: Some(1), node: Some(NodeId(1)) };
     let mut bytes = Vec::new();
     let header = FileHeader { origin, ..header(&before) };
-    write(&before, &header, NOW, NOW, |_| true, || false, &mut bytes).unwrap();
+    write(
+        WarmContents { epochs: Some(&epochs), ..only(&before) },
+        &header,
+        NOW,
+        NOW,
+        |_| true,
+        || false,
+        &mut bytes,
+    )
+    .unwrap();
     let after = empty();
     after.set_namespaces(&table("outdated,prefix=large,max=4k"));
-    read(&bytes[..], bytes.len() as u64, &Requirements { origin, ..wanted(NOW) }, &after).unwrap();
+    let read_in =
+        read(&bytes[..], bytes.len() as u64, &Requirements { origin, ..wanted(NOW) }, &after)
+            .unwrap();
     assert_eq!(after.namespaces().list(), before.namespaces().list());
     assert!(all(&after, NOW) == all(&before, NOW));
-    assert!(after.hints().unwrap().save() == before.hints().unwrap().save());
+    assert_eq!(read_in.epochs, Some(epochs));
 }
 
 #[test]
@@ -232,7 +248,7 @@ fn files_of_other_nodes_are_refused() {
         let store = empty();
         let mut bytes = Vec::new();
         let header = FileHeader { origin, written, ..header(&store) };
-        write(&store, &header, NOW, written, |_| true, || false, &mut bytes).unwrap();
+        write(only(&store), &header, NOW, written, |_| true, || false, &mut bytes).unwrap();
         bytes
     };
     let mine = FileOrigin { cluster: Some(1), node: Some(NodeId(1)) };
@@ -264,7 +280,7 @@ fn a_clock_that_was_set_back_does_not_shorten_the_expiry() {
     let after = store_of(SEED, 1 << 20);
     let mut bytes = Vec::new();
     let header = FileHeader { written: later(7200), ..header(&before) };
-    write(&before, &header, NOW, later(7200), |_| true, || false, &mut bytes).unwrap();
+    write(only(&before), &header, NOW, later(7200), |_| true, || false, &mut bytes).unwrap();
     assert_eq!(read_again(&bytes, NOW, &after).unwrap().items, 4);
     assert_eq!(all(&after, NOW), all(&before, NOW));
     assert_eq!(all(&after, later(100)).len(), 3, "one item and the tombstone are over");
@@ -351,23 +367,21 @@ fn a_scheduled_flush_survives_a_restart() {
 fn a_stop_without_waiting_writes_no_file() {
     let store = mixed();
     let mut bytes = Vec::new();
-    let outcome = write(&store, &header(&store), NOW, NOW, |_| true, || true, &mut bytes);
+    let outcome = write(only(&store), &header(&store), NOW, NOW, |_| true, || true, &mut bytes);
     assert_eq!(outcome.unwrap_err().to_string(), "the node was told to stop immediately");
     assert!(read_again(&bytes, NOW, &empty()).is_err());
 }
 
 /// A directory that is removed after the test.
-struct Folder(PathBuf);
+struct Folder(TempDir);
 
 impl Folder {
-    fn new(name: &str) -> Self {
-        let path = env::temp_dir().join(format!("ringcached-warm-{name}-{}", std::process::id()));
-        fs::create_dir_all(&path).unwrap();
-        Self(path)
+    fn new() -> Self {
+        Self(TempDir::new().unwrap())
     }
 
     fn file(&self) -> PathBuf {
-        self.0.join("memory")
+        self.0.path().join("memory")
     }
 
     fn names(&self) -> Vec<String> {
@@ -386,13 +400,7 @@ impl Folder {
 
     /// Writes the memory of a node that ends.
     fn end(begun: LoadedMemory, store: &Store, stop_state: WarmStop) -> String {
-        begun.read.unwrap().discard().unwrap().write(store, stop_state, &Stopper::default())
-    }
-}
-
-impl Drop for Folder {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.0);
+        begun.read.unwrap().discard().unwrap().write(only(store), stop_state, &Stopper::default())
     }
 }
 
@@ -401,12 +409,12 @@ fn stop_state(nodes: u64) -> WarmStop {
     let layout = Layout { seed: SEED, copies: 1, slot_bits: 8, ..Layout::default() };
     let nodes: Vec<Node> = (1..=nodes).map(|id| Node::new(NodeId(id))).collect();
     let view = SharedView::new(ClusterView::settled(&Ring::new(&layout, &nodes).unwrap()));
-    WarmStop { now: NOW, wall: NOW, view: view.reader(), node: NodeId(1), has_all: true }
+    WarmStop { now: NOW, wall: NOW, view: view.reader(), node: NodeId(1), is_joining: false }
 }
 
 #[test]
 fn a_file_is_read_once() {
-    let folder = Folder::new("once");
+    let folder = Folder::new();
     let first = folder.begin().unwrap();
     assert!(first.summary.contains("does not exist"), "{}", first.summary);
     assert_eq!(folder.names(), ["memory.new"]);
@@ -428,7 +436,7 @@ fn a_file_is_read_once() {
 /// Nothing has changed since the file was written.
 #[test]
 fn a_node_that_does_not_start_leaves_its_file() {
-    let folder = Folder::new("no-start");
+    let folder = Folder::new();
     let whole = written(&mixed());
     let mut damaged = whole.clone();
     damaged[HEADER_BYTES] ^= 1;
@@ -445,7 +453,7 @@ fn a_node_that_does_not_start_leaves_its_file() {
 
 #[test]
 fn a_refused_file_is_renamed() {
-    let folder = Folder::new("refused");
+    let folder = Folder::new();
     let mut bytes = written(&mixed());
     let end = bytes.len() - CHUNK_HEAD_BYTES - 1;
     bytes[end] ^= 1;
@@ -462,7 +470,7 @@ fn a_refused_file_is_renamed() {
 
 #[test]
 fn a_file_of_another_kind_is_left_as_it_is() {
-    let folder = Folder::new("strange");
+    let folder = Folder::new();
     fs::write(folder.file(), "somebody's notes").unwrap();
     let begun = folder.begin().unwrap();
     assert!(
@@ -479,21 +487,21 @@ fn a_file_of_another_kind_is_left_as_it_is() {
 
 #[test]
 fn two_nodes_never_share_a_file() {
-    let folder = Folder::new("shared");
+    let folder = Folder::new();
     let first = folder.begin().unwrap();
     let why = folder.begin().unwrap_err().to_string();
     assert!(why.contains("another running node uses this file"), "{why}");
     drop(first);
     assert!(folder.begin().is_ok());
-    let nowhere = WarmFile { path: folder.0.join("no/such/folder"), node: None };
+    let nowhere = WarmFile { path: folder.0.path().join("no/such/folder"), node: None };
     let why = WarmRestart::begin(nowhere, &Layout::default(), None, NOW, empty).unwrap_err();
     assert!(why.to_string().contains("cannot open"), "{why}");
 }
 
 #[test]
 fn a_draft_that_is_a_link_is_not_followed() {
-    let folder = Folder::new("link");
-    let other = folder.0.join("other");
+    let folder = Folder::new();
+    let other = folder.0.path().join("other");
     fs::write(&other, "somebody's notes").unwrap();
     std::os::unix::fs::symlink(&other, with_suffix(&folder.file(), "new")).unwrap();
     assert!(folder.begin().is_err());
@@ -502,7 +510,7 @@ fn a_draft_that_is_a_link_is_not_followed() {
 
 #[test]
 fn only_keys_that_the_node_owns_are_written() {
-    let folder = Folder::new("own");
+    let folder = Folder::new();
     let store = empty();
     for number in 0..1000 {
         put(&store, SEED, format!("key-{number}").as_bytes(), &item(number, b"value"));
@@ -516,15 +524,12 @@ fn only_keys_that_the_node_owns_are_written() {
     assert_eq!(all(&store, NOW).keys().filter(|&key| keeps(key)).count(), kept);
 }
 
-/// The file of a joining node would look as recent as that of a complete one, but its data is as
-/// old as the previous file.
 #[test]
-fn a_node_that_still_joins_writes_none() {
-    let folder = Folder::new("joins");
-    let stop_state = WarmStop { has_all: false, ..stop_state(1) };
-    let said = Folder::end(folder.begin().unwrap(), &mixed(), stop_state);
-    assert!(said.contains("not written: the node was still joining"), "{said}");
-    assert!(folder.names().is_empty());
+fn a_node_that_waits_for_its_slots_keeps_all_items() {
+    let folder = Folder::new();
+    let stop_state = WarmStop { is_joining: true, node: NodeId(99), ..stop_state(1) };
+    Folder::end(folder.begin().unwrap(), &mixed(), stop_state);
+    assert_eq!(all(&folder.begin().unwrap().store, NOW).len(), all(&mixed(), NOW).len());
 }
 
 #[test]

@@ -1,15 +1,24 @@
 //! Writes the items in the memory to a warm file.
 
 use super::format::{
-    ChecksumSeeds, ChunkHead, FORGOTTEN_BYTES, FileHeader, HINTS, ItemHead, NAMESPACES,
+    ChecksumSeeds, ChunkHead, EPOCHS, FORGOTTEN_BYTES, FileHeader, ItemHead, NAMESPACES, OUTBOX,
     PREFIX_FLOORS, append_forgotten,
 };
 use crate::warm::format::WARM_CHUNK_BYTES;
+use ringcached_cluster::epochs::EpochReport;
 use ringcached_protocol::item::{Key, Meta, Timestamp, Version};
-use ringcached_store::{FullWalk, Hints, Store, StoredItem};
-use ringcached_wire::PrefixFlush;
+use ringcached_store::{FullWalk, Store, StoredItem};
+use ringcached_wire::{PrefixFlush, SavedOutbox};
 use std::io::{self, Write};
 use std::mem;
+
+/// What goes into a file.
+#[derive(Clone, Copy)]
+pub(crate) struct WarmContents<'a> {
+    pub(crate) store: &'a Store,
+    pub(crate) outbox: Option<&'a SavedOutbox>,
+    pub(crate) epochs: Option<&'a EpochReport>,
+}
 
 /// The outcome of writing a file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -25,7 +34,7 @@ pub(super) struct WrittenFile {
 /// The current time is given by the node's clock and by the wall clock, because the next process
 /// reads the file by the wall clock. Writing stops early once `is_cut_short` returns true.
 pub(super) fn write(
-    store: &Store,
+    WarmContents { store, outbox, epochs }: WarmContents<'_>,
     header: &FileHeader,
     now: Timestamp,
     by_wall: Timestamp,
@@ -73,7 +82,14 @@ pub(super) fn write(
     }
     if header.origin.cluster.is_some() {
         writing.prefix_floors(store)?;
-        writing.hints(store)?;
+    }
+    for bytes in
+        epochs.map(ringcached_wire::encode_epochs).unwrap_or_default().chunks(WARM_CHUNK_BYTES)
+    {
+        writing.chunk_of(EPOCHS, &[bytes])?;
+    }
+    for bytes in outbox.map(SavedOutbox::to_bytes).unwrap_or_default().chunks(WARM_CHUNK_BYTES) {
+        writing.chunk_of(OUTBOX, &[bytes])?;
     }
     writing.chunk_of(0, &[])?;
     Ok(writing.written)
@@ -125,14 +141,6 @@ impl<W: Write, C: Fn() -> bool> Writing<W, C> {
             chunks.push(chunk);
         });
         chunks.iter().try_for_each(|chunk| self.chunk_of(PREFIX_FLOORS, &[chunk]))
-    }
-
-    fn hints(&mut self, store: &Store) -> io::Result<()> {
-        let words = store.hints().map(Hints::save).unwrap_or_default();
-        words.chunks(WARM_CHUNK_BYTES / size_of::<u64>()).try_for_each(|words| {
-            let bytes: Vec<u8> = words.iter().flat_map(|word| word.to_le_bytes()).collect();
-            self.chunk_of(HINTS, &[&bytes])
-        })
     }
 
     /// Writes the items of the next chunk, if there are any.

@@ -39,6 +39,8 @@ impl ClusterReport {
         let mut problems = self.diagnose_members();
         problems.extend(self.refusals_to_serve());
         problems.extend(self.ring.iter().flat_map(|ring| self.ring_problems(ring)));
+        problems.extend(self.hidden_items());
+        problems.extend(self.dropped_items());
         problems.extend(self.namespace_problems());
         problems.extend(self.traffic_problems());
         problems.extend(self.remote_problems());
@@ -202,6 +204,36 @@ impl ClusterReport {
             let message = format!("{} logged an error {ago} ago: {}", event.node, event.message);
             Problem::notice(message).about(&[&event.node])
         })
+    }
+
+    fn hidden_items(&self) -> Option<Problem> {
+        // A node that restarts hides its items too, for a moment.
+        let hides = |member: &&MemberReport| {
+            member.state == MemberState::Serving
+                && member.report.as_ref().is_some_and(|report| report.hidden_slots > 0)
+        };
+        let names: Vec<&str> =
+            self.members.iter().filter(hides).map(MemberReport::display_name).collect();
+        let message = format!(
+            "older items on {} miss, because a node that is down may have overwritten them: bring \
+             it back within 10 minutes to keep them",
+            listed(&names)
+        );
+        (!names.is_empty()).then(|| Problem::warning(message).about(&names))
+    }
+
+    fn dropped_items(&self) -> impl Iterator<Item = Problem> {
+        let drops =
+            self.reports().filter_map(|(name, report)| Some((name, report.last_drop.as_ref()?)));
+        drops
+            .filter(|(_, drop)| drop.ago_s * 1000.0 <= ERROR_SHOWN_MS as f64)
+            .take(ERRORS_SHOWN)
+            .map(|(name, drop)| {
+                let ago = span(drop.ago_s);
+                let message =
+                    format!("{ago} ago, {name} dropped {}: expect some misses", drop.items);
+                Problem::notice(message).about(&[name])
+            })
     }
 
     fn paused_transfers(&self) -> Option<Problem> {

@@ -305,6 +305,19 @@ fn trouble_with_the_traffic_leaves_the_cluster_healthy() {
 }
 
 #[test]
+fn dropped_and_hidden_items_are_named() {
+    let dropped = |ago_s| {
+        move |cluster: &mut ClusterReport| {
+            report(cluster, 1).last_drop =
+                Some(crate::DropReport { ago_s, items: "7 items".to_owned() });
+        }
+    };
+    expect(Healthy, &["2 s ago, b dropped 7 items"], dropped(2.0));
+    expect(Healthy, &[], dropped(601.0));
+    expect(Degraded, &["older items on b miss"], |cluster| report(cluster, 1).hidden_slots = 1);
+}
+
+#[test]
 fn the_latest_flush_is_named_for_ten_minutes() {
     let flushes = |ago_s: [f64; 2]| {
         move |it: &mut ClusterReport| {

@@ -28,6 +28,19 @@ fn items_expire_on_time() {
 }
 
 #[test]
+fn a_first_expiry_keeps_the_token_that_the_client_chose() {
+    let cache = TestCache::new(8 << 20);
+    let Op::Store(mut write) = expiring(b"value", Expiry::Never) else { unreachable!() };
+    write.cas = Some(7);
+    cache.apply(b"k", &Op::Store(write));
+    cache.apply(b"k", &Op::Touch(Expiry::after(5, NOW)));
+    assert_eq!(
+        cache.store.find(KeyHash::new(super::SEED, b"k"), NOW, |_, item| item.meta().cas),
+        Some(7)
+    );
+}
+
+#[test]
 fn touch_changes_the_expiry() {
     let mut cache = TestCache::new(8 << 20);
     cache.set(b"k", b"value");
@@ -66,6 +79,17 @@ fn the_crawler_removes_expired_items_and_frees_memory() {
     cache.crawl_all();
     let memory = cache.store.stats().memory;
     assert!(memory < before.memory / 2, "{memory} of {}", before.memory);
+}
+
+#[test]
+fn the_crawler_removes_an_item_whose_ttl_was_shortened_by_an_overwrite() {
+    let mut cache = TestCache::new(8 << 20);
+    cache.apply(b"k", &expiring(b"old", Expiry::after(1000, NOW)));
+    cache.crawl_all();
+    cache.apply(b"k", &expiring(b"new", Expiry::after(10, NOW)));
+    cache.now = later(11);
+    cache.crawl_all();
+    assert_eq!(cache.store.stats().items, 0);
 }
 
 #[test]

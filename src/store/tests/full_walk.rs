@@ -49,6 +49,7 @@ fn walk_during_churn(number: u64, items_per_step: usize) -> (usize, usize) {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn a_full_walk_finds_items_moved_by_compaction() {
     for seed in 0..4 {
         let (missed, twice) = walk_during_churn(seed, 40);

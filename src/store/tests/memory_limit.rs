@@ -25,6 +25,7 @@ fn key(number: u64) -> [u8; 16] {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn changing_sizes_stay_within_the_limit() {
     let cache = TestCache::new(MEMORY);
     let mut random = Random::new(3);
@@ -121,6 +122,7 @@ fn overwrites_cause_no_evictions() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn a_small_working_set_uses_little_memory() {
     let cache = TestCache::new(64 << 20);
     for round in 0..2000 {
@@ -333,6 +335,7 @@ fn a_small_working_set_with_changing_sizes_uses_little_memory() {
 
 /// Models a client that takes locks with `add` and releases them with `delete`, a million times.
 #[test]
+#[ignore = "full suite"]
 fn tombstones_evict_no_items() {
     for evicts in [true, false] {
         let cache = TestCache::with(&StoreConfig { evicts, ..config(MEMORY) });
@@ -404,6 +407,7 @@ fn reads_are_recorded_once_a_second_and_only_when_memory_fills() {
 /// A large value may need so much room that the segment with the old item is freed, and its number
 /// goes to a shorter segment.
 #[test]
+#[ignore = "full suite"]
 fn an_overwrite_may_evict_the_item_it_replaces() {
     let cache = TestCache::new(8 << 20);
     let mut random = Random::new(1);

@@ -14,9 +14,9 @@ mod replication;
 mod stress;
 mod threads;
 
-use crate::{PurgeAction, Store, StoreConfig, WalkPosition};
+use crate::{Store, StoreConfig, WalkPosition};
 use ringcached_protocol::item::{
-    Count, CountKind, Delete, Expiry, HashedKey, Key, Op, Outcome, StoreMode, Timestamp, Version,
+    Count, CountKind, Delete, Expiry, HashedKey, Key, Op, Outcome, StoreMode, Timestamp,
 };
 
 /// The time in tests that need no particular one.
@@ -146,6 +146,6 @@ pub(crate) fn is_value_of(key: u64, value: &[u8]) -> bool {
     value_of(key, u64::from_le_bytes(*salt), value.len()) == value
 }
 
-fn keep_slots(is_kept: impl Fn(u32) -> bool) -> impl Fn(u32, Version) -> PurgeAction {
-    move |slot, _| if is_kept(slot) { PurgeAction::Keep } else { PurgeAction::Remove }
+fn retire_all_but(store: &Store, is_kept: impl Fn(u32) -> bool) {
+    store.retire((0..store.slots()).filter(|&slot| !is_kept(slot)), store.present_fence());
 }

@@ -108,6 +108,7 @@ fn lock() -> Op<'static> {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn a_namespace_within_its_minimum_loses_nothing_to_bulk_writers() {
     for len in [100, 4200, 60_000, 1_000_000] {
         let tenants = Tenants::new("kept,prefix=k:,min=69% bulk,prefix=b:");
@@ -133,6 +134,7 @@ fn a_namespace_within_its_minimum_loses_nothing_to_bulk_writers() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn many_small_minimums_hold_items_that_fit_badly_into_pages() {
     let definitions: Vec<_> = (0..64).map(|it| format!("n{it},prefix={it}:,min=352k")).collect();
     for len in [1400, 2100, 4100, 8200, 16_400] {
@@ -430,6 +432,7 @@ fn a_missing_hot_replica_is_wanted_at_its_second_report() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn many_namespaces_hit_about_as_often_as_none() {
     let definitions: Vec<_> = (0..50).map(|it| format!("n{it},prefix={it}:")).collect();
     let [plain, split] = [String::new(), definitions.join(" ")].map(|definitions| {

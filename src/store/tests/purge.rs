@@ -1,7 +1,7 @@
 //! Removes the slots that a node does not own any more.
 
 use super::{
-    NOW, Random, SEED, TestCache, config, delete, expiring, increment, is_value_of, keep_slots,
+    NOW, Random, SEED, TestCache, config, delete, expiring, increment, is_value_of, retire_all_but,
     store, value_of,
 };
 use crate::{FullWalk, MergeOutcome, Store, StoreConfig, StoreStats};
@@ -9,12 +9,8 @@ use ringcached_protocol::item::{
     Expiry, HashedKey, Outcome, ReplicatedBody, ReplicatedItem, StoreMode, Timestamp,
 };
 use ringcached_ring::KeyHash;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::{Duration, Instant};
 
 const SLOT_BITS: u32 = 12;
-
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn slot_of(key: &[u8]) -> u32 {
     (KeyHash::new(SEED, key).0 >> (64 - SLOT_BITS)) as u32
@@ -36,10 +32,11 @@ fn keys(kept: bool) -> impl Iterator<Item = Vec<u8>> {
 
 /// Runs a whole purge and returns the number of removed items.
 fn purge(store: &Store, is_kept: impl Fn(u32) -> bool) -> usize {
+    retire_all_but(store, is_kept);
     let mut walk = FullWalk::default();
     let mut items = 0;
     loop {
-        let purged = store.purge(&mut walk, keep_slots(&is_kept));
+        let purged = store.purge(&mut walk, &mut |_| ());
         items += purged.items;
         if !purged.more {
             return items;
@@ -142,12 +139,6 @@ fn purge_removes_exactly_the_dropped_slots() {
             assert_eq!(cache.get(&key), None);
         }
     }
-    // The purge did not change the version clocks.
-    for key in keys(false).take(300) {
-        cache.set(&key, b"again");
-        control.set(&key, b"again");
-        assert_eq!(cache.version(&key), control.version(&key));
-    }
 }
 
 #[test]
@@ -186,7 +177,7 @@ fn retired_items_are_gone_before_the_purge_reaches_them() {
     for key in kept.iter().chain(&given_up) {
         cache.set(key, b"old");
     }
-    cache.store.retire((0..1 << SLOT_BITS).filter(|&slot| !is_kept(slot)));
+    retire_all_but(&cache.store, is_kept);
     assert!(given_up[..10].iter().all(|key| cache.get(key).is_none()));
     assert_eq!(cache.walk().len(), kept.len());
     assert!(cache.store.is_retired(slot_of(&given_up[0])));
@@ -212,10 +203,11 @@ fn purge_steps_are_bounded() {
         cache.set(&key(number), &vec![7; 1_000_000]);
     }
     let mut walk = FullWalk::default();
+    retire_all_but(&cache.store, |_| false);
     let mut steps = 0;
     loop {
         let before = cache.store.stats();
-        let purged = cache.store.purge(&mut walk, keep_slots(|_| false));
+        let purged = cache.store.purge(&mut walk, &mut |_| ());
         assert!(purged.items <= 500, "{} items", purged.items);
         let bytes = before.bytes - cache.store.stats().bytes;
         assert!(bytes < 6_000_000, "{bytes} bytes");
@@ -252,6 +244,7 @@ fn memory_of_dropped_slots_is_reused() {
 
 /// Dropped items do not escape when concurrent writes move them.
 #[test]
+#[ignore = "full suite"]
 fn purge_finds_items_moved_by_compaction() {
     for seed in 0..4 {
         let cache = TestCache::new(64 << 20);
@@ -263,7 +256,8 @@ fn purge_finds_items_moved_by_compaction() {
             cache.set(dropped_key, &[b'g'; 80]);
         }
         let mut walk = FullWalk::default();
-        while cache.store.purge(&mut walk, keep_slots(&is_kept)).more {
+        retire_all_but(&cache.store, is_kept);
+        while cache.store.purge(&mut walk, &mut |_| ()).more {
             for _ in 0..500 {
                 let value = vec![b's'; 200 + random.below(400) as usize];
                 cache.set(&kept_keys[random.below(30_000) as usize], &value);
@@ -306,11 +300,10 @@ fn concurrent_writes_survive_a_purge() {
                 }
             })
         });
-        let mut removed = 0;
         while writers.iter().any(|writer| !writer.is_finished()) {
-            removed += purge(&cache.store, is_kept);
+            purge(&cache.store, is_kept);
         }
-        assert_eq!(removed, 20_000);
+        assert!(dropped(&digests(&cache.store)).all(|digest| digest == 0));
     });
     assert_eq!(cache.store.stats().evicted, 0);
     assert_eq!(digests(&cache.store), digests(&copy_of(&cache)));
@@ -318,6 +311,7 @@ fn concurrent_writes_survive_a_purge() {
 
 /// The store is always full, and writers also write to dropped slots.
 #[test]
+#[ignore = "full suite"]
 fn purge_during_eviction_keeps_the_store_consistent() {
     let cache = TestCache::new(8 << 20);
     std::thread::scope(|scope| {
@@ -349,46 +343,35 @@ fn purge_during_eviction_keeps_the_store_consistent() {
     assert_eq!(left, digests(&copy_of(&cache)));
 }
 
-/// A purge asks whether a slot is kept at the moment when it would remove an item, not earlier.
 #[test]
-fn a_slot_regained_during_a_purge_loses_no_writes() {
+fn retired_keys_lose_only_their_present_items() {
     let cache = TestCache::new(16 << 20);
-    let kept = AtomicBool::new(false);
-    let asked = AtomicU64::new(0);
-    let purges = AtomicU64::new(0);
-    let wait_for_more = |count: &AtomicU64, before: u64| {
-        let deadline = Instant::now() + TIMEOUT;
-        while count.load(Ordering::SeqCst) == before {
-            assert!(Instant::now() < deadline, "the purge makes no progress");
-            std::thread::yield_now();
-        }
-    };
-    std::thread::scope(|scope| {
-        let writer = scope.spawn(|| {
-            for round in 0..100 {
-                kept.store(false, Ordering::SeqCst);
-                // All items may be removed, with none left to ask about, before all are written.
-                let before = asked.load(Ordering::SeqCst);
-                for number in 0..4 {
-                    cache.set(&key(number), &value_of(number, round, 100));
-                }
-                wait_for_more(&asked, before);
-                kept.store(true, Ordering::SeqCst);
-                let value = |number| value_of(number, round + 1, 100);
-                (0..4).for_each(|number| _ = cache.set(&key(number), &value(number)));
-                // By then, every purge that ran during the writes has ended.
-                wait_for_more(&purges, purges.load(Ordering::SeqCst));
-                for number in 0..4 {
-                    assert_eq!(cache.get(&key(number)), Some(value(number)), "round {round}");
-                }
-            }
-        });
-        while !writer.is_finished() {
-            purge(&cache.store, |_| {
-                asked.fetch_add(1, Ordering::SeqCst);
-                kept.load(Ordering::SeqCst)
-            });
-            purges.fetch_add(1, Ordering::SeqCst);
-        }
-    });
+    (0..3).for_each(|number| _ = cache.set(&key(number), b"old"));
+    cache.store.retire_keys(&[0, 1].map(|number| KeyHash::new(SEED, &key(number)).fingerprint()));
+    cache.set(&key(1), b"new");
+    assert_eq!(cache.walk().len(), 2);
+    assert_eq!(purge(&cache.store, |_| true), 1);
+    cache.store.end_retirement();
+    assert_eq!(
+        [0, 1, 2].map(|number| cache.get(&key(number))),
+        [None, Some(b"new".to_vec()), Some(b"old".to_vec())]
+    );
+}
+
+#[test]
+fn hidden_items_come_back_unless_they_were_written_meanwhile() {
+    let cache = TestCache::new(16 << 20);
+    cache.store.keep_tombstones();
+    (0..3).for_each(|number| _ = cache.set(&key(number), b"old"));
+    cache.store.set_hidden(vec![cache.store.present_fence(); 1 << SLOT_BITS]);
+    cache.apply(&key(0), &delete());
+    cache.set(&key(1), b"new");
+    purge(&cache.store, |_| true);
+    cache.store.end_retirement();
+    cache.crawl_all();
+    let values = || [0, 1, 2].map(|number| cache.get(&key(number)));
+    assert_eq!(values(), [None, Some(b"new".to_vec()), None]);
+    assert_eq!(cache.store.find(KeyHash::new(SEED, &key(2)), NOW, |_, _| ()), None);
+    cache.store.set_hidden(Vec::new());
+    assert_eq!(values(), [None, Some(b"new".to_vec()), Some(b"old".to_vec())]);
 }

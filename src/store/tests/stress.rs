@@ -49,7 +49,8 @@ fn random_operation(cache: &TestCache, random: &mut Random, now: Timestamp) {
         0..5 => drop(cache.store.crawl(now, 1000)),
         5..7 => {
             let mut walk = FullWalk::default();
-            while cache.store.purge(&mut walk, super::keep_slots(|slot| slot % 8 > 0)).more {}
+            super::retire_all_but(&cache.store, |slot| slot % 8 > 0);
+            while cache.store.purge(&mut walk, &mut |_| ()).more {}
         }
         7..10 => {
             let mut walk = FullWalk::default();

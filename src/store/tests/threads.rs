@@ -12,6 +12,7 @@ fn key(number: u64) -> Vec<u8> {
 /// Readers never see half a value or another key's value, while writers overwrite, evict and copy
 /// items.
 #[test]
+#[ignore = "full suite"]
 fn readers_never_see_torn_values() {
     let cache = TestCache::new(12 << 20);
     let stop = AtomicBool::new(false);

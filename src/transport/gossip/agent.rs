@@ -3,7 +3,7 @@
 use super::admission::Admission;
 use super::config::GossipConfig;
 use super::detector::{FailureDetector, GossipNews, StateChange};
-use super::dispute::{OwnClaim, PeerClaim};
+use super::dispute::OwnClaim;
 use super::duplicate_id::{IdGuard, IdInUse, must_stop};
 use super::effects::{Effects, Task};
 use super::exchange::InfoExchange;
@@ -146,10 +146,7 @@ impl Agent {
     /// where it has declared them down. A live node can refute that.
     pub fn set_claim(&mut self, claim: PartitionClaim, now: Duration) {
         self.effects.now = now;
-        // A minority takes a while to notice that all the others are gone.
-        let recently_live =
-            self.detector.reported().recently_live(now, self.config.detection_time());
-        self.claim.set(claim, recently_live);
+        self.claim.set(claim);
         self.detector.set_claim(claim);
     }
 
@@ -277,16 +274,10 @@ impl Agent {
                 self.infos.answer_request(me, from, &nodes, &mut self.effects);
             }
             GossipMessage::InfoUpdate { infos, .. } => self.infos.store_infos(&infos),
-            GossipMessage::Dispute {
-                from,
-                of,
-                founded: (generation, by),
-                has_majority,
-                had_majority,
-            } => {
+            GossipMessage::Dispute { from, of, founded: (generation, by), has_majority } => {
                 let founded = ClusterId { generation, founder: NodeId(by) };
                 let claim = PartitionClaim { cluster: founded, has_majority };
-                self.answer_dispute(from, &of, PeerClaim { claim, had_majority });
+                self.answer_dispute(from, &of, claim);
             }
             GossipMessage::IdInUse { by, of } if of == me && takes_part => {
                 let state = self.infos.own_state();
@@ -362,10 +353,9 @@ impl Agent {
 
     /// Handles the message of a node that has declared this one down: the node with the lesser
     /// claim rejoins.
-    fn answer_dispute(&mut self, by: Identity, of: &Identity, theirs: PeerClaim) {
+    fn answer_dispute(&mut self, by: Identity, of: &Identity, theirs: PartitionClaim) {
         // In a tie, the other node rejoins at once, and the news of that may overtake its answer.
-        let is_outdated =
-            self.detector.reported().is_outdated(&by) && !self.claim.is_tie(&by, theirs);
+        let is_outdated = self.detector.reported().is_outdated(&by) && !self.claim.is_tie(theirs);
         if *of != self.detector.me() || is_outdated || !self.participation.is_running() {
             return;
         }
@@ -486,7 +476,7 @@ impl Agent {
         let Some(cause) = self.participation.rejoin(now) else { return };
         let greatest = self.generation().max(self.infos.other_generation_with_my_id());
         let generation = greatest.saturating_add(1);
-        self.claim.note_rejoin();
+
         self.detector.renew(generation, &mut self.effects);
         self.events.push_back(MemberEvent::Renewed { generation, cause });
         for (identity, _) in self.detector.reported().down(now) {

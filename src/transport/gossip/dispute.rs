@@ -8,24 +8,16 @@
 //! Usually it stalled, and then it rejoins. It disputes only if it did not stall
 //! and has the greater claim. So a node that merely lost its own connections cannot remove others.
 //!
-//! If neither node has a majority, one that has had a majority without the other wins. Failing that,
-//! both rejoin.
+//! If neither node has a majority, both rejoin. A dispute only picks the ring: which items stay is up to
+//! the epochs.
 
 use super::reported::ReportedMembers;
 use ringcached_cluster::{ClusterId, NodeInfo, PartitionClaim};
-use ringcached_ring::NodeId;
+
 use ringcached_wire::gossip::{GossipMessage, Identity};
 use std::cmp::Ordering;
-use std::collections::BTreeSet;
-use std::time::Duration;
 
-/// How strong a node is in a dispute with one particular peer.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct PeerClaim {
-    pub(super) claim: PartitionClaim,
-    /// Whether the node has lost a majority that had carried on without that peer.
-    pub(super) had_majority: bool,
-}
+use std::time::Duration;
 
 /// This node's side in disputes.
 #[derive(Debug)]
@@ -36,37 +28,15 @@ pub(super) struct OwnClaim {
     uncertain_until: Duration,
     /// Whether this process may have taken writes.
     has_served: bool,
-    /// If this node has lost its majority, the peers that may have belonged to it.
-    lost_majority: Option<BTreeSet<NodeId>>,
 }
 
 impl OwnClaim {
     pub(super) fn new() -> Self {
-        Self {
-            claim: PartitionClaim::NEWCOMER,
-            uncertain_until: Duration::ZERO,
-            has_served: false,
-            lost_majority: None,
-        }
+        Self { claim: PartitionClaim::NEWCOMER, uncertain_until: Duration::ZERO, has_served: false }
     }
 
-    pub(super) fn set(&mut self, claim: PartitionClaim, recently_live: BTreeSet<NodeId>) {
-        if claim.has_majority || claim.cluster != self.claim.cluster {
-            self.lost_majority = None;
-        } else if self.claim.has_majority {
-            self.lost_majority = Some(recently_live);
-        }
+    pub(super) fn set(&mut self, claim: PartitionClaim) {
         self.claim = claim;
-    }
-
-    /// Notes that others have carried on without this node, so that its past counts for nothing.
-    pub(super) fn note_rejoin(&mut self) {
-        self.lost_majority = None;
-    }
-
-    fn against(&self, peer: &Identity) -> PeerClaim {
-        let had_majority = self.lost_majority.as_ref().is_some_and(|it| !it.contains(&peer.node()));
-        PeerClaim { claim: self.claim, had_majority }
     }
 
     pub(super) fn note_own_info(&mut self, info: &NodeInfo) {
@@ -82,10 +52,10 @@ impl OwnClaim {
         self.claim.has_majority
     }
 
-    /// Whether neither node has a majority of their cluster, and their past decides nothing either.
+    /// Whether neither node has a majority of their cluster.
     /// A node that has never served simply gives way, because the other one has missed no writes of it.
-    pub(super) fn is_tie(&self, peer: &Identity, theirs: PeerClaim) -> bool {
-        self.has_served && self.against(peer) == theirs && !self.has_majority()
+    pub(super) fn is_tie(&self, theirs: PartitionClaim) -> bool {
+        self.has_served && self.claim == theirs && !self.has_majority()
     }
 
     /// The cluster whose ring this node follows, if any.
@@ -96,15 +66,9 @@ impl OwnClaim {
 
     /// The message that tells a node that this one has declared it down, and with which claim.
     pub(super) fn notice(&self, from: Identity, of: Identity) -> GossipMessage<'static> {
-        let PeerClaim { claim, had_majority } = self.against(&of);
-        let PartitionClaim { cluster: ClusterId { generation, founder }, has_majority } = claim;
-        GossipMessage::Dispute {
-            from,
-            of,
-            founded: (generation, founder.0),
-            has_majority,
-            had_majority,
-        }
+        let PartitionClaim { cluster: ClusterId { generation, founder }, has_majority } =
+            self.claim;
+        GossipMessage::Dispute { from, of, founded: (generation, founder.0), has_majority }
     }
 
     /// Compares this claim with that of a node that has declared this one down. The lesser side has
@@ -112,15 +76,15 @@ impl OwnClaim {
     pub(super) fn compare(
         &self,
         by: &Identity,
-        theirs: PeerClaim,
+        theirs: PartitionClaim,
         reported: &ReportedMembers,
         now: Duration,
     ) -> Ordering {
         let has_not_stalled = now >= self.uncertain_until;
-        match self.against(by).cmp(&theirs) {
+        match self.claim.cmp(&theirs) {
             order if reported.is_down(by) => order,
             Ordering::Greater if has_not_stalled => Ordering::Greater,
-            Ordering::Equal if has_not_stalled && self.is_tie(by, theirs) => Ordering::Equal,
+            Ordering::Equal if has_not_stalled && self.is_tie(theirs) => Ordering::Equal,
             _ => Ordering::Less,
         }
     }
@@ -132,6 +96,7 @@ mod tests {
     use super::super::{Agent, GossipConfig};
     use super::*;
     use ringcached_cluster::MemberEvent;
+    use ringcached_ring::NodeId;
     use std::collections::BTreeMap;
 
     const FOUNDED: ClusterId = ClusterId { generation: 1, founder: NodeId(1) };
@@ -214,34 +179,15 @@ mod tests {
     fn without_a_majority_a_node_makes_its_accuser_rejoin_only_if_it_may_have_taken_writes() {
         let accuser = Identity::new(NodeId(2), 1, address(2));
         let order = |claim: &OwnClaim| {
-            let theirs = PeerClaim { claim: MINORITY, had_majority: false };
-            claim.compare(&accuser, theirs, &ReportedMembers::default(), Duration::ZERO)
+            claim.compare(&accuser, MINORITY, &ReportedMembers::default(), Duration::ZERO)
         };
         let mut claim = OwnClaim::new();
-        claim.set(MINORITY, BTreeSet::new());
+        claim.set(MINORITY);
         assert_eq!(order(&claim), Ordering::Less, "it has never served");
         claim.note_own_info(&NodeInfo { serves_since: 1, ..info(1) });
         assert_eq!(order(&claim), Ordering::Equal);
         claim.doubt_until(Duration::from_secs(1));
         assert_eq!(order(&claim), Ordering::Less, "it has stalled");
-    }
-
-    #[test]
-    fn a_lost_majority_beats_only_a_minority_that_it_had_done_without() {
-        let order = |own: &OwnClaim, node, claim| {
-            let accuser = Identity::new(NodeId(node), 1, address(node));
-            let theirs = PeerClaim { claim, had_majority: false };
-            own.compare(&accuser, theirs, &ReportedMembers::default(), Duration::ZERO)
-        };
-        let mut own = OwnClaim::new();
-        own.note_own_info(&NodeInfo { serves_since: 1, ..info(1) });
-        own.set(MAJORITY, [NodeId(2), NodeId(3)].into());
-        own.set(MINORITY, [NodeId(2)].into());
-        assert_eq!(order(&own, 3, MINORITY), Ordering::Greater);
-        assert_eq!(order(&own, 3, MAJORITY), Ordering::Less);
-        assert_eq!(order(&own, 2, MINORITY), Ordering::Equal, "they lost it together");
-        own.note_rejoin();
-        assert_eq!(order(&own, 3, MINORITY), Ordering::Equal);
     }
 
     #[test]

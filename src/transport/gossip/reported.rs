@@ -80,12 +80,6 @@ impl ReportedMembers {
         self.down.iter().filter(recent).map(|(_, &(identity, _))| identity).collect()
     }
 
-    /// Members that were live at any time within the last `period`.
-    pub(super) fn recently_live(&self, now: Duration, period: Duration) -> BTreeSet<NodeId> {
-        let live = self.last.keys().copied().filter(|node| !self.down.contains_key(node));
-        live.chain(self.recent_deaths(now, period).iter().map(Identity::node)).collect()
-    }
-
     pub(super) fn forget(&mut self, node: NodeId) {
         self.lost.remove(&node);
         self.last.remove(&node);

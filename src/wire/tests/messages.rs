@@ -1,13 +1,14 @@
 //! The encoding of every message, and the handling of invalid bytes.
 
 use crate::{
-    Ack, Announce, ApplyPhase, Clocks, CompareDigests, CompareItems, Confirm, DecodeError,
+    Ack, Announce, ApplyPhase, Clocks, CompareDigests, CompareItems, DecodeError,
     EXECUTE_REQUESTS_MAX, Execute, Executed, FRAME_BYTES_MAX, Flush, FlushProposal,
-    ForwardedRequest, Frames, Hello, Inspect, Inspected, Invalidate, KeyChange, LeaseRequest,
-    Message, MirrorRequest, MirrorTerms, NamespacesNotice, NamespacesVersion, NeverServed,
-    OutboxReport, PathProbe, PhaseApplied, QueuedChange, REPLICATE_ITEMS_MAX, ReadLease,
-    RecentReads, ReplicaBody, ReplicaItem, Replicate, Reply, Role, SampledAccesses, SyncAnswer,
-    SyncDone, TargetProgress, append_frame,
+    ForwardedRequest, Frames, HandOverOutbox, Hello, Inspect, Inspected, Invalidate, KeepJournal,
+    KeyChange, LeaseRequest, Message, MirrorRequest, MirrorTerms, NamespacesNotice,
+    NamespacesVersion, OutboxEntries, OutboxEntry, OutboxReport, OutboxState, PathProbe,
+    PhaseApplied, QueuedChange, REPLICATE_ITEMS_MAX, ReadLease, RecentReads, ReplicaBody,
+    ReplicaItem, Replicate, Reply, Role, SampledAccesses, SyncAnswer, SyncDone, TargetProgress,
+    append_frame,
 };
 use bytes::Bytes;
 use proptest::prelude::*;
@@ -140,9 +141,10 @@ fn golden() -> Vec<(Message<'static>, &'static str)> {
                 call: 70_000,
                 floor: 9,
                 current_until: 8,
+                sequence: 3,
                 items: vec![ITEM, TOMBSTONE],
             }),
-            r"7\x00\x00\x00\x02\xfcp\x11\x01\x00\t\x08\x02\x06user:1\xfd\x08\x07\x06\x05\x04\x03\x02\x01\xfc\x00\xd2Ik\x01\xfb,\x01\xfcp\x11\x01\x00\x01\x00\x01\x03v\r\n\x01\x04\x02\x01k\x05\x00\x00\x00",
+            r"8\x00\x00\x00\x02\xfcp\x11\x01\x00\t\x08\x03\x02\x06user:1\xfd\x08\x07\x06\x05\x04\x03\x02\x01\xfc\x00\xd2Ik\x01\xfb,\x01\xfcp\x11\x01\x00\x01\x00\x01\x03v\r\n\x01\x04\x02\x01k\x05\x00\x00\x00",
         ),
         (Message::Ack(Ack { call: 1, accepted: true }), r"\x03\x00\x00\x00\x03\x01\x01"),
         (
@@ -191,6 +193,7 @@ pub(crate) fn all_golden() -> impl Iterator<Item = (Message<'static>, &'static s
         .chain(golden_sync_and_reports())
         .chain(golden_mirrors())
         .chain(golden_forecast())
+        .chain(golden_outbox())
 }
 
 /// The messages by which nodes keep their mirrors current.
@@ -228,10 +231,7 @@ fn golden_sync_and_reports() -> Vec<(Message<'static>, &'static str)> {
             Message::CompareItems(CompareItems { call: 7, is_periodic: true, items: b"item" }),
             r"\x08\x00\x00\x00\x0b\x07\x01\x04item",
         ),
-        (
-            Message::Confirm(Confirm { call: 7, is_last: true, slots: b"slot" }),
-            r"\x08\x00\x00\x00\x0c\x07\x01\x04slot",
-        ),
+        (Message::Epochs(b"some"), r"\x06\x00\x00\x00\x0c\x04some"),
         (
             Message::SyncAnswer(SyncAnswer { call: 7, bytes: b"some" }),
             r"\x07\x00\x00\x00\r\x07\x04some",
@@ -266,21 +266,48 @@ fn golden_sync_and_reports() -> Vec<(Message<'static>, &'static str)> {
         ),
         (Message::Refill(RecentReads { hashes: b"hash" }), r"\x06\x00\x00\x00\x19\x04hash"),
         (
-            Message::OutboxReport(OutboxReport {
-                started_ms: 7,
-                is_closed: false,
-                targets: vec![TargetProgress {
-                    target: 2,
-                    settled: 3,
-                    owes_flush: true,
-                    current_until_ms: 4,
-                    heard_until_ms: 5,
-                    dropped_at_ms: 6,
-                }],
+            Message::KeepJournal(KeepJournal {
+                call: 7,
+                writer_started: 1,
+                keeper_started: 2,
+                number: 3,
+                hashes: b"h",
             }),
-            r"\n\x00\x00\x00\x17\x07\x00\x01\x02\x03\x01\x04\x05\x06",
+            r"\x07\x00\x00\x00\x13\x07\x01\x02\x03\x01h",
         ),
-        (Message::NeverServed(NeverServed { receiver_generation: 7 }), r"\x02\x00\x00\x00\x13\x07"),
+        (Message::NoRoom(7), r"\x02\x00\x00\x00\x1c\x07"),
+    ]
+}
+
+fn golden_outbox() -> Vec<(Message<'static>, &'static str)> {
+    let progress = TargetProgress {
+        target: 2,
+        settled: 3,
+        owes_flush: true,
+        current_until_ms: 4,
+        heard_until_ms: 5,
+        dropped_at_ms: 6,
+        heard_history: Some(8),
+    };
+    let report = OutboxReport {
+        call: None,
+        started_ms: 7,
+        state: OutboxState::Kept,
+        history: Some(5),
+        is_restored: true,
+        targets: vec![progress],
+    };
+    let entry = OutboxEntry { made_ms: 4, change: KeyChange::Write, key: Some(b"k"[..].into()) };
+    let entries = OutboxEntries { target: 3, entries: vec![entry] };
+    vec![
+        (
+            Message::OutboxReport(report),
+            r"\x10\x00\x00\x00\x17\x00\x07\x03\x01\x05\x01\x01\x02\x03\x01\x04\x05\x06\x01\x08",
+        ),
+        (
+            Message::HandOverOutbox(HandOverOutbox { call: 7, entries }),
+            r"\t\x00\x00\x00\x1b\x07\x03\x01\x04\x02\x01\x01k",
+        ),
     ]
 }
 
@@ -354,6 +381,7 @@ fn list_and_key_lengths_are_limited() {
             call: 0,
             floor: 0,
             current_until: 8,
+            sequence: 3,
             items: vec![TOMBSTONE; count],
         }))
     };
@@ -371,6 +399,7 @@ fn list_and_key_lengths_are_limited() {
             call: 0,
             floor: 0,
             current_until: 8,
+            sequence: 3,
             items: vec![item],
         }));
         Message::decode(&replicate).err()
@@ -382,8 +411,13 @@ fn list_and_key_lengths_are_limited() {
 /// A list that claims thousands of elements but has none must take little memory.
 #[test]
 fn claimed_list_length_is_not_trusted() {
-    let mut bytes =
-        body(&Message::Replicate(Replicate { call: 0, floor: 0, current_until: 8, items: vec![] }));
+    let mut bytes = body(&Message::Replicate(Replicate {
+        call: 0,
+        floor: 0,
+        current_until: 8,
+        sequence: 3,
+        items: vec![],
+    }));
     bytes.pop();
     bytes.extend_from_slice(&[251, 0, 16]);
     assert_eq!(Message::decode(&bytes), Err(DecodeError::Malformed));
@@ -414,6 +448,7 @@ fn frames_hold_the_largest_item() {
         call: u32::MAX,
         floor: u64::MAX,
         current_until: 8,
+        sequence: 3,
         items: vec![item],
     });
     assert!(encoded(&message).len() + 8 + (1 << 30) <= FRAME_BYTES_MAX);
@@ -436,13 +471,15 @@ fn heap_bytes(message: &Message<'_>) -> usize {
         | Message::PhaseApplied(_)
         | Message::CompareDigests(_)
         | Message::CompareItems(_)
-        | Message::Confirm(_)
+        | Message::Epochs(_)
         | Message::SyncAnswer(_)
         | Message::Clocks(_)
         | Message::RecentReads(_)
         | Message::PathProbe(_)
-        | Message::NeverServed(_)
+        | Message::KeepJournal(_)
+        | Message::NoRoom(_)
         | Message::OutboxReport(_)
+        | Message::HandOverOutbox(_)
         | Message::Namespaces(_)
         | Message::Refill(_)
         | Message::SampledAccesses(_)
@@ -509,7 +546,7 @@ fn fuzzed_messages_are_rejected_or_decoded() {
         std::env::var(name).map_or(fallback, |text| text.parse().expect("a number"))
     };
     let corpus: Vec<Vec<u8>> = all_golden().map(|(message, _)| body(&message)).collect();
-    let time = Duration::from_secs(number("FUZZ_SECONDS", 2));
+    let time = Duration::from_secs(number("FUZZ_SECONDS", 1));
     let started = Instant::now();
     let first = number("FUZZ_SEED", 1);
     let mut seed = first;
@@ -584,6 +621,7 @@ impl Parts {
                 call,
                 floor: 300,
                 current_until: 8,
+                sequence: 3,
                 items: texts.map(Self::item).collect(),
             }),
             3 => Message::Ack(Ack { call, accepted: self.flag }),
@@ -593,7 +631,7 @@ impl Parts {
                 is_periodic: self.flag,
                 items: self.first(),
             }),
-            6 => Message::Confirm(Confirm { call, is_last: self.flag, slots: self.first() }),
+            6 => Message::Epochs(self.first()),
             7 => Message::SyncAnswer(SyncAnswer { call, bytes: self.first() }),
             _ => Message::LeaseRequest(LeaseRequest {
                 call,

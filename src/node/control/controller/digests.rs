@@ -54,12 +54,7 @@ pub(super) enum ComparisonState {
 impl DigestComparison {
     pub(super) fn begin(to: NodeId, marks: Marks, reason: SyncReason) -> Self {
         let remaining = marks.slots.iter().collect();
-        let scope = SyncScope {
-            reason,
-            slots: marks.slots,
-            differing: marks.missed,
-            ..SyncScope::default()
-        };
+        let scope = SyncScope { reason, slots: marks.slots, differing: marks.missed };
         Self { to, remaining, in_flight: Vec::new(), scope }
     }
 
@@ -99,9 +94,6 @@ impl DigestComparison {
         for (&slot, theirs) in slots.iter().zip(digests) {
             if router.shared().store.digest(slot as usize) != Some(theirs) {
                 self.scope.differing.insert(slot);
-            }
-            if theirs == 0 {
-                self.scope.empty.insert(slot);
             }
         }
     }
@@ -171,7 +163,7 @@ mod tests {
         assert_eq!(scene.answer(|slot| Some((slot == 7).into())), 2);
         let ComparisonState::Over(scope) = scene.step() else { panic!() };
         assert_eq!(scope.differing.iter().collect::<Vec<_>>(), [0, 7]);
-        assert_eq!((scope.slots.len(), scope.empty.len()), (slots, slots - 1));
+        assert_eq!(scope.slots.len(), slots);
     }
 
     #[test]

@@ -3,6 +3,7 @@
 
 use super::coordinator::PhaseWait;
 use super::transmit::{Answers, ControlCall, ControlNotice, ControlReply, Transmit};
+use crate::peers::purge::DroppedItems;
 use ringcached_cluster::{
     ClusterSettings, Fitness, MemberChange, NodeInfo, PartitionClaim, PlanFlaw, RingPhase,
 };
@@ -51,9 +52,8 @@ pub enum ControlEffect {
     LogWritesAccepted(bool, usize),
     /// Log which percentage of the keys has no live copy any more.
     LogLostKeys(usize),
-    /// Log for which percentage of the keys this node drops its old items, because no other owner
-    /// can confirm them.
-    LogUnconfirmed(usize),
+    /// Log the items that this node has dropped because it was away.
+    LogDropped(DroppedItems),
     /// Log that gossip reaches another node but calls do not.
     LogUnlinked(NodeId),
     /// Log that this node stepped down because it cannot call most of the serving nodes.

@@ -58,6 +58,8 @@ impl Joiner {
         };
         let others = known.required_syncs(now);
         let is_accepted = known.own().is_accepted_by(&known.membership().generations(&others));
+        let is_accepted =
+            is_accepted.map(|by_all| by_all && !reconciler.has_asked_for_sync_since_announce());
         if self.shared.cluster.overview().waits_for != status::waits_for(known) {
             reconciler.publish_overview();
         }
@@ -80,13 +82,12 @@ impl Joiner {
             RingPhase::HandOver if rings.has(known.me()) => Some(NodeState::Synced),
             _ => None,
         };
-        let is_synced = goal == Some(NodeState::Synced)
-            || others.iter().all(|&node| known.is_synced_by(node))
-                && reconciler.has_told_serving_peers();
+        let is_synced =
+            goal == Some(NodeState::Synced) || others.iter().all(|&node| known.is_synced_by(node));
         // In large clusters this takes long, so it is checked last.
         let is_safe = (is_accepted.is_some() || goal.is_some() && is_synced)
             && self.is_safe_to_serve(follower, coordinator, reconciler)
-            && reconciler.confirm_items(out);
+            && reconciler.are_epochs_ready();
         let input = LifecycleInput::Joins { goal, is_synced, is_safe, is_accepted };
         reconciler.transition(input, out)?;
         if goal.is_some() && !others.is_empty() {

@@ -17,7 +17,7 @@ use ringcached_cluster::{
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::{Layout, NodeId, RingError};
 use ringcached_wire::NodeGeneration;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -33,8 +33,8 @@ pub(super) struct Knowledge {
     detection_time: Duration,
     own: OwnState,
     membership: Membership,
-    /// The peers that have been live ever since this node last had a majority.
-    last_majority: BTreeSet<NodeId>,
+    /// Whether the store had items at the start.
+    is_warm: bool,
     applied: Option<AppliedRings>,
     /// A ring of this node alone, used until it knows another one.
     alone: Option<AppliedRings>,
@@ -55,7 +55,7 @@ impl Knowledge {
             detection_time: config.detection_time,
             membership: Membership::new(info.node, started, config.grace),
             own: OwnState::new(info, started),
-            last_majority: BTreeSet::new(),
+            is_warm: shared.store.stats().items > 0,
             applied: None,
             alone: None,
             tables: RingTables::default(),
@@ -153,6 +153,24 @@ impl Knowledge {
         self.applied.as_ref().map_or(0, AppliedRings::read_fingerprint)
     }
 
+    /// Tells the ring that this node applies from other phases, and from those of other sides.
+    pub(super) fn ring_id(&self) -> Option<u64> {
+        let rings = self.rings()?;
+        let future =
+            rings.new.iter().fold(rings.ring_epoch, |hash, node| hash.rotate_left(1) ^ node.id.0);
+        Some(self.ring_fingerprint() ^ future)
+    }
+
+    /// Whether a node owns slots before or after the present ring change.
+    pub(super) fn is_on_ring(&self, node: NodeId) -> bool {
+        self.rings().is_some_and(|rings| rings.has(node))
+    }
+
+    /// Whether this node may have items that no other one has.
+    pub(super) fn has_own_items(&self) -> bool {
+        self.is_warm || self.own.has_served()
+    }
+
     /// Whether a node owns slots on the ring that is read.
     pub(super) fn owns(&self, node: NodeId) -> bool {
         self.rings().is_some_and(|rings| rings.is_on_read_ring(node))
@@ -247,34 +265,6 @@ impl Knowledge {
                 && !theirs.has(self.me())
         };
         self.lifecycle().executes() && self.rings().is_some_and(has_split_off)
-    }
-
-    /// Whether a peer serves with this node, or has begun to catch up with a majority that includes this node.
-    /// Any other live peer may have just come over from the other side of a partition.
-    pub(super) fn is_on_own_side(&self, member: &Member) -> bool {
-        let has_joined = |info: &NodeInfo| {
-            self.membership.can_execute(info.node) || self.last_majority.contains(&info.node)
-        };
-        member.is_live() && member.info.as_ref().is_some_and(has_joined)
-    }
-
-    /// Call this after the members or the lifecycle have changed.
-    pub(super) fn update_own_side(&mut self) {
-        let live = self.membership.live_others();
-        if !self.lifecycle().executes() {
-            self.last_majority.clear();
-        } else if self.has_majority(|member| self.is_on_own_side(member)) {
-            self.last_majority = live.into_iter().collect();
-        } else {
-            self.last_majority.retain(|node| live.contains(node));
-        }
-    }
-
-    /// Whether a peer executes, and began to do so before this node.
-    pub(super) fn has_served_longer(&self, node: NodeId) -> bool {
-        let is_senior = |info: &NodeInfo| info.serves_since < self.info().serves_since;
-        self.membership.can_execute(node)
-            && self.members().current_info(node).is_some_and(is_senior)
     }
 
     /// The other owners that are catching up.

@@ -106,7 +106,7 @@ pub(super) enum LifecycleEffect {
     CallPeers,
     /// Make the info that the calls have announced this node's own, and gossip it.
     Adopt,
-    /// Begin to serve the slots that this node owns, and delete the items of all others.
+    /// Begin to serve the slots that this node owns.
     TakeSlots,
 }
 

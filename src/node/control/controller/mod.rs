@@ -16,8 +16,7 @@
 //! else with [`Controller::poll_effect`].
 
 mod announces;
-mod backlog;
-mod catching_up;
+mod attendance;
 mod clocks;
 pub(crate) mod coordinator;
 mod digests;
@@ -25,19 +24,23 @@ pub(crate) mod effects;
 mod fallback;
 mod floor_spreader;
 mod joining;
+mod journaling;
 mod knowledge;
 mod leases;
 mod leaving;
 mod lifecycle;
 mod membership;
 mod namespaces;
+mod outbox_closing;
 mod own_state;
+mod owned_slots;
 mod peer_syncs;
 mod possible_exit;
 mod purging;
 mod reachability;
 mod read_leases;
 mod reconciler;
+mod recorder;
 pub(crate) mod ring_follower;
 mod slot_sync;
 mod status;
@@ -47,7 +50,6 @@ mod tests;
 pub(crate) mod transmit;
 mod view_publisher;
 mod withdrawal;
-mod witnesses;
 
 pub use effects::ControlEffect;
 pub use transmit::Transmit;
@@ -67,11 +69,13 @@ use joining::Joiner;
 use leaving::Leaver;
 use lifecycle::{Lifecycle, LifecycleInput};
 use namespaces::NamespaceWatch;
+use outbox_closing::OutboxClosing;
 use peer_syncs::SyncInput;
 use possible_exit::ExitProbes;
 use reachability::UnlinkedPeers;
 use reconciler::Reconciler;
 use ring_follower::RingFollower;
+use ringcached_cluster::epochs::EpochReport;
 use ringcached_cluster::{
     BuiltRings, Cause, HeldSecrets, Incompatibility, MemberChange, MemberChangeKind, MemberEvent,
     Members, NodeInfo, NodeState, RingBuild, SecretId, Seeds,
@@ -125,6 +129,7 @@ pub struct Controller {
     clocks: ClockWatch,
     namespaces: NamespaceWatch,
     floors: FloorSpreader,
+    closing: Option<OutboxClosing>,
     /// The secrets that this node has, and is going to announce.
     secrets: HeldSecrets<SecretId>,
     /// Whether the last tick reported so many reads to other owners that a long one would lose some.
@@ -156,6 +161,7 @@ impl Controller {
             clocks: ClockWatch::new(info.node, started),
             namespaces: NamespaceWatch::new(shared, started),
             floors: FloorSpreader::default(),
+            closing: None,
             secrets: info.secrets,
             reconciler: Reconciler::new(&config, info, shared, &router, started),
             follower,
@@ -314,10 +320,7 @@ impl Controller {
     pub fn handle_linked(&mut self, link: &Arc<Link>) -> Result<(), RingError> {
         self.shared.cluster.linked(link);
         self.floors.start_over(&self.shared, link.node(), &mut self.out);
-        if !self.has_served() {
-            // A peer that catches up must know that this node is no witness for it.
-            self.out.reply(link, ControlReply::NeverServed);
-        }
+        self.reconciler.epochs_mut().report_again(link.node());
         self.out
             .tell(vec![link.node()], ControlNotice::Namespaces(self.shared.namespaces.version()));
         self.unlinked.check_soon();
@@ -397,6 +400,7 @@ impl Controller {
         now: Timestamp,
     ) -> Result<bool, RingError> {
         let node = link.node();
+        let peer = NodeGeneration { node, generation: link.generation() };
         let message = match self.executor.frame(link, frame) {
             Err(InvalidMessage) => return Ok(false),
             Ok(None) => return Ok(true),
@@ -409,7 +413,6 @@ impl Controller {
             ControlMessage::ApplyPhase(Some(_), rings)
                 if self.reconciler.known().is_ring_of_minority(&rings) =>
             {
-                let peer = NodeGeneration { node, generation: link.generation() };
                 self.reconciler.declare_down(peer, Cause::ServedApart, now, &mut self.out)?;
             }
             ControlMessage::ApplyPhase(Some(call), rings) => {
@@ -430,11 +433,13 @@ impl Controller {
                 self.reconciler.takeover_mut().leases().give_up_reads(node);
                 self.out.reply(link, ControlReply::Accept(call));
             }
-            ControlMessage::NeverServed(message) => {
-                if message.receiver_generation == self.info().generation {
-                    let peer = NodeGeneration { node, generation: link.generation() };
-                    self.reconciler.note_never_served(peer, &mut self.out);
-                }
+            ControlMessage::Epochs(report) => self.reconciler.handle_epoch_report(peer, *report),
+            ControlMessage::KeepJournal { call, epoch, keeper, keys } => {
+                let is_kept = self.reconciler.epochs_mut().keep(epoch, keeper, &keys);
+                self.out.reply(
+                    link,
+                    if is_kept { ControlReply::Accept(call) } else { ControlReply::Refuse(call) },
+                );
             }
             // A node may announce only itself.
             ControlMessage::Announce(_, info) if info.node != node => return Ok(false),
@@ -474,9 +479,10 @@ impl Controller {
     /// # Errors
     /// See [`Controller::handle_event`].
     pub fn handle_idle(&mut self) -> Result<(), RingError> {
-        self.executor.finish_jobs();
         self.acknowledge_announces();
-        self.advance_ring_follower()
+        let result = self.advance_ring_follower();
+        self.executor.finish_jobs();
+        result
     }
 
     /// Handles the built tables of a ring.
@@ -495,7 +501,7 @@ impl Controller {
     pub fn handle_tick(&mut self, now: Timestamp) -> Result<(), RingError> {
         let cluster = &self.shared.cluster;
         if !cluster.stalls.has_ticked_lately(now) {
-            self.reconciler.step_down_after_stall(now, &mut self.out)?;
+            self.reconciler.transition(LifecycleInput::StepDown, &mut self.out)?;
         }
         cluster.stalls.check_leases(&cluster.leases, now);
         cluster.tick(now);
@@ -510,9 +516,11 @@ impl Controller {
         self.executor.finish_jobs();
         self.acknowledge_announces();
         self.withdrawal.check(&mut self.reconciler, now, &mut self.out)?;
+        self.reconciler.advance_epochs(&mut self.out);
         if self.withdrawal.is_out() {
             // A node that is out neither joins, nor syncs or leads others.
             self.leaver.advance_while_out();
+
             self.reconciler.check_begun_work(&mut self.out)?;
             return self.check_links();
         }
@@ -543,11 +551,8 @@ impl Controller {
             self.out.tell(vec![owner], ControlNotice::RecentReads(hashes));
         }
         self.reconciler.takeover_mut().leases().step(&others, now, &mut self.out);
-        let input = SyncInput {
-            is_settled: self.is_settled(),
-            awaits_seeds: self.awaits_seeds(now),
-            is_in_doubt: self.coordinator.is_in_doubt(&self.follower, self.reconciler.known()),
-        };
+        let input =
+            SyncInput { is_settled: self.is_settled(), awaits_seeds: self.awaits_seeds(now) };
         self.reconciler.advance_syncs(input, now, &mut self.out);
         self.reconciler.greet_lost_nodes(others.len(), now, &mut self.out);
         self.reconciler.announce_flush_floor(now, &mut self.out);
@@ -614,6 +619,28 @@ impl Controller {
         let _ = self.reconciler.check_begun_work(&mut self.out);
         let own = self.reconciler.known().own();
         *own.lifecycle() == Lifecycle::Ended && own.is_announcement_answered()
+    }
+
+    /// Whether the other nodes have this one's last journal, after [`Controller::poll_shutdown`].
+    #[must_use]
+    pub fn has_closed_epoch(&self) -> bool {
+        self.reconciler.recorder().is_closed()
+    }
+
+    /// What a warm file needs beside the items.
+    #[must_use]
+    pub fn save_epochs(&self) -> EpochReport {
+        self.reconciler.recorder().epochs().save()
+    }
+
+    /// Hands the invalidations for remotes over to other nodes, after [`Controller::poll_shutdown`].
+    /// Returns true once that has ended, which it does within two calls of its own time limit.
+    pub fn poll_outbox_closed(&mut self) -> bool {
+        let begin = || {
+            OutboxClosing::begin(&self.shared, &self.reconciler.known().membership().live_others())
+        };
+        !self.shared.remotes.has_targets()
+            || self.closing.get_or_insert_with(begin).poll(&self.shared, &mut self.out)
     }
 }
 

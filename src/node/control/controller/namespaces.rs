@@ -24,14 +24,12 @@ pub(super) struct NamespaceWatch {
     table: Arc<NamespaceTable>,
     /// The fingerprint of the view from which the store knows its replica slots, if it needs them.
     roles_from: Option<u64>,
-    /// The fingerprint of the ring whose primaries it keeps hints for.
-    hints_from: Option<u64>,
 }
 
 impl NamespaceWatch {
     pub(super) fn new(shared: &Shared, now: Timestamp) -> Self {
         let (told, table) = shared.namespaces.versioned();
-        Self { told, next_reminder_at: now, table, roles_from: None, hints_from: None }
+        Self { told, next_reminder_at: now, table, roles_from: None }
     }
 
     pub(super) fn advance(
@@ -63,14 +61,6 @@ impl NamespaceWatch {
             let slots = roles_from.map(|_| Primaries::of(view).replica_slots(me).collect());
             shared.store.set_replica_slots(slots.unwrap_or_default());
             self.roles_from = roles_from;
-        }
-        // Until this node has the cluster's ring, its view is of itself alone.
-        let keeps_hints = (roles_from.is_some() || shared.store.hints().is_some())
-            && reconciler.known().rings().is_some();
-        let ring = reconciler.known().ring_fingerprint();
-        if keeps_hints && self.hints_from != Some(ring) {
-            shared.store.keep_hints_for(&Primaries::of(view).first_owners());
-            self.hints_from = Some(ring);
         }
         if !Arc::ptr_eq(&table, &self.table) && table.adds_copies_to(&self.table) {
             reconciler.transfer(Primaries::of(view).replicas(me));

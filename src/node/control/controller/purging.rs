@@ -1,141 +1,216 @@
-//! Slots that this node has given up, after a ring change or after serving them as a fallback node.
-//! Other nodes write to them, and this one does not hear of it. Each goes through three steps:
-//!
-//! 1. It is **outdated** until the owners have its items, which are of no other use any more.
-//! 2. It is **retired**: its items are hidden at once, and a purge frees their memory.
-//! 3. It is empty, and a sync may fill it again.
+//! Removes the items that other nodes may have overwritten: those of slots that this node has given up,
+//! and those that the epochs cast doubt on. They are retired at once, and a purge frees their memory.
 
-use super::fallback::Fallback;
+use super::effects::{ControlEffect, EffectQueue};
 use super::knowledge::Knowledge;
+use super::owned_slots::OwnedSlots;
+use crate::peers::purge::DroppedItems;
 use crate::peers::slots::SlotSet;
-use crate::router::Router;
 use crate::shared::Shared;
-use ringcached_cluster::{ClusterView, RingPhase};
-use ringcached_sync::Locked;
-use std::rc::Rc;
+use ringcached_cluster::ClusterView;
+use ringcached_cluster::epochs::{Doubt, DoubtCause, SlotList};
+use ringcached_protocol::item::Version;
+use ringcached_protocol::memcache::ChangeNotice;
+use std::collections::BTreeMap;
+use std::mem;
 use std::sync::Arc;
 
-/// The remaining work for the slots that this node has given up.
+/// Decides which items of the store are retired or hidden.
 pub(super) struct Purging {
     shared: Arc<Shared>,
-    router: Rc<Router>,
-    /// Some of them may not be marked as outdated yet.
-    is_requested: bool,
-    /// Set until the outdated ones are retired.
-    waits_for: Option<Receivers>,
-    has_retired_items: bool,
+    /// The slots whose writes this node gets. While it waits for a place on the ring, those that it had:
+    /// it is absent from all epochs then, so it will hear of their writes later.
+    kept: SlotSet,
+    /// Those of them that it only keeps as a fallback node.
+    borrowed: SlotSet,
+    owned: OwnedSlots,
+    may_have_strays: bool,
+    hidden: BTreeMap<DoubtCause, (Version, SlotSet)>,
+    has_shown_items: bool,
+    purge: Option<PurgeReason>,
+    logged: DroppedItems,
 }
 
-/// The owners that must have received the outdated slots before they are retired.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Receivers {
-    Live,
-    /// Also those that are down, because this node may have the only copy of some items.
-    All,
+enum PurgeReason {
+    SlotsGivenUp,
+    Doubt,
 }
 
 impl Purging {
-    pub(super) fn new(shared: &Arc<Shared>, router: &Rc<Router>) -> Self {
+    pub(super) fn new(shared: &Arc<Shared>) -> Self {
         Self {
             shared: Arc::clone(shared),
-            router: Rc::clone(router),
-            is_requested: false,
-            waits_for: None,
-            has_retired_items: false,
+            kept: (0..shared.store.slots()).collect(),
+            borrowed: SlotSet::default(),
+            owned: OwnedSlots::default(),
+            may_have_strays: false,
+            hidden: BTreeMap::new(),
+            has_shown_items: false,
+            purge: None,
+            logged: DroppedItems::default(),
         }
     }
 
     pub(super) fn is_idle(&self) -> bool {
-        self.waits_for.is_none() && !self.has_retired_items
+        self.purge.is_none() && !self.may_have_strays
     }
 
-    /// Starts to remove all items of the slots that this node no longer keeps.
-    pub(super) fn request(&mut self, receivers: Receivers) {
-        self.is_requested = true;
-        self.waits_for = self.waits_for.max(Some(receivers));
+    pub(super) fn kept_slots(&self) -> &SlotSet {
+        &self.kept
     }
 
-    pub(super) fn advance(&mut self, known: &Knowledge, fallback: &Fallback) {
-        if self.has_retired_items && self.shared.cluster.purges.are_finished() {
-            self.finish(known, fallback);
-        }
-        if std::mem::take(&mut self.is_requested) {
-            self.mark_outdated(known, fallback);
-        }
+    /// Whether the store ignores some values of the slots that it keeps.
+    pub(super) fn is_dropping(&self) -> bool {
+        self.purge == Some(PurgeReason::Doubt)
     }
 
-    /// Retires the outdated slots once their owners have been synced.
-    pub(super) fn retire_if_received(&mut self, known: &Knowledge) {
-        if self.waits_for.is_some_and(|receivers| self.have_received_all(receivers, known)) {
-            self.waits_for = None;
-            let outdated = self.shared.cluster.outdated.locked().slots().collect();
-            self.retire(&outdated);
-        }
+    /// Whether hidden items have come back since the last call. The other owners may lack them.
+    pub(super) fn take_shown_items(&mut self) -> bool {
+        mem::take(&mut self.has_shown_items)
     }
 
-    fn mark_outdated(&mut self, known: &Knowledge, fallback: &Fallback) {
-        let given_up = self.given_up_slots(fallback);
-        let live = known.membership().live_others().into_iter().collect();
-        self.shared.cluster.outdated.locked().add(&given_up, self.shared.now(), live);
-        if known.lifecycle().executes() {
-            // Other fallback nodes have newer writes for these, so the owners need nothing from here.
-            self.retire(&given_up.iter().filter(|&slot| fallback.misses(slot)).collect());
-        }
-    }
-
-    /// Handles the outdated slots that this node keeps again in the next view. Returns those that it
-    /// serves as a fallback node. An owner may have overwritten their items since.
-    pub(super) fn reclaim_outdated(&self, view: &ClusterView, known: &Knowledge) -> SlotSet {
+    /// Call it before a view is published. A slot that this node gains starts empty.
+    pub(super) fn prepare_for(&mut self, view: &ClusterView, known: &Knowledge) {
         let me = known.me();
-        let mut outdated = self.shared.cluster.outdated.locked();
-        if outdated.is_empty() {
-            return SlotSet::default();
+        let borrowed: SlotSet = view.fallback_slots(me).into_iter().collect();
+        let kept: SlotSet = if known.is_on_ring(me) || known.lifecycle().join().is_none() {
+            let mut kept = self.owned.of(vec![me], view, known.rings());
+            kept.insert_all(&borrowed);
+            kept
+        } else {
+            self.kept.without(&self.borrowed)
+        };
+        let mut gained = kept.without(&self.kept);
+        if view.has_new_primaries() && self.shared.view.load().has_new_primaries() {
+            // The owners may have finished the ring change, and stopped sending their writes here.
+            gained.insert_all(&borrowed.without(&self.borrowed));
         }
-        // Phase `write` waits for the purge. A node that has missed it catches up like any other.
-        if known.rings().is_none_or(|rings| rings.phase != RingPhase::Write) {
-            let owned = outdated.slots().filter(|&it| view.receives_slot_writes(it, me)).collect();
-            outdated.remove(&owned);
-        }
-        view.fallback_slots(me).into_iter().filter(|&slot| outdated.contains(slot)).collect()
+        self.retire_given_up(&gained);
+        self.may_have_strays |= !self.kept.without(&kept).is_empty();
+        self.kept = kept;
+        self.borrowed = borrowed;
     }
 
-    /// Hides the items of these slots, and forgets that this node has served them.
-    pub(super) fn retire(&mut self, slots: &SlotSet) {
-        if slots.is_empty() {
-            return;
+    pub(super) fn advance(&mut self, out: &mut EffectQueue) {
+        let purges = &self.shared.cluster.purges;
+        if self.purge.take_if(|_| purges.are_finished()).is_some() {
+            self.shared.store.end_retirement();
+            purges.doubted_slots().clear();
+            // A worker may have stored a copy by the old view just after its slot was retired.
+            self.may_have_strays = true;
+            let total = purges.dropped();
+            let dropped = total.since(mem::replace(&mut self.logged, total));
+            if dropped != DroppedItems::default() {
+                out.push(ControlEffect::LogDropped(dropped));
+            }
+            if dropped.unjournaled > 0 {
+                self.shared.report_drop(format!(
+                    "{} items that may have been overwritten without it",
+                    dropped.unjournaled
+                ));
+            }
         }
-        self.shared.cluster.stale.remove_served(slots);
-        self.shared.store.retire(slots.iter());
-        self.shared.cluster.outdated.locked().remove(slots);
+        if mem::take(&mut self.may_have_strays) {
+            self.retire_given_up(
+                &(0..self.shared.store.slots()).filter(|&slot| !self.kept.contains(slot)).collect(),
+            );
+        }
+    }
+
+    /// Returns whether any item may have been dropped.
+    pub(super) fn apply(&mut self, doubts: &[Doubt], known: &Knowledge) -> bool {
+        let fence = self.shared.store.present_fence();
+        let was_hiding = !self.hidden.is_empty();
+        let mut keys = Vec::new();
+        let mut has_dropped = false;
+        for doubt in doubts {
+            match doubt {
+                Doubt::Hide(cause, slots) => {
+                    let mut slots = self.filled(slots.as_ref());
+                    // Other nodes have all items of a new store, and hiding would keep out the rest of them.
+                    if !known.has_own_items() {
+                        has_dropped |= self.drop_slots(&mem::take(&mut slots), fence, known);
+                    }
+                    self.hidden.insert(*cause, (fence, slots));
+                }
+                Doubt::Settle(cause, written, slots) => {
+                    keys.extend_from_slice(written);
+                    let slots = if fence == Version::ZERO {
+                        SlotSet::default()
+                    } else {
+                        self.filled(slots.as_ref())
+                    };
+                    has_dropped |= match self.hidden.remove(cause) {
+                        Some((up_to, hidden)) => {
+                            let shown = hidden.without(&slots);
+                            self.has_shown_items |= !shown.is_empty();
+                            self.drop_slots(&hidden.without(&shown), up_to, known)
+                        }
+                        None => self.drop_slots(&slots, fence, known),
+                    };
+                }
+            }
+        }
+        if !keys.is_empty() && fence > Version::ZERO {
+            self.shared.store.retire_keys(&keys);
+            self.begin_purge(PurgeReason::Doubt);
+            has_dropped = true;
+        }
+        if was_hiding || !self.hidden.is_empty() {
+            self.publish_hidden();
+        }
+        self.shared.mirrors.invalidate_all();
+        self.shared.watch.announce(ChangeNotice::All, self.shared.now());
+        has_dropped
+    }
+
+    fn publish_hidden(&self) {
+        let mut by_slot = Vec::new();
+        for (up_to, slots) in self.hidden.values() {
+            for slot in slots.iter() {
+                by_slot.resize(self.shared.store.slots() as usize, Version::ZERO);
+                by_slot[slot as usize] = by_slot[slot as usize].max(*up_to);
+            }
+        }
+        self.shared.cluster.purges.set_hidden_slots(by_slot.iter().filter(|&&up_to| up_to > Version::ZERO).count() as u64);
+        self.shared.store.set_hidden(by_slot);
+    }
+
+    /// Those of these slots, or of all, that have items.
+    fn filled(&self, slots: Option<&SlotList>) -> SlotSet {
+        match slots {
+            Some(slots) => slots.iter().filter(|&slot| self.has_items(slot)).collect(),
+            None => (0..self.shared.store.slots()).filter(|&slot| self.has_items(slot)).collect(),
+        }
+    }
+
+    fn has_items(&self, slot: u32) -> bool {
+        self.shared.store.digest(slot as usize).is_some_and(|digest| digest != 0)
+    }
+
+    fn drop_slots(&mut self, slots: &SlotSet, up_to: Version, known: &Knowledge) -> bool {
+        if !slots.is_empty() {
+            if known.has_own_items() {
+                self.shared.cluster.purges.doubted_slots().add(slots.iter());
+            }
+            self.shared.store.retire(slots.iter(), up_to);
+            self.begin_purge(PurgeReason::Doubt);
+        }
+        !slots.is_empty()
+    }
+
+    fn retire_given_up(&mut self, slots: &SlotSet) {
+        let filled: SlotSet = slots.iter().filter(|&slot| self.has_items(slot)).collect();
+        if !filled.is_empty() {
+            self.shared.store.retire(filled.iter(), self.shared.store.present_fence());
+            self.begin_purge(PurgeReason::SlotsGivenUp);
+        }
+    }
+
+    fn begin_purge(&mut self, reason: PurgeReason) {
+        self.purge = self.purge.max(Some(reason));
         self.shared.cluster.purges.request();
         self.shared.cluster.transfers.wake();
-        self.has_retired_items = true;
-    }
-
-    fn finish(&mut self, known: &Knowledge, fallback: &Fallback) {
-        let store = &self.shared.store;
-        store.end_retirement();
-        self.has_retired_items = false;
-        // A worker may have stored a copy by the old view just after its slot was retired.
-        let has_items = |slot| store.digest(slot as usize) != Some(0);
-        if known.lifecycle().executes() && self.given_up_slots(fallback).iter().any(has_items) {
-            self.request(Receivers::Live);
-        }
-    }
-
-    fn given_up_slots(&self, fallback: &Fallback) -> SlotSet {
-        let own = self.router.replica().own_slots();
-        let is_given_up = |&slot: &u32| !own.contains(slot) && !fallback.holds(slot);
-        (0..self.shared.store.slots()).filter(is_given_up).collect()
-    }
-
-    fn have_received_all(&self, receivers: Receivers, known: &Knowledge) -> bool {
-        let Some(rings) = known.rings() else { return false };
-        rings.new.iter().all(|node| {
-            let member = known.members().find(node.id).filter(|member| member.is_compatible());
-            let must_be_synced =
-                member.is_some_and(|member| receivers == Receivers::All || member.is_live());
-            node.id == known.me() || !must_be_synced || self.shared.cluster.stale.is_synced(node.id)
-        })
     }
 }

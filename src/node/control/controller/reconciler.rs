@@ -5,13 +5,13 @@
 //! change is due.
 
 use super::ControllerConfig;
-use super::catching_up::CatchUp;
 use super::effects::{ControlEffect, EffectQueue};
 use super::fallback::Fallback;
 use super::knowledge::Knowledge;
-use super::lifecycle::{Lifecycle, LifecycleEffect, LifecycleInput};
+use super::lifecycle::{LifecycleEffect, LifecycleInput};
 use super::peer_syncs::{PeerSyncs, SyncInput};
-use super::purging::{Purging, Receivers};
+use super::purging::Purging;
+use super::recorder::EpochRecorder;
 use super::status::StatusBoard;
 use super::takeover::Takeover;
 use super::transmit::ControlCall;
@@ -25,6 +25,7 @@ use crate::peers::overview::InfoVersion;
 use crate::router::Router;
 use crate::shared::Shared;
 use crate::users::KeyPrefixes;
+use ringcached_cluster::epochs::{EpochReport, Epochs};
 use ringcached_cluster::{
     AppliedRings, Cause, Fitness, HeldSecrets, Incompatibility, LivenessNotice, Member,
     MemberChange, MemberChangeKind, MemberEvent, NodeInfo, Primaries, RingPhase, RingState,
@@ -38,7 +39,6 @@ use ringcached_wire::gossip::Identity;
 use std::fmt;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 /// Owns the [`Knowledge`], and everything that has to follow it.
 ///
@@ -53,7 +53,8 @@ pub(super) struct Reconciler {
     status: StatusBoard,
     takeover: Takeover,
     syncs: PeerSyncs,
-    catch_up: CatchUp,
+    recorder: EpochRecorder,
+    refills_at_announce: u64,
     fallback: Fallback,
     purging: Purging,
     rediscovery: Rediscovery,
@@ -69,10 +70,7 @@ impl Reconciler {
         started: Timestamp,
     ) -> Self {
         let known = Knowledge::new(config, info, shared, started);
-        let mut catch_up = CatchUp::new(shared, router);
-        if !known.lifecycle().executes() {
-            catch_up.begin(&known);
-        }
+        let recorder = EpochRecorder::new(shared, known.info(), config.detection_time, started);
         Self {
             shared: Arc::clone(shared),
             router: Rc::clone(router),
@@ -81,10 +79,11 @@ impl Reconciler {
             view: ViewPublisher::new(shared),
             status: StatusBoard::new(shared),
             takeover: Takeover::new(shared, router, config.detection_time),
-            syncs: PeerSyncs::new(shared, router, config.detection_time, started),
-            catch_up,
-            fallback: Fallback::new(shared, router),
-            purging: Purging::new(shared, router),
+            syncs: PeerSyncs::new(shared, router, started),
+            recorder,
+            refills_at_announce: 0,
+            fallback: Fallback::default(),
+            purging: Purging::new(shared),
             rediscovery: Rediscovery::new(config.rediscovery_period),
         }
     }
@@ -110,10 +109,22 @@ impl Reconciler {
         self.purging.is_idle()
     }
 
-    /// Whether all peers that serve have heard of the writes that this node took while it was cut off. They
-    /// pass on such news only as long as it doesn't serve.
-    pub(super) fn has_told_serving_peers(&self) -> bool {
-        self.syncs.has_told_serving_peers(&self.known)
+    /// Whether this node has dropped all that it has to, and the others know that it may write.
+    pub(super) fn are_epochs_ready(&self) -> bool {
+        self.recorder.is_ready() && !self.purging.is_dropping()
+    }
+
+    /// A peer accepts an announcement once it has synced this node, which says nothing of later syncs.
+    pub(super) fn has_asked_for_sync_since_announce(&self) -> bool {
+        self.recorder.refills() > self.refills_at_announce
+    }
+
+    pub(super) fn recorder(&self) -> &EpochRecorder {
+        &self.recorder
+    }
+
+    pub(super) fn epochs_mut(&mut self) -> &mut Epochs {
+        self.recorder.epochs_mut()
     }
 
     /// Whether no failover and no sync is under way.
@@ -125,12 +136,12 @@ impl Reconciler {
 
     /// Builds and publishes the view from all that is known.
     pub(super) fn publish(&mut self, out: &mut EffectQueue) -> Result<(), RingError> {
-        self.known.update_own_side();
         self.view.update_write_quorum(&self.known, out);
         self.view.update_partition_claim(&self.known, out);
         let view = self.known.build_view()?;
-        self.fallback.update(&view, &self.known, &mut self.purging, &mut self.takeover);
-        self.catch_up.note_absences(&view, &self.known);
+        self.takeover.hold_back(&self.fallback.update(&view, self.known.me()));
+        self.purging.prepare_for(&view, &self.known);
+        self.recorder.prepare_for(&view, &self.known);
         let executes = Authority::new(&self.shared.cluster, &view).executes(self.known.me());
         self.takeover.leases().set_executes(executes);
         self.view.publish(view, &self.known);
@@ -176,12 +187,9 @@ impl Reconciler {
         out: &mut EffectQueue,
     ) -> Result<(), RingError> {
         let effects = self.known.own_mut().advance(input, self.shared.now());
-        let is_announcing = matches!(self.known.lifecycle(), Lifecycle::Announcing(..));
         // A view that cannot be published must not stop the transition halfway.
         let results = effects.iter().map(|&effect| self.carry_out(effect, out));
-        let result = results.reduce(Result::and).unwrap_or(Ok(()));
-        self.shared.cluster.is_about_to_serve.store(is_announcing, Ordering::SeqCst);
-        result
+        results.reduce(Result::and).unwrap_or(Ok(()))
     }
 
     fn carry_out(
@@ -192,12 +200,13 @@ impl Reconciler {
         match effect {
             LifecycleEffect::StopExecuting => {
                 self.shared.cluster.step_down();
-                self.catch_up.begin(&self.known);
+                self.recorder.stop();
                 self.begun_work = Some(Barrier::begin(&self.shared.cluster, None));
             }
             LifecycleEffect::Resume => self.shared.cluster.resume(),
             LifecycleEffect::Announce => self.known.own_mut().gossip_state(out),
             LifecycleEffect::CallPeers => {
+                self.refills_at_announce = self.recorder.refills();
                 let now = self.shared.now();
                 let peers = self.known.peers_to_call(now);
                 self.known.own_mut().call_peers(peers, &self.shared.store, now, out);
@@ -206,9 +215,6 @@ impl Reconciler {
             LifecycleEffect::Publish => return self.publish(out),
             LifecycleEffect::SyncPeers => self.syncs.sync_all(&self.known),
             LifecycleEffect::TakeSlots => {
-                self.catch_up.note_serving(&self.known);
-                self.syncs.pass_on_catch_up(&self.known);
-                self.purging.request(Receivers::Live);
                 // One owner may have given this node the last write of a failed primary, which the
                 // others lack. If that owner is giving up the slot, only this node can pass it on.
                 if self.router.replica().copies_per_key() > 2 {
@@ -227,18 +233,6 @@ impl Reconciler {
         }
     }
 
-    /// Steps down because this process stalled, and others may have taken over its slots.
-    pub(super) fn step_down_after_stall(
-        &mut self,
-        now: Timestamp,
-        out: &mut EffectQueue,
-    ) -> Result<(), RingError> {
-        if !self.shared.cluster.leases.holds_for_all(now) {
-            self.catch_up.note_own_absence(&self.known);
-        }
-        self.transition(LifecycleInput::StepDown, out)
-    }
-
     /// Joins again, because others have continued without this node. It serves again once the nodes
     /// that it considered down answer, or are found to be down once more.
     pub(super) fn rejoin_after_partition(
@@ -247,17 +241,14 @@ impl Reconciler {
         out: &mut EffectQueue,
     ) -> Result<(), RingError> {
         self.known.own_mut().set_generation(generation);
-        self.catch_up.note_new_generation();
         self.rejoin(out)
     }
 
     /// Joins again in the present generation, because others have continued without this node.
     pub(super) fn rejoin(&mut self, out: &mut EffectQueue) -> Result<(), RingError> {
         self.known.membership_mut().make_down_refutable();
-        self.catch_up.note_own_absence(&self.known);
         // The nodes that continued must receive the writes that this node accepted.
         self.syncs.forget_begun();
-        self.syncs.begin_backlog(&self.known);
         self.transition(LifecycleInput::Rejoin, out)
     }
 
@@ -358,7 +349,6 @@ impl Reconciler {
             return Ok(());
         }
         self.publish(out)?;
-        self.catch_up.check_witnesses(&self.known, out);
         if !lost.is_empty() {
             note_lost_slots(&self.shared, out);
         }
@@ -384,11 +374,11 @@ impl Reconciler {
             MemberChangeKind::Forgotten => {
                 self.known.membership_mut().note_forgotten(node);
                 self.shared.cluster.forget(node);
-                self.catch_up.forget(node);
                 out.push(ControlEffect::Forget(node));
             }
             MemberChangeKind::Returned | MemberChangeKind::Found => {
                 self.rediscovery.found(node);
+                self.recorder.dismiss(node, &self.known);
                 // A node that was down may have kept links, which cannot outlive its generation. If
                 // the next view counted on them, the writes with copies on them would fail.
                 if let Some(peer) = self.shared.cluster.peers.get(node) {
@@ -446,7 +436,6 @@ impl Reconciler {
         applied: AppliedRings,
         out: &mut EffectQueue,
     ) -> Result<(), RingError> {
-        let is_first = self.known.ring_fingerprint() == 0;
         let phase = applied.rings().phase;
         let settings = applied.rings().settings();
         let before =
@@ -459,11 +448,7 @@ impl Reconciler {
         let is_owner = self.known.owns(self.known.me());
         self.transition(LifecycleInput::PhaseApplied { phase, is_owner }, out)?;
         self.publish(out)?;
-        self.catch_up.note_serving(&self.known);
-        if is_first {
-            self.catch_up.note_first_ring();
-        }
-        self.catch_up.check_witnesses(&self.known, out);
+
         Ok(())
     }
 
@@ -479,8 +464,14 @@ impl Reconciler {
             self.syncs.forget_marks(&self.known);
         }
         if phase == RingPhase::Fill {
-            self.fallback.forget_lost_writes(&self.known);
-            transfers.extend(self.fallback.transfers(self.known.me()));
+            let me = self.known.me();
+            transfers.extend(self.router.view(|view| self.fallback.transfers(view, me)));
+            if self.known.has_own_items() && self.known.is_on_ring(me) && !self.known.owns(me) {
+                // This node is back after it was removed from the ring, and may have the only copies.
+                let others = self.known.membership().live_others().into_iter();
+                transfers
+                    .extend(others.map(|node| (node, self.router.replica().slots_kept_with(node))));
+            }
             if !self.router.shared().namespaces.table().is_fully_replicated() {
                 // The plan takes any owner for as good as another, but some items are only at their primary.
                 transfers.extend(
@@ -497,9 +488,7 @@ impl Reconciler {
             // This node joined with data that the other owners may lack.
             self.syncs.sync_all(&self.known);
         }
-        if phase == RingPhase::Settled && fingerprint_before != 0 {
-            self.purging.request(Receivers::Live);
-        }
+
         receivers
     }
 
@@ -510,12 +499,10 @@ impl Reconciler {
         }
     }
 
-    /// Passes on what was written here while this node missed phases, because other nodes own those
-    /// slots now.
+    /// Passes on what was written here while this node missed phases.
     pub(super) fn make_up_for_missed_phases(&mut self) {
+        self.recorder.stop();
         self.syncs.sync_all(&self.known);
-        self.syncs.begin_backlog(&self.known);
-        self.purging.request(Receivers::All);
     }
 
     /// Records that another coordinator sends the ring that this node already applies.
@@ -527,30 +514,15 @@ impl Reconciler {
 
     /// Notes that a peer has synced this node, as of the info that this node had `announced`.
     pub(super) fn note_synced_by(&mut self, node: NodeId, announced: InfoVersion, by: SyncedBy) {
-        if self.known.lifecycle().join().is_some_and(|join| join.includes(announced)) {
-            self.catch_up.note_synced_by(node, &by, &self.known);
-            if let Some(join) = self.known.own_mut().join_mut() {
-                join.note_sync(node, by);
-            }
+        if let Some(join) = self.known.own_mut().join_mut().filter(|join| join.includes(announced))
+        {
+            join.note_sync(node, by);
         }
-    }
-
-    /// Notes that a peer is no witness for this node.
-    pub(super) fn note_never_served(&mut self, peer: NodeGeneration, out: &mut EffectQueue) {
-        self.catch_up.note_never_served(peer);
-        self.catch_up.check_witnesses(&self.known, out);
     }
 
     /// See [`PeerSyncs::ensure_sync_if_joining`].
     pub(super) fn ensure_sync_if_joining(&mut self, node: NodeId) {
         self.syncs.ensure_sync_if_joining(node, &self.known);
-    }
-
-    /// Stops waiting for witnesses that have not answered. Returns whether all items that are left
-    /// may be served.
-    pub(super) fn confirm_items(&mut self, out: &mut EffectQueue) -> bool {
-        self.catch_up.give_up_on_silent_witnesses(&self.known, out);
-        !self.catch_up.has_unconfirmed_items()
     }
 
     pub(super) fn advance_failover(&mut self) {
@@ -565,18 +537,33 @@ impl Reconciler {
         now: Timestamp,
         out: &mut EffectQueue,
     ) {
-        let are_items_judged = self.catch_up.judge_items_before_sync(input, &self.known, now, out);
-        self.catch_up.drop_unconfirmed();
-        if are_items_judged && !self.catch_up.has_unconfirmed_items() {
-            self.syncs.advance(input, &self.known, now, out);
-        }
-        self.syncs.record_in_sync(&self.known, now);
+        let epochs = self.recorder.epochs();
+        let is_caught_up = self.known.lifecycle().executes() || epochs.is_informed();
+        // The marks of a node that has left the ring only have to be cleared.
+        let takes_values = |node| {
+            is_caught_up && epochs.terms_of(node).takes_values
+                || !self.known.is_on_ring(node)
+                || !self.known.is_on_ring(self.known.me())
+        };
+        self.syncs.advance(input, &takes_values, now, out);
     }
 
-    pub(super) fn advance_purge(&mut self) {
-        self.purging.advance(&self.known, &self.fallback);
-        if !self.syncs.has_backlog() {
-            self.purging.retire_if_received(&self.known);
+    pub(super) fn handle_epoch_report(&mut self, from: NodeGeneration, report: EpochReport) {
+        if self.epochs_mut().handle_report(from.generation, report) {
+            self.syncs.refill(from.node);
+        }
+    }
+
+    /// Brings the epochs and the store in line with all inputs so far.
+    pub(super) fn advance_epochs(&mut self, out: &mut EffectQueue) {
+        self.purging.advance(out);
+        self.recorder.advance(&self.known, &mut self.purging, out);
+        if self.purging.take_shown_items() {
+            self.known
+                .membership()
+                .live_others()
+                .into_iter()
+                .for_each(|node| self.syncs.refill(node));
         }
     }
 }
@@ -587,6 +574,7 @@ impl fmt::Debug for Reconciler {
             .field("own", self.known.own())
             .field("rings", &self.known.rings())
             .field("syncs", &self.syncs)
+            .field("epochs", &self.recorder)
             .finish_non_exhaustive()
     }
 }

@@ -297,7 +297,9 @@ impl RingFollower {
     /// Continues the work of the present phase, and tells the coordinators how far it is.
     pub(super) fn advance(&mut self, reconciler: &mut Reconciler, out: &mut EffectQueue) {
         self.barrier.take_if(|barrier| barrier.is_over(&self.shared.cluster));
-        reconciler.advance_purge();
+        if reconciler.recorder().is_due() {
+            reconciler.advance_epochs(out);
+        }
         self.update_trust(reconciler.known());
         self.answer_coordinators(reconciler, out);
     }
@@ -357,7 +359,10 @@ impl RingFollower {
             }
             PhaseCondition::Recovered => reconciler.takeover().has_recovered(Some(rings)),
             PhaseCondition::Transferred => !self.is_refused && self.has_transferred(rings, known),
-            PhaseCondition::CanExecute => self.can_execute_phase(rings, known),
+            PhaseCondition::CanExecute => {
+                self.can_execute_phase(rings, known)
+                    && (!rings.has(known.me()) || reconciler.are_epochs_ready())
+            }
             PhaseCondition::Announced => {
                 !rings.is_new_owner(known.me()) || known.info().state != NodeState::Joining
             }

@@ -122,24 +122,23 @@ impl SlotSync {
     }
 
     /// Continues all syncs of stale slots, and starts those that are due.
-    pub(super) fn step(&mut self, now: Timestamp, out: &mut EffectQueue) {
+    pub(super) fn step(
+        &mut self,
+        takes_values: &dyn Fn(NodeId) -> bool,
+        now: Timestamp,
+        out: &mut EffectQueue,
+    ) {
         let router = &self.router;
         let cluster = router.cluster();
         for to in cluster.stale.due(now) {
-            if !cluster.peers.is_linked(to) || !router.replica().is_live(to) {
+            if !cluster.peers.is_linked(to) || !router.replica().is_live(to) || !takes_values(to) {
                 continue;
             }
-            let mut marks = cluster.stale.begin_sync(to);
-            if !router.replica().executes(cluster.me) && !router.replica().executes(to) {
-                // The items here are not confirmed yet, and a node that catches up cannot judge them.
-                // It gets the slot from the owner that serves it.
-                marks.slots = router.replica().slots_without_executing_owner(&marks.slots);
-                marks.missed = router.replica().slots_without_executing_owner(&marks.missed);
-            }
+            let marks = cluster.stale.begin_sync(to);
             if router.replica().has_items() {
                 self.comparisons.insert(to, DigestComparison::begin(to, marks, SyncReason::Stale));
             } else {
-                // An empty node has nothing to compare, but may have tombstones or have forgotten.
+                // An empty node has nothing to compare, but may have tombstones .
                 cluster.transfers.request(to, SyncScope::all_of(marks.slots));
             }
         }

@@ -323,6 +323,7 @@ fn accepts_copy(controller: &mut Controller, link: &Arc<Link>) -> bool {
     let version = START_MS << 21;
     let item = ReplicaItem { key: b"k", version, left_s: 0, body: Some(body), queued: None };
     let copy = message(&Message::Replicate(Replicate {
+        sequence: 0,
         call: 7,
         floor: 0,
         current_until: 0,

@@ -7,12 +7,14 @@ use crate::peers::completion::{CallOutcome, Completion};
 use crate::peers::overview::InfoVersion;
 use crate::shared::Shared;
 use ringcached_cluster::RingVersion;
+use ringcached_cluster::epochs::{EpochId, RunId};
 use ringcached_protocol::item::{Timestamp, Version};
 use ringcached_ring::NodeId;
 use ringcached_transport::peers::Link;
 use ringcached_wire::{
-    Announce, ApplyPhase, Clocks, CompareDigests, Flush, LeaseRequest, Message, NamespacesNotice,
-    NamespacesVersion, NeverServed, PathProbe, PhaseApplied, ReadLease, RecentReads, SyncDone,
+    Announce, ApplyPhase, Clocks, CompareDigests, Flush, HandOverOutbox, KeepJournal, LeaseRequest,
+    Message, NamespacesNotice, NamespacesVersion, OutboxEntries, OutboxReport, PathProbe,
+    PhaseApplied, ReadLease, RecentReads, SyncDone,
 };
 use std::rc::Rc;
 use std::sync::Arc;
@@ -41,7 +43,6 @@ pub(super) enum ControlReply {
     /// Corrects a coordinator that is behind, with the encoded ring of this node.
     NewerRing(Vec<u8>),
     PhaseApplied(RingVersion),
-    NeverServed,
 }
 
 /// A message that its receivers answer.
@@ -62,12 +63,21 @@ pub(crate) enum ControlCall {
     RevokeReadLease,
     /// The encoded slots whose digests are wanted.
     CompareDigests(Vec<u8>),
+    KeepJournal {
+        epoch: EpochId,
+        keeper: RunId,
+        hashes: Vec<u8>,
+    },
+    HandOverOutbox(OutboxEntries),
+    CloseOutbox(OutboxReport),
 }
 
 /// A message that gets no answer, and may be lost.
 #[derive(Debug)]
 pub(super) enum ControlNotice {
     Clocks(Clocks),
+    /// An encoded report.
+    Epochs(Vec<u8>),
     Namespaces(NamespacesVersion),
     /// The encoded hashes of keys that were read here.
     RecentReads(Vec<u8>),
@@ -141,10 +151,6 @@ impl ControlReply {
                 let applied = PhaseApplied { coordinator_epoch, coordinator, ring_epoch };
                 respond(link, &Message::PhaseApplied(applied));
             }
-            Self::NeverServed => {
-                let message = NeverServed { receiver_generation: link.generation() };
-                respond(link, &Message::NeverServed(message));
-            }
         }
     }
 }
@@ -159,6 +165,19 @@ impl ControlCall {
             &Self::LeaseRequest { term_ms, wants_reads } => {
                 Message::LeaseRequest(LeaseRequest { call, term_ms, wants_reads })
             }
+            Self::HandOverOutbox(entries) => {
+                Message::HandOverOutbox(HandOverOutbox { call, entries: entries.clone() })
+            }
+            Self::CloseOutbox(report) => {
+                Message::OutboxReport(OutboxReport { call: Some(call), ..report.clone() })
+            }
+            Self::KeepJournal { epoch, keeper, hashes } => Message::KeepJournal(KeepJournal {
+                call,
+                writer_started: epoch.writer.started,
+                keeper_started: keeper.started,
+                number: epoch.number,
+                hashes,
+            }),
             Self::RevokeReadLease => Message::RevokeReadLease(ReadLease { call }),
             Self::CompareDigests(slots) => Message::CompareDigests(CompareDigests { call, slots }),
         }
@@ -168,6 +187,7 @@ impl ControlCall {
 impl ControlNotice {
     fn send(&self, cluster: &ClusterPeers, to: NodeId) {
         match *self {
+            Self::Epochs(ref report) => cluster.tell(to, &Message::Epochs(report)),
             Self::Clocks(clocks) => cluster.tell(to, &Message::Clocks(clocks)),
             Self::Namespaces(version) => {
                 cluster.tell(
@@ -204,6 +224,13 @@ impl ControlNotice {
 }
 
 impl Answers {
+    /// Stands for a call that is not needed.
+    pub(super) fn accepted() -> Self {
+        let completion = Completion::for_all(1);
+        completion.answer(0, CallOutcome::Accepted);
+        Self(Arc::new(completion))
+    }
+
     /// Whether every receiver has answered, or its call has failed.
     pub(crate) fn is_complete(&self) -> bool {
         self.0.is_complete()

@@ -4,7 +4,9 @@
 use super::effects::{ControlEffect, EffectQueue};
 use super::knowledge::Knowledge;
 use crate::shared::Shared;
-use ringcached_cluster::{Capability, ClusterView, Liveness, Member, NodeState, PartitionClaim};
+use ringcached_cluster::{
+    Capability, ClusterView, Liveness, Member, NodeInfo, NodeState, PartitionClaim,
+};
 use ringcached_protocol::memcache::ChangeNotice;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -43,10 +45,13 @@ impl ViewPublisher {
         let is_alive = |member: &Member| member.liveness == Liveness::Alive;
         let in_minority = !known.has_majority(is_alive);
         self.shared.cluster.leases.in_minority.store(in_minority, Ordering::Relaxed);
-        let is_new = |member: &Member| member.current_info().is_some_and(|it| it.serves_since == 0);
+        // A node that has served, and catches up now, may have just come over from the other side.
+        let is_on_own_side = |info: &NodeInfo| {
+            info.serves_since == 0 || Capability::of(info.state) == Capability::Executes
+        };
         let has_majority = known.lifecycle().executes()
             && known.has_majority(|member| {
-                is_alive(member) && (known.is_on_own_side(member) || is_new(member))
+                is_alive(member) && member.current_info().is_some_and(is_on_own_side)
             });
         let claim = PartitionClaim { cluster, has_majority };
         if self.claim != claim {

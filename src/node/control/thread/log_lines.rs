@@ -1,6 +1,7 @@
 //! Log lines about this and other nodes, one for each event.
 
 use crate::control::controller::coordinator::PhaseWait;
+use crate::peers::purge::DroppedItems;
 use crate::settings::Settings;
 use crate::statistics::node_report;
 use ringcached_cluster::{
@@ -195,12 +196,16 @@ pub(super) fn log_lost_keys(percent: usize) {
     );
 }
 
-pub(super) fn log_unconfirmed(percent: usize) {
-    warn!(
-        "this node is dropping its old items for {percent}% of keys: they may have been \
-         overwritten while it was away, and all their other owners are down or have restarted. \
-         Those keys will miss"
-    );
+pub(super) fn log_dropped(DroppedItems { overwritten, unjournaled }: DroppedItems) {
+    if overwritten > 0 {
+        info!("dropped {overwritten} items whose keys were written without this node");
+    }
+    if unjournaled > 0 {
+        warn!(
+            "dropped {unjournaled} items that may have been overwritten without this node, because \
+             no journal of that time is left. They will miss unless another owner has them"
+        );
+    }
 }
 
 pub(super) fn log_settings(in_force: ClusterSettings, own: &Settings) {

@@ -17,7 +17,7 @@ use crate::settings::{BUILD, random_id};
 use crate::shared::{Shared, ShutdownMode, StopOnPanic};
 use lanes::{BoundLanes, bind_lanes};
 use log_lines::{
-    NodeLog, log_clock, log_fitness, log_lost_keys, log_settings, log_unconfirmed, log_unlinked,
+    NodeLog, log_clock, log_dropped, log_fitness, log_lost_keys, log_settings, log_unlinked,
     waits_line,
 };
 use ringcached_cluster::{Fitness, HeldSecrets, Incompatibility, NodeInfo, NodeState};
@@ -372,6 +372,7 @@ impl ControlLoop {
                         self.tick();
                     }
                 }
+                () = inbox.shared.cluster.journal.awaited() => self.handle_events(),
                 () = sleep_until(tick_at) => {
                     inbox.shared.delays.note_timer(tick_at.elapsed(), now());
                     self.tick();
@@ -394,6 +395,7 @@ impl ControlLoop {
             tick_at = tick_at.min(Instant::now() + pause).max(self.rest_until);
         }
         self.finish_batches().await;
+        self.inbox.shared.set_saved_epochs(Some(self.controller.save_epochs()));
         let Self { gossip, control_links, lanes, bulk, transfer_thread, .. } = self;
         gossip.leave().await;
         // All lanes stop at once, because each waits a little until its peers know of it.
@@ -424,14 +426,22 @@ impl ControlLoop {
     /// leaves.
     async fn finish_batches(&mut self) {
         let until = Instant::now() + Duration::from_millis(PEER_CLOSE_MS);
-        let inbox = Arc::clone(&self.inbox);
-        while !self.controller.poll_shutdown() && Instant::now() < until {
-            self.send_messages();
-            let _ = timeout(TICK, inbox.wait()).await;
-            self.handle_events();
-            // A tick also sends the messages that wait to be batched.
-            self.tick();
+        while !(self.controller.poll_shutdown() && self.controller.has_closed_epoch())
+            && Instant::now() < until
+        {
+            self.exchange_messages().await;
         }
+        while !self.controller.poll_outbox_closed() {
+            self.exchange_messages().await;
+        }
+    }
+
+    async fn exchange_messages(&mut self) {
+        self.send_messages();
+        let _ = timeout(TICK, self.inbox.wait()).await;
+        self.handle_events();
+        // A tick also sends the messages that wait to be batched.
+        self.tick();
     }
 
     fn tick(&mut self) {
@@ -630,7 +640,7 @@ impl ControlLoop {
                     error!(epoch, "ring change refused, so keys keep their owners: {flaw}");
                 }
                 ControlEffect::LogLostKeys(percent) => log_lost_keys(percent),
-                ControlEffect::LogUnconfirmed(percent) => log_unconfirmed(percent),
+                ControlEffect::LogDropped(items) => log_dropped(items),
                 ControlEffect::LogUnlinked(node) => log_unlinked(node, self.controller.members()),
                 ControlEffect::LogSteppedDown => warn!("{STEPPED_DOWN}"),
                 ControlEffect::LogFitness(fitness) => log_fitness(fitness),

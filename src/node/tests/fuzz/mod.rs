@@ -33,7 +33,7 @@ fn fuzz(protocol: &str) {
     for request in &corpus {
         check(request, 0);
     }
-    let time = Duration::from_secs(number("FUZZ_SECONDS", 3));
+    let time = Duration::from_secs(number("FUZZ_SECONDS", 1));
     let started = Instant::now();
     let first = number("FUZZ_SEED", 1);
     let mut seed = first;

@@ -49,11 +49,13 @@ fn a_death_among_three_is_seen_in_seconds() {
 
 /// `RINGCACHED_GOSSIP_NODES=1000` runs the test with more nodes.
 #[test]
+#[ignore = "full suite"]
 fn a_death_among_many_is_seen_in_seconds() {
     is_seen_in_seconds(nodes_from_env().unwrap_or(100));
 }
 
 #[test]
+#[ignore = "full suite"]
 fn slow_nodes_cause_no_false_deaths() {
     let nodes = nodes_from_env().unwrap_or(60);
     let mut world = World::grown(nodes, GossipConfig::lan(), 1);
@@ -70,6 +72,7 @@ fn slow_nodes_cause_no_false_deaths() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn loss_causes_no_false_deaths() {
     let mut world = World::grown(50, GossipConfig::lan(), 2);
     world.loss_percent = 10;

@@ -32,6 +32,7 @@ fn a_new_info_spreads_quickly() {
 const INFO_BYTES: u64 = 70;
 
 #[test]
+#[ignore = "full suite"]
 fn nodes_that_start_together_do_not_flood_each_other() {
     let nodes = nodes_from_env().unwrap_or(200) as u64;
     let world = World::grown(nodes as usize, GossipConfig::lan(), 9);
@@ -40,6 +41,7 @@ fn nodes_that_start_together_do_not_flood_each_other() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn a_new_node_is_not_flooded() {
     let nodes = nodes_from_env().unwrap_or(200);
     let mut world = World::grown(nodes, GossipConfig::lan(), 9);

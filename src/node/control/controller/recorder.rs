@@ -1,0 +1,377 @@
+//! Drives the [`Epochs`] of this node: opens one whenever its slots or the present nodes change, and
+//! carries their reports and doubts to where they belong. `docs/epochs.md` has the rules.
+
+use super::attendance::Attendance;
+use super::effects::EffectQueue;
+use super::journaling::Journaling;
+use super::knowledge::Knowledge;
+use super::lifecycle::Lifecycle;
+use super::purging::Purging;
+use super::transmit::ControlNotice;
+use crate::peers::journal_queue::MissedWrites;
+use crate::peers::slots::SlotSet;
+use crate::shared::Shared;
+use ringcached_cluster::epochs::{EpochTerms, Epochs, OwnFacts, PeerFacts, RunId, SlotList};
+use ringcached_cluster::{ClusterView, Fitness, NodeInfo};
+use ringcached_protocol::item::{Timestamp, Version};
+use ringcached_ring::NodeId;
+use ringcached_store::{FullWalk, IN_FLIGHT_MS};
+use std::sync::Arc;
+use std::time::Duration;
+use std::{fmt, mem};
+
+/// The records may take this part of the store's memory on top of it, within these limits. A journal
+/// needs four bytes for each key.
+const LOG_PART: u64 = 64;
+const LOG_BYTES_MIN: u64 = 4 << 20;
+const LOG_BYTES_MAX: u64 = 64 << 20;
+
+/// How often absences and old records are looked at.
+const REVIEW_MS: u64 = 1000;
+
+/// The pause between two epochs that are opened only because the keeper has failed.
+const RETRY_MS: u64 = 100;
+
+/// A node that has served alone looks at this many regions of its store, which have up to 250,000 items.
+const EARLY_SCANS_MAX: usize = 500;
+
+/// Records in which slots this node writes, and without whom.
+pub(super) struct EpochRecorder {
+    shared: Arc<Shared>,
+    epochs: Epochs,
+    attendance: Attendance,
+    journaling: Journaling,
+    /// The journaled and the other slots of the last terms, with their encodings.
+    slot_lists: [(SlotSet, SlotList); 2],
+    /// Whether the terms of the open epoch may no longer hold.
+    has_changed: bool,
+    /// Whether the node has stopped executing since the epoch was opened.
+    has_stopped: bool,
+    refills: u64,
+    opened_at: Timestamp,
+    advanced_at: Timestamp,
+    reviewed_at: Timestamp,
+    forgotten_floor: Version,
+    /// After a stall this long, the others may have gone on without this node.
+    sleep_after: Duration,
+}
+
+impl EpochRecorder {
+    pub(super) fn new(
+        shared: &Arc<Shared>,
+        info: &NodeInfo,
+        detection_time: Duration,
+        now: Timestamp,
+    ) -> Self {
+        let mut epochs =
+            Epochs::new(RunId { node: info.node, started: info.generation }, detection_time);
+        if let Some(saved) = shared.take_saved_epochs() {
+            epochs.restore(saved, now);
+        }
+        shared.cluster.note_last_own_version(shared.store.last_version());
+        if info.serves_since > 0 {
+            journal_early_writes(shared, info.serves_since);
+        }
+        Self {
+            shared: Arc::clone(shared),
+            epochs,
+            attendance: Attendance::new(now),
+            journaling: Journaling::default(),
+            slot_lists: Default::default(),
+            has_changed: true,
+            has_stopped: false,
+            refills: 0,
+            opened_at: now,
+            advanced_at: now,
+            reviewed_at: now,
+            forgotten_floor: Version::ZERO,
+            sleep_after: detection_time * 3 / 4,
+        }
+    }
+
+    pub(super) fn epochs(&self) -> &Epochs {
+        &self.epochs
+    }
+
+    pub(super) fn epochs_mut(&mut self) -> &mut Epochs {
+        &mut self.epochs
+    }
+
+    /// Whether this node may begin to execute for the slots that it keeps.
+    pub(super) fn is_ready(&self) -> bool {
+        self.epochs.is_informed()
+            && self.epochs.is_active()
+            && !self.has_changed
+            && self.epochs.are_refills_heard()
+            && !self.shared.cluster.trust.has_turned_away()
+    }
+
+    /// How often this node has asked to be synced again.
+    pub(super) fn refills(&self) -> u64 {
+        self.refills
+    }
+
+    /// Whether all live nodes have the journals of all writes so far.
+    pub(super) fn is_closed(&self) -> bool {
+        self.epochs.own_epoch().is_none() && self.epochs.has_told_all()
+    }
+
+    /// Call it when this node stops executing. It may be about to follow another ring.
+    pub(super) fn stop(&mut self) {
+        self.shared.cluster.note_last_own_version(self.shared.store.last_version());
+        self.has_stopped = true;
+        self.has_changed = true;
+    }
+
+    /// Call it when a node has a new generation.
+    pub(super) fn dismiss(&mut self, node: NodeId, known: &Knowledge) {
+        self.attendance.dismiss(
+            |other| other == node,
+            &self.shared.view.load(),
+            known,
+            self.shared.now(),
+        );
+        self.has_changed = true;
+    }
+
+    /// Call it before a view is published, so that no write by that view escapes the journal.
+    pub(super) fn prepare_for(&mut self, view: &ClusterView, known: &Knowledge) {
+        let is_gone = |node| !gets_writes(node, view, known);
+        self.attendance.dismiss(is_gone, &self.shared.view.load(), known, self.shared.now());
+        if known.lifecycle().executes() {
+            self.shared.cluster.journal.slots().add_all(&self.attendance.slots_of_absent(
+                view,
+                &self.epochs,
+                known,
+            ));
+        }
+        self.has_changed = true;
+    }
+
+    /// Whether [`EpochRecorder::advance`] should not wait for the next tick.
+    pub(super) fn is_due(&self) -> bool {
+        self.has_changed
+            || self.epochs.has_input()
+            || !self.journaling.is_idle()
+            || self.shared.cluster.journal.is_awaited()
+    }
+
+    /// Call it at every tick, and whenever it is due.
+    pub(super) fn advance(
+        &mut self,
+        known: &Knowledge,
+        purging: &mut Purging,
+        out: &mut EffectQueue,
+    ) {
+        let now = self.shared.now();
+        if now >= mem::replace(&mut self.advanced_at, now) + self.sleep_after {
+            self.epochs.fall_asleep(now);
+        }
+        let is_ending = matches!(known.lifecycle(), Lifecycle::ShuttingDown | Lifecycle::Ended);
+        self.epochs.set_unheard(is_ending || has_withdrawn(known), now);
+        self.check_forgotten_flushes(now);
+        let view = Arc::clone(&self.shared.view.load());
+        self.update_contacts(known);
+        self.apply_doubts(known, purging, now);
+        if self.update_own_epoch(&view, purging.kept_slots(), known, now, out) {
+            self.update_contacts(known);
+            self.apply_doubts(known, purging, now);
+        }
+        self.journaling.release(&self.epochs, &self.shared.cluster, now);
+
+        let is_caught_up = known.lifecycle().executes() || self.epochs.is_informed();
+        let takes_values = is_caught_up && known.is_on_ring(known.me()) && !purging.is_dropping();
+        for (node, report) in
+            self.epochs.poll_reports(OwnFacts { ring: known.ring_id(), takes_values }, now)
+        {
+            out.tell(vec![node], ControlNotice::Epochs(ringcached_wire::encode_epochs(&report)));
+        }
+        self.shared.cluster.trust.set_own_sequence(self.epochs.sequence());
+    }
+
+    fn update_contacts(&mut self, known: &Knowledge) {
+        let membership = known.membership();
+        let facts = |&NodeInfo { node, generation, .. }: &NodeInfo| {
+            let executes = membership.can_execute(node);
+            let is_in_reach = known.is_linked(node)
+                || executes && !self.shared.cluster.unreachable_nodes.has(node);
+            let is_awaited =
+                is_in_reach && !has_withdrawn(known) && !membership.has_shut_down(node);
+            (
+                node,
+                PeerFacts {
+                    generation,
+                    is_awaited,
+                    executes,
+                    is_present: self.attendance.is_present(node),
+                },
+            )
+        };
+        self.epochs.set_contacts(&membership.live_infos().map(facts).collect::<Vec<_>>());
+    }
+
+    fn apply_doubts(&mut self, known: &Knowledge, purging: &mut Purging, now: Timestamp) {
+        let trust = &self.shared.cluster.trust;
+        let doubts = self.epochs.advance(now);
+        trust.set_peers(self.epochs.trust().collect());
+        let turned_away = trust.take_turned_away();
+        let has_dropped = !doubts.is_empty() && purging.apply(&doubts, known);
+
+        if has_dropped || !turned_away.is_empty() {
+            self.refills += 1;
+            self.epochs.ask_for_refills(|node| has_dropped || turned_away.contains(&node));
+        }
+        if !doubts.is_empty() {
+            // An absent node may have gained slots.
+            self.has_changed = true;
+        }
+    }
+
+    /// Journals the new writes, in an epoch whose terms hold. Returns whether anything else has changed.
+    fn update_own_epoch(
+        &mut self,
+        view: &ClusterView,
+        kept: &SlotSet,
+        known: &Knowledge,
+        now: Timestamp,
+        out: &mut EffectQueue,
+    ) -> bool {
+        let cluster = &self.shared.cluster;
+        let mut newcomers = known.membership().live_others();
+        newcomers.retain(|&node| {
+            !self.attendance.is_present(node)
+                && known.is_linked(node)
+                && gets_writes(node, view, known)
+        });
+        // In this order: the writes that the admitted nodes have missed are in the queue by now.
+        self.has_changed |= self.attendance.admit(&newcomers, &self.epochs, known, cluster);
+        let MissedWrites { keys, missed_by, calls } = cluster.journal.take();
+        self.journaling.add(&keys, calls, now);
+        self.journaling.enter(&mut self.epochs, now, out);
+        let has_stopped = mem::take(&mut self.has_stopped);
+        if has_stopped || missed_by.iter().any(|&node| self.attendance.is_present(node)) {
+            self.attendance.dismiss(
+                |node| has_stopped || missed_by.contains(&node),
+                view,
+                known,
+                now,
+            );
+            self.has_changed = true;
+        }
+        self.review(known, now);
+
+        let own = self.epochs.own_epoch();
+        let may_open = || {
+            self.epochs.is_informed()
+                && newcomers.iter().all(|&node| self.attendance.is_present(node))
+        };
+        let is_joining = known.lifecycle().join().is_some() && known.is_on_ring(known.me());
+        let is_needed = known.lifecycle().executes()
+            || !self.journaling.is_idle()
+            || is_joining && !has_stopped && (own.is_some() || may_open());
+        let has_failed =
+            self.journaling.needs_new_epoch() && now >= self.opened_at.after_ms(RETRY_MS);
+        let has_other_keeper = own.is_some_and(|own| {
+            !own.terms.journaled.is_empty() && own.terms.keeper != self.epochs.next_keeper()
+        });
+        if !(mem::take(&mut self.has_changed)
+            || has_failed
+            || has_other_keeper
+            || is_needed != own.is_some())
+        {
+            return false;
+        }
+        let terms = is_needed.then(|| self.terms(view, kept, known));
+        if has_failed || terms.as_ref() != self.epochs.own_epoch().map(|own| &own.terms) {
+            self.replace_epoch(terms, now, out);
+        }
+        true
+    }
+
+    fn terms(&mut self, view: &ClusterView, kept: &SlotSet, known: &Knowledge) -> EpochTerms {
+        let of_absent = self.attendance.slots_of_absent(view, &self.epochs, known);
+        self.shared.cluster.journal.slots().replace(&of_absent);
+        let unjournaled = kept.without(&of_absent);
+        for (slots, (listed, list)) in
+            [kept.without(&unjournaled), unjournaled].into_iter().zip(&mut self.slot_lists)
+        {
+            if slots != *listed {
+                *list = SlotList::of_ascending(slots.iter());
+                *listed = slots;
+            }
+        }
+        let [journaled, unjournaled] = self.slot_lists.each_ref().map(|(_, list)| list.clone());
+        let keeper = self.epochs.next_keeper().filter(|_| !journaled.is_empty());
+        EpochTerms { present: self.attendance.present(), keeper, journaled, unjournaled }
+    }
+
+    fn replace_epoch(&mut self, terms: Option<EpochTerms>, now: Timestamp, out: &mut EffectQueue) {
+        if self.shared.store.last_version() == Version::ZERO {
+            self.epochs.close_unused();
+        }
+        let Some(terms) = terms else { return self.epochs.close() };
+        self.epochs.open(terms, self.shared.cluster_time());
+        self.opened_at = now;
+        self.journaling.start_over();
+        self.journaling.enter(&mut self.epochs, now, out);
+    }
+
+    /// An absent node hears of the flushes of prefixes by their floors. If one of those is forgotten first,
+    /// any of its keys may have been flushed.
+    fn check_forgotten_flushes(&mut self, now: Timestamp) {
+        let floor = self.shared.store.forgotten_prefix_floor();
+        if mem::replace(&mut self.forgotten_floor, floor) < floor {
+            let ended_at = Timestamp::from_unix_ms(floor.unix_ms()).after_ms(IN_FLIGHT_MS);
+            if self.attendance.longest_absence(now) > self.shared.cluster_time().since(ended_at) {
+                self.epochs.write_off();
+            }
+        }
+    }
+
+    fn review(&mut self, known: &Knowledge, now: Timestamp) {
+        if self.has_changed || now >= self.reviewed_at.after_ms(REVIEW_MS) {
+            self.reviewed_at = now;
+            self.has_changed |= self.attendance.review(&self.epochs, known, now);
+            let bytes = (self.shared.store.memory_limit() / LOG_PART)
+                .clamp(LOG_BYTES_MIN, LOG_BYTES_MAX) as usize;
+            self.epochs
+                .trim(if self.attendance.has_long_been_full(now) { 0 } else { bytes }, 2 * bytes);
+        }
+    }
+}
+
+impl fmt::Debug for EpochRecorder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("EpochRecorder")
+            .field("is_informed", &self.epochs.is_informed())
+            .field("is_active", &self.epochs.is_active())
+            .field("present", &self.attendance.present())
+            .field("trust", &self.epochs.trust().collect::<Vec<_>>())
+            .finish_non_exhaustive()
+    }
+}
+
+fn has_withdrawn(known: &Knowledge) -> bool {
+    matches!(known.info().fitness, Fitness::Withdrawn(_))
+}
+
+fn gets_writes(node: NodeId, view: &ClusterView, known: &Knowledge) -> bool {
+    known.is_on_ring(node) && view.roster().is_available(node)
+}
+
+/// A node that was started alone has no epochs until it is contacted. If it has only restarted, the
+/// cluster that finds it has older values of what it has written since.
+fn journal_early_writes(shared: &Shared, since_ms: u64) {
+    let since = Version::start_of(Timestamp::from_unix_ms(since_ms));
+    let mut walk = FullWalk::default();
+    let mut keys = Vec::new();
+    for _ in 0..EARLY_SCANS_MAX {
+        let has_more = shared.store.list(&mut walk, shared.now(), |hash, _, item| {
+            keys.extend((item.meta().version >= since).then_some(hash));
+        });
+        if !has_more {
+            break;
+        }
+    }
+    shared.cluster.journal.add(&keys, None, None);
+}
