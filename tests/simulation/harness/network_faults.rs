@@ -1,6 +1,7 @@
 //! Network partitions and their end.
 
 use crate::harness::world::{Delivery, World};
+use std::collections::BTreeSet;
 
 impl World {
     /// From now on nothing that `from` sends arrives at `to`.
@@ -34,6 +35,19 @@ impl World {
         let mut cuts = std::mem::take(&mut self.cuts);
         cuts.append(&mut self.link_cuts);
         self.release(|from, to| cuts.contains(&(from, to)));
+    }
+
+    /// Cuts these pairs `(from, to)`, and mends all others.
+    pub(crate) fn set_cuts(&mut self, cuts: &BTreeSet<(usize, usize)>) {
+        let mended = &self.cuts - cuts;
+        if !mended.is_empty() {
+            self.trace(&format!("traffic flows again between {mended:?}"));
+            self.cuts.retain(|pair| cuts.contains(pair));
+            self.release(|from, to| mended.contains(&(from, to)));
+        }
+        for (from, to) in cuts - &self.cuts {
+            self.cut(from, to);
+        }
     }
 
     /// From now on links deliver nothing from one node to the other, but do not end. Gossip still

@@ -1,5 +1,6 @@
 //! Requests of clients, what they ask of each key, and how their replies are read.
 
+use ringcached_history::{Command, Done, Form, Observed, piece_text};
 use std::fmt::Write;
 
 /// A request.
@@ -14,59 +15,6 @@ pub(crate) struct Request {
     pub(crate) number: u64,
 }
 
-/// The protocol form of a request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Form {
-    Classic,
-    /// There is no reply, whatever the result.
-    Noreply,
-    Meta,
-    /// There is no reply on success, or on a miss if the request reads.
-    Quiet,
-}
-
-#[derive(Clone, Debug)]
-pub(crate) enum Command {
-    Set {
-        value: u64,
-    },
-    Add {
-        value: u64,
-    },
-    Replace {
-        value: u64,
-    },
-    /// Stores if the item still has this CAS token.
-    Cas {
-        token: u64,
-        value: u64,
-    },
-    Delete,
-    /// Reads with or without the CAS token.
-    Get {
-        token: bool,
-    },
-    GetAndTouch {
-        token: bool,
-        seconds: u64,
-    },
-    Touch {
-        seconds: u64,
-    },
-    /// In the meta form it creates a missing counter with the value `initial`.
-    Increment {
-        initial: u64,
-    },
-    /// Adds a piece at one end.
-    Extend {
-        front: bool,
-        piece: u64,
-    },
-    Flush {
-        delay: u64,
-    },
-}
-
 /// The result of a request for one of its keys.
 #[derive(Clone, Debug)]
 pub(crate) enum RequestResult {
@@ -77,35 +25,8 @@ pub(crate) enum RequestResult {
     Unexpected(String),
 }
 
-#[derive(Clone, Debug)]
-pub(crate) struct Done {
-    pub(crate) observed: Observed,
-    pub(crate) wrote: bool,
-    /// The version of the item afterwards.
-    pub(crate) version: Option<u64>,
-}
-
-/// What a request found.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Observed {
-    /// The request did not look.
-    NotRead,
-    Nothing,
-    /// An item whose value is unknown.
-    Something,
-    Value(String),
-    /// The item with this version.
-    Version(u64),
-}
-
-impl Done {
-    fn observed(observed: Observed) -> RequestResult {
-        RequestResult::Done(Self { observed, wrote: false, version: None })
-    }
-}
-
-pub(crate) fn piece_text(piece: u64) -> String {
-    format!("<{piece}>")
+impl RequestResult {
+    const MISS: Self = Self::Done(Done::unchanged(Observed::Nothing));
 }
 
 impl Request {
@@ -165,7 +86,7 @@ impl Request {
                 format!("{verb} {seconds} {}\r\n", self.keys.join(" "))
             }
             Command::Touch { seconds } => format!("touch {key} {seconds}{end}\r\n"),
-            Command::Increment { initial } if is_meta => {
+            Command::Increment { initial: Some(initial) } if is_meta => {
                 format!("ma {key} v{end} N{ttl} J{initial}\r\n")
             }
             Command::Increment { .. } => format!("incr {key} 1{end}\r\n"),
@@ -189,7 +110,7 @@ impl Request {
         let line = match self.form {
             Form::Noreply => return RequestResult::Unknown,
             Form::Quiet => match lines.next_if(|line| self.is_answered_by(line)) {
-                None => return self.wrote(None),
+                None => return RequestResult::Done(Done::written(&self.command, None)),
                 Some(line) => line,
             },
             Form::Classic | Form::Meta => lines.next(),
@@ -201,32 +122,11 @@ impl Request {
                 RequestResult::Done(done) => RequestResult::Done(Done { wrote: true, ..done }),
                 other => other,
             },
-            (Command::Increment { .. }, number) if number.parse::<u64>().is_ok() => {
-                RequestResult::Done(Done {
-                    observed: Observed::Value(number.into()),
-                    wrote: true,
-                    version: None,
-                })
-            }
-            (Command::Add { .. }, "NOT_STORED" | "NS")
-            | (Command::Cas { .. }, "EXISTS" | "EX")
-            | (Command::Touch { .. }, "TOUCHED") => Done::observed(Observed::Something),
-            (Command::Replace { .. } | Command::Extend { .. }, "NOT_STORED" | "NS")
-            | (_, "NOT_FOUND" | "NF") => Done::observed(Observed::Nothing),
-            (_, "STORED" | "HD" | "DELETED" | "OK") => self.wrote(token(line)),
-            _ => RequestResult::Unexpected(line.to_owned()),
+            _ => match Done::from_status(&self.command, first, token(line)) {
+                Some(done) => RequestResult::Done(done),
+                None => RequestResult::Unexpected(line.to_owned()),
+            },
         }
-    }
-
-    /// The result of a successful request that writes.
-    fn wrote(&self, version: Option<u64>) -> RequestResult {
-        let observed = match &self.command {
-            Command::Add { .. } => Observed::Nothing,
-            Command::Replace { .. } | Command::Delete => Observed::Something,
-            Command::Cas { token, .. } => Observed::Version(*token),
-            _ => Observed::NotRead,
-        };
-        RequestResult::Done(Done { observed, wrote: true, version })
     }
 
     fn is_answered_by(&self, line: &str) -> bool {
@@ -242,7 +142,7 @@ impl Request {
         let mut results = Vec::new();
         for key in &self.keys {
             results.push(match lines.next_if(|line| is_reply_for(key, line)) {
-                None => Done::observed(Observed::Nothing),
+                None => RequestResult::MISS,
                 Some(line) => meta_read(line, lines),
             });
         }
@@ -253,7 +153,7 @@ impl Request {
     }
 
     fn parse_values(&self, lines: &mut Lines<'_>) -> Vec<RequestResult> {
-        let mut results = vec![Done::observed(Observed::Nothing); self.keys.len()];
+        let mut results = vec![RequestResult::MISS; self.keys.len()];
         loop {
             let line = lines.next();
             let words: Vec<&str> = line.split(' ').collect();
@@ -298,7 +198,7 @@ fn meta_read(line: &str, lines: &mut Lines<'_>) -> RequestResult {
             let observed = Observed::Value(lines.next().to_owned());
             RequestResult::Done(Done { observed, wrote: false, version: token(line) })
         }
-        Some("EN" | "NF") => Done::observed(Observed::Nothing),
+        Some("EN" | "NF") => RequestResult::MISS,
         Some("SERVER_ERROR") => RequestResult::Unknown,
         _ => RequestResult::Unexpected(line.to_owned()),
     }

@@ -21,6 +21,8 @@ pub(crate) struct Plan {
     pub(crate) copies: u8,
     /// The nodes are spread over this many zones in turn.
     pub(crate) zones: usize,
+    /// The workers over which each node spreads its clients. They share one link to each peer.
+    pub(crate) workers: usize,
     pub(crate) write_ack: WriteAck,
     pub(crate) read_from: ReadFrom,
     /// A node that sees fewer serving nodes takes no writes.
@@ -41,6 +43,7 @@ impl Plan {
         nodes: 3,
         copies: 2,
         zones: 1,
+        workers: 1,
         write_ack: WriteAck::All,
         read_from: ReadFrom::Nearest,
         min_nodes_for_writes: 0,
@@ -68,8 +71,8 @@ const FINAL_READ_KEYS: usize = 40;
 /// holds.
 const FILLER_PER_ROUND: usize = 8;
 
-/// With [`Mix::MostlyReads`], a client begins a batch once in this many idle milliseconds, and so does
-/// a reader. Each node then reads a hot key dozens of times between two writes.
+/// Unless the mix is [`Mix::Even`], a client begins a batch once in this many idle milliseconds, and so
+/// does a reader. Each node then reads a hot key dozens of times between two writes.
 const CLIENT_PAUSE_MS: usize = 100;
 const READER_PAUSE_MS: usize = 2;
 

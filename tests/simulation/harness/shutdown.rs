@@ -53,7 +53,10 @@ impl World {
             Leaving::HandingOver => up.controller.draining().outcome().is_some(),
             // No client waits for a reply any more.
             Leaving::FinishingRequests => {
-                Rc::strong_count(&node.busy) == 1 && up.controller.poll_shutdown()
+                Rc::strong_count(&node.busy) == 1
+                    && up.controller.poll_shutdown()
+                    && up.controller.has_closed_epoch()
+                    && up.controller.poll_outbox_closed()
             }
             Leaving::Announcing => up.agent.has_left(),
         };
@@ -74,6 +77,7 @@ impl World {
     /// Ends a node that has left. The other nodes see its links close.
     fn finish_leaving(&mut self, number: usize) {
         self.trace(&format!("node-{number} has left"));
+        self.nodes[number].warm_file = self.snapshot_of(number);
         let node = &mut self.nodes[number];
         node.up = None;
         node.leaving = None;

@@ -1,13 +1,14 @@
 //! The content of a node's store, kept over a restart as in a warm file.
 
 use crate::harness::world::World;
-use ringcached_cluster::NodeState;
 use ringcached_namespace::NamespaceTable;
+use ringcached_node::testing::{Remotes, Shared};
 use ringcached_protocol::item::{
     Expiry, HashedKey, Key, RecacheState, ReplicatedBody, ReplicatedItem, Timestamp, Version,
 };
 
-use ringcached_store::{FullWalk, Hints, Store};
+use ringcached_store::{FullWalk, Store};
+use ringcached_wire::SavedOutbox;
 
 /// The content of a node's store.
 #[derive(Default)]
@@ -20,7 +21,8 @@ pub(crate) struct Snapshot {
     /// The highest forgotten version of each slot.
     forgotten: Vec<Version>,
     namespaces: Option<NamespaceTable>,
-    hints: Option<Vec<u64>>,
+    epochs: Option<Vec<u8>>,
+    outbox: Option<Vec<u8>>,
 }
 
 struct Item {
@@ -32,13 +34,12 @@ struct Item {
 }
 
 impl World {
-    /// Copies the content of a node's store. It is empty if the node does not serve yet: such a
-    /// node would write no warm file.
+    /// Copies the content of a node's store.
     pub(crate) fn snapshot_of(&self, number: usize) -> Snapshot {
         let mut snapshot = Snapshot::default();
         let now = self.now_at(number);
         let up = self.nodes[number].up.as_ref();
-        let Some(up) = up.filter(|up| up.controller.info().state == NodeState::Serving) else {
+        let Some(up) = up else {
             return snapshot;
         };
         let store = &up.shared.store;
@@ -63,12 +64,26 @@ impl World {
         snapshot.forgotten =
             (0..store.slots()).map(|slot| store.forgotten().highest(slot)).collect();
         snapshot.namespaces = Some(store.namespaces());
-        snapshot.hints = store.hints().map(Hints::save);
+        snapshot.epochs = Some(ringcached_wire::encode_epochs(&up.controller.save_epochs()));
+        snapshot.outbox =
+            up.shared.remotes.save(up.shared.cluster_time()).as_ref().map(SavedOutbox::to_bytes);
         snapshot
     }
 }
 
 impl Snapshot {
+    pub(crate) fn restore_epochs(&self, shared: &Shared) {
+        shared.set_saved_epochs(
+            self.epochs.as_ref().map(|bytes| ringcached_wire::decode_epochs(bytes).unwrap()),
+        );
+    }
+
+    pub(crate) fn restore_outbox(&self, remotes: &Remotes) {
+        if let Some(bytes) = &self.outbox {
+            remotes.restore(SavedOutbox::from_bytes(bytes).unwrap());
+        }
+    }
+
     pub(crate) fn restore_into(&self, store: &Store, seed: u64, now: Timestamp) {
         if let Some(table) = &self.namespaces {
             store.set_namespaces(table);
@@ -91,6 +106,5 @@ impl Snapshot {
             let item = ReplicatedItem { version: *version, expiry, body };
             let _ = store.merge(HashedKey::new(seed, Key::new(key).unwrap()), now, &item);
         }
-        assert!(self.hints.as_ref().is_none_or(|saved| store.restore_hints(saved)));
     }
 }

@@ -1,8 +1,8 @@
 //! Draws the requests of clients from the seed.
 
-use crate::checkers::incarnation_checker::initial_count;
 use crate::harness::conditions::Conditions;
-use crate::harness::requests::{Command, Form, Request};
+use crate::harness::requests::Request;
+use ringcached_history::{Command, Form};
 use ringcached_random::Random;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,6 +32,8 @@ const FLUSH_EVERY: usize = 400;
 pub(crate) enum Mix {
     /// They change too often to be mirrored for long.
     Even,
+    /// The same requests with pauses between them, which makes a run much cheaper.
+    Sparse,
     /// Each node also has a client that only reads, and so goes on while writes wait.
     MostlyReads,
 }
@@ -216,7 +218,7 @@ impl Workload {
     pub(crate) fn increment(&mut self, key: String, form: Form) -> Request {
         let may_start_again = self.conditions.may_forget(&key);
         let initial = if may_start_again { initial_count(self.next_value()) } else { 1 };
-        self.single_key(key, Command::Increment { initial }, form)
+        self.single_key(key, Command::Increment { initial: Some(initial) }, form)
     }
 
     pub(crate) fn extend(&mut self, random: &mut Random, key: String, form: Form) -> Request {
@@ -250,6 +252,14 @@ impl Workload {
         self.requests_drawn += 1;
         Request { command, keys, form, ttl: 0, number: self.requests_drawn }
     }
+}
+
+/// The distance between initial values. No run has this many increments.
+const COUNTS_PER_INCARNATION: u64 = 1_000_000;
+
+/// The initial value that the request with this number gives a counter.
+pub(crate) fn initial_count(request: u64) -> u64 {
+    request * COUNTS_PER_INCARNATION + 1
 }
 
 fn any_form(random: &mut Random) -> Form {

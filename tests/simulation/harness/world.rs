@@ -12,9 +12,10 @@ use ringcached_cluster::{
     BuiltRings, ClusterView, Fitness, HeldSecrets, NodeInfo, NodeState, ReadFrom, RingPhase, Seeds,
 };
 use ringcached_node::testing::{
-    ControlEffect, Controller, ControllerConfig, Session, Shared, SharedView, SlotTransfer,
+    ControlEffect, Controller, ControllerConfig, OutboxReporter, Session, Shared, SharedView,
+    SlotTransfer,
 };
-use ringcached_node::{Settings, WriteAck};
+use ringcached_node::{RemotesConfig, Settings, WriteAck};
 use ringcached_protocol::item::{Timestamp, Version};
 use ringcached_random::Random;
 use ringcached_ring::{Layout, NodeId, Ring};
@@ -40,6 +41,9 @@ const TICK_MS: u64 = 5;
 /// How often a node removes expired items, if there are any.
 const CRAWL_MS: u64 = 1000;
 
+/// How often a node with remotes reports on its outbox.
+const REPORT_MS: u64 = 500;
+
 /// A packet sealed longer ago than this is rejected.
 const PACKET_AGE_MS_MAX: u64 = 60_000;
 
@@ -62,6 +66,7 @@ pub(crate) struct World {
     strict_quorum: bool,
     deadline_ms: u64,
     zones: usize,
+    workers: usize,
     /// Clocks differ by up to this much, and change when a node restarts.
     skew_ms: u64,
     loss: u64,
@@ -74,6 +79,8 @@ pub(crate) struct World {
     pub(crate) fault: Kind,
     gossip: GossipConfig,
     log: bool,
+    /// The remotes that nodes start with.
+    pub(crate) remotes: Option<RemotesConfig>,
     /// Pending deliveries, by time and order.
     pub(crate) pending: BTreeMap<(u64, u64), Delivery>,
     sequence: u64,
@@ -116,6 +123,8 @@ pub(crate) struct Node {
     pub(crate) phase: Option<RingPhase>,
     /// Counts the batches of its clients that are in flight.
     pub(crate) busy: Rc<()>,
+    /// Its memory at its last graceful stop, until it starts again.
+    pub(crate) warm_file: Snapshot,
 }
 
 impl Node {
@@ -131,6 +140,7 @@ impl Node {
             leaving: None,
             phase: None,
             busy: Rc::new(()),
+            warm_file: Snapshot::default(),
         }
     }
 }
@@ -139,6 +149,7 @@ pub(crate) struct Up {
     pub(crate) controller: Controller,
     /// The work of the transfer thread.
     transfer: SlotTransfer,
+    reporter: OutboxReporter,
     pub(crate) agent: Agent,
     pub(crate) shared: Arc<Shared>,
     pub(crate) links: BTreeMap<usize, LinkEnd>,
@@ -256,6 +267,7 @@ impl World {
             strict_quorum: plan.strict_quorum,
             deadline_ms: plan.deadline_ms,
             zones: plan.zones,
+            workers: plan.workers,
             skew_ms: plan.faults.skew_ms,
             loss: plan.faults.loss,
             duplicates: plan.faults.duplicates,
@@ -264,6 +276,7 @@ impl World {
             fault: plan.faults.kind,
             gossip,
             log: std::env::var_os("SIMULATION_LOG").is_some(),
+            remotes: None,
             pending: BTreeMap::new(),
             sequence: 0,
             minority: BTreeSet::new(),
@@ -339,6 +352,7 @@ impl World {
         let now = self.now_at(number);
         let layout =
             self.nodes[number].incompatibility.map_or(self.layout, |it| it.layout(self.layout));
+        self.nodes[number].warm_file = Snapshot::default();
         self.nodes[number].generation = now.unix_ms();
         let info = self.info(number, now.unix_ms());
         let config = StoreConfig {
@@ -361,7 +375,7 @@ impl World {
         let view = SharedView::new(ClusterView::settled(&ring));
         let read_from = self.read_from;
         let settings = Settings {
-            threads: 2,
+            threads: 1 + self.workers,
             layout,
             read_from,
             min_nodes_for_writes: self.min_nodes_for_writes,
@@ -379,9 +393,23 @@ impl World {
         shared.wall_ms =
             Box::new(move || clock.load(Ordering::Relaxed) + wall_ms.load(Ordering::Relaxed));
         let shared = Arc::new(shared.in_cluster(info.node, self.write_ack));
+        snapshot.restore_epochs(&shared);
+        let reporter = self.start_relay(&shared, snapshot);
         let others = if has_seeds { self.nodes.len() } else { 0 };
         let seeds: Vec<SocketAddr> = (0..others).map(address).collect();
-        let config = ControllerConfig {
+        let config = self.controller_config(layout, &seeds);
+        let mut agent =
+            Agent::new(self.gossip.clone(), info.clone(), self.random.word(), self.since_start());
+        agent.set_seeds(&seeds, self.since_start());
+        let controller = Controller::new(config, info, &shared, 0);
+        let transfer = SlotTransfer::new(&shared, None);
+        self.nodes[number].up =
+            Some(Up { controller, transfer, reporter, agent, shared, links: BTreeMap::new() });
+        self.process_effects(number);
+    }
+
+    fn controller_config(&self, layout: Layout, seeds: &[SocketAddr]) -> ControllerConfig {
+        ControllerConfig {
             layout,
             grace: Duration::from_millis(self.grace_ms),
             seeds: Seeds {
@@ -393,15 +421,24 @@ impl World {
             bootstrap_wait_most_met: Duration::from_secs(2),
             rediscovery_period: self.gossip.search_alone_period,
             detection_time: self.gossip.detection_time(),
-        };
-        let mut agent =
-            Agent::new(self.gossip.clone(), info.clone(), self.random.word(), self.since_start());
-        agent.set_seeds(&seeds, self.since_start());
-        let controller = Controller::new(config, info, &shared, 0);
-        let transfer = SlotTransfer::new(&shared, None);
-        self.nodes[number].up =
-            Some(Up { controller, transfer, agent, shared, links: BTreeMap::new() });
-        self.process_effects(number);
+        }
+    }
+
+    /// Starts a node with the memory that it had at its graceful stop.
+    pub(crate) fn start_warm(&mut self, number: usize) {
+        let snapshot = std::mem::take(&mut self.nodes[number].warm_file);
+        self.start_with(number, true, &snapshot);
+    }
+
+    /// As in a real node, the relay runs before the controller does.
+    fn start_relay(&self, shared: &Arc<Shared>, snapshot: &Snapshot) -> OutboxReporter {
+        let reporter = OutboxReporter::new(shared);
+        if let Some(config) = &self.remotes {
+            snapshot.restore_outbox(&shared.remotes);
+            shared.remotes.configure(config, shared.cluster_time());
+            reporter.tick();
+        }
+        reporter
     }
 
     /// The copies that the nodes are started with.
@@ -556,7 +593,9 @@ impl World {
     }
 
     pub(crate) fn session(&self, number: usize) -> Session {
-        Session::new(&self.nodes[number].up.as_ref().unwrap().shared, 1)
+        // The controller counts as worker 0.
+        let worker = 1 + self.sequence as usize % self.workers;
+        Session::new(&self.nodes[number].up.as_ref().unwrap().shared, worker)
     }
 
     /// Advances the clock by a millisecond and does everything that is due.
@@ -586,6 +625,9 @@ impl World {
                 up.controller.handle_tick(now).unwrap();
                 // The next tick continues the transfer.
                 up.transfer.step(now, Waker::noop());
+            }
+            if self.remotes.is_some() && (now_ms + 70 * number as u64).is_multiple_of(REPORT_MS) {
+                up.reporter.tick();
             }
             let has_ttls = self.conditions != Conditions::Ample;
             if has_ttls && (now_ms + 300 * number as u64).is_multiple_of(CRAWL_MS) {
@@ -876,6 +918,7 @@ impl World {
                 self.trace(&format!("node-{number}: {effect:?}"));
                 self.reports.push((self.now_ms(), number, effect.clone()));
             }
+            ControlEffect::LogDropped(items) => self.trace(&format!("node-{number}: {items:?}")),
             ControlEffect::GossipInfo(info) => {
                 // New links carry the generation with which a node has rejoined.
                 self.nodes[number].generation = info.generation;

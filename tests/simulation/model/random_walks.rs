@@ -40,16 +40,19 @@ const PARTITION: FaultBudget = FaultBudget { partitions: 1, ..TWO_FAULTS };
 const SCRIPTED: FaultBudget = FaultBudget { joins: 1, crashes: 1, ..PARTITION };
 
 #[test]
+#[ignore = "full suite"]
 fn a_node_crashes_during_a_partition() {
     check(&[FIRST_TWO, ALL], &[], FaultBudget { crashes: 1, ..PARTITION });
 }
 
 #[test]
+#[ignore = "full suite"]
 fn a_node_joins_during_a_partition() {
     check(&[FIRST_TWO, LAST_TWO], &[], FaultBudget { joins: 1, ..PARTITION });
 }
 
 #[test]
+#[ignore = "full suite"]
 fn a_node_leaves_during_a_partition() {
     check(&[FIRST_TWO, ALL], &[], FaultBudget { leaves: 1, ..PARTITION });
 }
@@ -58,12 +61,14 @@ const THREE_FAULTS: FaultBudget =
     FaultBudget { joins: 1, leaves: 1, crashes: 1, all: 3, ..TWO_FAULTS };
 
 #[test]
+#[ignore = "full suite"]
 fn a_node_joins_while_one_leaves_and_another_crashes() {
     check(&[FIRST_TWO, LAST_TWO, ALL], &[], THREE_FAULTS);
 }
 
 /// Node 2 leaves, and does not know that its change has ended when node 0 has joined.
 #[test]
+#[ignore = "full suite"]
 fn a_leaving_node_does_not_resume_an_old_change() {
     let steps = &[
         ClientsWrite,
@@ -91,6 +96,7 @@ fn a_leaving_node_does_not_resume_an_old_change() {
 /// Nodes 0 and 2 have equal claims, so both join again. Each may hear that others serve before it
 /// serves itself.
 #[test]
+#[ignore = "full suite"]
 fn nodes_that_rejoin_together_end_up_serving() {
     let steps =
         &[ClientsWrite, IsCutOff(0), Crashes(1), PartitionIsNoticed, Restarts(1), NetworkHeals];
@@ -99,6 +105,7 @@ fn nodes_that_rejoin_together_end_up_serving() {
 
 /// Node 1 leads, and crashes when only node 2 knows that the change is over.
 #[test]
+#[ignore = "full suite"]
 fn another_node_finishes_the_change_of_a_crashed_coordinator() {
     let steps = &[
         ClientsWrite,
@@ -138,6 +145,7 @@ const LOST_MAJORITY: &[Step] = &[
 ];
 
 #[test]
+#[ignore = "full suite"]
 fn a_change_without_the_majority_splits_the_cluster() {
     check(&[FIRST_TWO], LOST_MAJORITY, SCRIPTED);
     let trace = explore(&[FIRST_TWO], LOST_MAJORITY, SCRIPTED, |input| input.has_majority = true);

@@ -492,18 +492,21 @@ fn the_ring_survives_any_single_fault() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn a_node_joins_while_another_one_crashes_and_returns() {
     let budget = FaultBudget { joins: 1, crashes: 1, ..TWO_FAULTS };
     check(&[FIRST_TWO], budget, ClientWrite::First, 45_000);
 }
 
 #[test]
+#[ignore = "full suite"]
 fn a_node_joins_while_another_one_leaves() {
     let budget = FaultBudget { joins: 1, leaves: 1, ..TWO_FAULTS };
     check(&[LAST_TWO], budget, ClientWrite::First, 3500);
 }
 
 #[test]
+#[ignore = "full suite"]
 fn a_node_leaves_while_another_one_crashes_and_returns() {
     let budget = FaultBudget { leaves: 1, crashes: 1, ..TWO_FAULTS };
     check(&[ALL], budget, ClientWrite::First, 60_000);
@@ -512,6 +515,7 @@ fn a_node_leaves_while_another_one_crashes_and_returns() {
 /// The cluster gives away the slots of nodes that are away for long. The minority side of a
 /// partition does so too.
 #[test]
+#[ignore = "full suite"]
 fn nodes_rejoin_after_a_long_outage() {
     for budget in
         [FaultBudget { crashes: 1, ..TWO_FAULTS }, FaultBudget { partitions: 1, ..TWO_FAULTS }]
@@ -523,6 +527,7 @@ fn nodes_rejoin_after_a_long_outage() {
 
 /// A coordinator that does not wait, or does not know its side of a partition, does harm.
 #[test]
+#[ignore = "full suite"]
 fn the_checker_catches_a_broken_protocol() {
     type Tamper = fn(&mut CoordinatorInput);
     let crash = FaultBudget { joins: 1, crashes: 1, ..TWO_FAULTS };

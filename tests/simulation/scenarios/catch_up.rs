@@ -66,6 +66,7 @@ fn after_return(seed: u64, plan: &Plan, is_stalled: bool) -> (World, u64) {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn a_returning_node_receives_only_what_changed() {
     for seed in 1..4 {
         for (plan, is_stalled) in [(THREE, true), (THREE, false), (FIVE, true), (FIVE, false)] {

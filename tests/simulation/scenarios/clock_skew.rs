@@ -63,16 +63,19 @@ fn restart_all(from_ms: u64, to_ms: u64) {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn a_rolling_restart_survives_clocks_set_back_an_hour() {
     restart_all(HOUR_MS, 0);
 }
 
 #[test]
+#[ignore = "full suite"]
 fn a_rolling_restart_survives_clocks_set_forward_an_hour() {
     restart_all(0, HOUR_MS);
 }
 
 #[test]
+#[ignore = "full suite"]
 fn a_rolling_restart_survives_clocks_set_back_15_seconds() {
     restart_all(15_000, 0);
 }
@@ -88,6 +91,7 @@ fn clock_reports(world: &mut World) -> Vec<(usize, Option<i64>)> {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn a_node_reports_when_its_clock_jumps() {
     let mut world = World::new(1, &Plan::DEFAULT);
     wait_until_settled(&mut world, 1, "at the start");

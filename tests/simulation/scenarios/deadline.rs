@@ -58,6 +58,7 @@ fn only_the_writes_that_need_a_stalled_node_fail() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn no_request_outlasts_the_deadline_during_a_stall_and_its_failover() {
     for copies in [1, 2] {
         let mut world = world(&Plan { copies, ..THREE_IMPATIENT });

@@ -55,6 +55,7 @@ fn increment(world: &mut World, key: &str) -> u64 {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn an_unacknowledged_write_does_not_win_over_those_of_the_next_primary() {
     for seed in 1..5 {
         let (mut world, keys) = cluster_with_lagging_replica(seed);

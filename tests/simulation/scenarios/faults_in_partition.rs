@@ -199,27 +199,32 @@ fn check(seed: u64, conditions: Conditions, ending: Ending) {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn no_old_value_returns() {
     seeds().for_each(|seed| check(seed, Conditions::Expiring, Ending::Nothing));
 }
 
 #[test]
+#[ignore = "full suite"]
 fn no_old_value_returns_with_full_memory_and_namespaces() {
     seeds().for_each(|seed| check(seed, Conditions::Namespaces, Ending::Nothing));
 }
 
 #[test]
+#[ignore = "full suite"]
 fn no_old_value_returns_if_a_crash_ends_the_majority() {
     seeds().for_each(|seed| check(seed, Conditions::Namespaces, Ending::Crash));
 }
 
 #[test]
+#[ignore = "full suite"]
 fn no_old_value_returns_if_a_stall_ends_the_majority() {
     seeds().for_each(|seed| check(seed, Conditions::Namespaces, Ending::Stall));
 }
 
 /// While the sides merge, some keys have no primary, and another owner answers their reads.
 #[test]
+#[ignore = "full suite"]
 fn an_owner_in_the_minority_reads_its_own_writes_throughout_the_heal() {
     const WRITER: usize = 4;
     for seed in seeds() {
@@ -253,6 +258,7 @@ fn an_owner_in_the_minority_reads_its_own_writes_throughout_the_heal() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn no_old_value_returns_with_seeds_that_have_found_bugs() {
     check(303, Conditions::Expiring, Ending::Nothing);
     check(307, Conditions::Expiring, Ending::Crash);

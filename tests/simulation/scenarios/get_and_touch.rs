@@ -26,6 +26,7 @@ fn cut_off_replica(world: &mut World) {
 const NOT_ACKNOWLEDGED: &str = "SERVER_ERROR write not acknowledged\r\n";
 
 #[test]
+#[ignore = "full suite"]
 fn an_unacknowledged_gat_returns_only_an_error() {
     for node in [1, 0] {
         let (mut world, far, _) = three_nodes();

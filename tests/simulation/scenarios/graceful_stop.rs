@@ -44,6 +44,7 @@ fn owns(world: &World, node: usize) -> bool {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn a_stop_transfers_nothing_if_other_replicas_exist() {
     for seed in 0..4 {
         let mut world = filled_cluster(seed, &Plan::DEFAULT);
@@ -60,6 +61,7 @@ fn a_stop_transfers_nothing_if_other_replicas_exist() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn two_stops_in_a_row_lose_nothing() {
     for seed in 0..4 {
         // The first node stays down, or returns before the second one stops.
@@ -83,6 +85,7 @@ fn two_stops_in_a_row_lose_nothing() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn a_stopping_node_hands_over_unreplicated_items() {
     for seed in 0..4 {
         let mut world = filled_cluster(seed, &Plan { copies: 1, ..Plan::DEFAULT });
@@ -94,6 +97,7 @@ fn a_stopping_node_hands_over_unreplicated_items() {
 
 /// Each stopping node has to find a node that stays.
 #[test]
+#[ignore = "full suite"]
 fn stopping_two_nodes_at_once_loses_nothing() {
     for seed in 0..8 {
         let mut world = filled_cluster(seed, &Plan::DEFAULT);

@@ -69,6 +69,7 @@ fn three_nodes(seed: u64) -> World {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn replacing_a_node_keeps_hand_overs_short() {
     for seed in 0..8 {
         let mut world = three_nodes(seed);
@@ -112,6 +113,7 @@ fn late_news_of_a_departure_does_not_delay_a_hand_over() {
 
 /// The old owners continue at once, and the ring change completes when all nodes answer again.
 #[test]
+#[ignore = "full suite"]
 fn a_stalled_node_does_not_prolong_a_hand_over() {
     for seed in 0..4 {
         for after in 1..4 {

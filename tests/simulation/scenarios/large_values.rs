@@ -94,6 +94,7 @@ fn a_slow_client_limits_read_ahead() {
 
 /// The node has a copy itself, and answers in place of a stalled primary.
 #[test]
+#[ignore = "full suite"]
 fn backpressure_applies_to_local_reads_when_the_primary_stalls() {
     for plan in [THREE, FIVE] {
         let (mut world, order) = world(&plan);
@@ -132,6 +133,7 @@ fn large_reads_do_not_see_later_writes_in_the_pipeline() {
 
 /// Replies that did not fit are no sign that the primary has changed.
 #[test]
+#[ignore = "full suite"]
 fn reads_after_large_ones_stay_on_the_primary_and_in_order() {
     let (mut world, order) = world(&THREE);
     world.has_delay_spikes = false;

@@ -49,6 +49,7 @@ fn write(world: &mut World, keys: std::ops::Range<usize>) {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn reads_from_distant_nodes_are_not_hedged() {
     let mut world = world(FAR_MS, GossipConfig::wan());
     write(&mut world, 0..60);
@@ -59,6 +60,7 @@ fn reads_from_distant_nodes_are_not_hedged() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn reads_do_not_wait_for_a_stalled_distant_node() {
     let mut world = world(FAR_MS, GossipConfig::wan());
     write(&mut world, 0..60);
@@ -83,6 +85,7 @@ fn repeated_stalls_do_not_raise_the_hedge_delay() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn the_hedge_delay_adapts_to_higher_latency() {
     let mut world = world(0, GossipConfig::wan());
     write(&mut world, 0..60);

@@ -56,6 +56,7 @@ fn check_reads_and_writes(world: &mut World, nodes: &[usize]) {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn the_keys_of_a_node_without_links_fail_over() {
     for plan in [Plan::DEFAULT, FIVE] {
         let mut world = world(&plan);
@@ -87,6 +88,7 @@ fn the_keys_of_a_node_without_links_fail_over() {
 /// At no time do two nodes execute for one key: all increments return different numbers, and those
 /// acknowledged are there in the end.
 #[test]
+#[ignore = "full suite"]
 fn a_key_never_has_two_primaries_while_one_steps_down() {
     for (seed, plan) in [(1, Plan::DEFAULT), (2, FIVE), (3, FIVE)] {
         let mut world = World::new(seed, &plan);
@@ -154,6 +156,7 @@ fn one_of_two_unlinked_nodes_keeps_serving() {
 
 /// Two nodes without a link both keep serving if both reach most of the others.
 #[test]
+#[ignore = "full suite"]
 fn writes_fail_fast_without_a_link_to_the_primary() {
     let mut world = world(&Plan::DEFAULT);
     world.cut_links(0, 2);

@@ -19,6 +19,7 @@ pub(crate) mod old_values;
 pub(crate) mod owners_down;
 pub(crate) mod periodic_check;
 mod prefix_flush;
+mod regions;
 pub(crate) mod replica_reads;
 pub(crate) mod single_copies;
 mod slot_transfer;

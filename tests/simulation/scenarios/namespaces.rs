@@ -76,6 +76,7 @@ fn nodes_that_were_away_follow_the_latest_change() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn a_write_with_one_copy_removes_the_replica_of_the_value_before() {
     let (mut world, _) = full_cluster("app,prefix=app:,min=10%");
     write(&mut world, "old");
@@ -90,6 +91,7 @@ fn a_write_with_one_copy_removes_the_replica_of_the_value_before() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn single_copies_survive_a_slow_primary_a_stall_a_drain_and_a_join() {
     let (mut world, mut filler) = full_cluster("app,prefix=app:,min=10%,copies=1");
     write(&mut world, "value");
@@ -112,6 +114,7 @@ fn single_copies_survive_a_slow_primary_a_stall_a_drain_and_a_join() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn items_get_their_replicas_when_their_namespace_asks_for_all_copies() {
     let (mut world, mut filler) = full_cluster("app,prefix=app:,min=10%,copies=1");
     write(&mut world, "value");
@@ -123,6 +126,7 @@ fn items_get_their_replicas_when_their_namespace_asks_for_all_copies() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn items_that_become_hot_get_their_replicas_back_and_survive_a_crash() {
     let (mut world, mut filler) = full_cluster("default,copies=hot");
     write(&mut world, "value");

@@ -116,6 +116,7 @@ fn old_copies_on(world: &World, node: usize, keys: Range<usize>) -> usize {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn a_value_does_not_come_back_once_the_newer_one_has_expired() {
     for plan in [THREE, FIVE] {
         for absence in ABSENCES {
@@ -125,12 +126,13 @@ fn a_value_does_not_come_back_once_the_newer_one_has_expired() {
             let copies = usize::from(plan.copies);
             assert_eq!(old_copies(&world, CHANGED), 0, "{absence:?}, {copies} copies");
             assert_eq!(old_copies(&world, UNCHANGED), UNCHANGED.len() * copies, "{absence:?}");
-            assert!(stat(&mut world, AWAY, "items_unconfirmed") > 0);
+            assert!(stat(&mut world, AWAY, "items_dropped_overwritten") > 0);
         }
     }
 }
 
 #[test]
+#[ignore = "full suite"]
 fn a_value_does_not_outlive_a_touch_that_its_node_missed() {
     for absence in ABSENCES {
         let mut scene = Scene::new(&THREE, absence, ABSENCE_MS);
@@ -145,6 +147,7 @@ fn a_value_does_not_outlive_a_touch_that_its_node_missed() {
 
 /// The node returns after its slots have got new owners, and after the tombstones have expired.
 #[test]
+#[ignore = "full suite"]
 fn a_deleted_value_does_not_come_back_after_a_long_absence() {
     for absence in ABSENCES {
         let mut scene = Scene::new(&THREE, absence, 75_000);
@@ -157,6 +160,7 @@ fn a_deleted_value_does_not_come_back_after_a_long_absence() {
 
 /// Fallback nodes have taken the writes.
 #[test]
+#[ignore = "full suite"]
 fn a_value_without_a_replica_does_not_come_back() {
     for absence in ABSENCES {
         let mut scene = Scene::new(&Plan { copies: 1, ..THREE }, absence, ABSENCE_MS);
@@ -168,6 +172,7 @@ fn a_value_without_a_replica_does_not_come_back() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn the_majority_drops_what_the_minority_has_overwritten() {
     for absence_ms in [ABSENCE_MS, 45_000] {
         let mut scene = Scene::new(&THREE, Absence::Partition, absence_ms);
@@ -217,6 +222,7 @@ fn check_transfer_while_a_partition_heals(namespaces: &str, begin_transfer: impl
 }
 
 #[test]
+#[ignore = "full suite"]
 fn the_writes_of_a_minority_reach_a_node_that_restarts_while_the_partition_heals() {
     check_transfer_while_a_partition_heals("default,copies=all", |world| {
         world.kill(1);
@@ -225,11 +231,13 @@ fn the_writes_of_a_minority_reach_a_node_that_restarts_while_the_partition_heals
 }
 
 #[test]
+#[ignore = "full suite"]
 fn the_writes_of_a_minority_reach_a_node_that_joins_while_the_partition_heals() {
     check_transfer_while_a_partition_heals("default,copies=all", World::add_node);
 }
 
 #[test]
+#[ignore = "full suite"]
 fn the_writes_of_a_minority_reach_copies_that_are_added_while_the_partition_heals() {
     check_transfer_while_a_partition_heals("default,copies=1", |world| {
         world.set_namespaces(0, "default,copies=all");
@@ -237,6 +245,7 @@ fn the_writes_of_a_minority_reach_copies_that_are_added_while_the_partition_heal
 }
 
 #[test]
+#[ignore = "full suite"]
 fn a_hot_replica_is_not_refilled_with_what_the_minority_has_overwritten() {
     let mut world = with_writes_in_the_minority(ABSENCE_MS, "default,copies=hot");
     // Reads are reported to the replicas once half of the memory is in use.
@@ -261,6 +270,7 @@ fn a_hot_replica_is_not_refilled_with_what_the_minority_has_overwritten() {
 
 /// A new node reaches both sides, and tells the minority that it owns nothing any more.
 #[test]
+#[ignore = "full suite"]
 fn a_minority_keeps_its_writes_if_it_hears_of_the_ring_before_it_meets_the_owners() {
     let mut world = with_writes_in_the_minority(45_000, "default,copies=all");
     control_transfers(&world, [0], Transfers::pause);
@@ -272,9 +282,10 @@ fn a_minority_keeps_its_writes_if_it_hears_of_the_ring_before_it_meets_the_owner
     assert_eq!(old_copies(&world, CHANGED), 0);
 }
 
-/// The isolated node learns that it was declared down, but finds nobody to confirm its items.
+/// The isolated node learns that it was declared down, and is cut off again before it has caught up.
 #[test]
-fn the_majority_keeps_the_items_that_an_isolated_node_has_dropped() {
+#[ignore = "full suite"]
+fn a_heal_that_is_interrupted_loses_nothing() {
     let mut world = World::new(1, &Plan { copies: 3, conditions: Conditions::Expiring, ..THREE });
     wait_until_settled(&mut world, 1, "at the start");
     write(&mut world, 0, 0..UNCHANGED.end, |key| format!("set {key} 0 0 3\r\nold\r\n"));
@@ -289,7 +300,7 @@ fn the_majority_keeps_the_items_that_an_isolated_node_has_dropped() {
     world.partition(|node| node == AWAY);
     control_transfers(&world, 0..3, Transfers::resume);
     advance(&mut world, 12_000);
-    assert_eq!(old_copies_on(&world, AWAY, UNCHANGED), 0);
+    assert_eq!(old_copies_on(&world, AWAY, UNCHANGED), UNCHANGED.len());
     world.heal();
     wait_until_settled(&mut world, 1, "at the end");
     assert_eq!(old_copies(&world, CHANGED), 0);
@@ -297,7 +308,8 @@ fn the_majority_keeps_the_items_that_an_isolated_node_has_dropped() {
 }
 
 #[test]
-fn a_replica_that_drops_its_items_still_knows_what_its_minority_overwrote() {
+#[ignore = "full suite"]
+fn a_replica_that_outlives_its_primary_knows_what_its_minority_overwrote() {
     let mut world = World::new(1, &FIVE);
     wait_until_settled(&mut world, 1, "at the start");
     let mut keys = UNCHANGED.map(|number| format!("key-{number}"));
@@ -312,11 +324,12 @@ fn a_replica_that_drops_its_items_still_knows_what_its_minority_overwrote() {
     advance(&mut world, 16_000);
     world.heal();
     wait_until_settled(&mut world, 1, "at the end");
-    assert_eq!(ask(&mut world, &mut Client::new(0), &format!("get {key}\r\n")), "END\r\n");
+    assert_eq!(ask(&mut world, &mut Client::new(0), &format!("mg {key} v\r\n")), "VA 3\r\nnew\r\n");
 }
 
 /// The majority has never heard of the node's new generation, so it does not take it for down.
 #[test]
+#[ignore = "full suite"]
 fn a_node_that_has_rejoined_within_a_minority_catches_up_when_the_partition_heals() {
     let faults: [fn(&mut World); 3] = [
         |world| world.cut(4, 3),
@@ -351,6 +364,7 @@ fn a_node_that_has_rejoined_within_a_minority_catches_up_when_the_partition_heal
 
 /// With this seed, one of them owns slots again while the other is still offering its items.
 #[test]
+#[ignore = "full suite"]
 fn two_nodes_that_return_from_a_long_partition_give_each_other_no_old_values() {
     let faults = Faults::of(Kind::Minority(2, Cut::Long));
     run(1, &Plan { faults, conditions: Conditions::Expiring, ..FIVE }).check_nothing_lost();
@@ -394,18 +408,20 @@ fn heal_after_faults_on_both_sides(seed: u64, restarted: &[usize], stalled: &[us
     let case = format!("seed {seed}, restarted {restarted:?}, stalled {stalled:?}");
     assert_eq!([CHANGED, EXPIRED].map(|keys| old_copies(&world, keys)), [0, 0], "{case}");
     let after = in_majority(&world);
-    // A restarted node cannot tell which of the items that it had to drop were written in the minority.
+
     let has_kept_all = after.iter().zip(before).all(|(&after, before)| after >= before);
-    assert!(has_kept_all || !restarted.is_empty(), "{case}: {before:?}, then {after:?}");
+    assert!(has_kept_all, "{case}: {before:?}, then {after:?}");
 }
 
 #[test]
+#[ignore = "full suite"]
 fn a_minority_catches_up_although_nodes_of_both_sides_have_new_generations() {
     heal_after_faults_on_both_sides(1, &[], &[4, 3, 0, 1, 2]);
     heal_after_faults_on_both_sides(12, &[], &[4, 3, 2]);
 }
 
 #[test]
+#[ignore = "full suite"]
 fn two_returning_owners_do_not_hand_each_other_what_fallback_nodes_have_overwritten() {
     for seed in 3..=4 {
         heal_after_faults_on_both_sides(seed, &[4], &[3, 1, 2]);
@@ -430,6 +446,7 @@ fn heal_after_a_crash_in_the_majority(seed: u64, plan: &Plan) {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn a_crash_in_the_majority_brings_no_deleted_item_back() {
     for seed in 0..8 {
         heal_after_a_crash_in_the_majority(seed, &THREE);
@@ -437,11 +454,13 @@ fn a_crash_in_the_majority_brings_no_deleted_item_back() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn two_owners_of_a_minority_do_not_confirm_each_others_items() {
     heal_after_a_crash_in_the_majority(1, &FIVE);
 }
 
 #[test]
+#[ignore = "full suite"]
 fn two_owners_that_have_outlived_the_majority_confirm_each_others_items() {
     let mut world = World::new(1, &Plan { grace_ms: 900_000, ..FIVE });
     wait_until_settled(&mut world, 1, "at the start");
@@ -463,6 +482,7 @@ fn two_owners_that_have_outlived_the_majority_confirm_each_others_items() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn a_majority_does_not_split_off_because_a_node_stalls_as_the_grace_period_ends() {
     let mut world = World::new(1, &Plan { nodes: 5, ..THREE });
     wait_until_settled(&mut world, 1, "at the start");
@@ -478,6 +498,7 @@ fn a_majority_does_not_split_off_because_a_node_stalls_as_the_grace_period_ends(
 }
 
 #[test]
+#[ignore = "full suite"]
 fn a_node_that_nobody_hears_costs_no_older_items() {
     for cut_ms in [12_000, 20_000, 45_000] {
         let mut world = World::new(1, &THREE);
@@ -496,6 +517,7 @@ fn a_node_that_nobody_hears_costs_no_older_items() {
 /// No node is left that knows of the newer values, so the returning node cannot tell which of its
 /// items they replaced.
 #[test]
+#[ignore = "full suite"]
 fn a_value_does_not_come_back_when_the_other_owner_has_lost_its_memory() {
     for absence in ABSENCES {
         // The other owner stays down, restarts long before the return, or restarts at that moment.
@@ -514,10 +536,10 @@ fn a_value_does_not_come_back_when_the_other_owner_has_lost_its_memory() {
     }
 }
 
-/// The node that is away has the newer values, but must drop them: for all it knows, the other owner
-/// has served and restarted since. That owner must not keep the old ones instead.
+/// The owner with the newer values stalls, and the other one returns with the old ones.
 #[test]
-fn a_value_does_not_come_back_from_a_warm_file_when_its_witness_drops_its_items() {
+#[ignore = "full suite"]
+fn a_value_does_not_come_back_from_a_warm_file_while_the_other_owner_stalls() {
     let mut world = World::new(1, &Plan { nodes: 4, ..THREE });
     wait_until_settled(&mut world, 1, "at the start");
     write(&mut world, 0, CHANGED, |key| format!("set {key} 0 0 3\r\nold\r\n"));
@@ -535,6 +557,7 @@ fn a_value_does_not_come_back_from_a_warm_file_when_its_witness_drops_its_items(
 
 /// Of three owners, one is away, one is dead, and one is empty and would take any item.
 #[test]
+#[ignore = "full suite"]
 fn a_value_does_not_come_back_through_an_empty_owner_while_the_third_is_down() {
     for absence in ABSENCES {
         let mut scene = Scene::new(&FIVE, absence, ABSENCE_MS);
@@ -550,6 +573,7 @@ fn a_value_does_not_come_back_through_an_empty_owner_while_the_third_is_down() {
 
 /// As above, but the empty owner has been catching up since before the absence.
 #[test]
+#[ignore = "full suite"]
 fn a_value_does_not_come_back_through_an_owner_that_has_been_empty_all_along() {
     // With some seeds, the node that is away has begun to sync the empty one.
     (1..5).for_each(check_owner_that_has_been_empty_all_along);
@@ -581,6 +605,7 @@ fn check_owner_that_has_been_empty_all_along(seed: u64) {
 
 /// The third owner is empty, and would take any item that it is offered.
 #[test]
+#[ignore = "full suite"]
 fn a_value_does_not_come_back_through_an_owner_that_catches_up() {
     for absence in ABSENCES {
         let mut scene = Scene::new(&Plan { copies: 3, ..THREE }, absence, ABSENCE_MS);
@@ -600,6 +625,7 @@ fn a_value_does_not_come_back_through_an_owner_that_catches_up() {
 /// The first node still has the items that it handed over, because its purge takes a while. It
 /// neither serves them in place of the new owner, nor sends them to that owner after a restart.
 #[test]
+#[ignore = "full suite"]
 fn a_value_does_not_come_back_from_a_purge_that_is_under_way() {
     for restarts in [false, true] {
         let mut world = World::new(1, &Plan { nodes: 1, copies: 1, ..THREE });
@@ -653,6 +679,12 @@ fn with_one_owner_back() -> World {
     world
 }
 
+fn keys_with_an_owner_throughout(world: &World) -> usize {
+    UNCHANGED
+        .filter(|key| owners(world, &format!("key-{key}")).iter().any(|&node| node < 3))
+        .count()
+}
+
 fn control_transfers<R>(
     world: &World,
     nodes: impl IntoIterator<Item = usize>,
@@ -664,14 +696,16 @@ fn control_transfers<R>(
 }
 
 #[test]
-fn the_second_owner_gets_the_writes_of_fallback_nodes_too() {
+#[ignore = "full suite"]
+fn only_the_writes_of_fallback_nodes_miss_when_the_owners_return() {
     let mut world = with_one_owner_back();
     control_transfers(&world, 0..3, Transfers::resume);
     wait_until_settled(&mut world, 1, "at the end");
-    assert_eq!(old_copies(&world, UNCHANGED), 2 * UNCHANGED.len());
+    assert_eq!(old_copies(&world, UNCHANGED), 2 * keys_with_an_owner_throughout(&world));
 }
 
 #[test]
+#[ignore = "full suite"]
 fn fallback_nodes_send_no_value_that_the_first_owner_has_overwritten() {
     let mut world = with_one_owner_back();
     write(&mut world, 0, UNCHANGED, short_lived);
@@ -682,6 +716,7 @@ fn fallback_nodes_send_no_value_that_the_first_owner_has_overwritten() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn fallback_nodes_serve_no_old_value_when_the_first_owner_dies_again() {
     let mut world = with_one_owner_back();
     write(&mut world, 0, UNCHANGED, |key| format!("set {key} 0 0 3\r\nnew\r\n"));
@@ -691,6 +726,7 @@ fn fallback_nodes_serve_no_old_value_when_the_first_owner_dies_again() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn fallback_nodes_serve_no_old_value_when_they_are_cut_off() {
     let mut world = with_one_owner_back();
     write(&mut world, 0, UNCHANGED, short_lived);
@@ -709,8 +745,10 @@ fn fallback_nodes_serve_no_old_value_when_they_are_cut_off() {
 
 /// The fallback nodes drop their outdated items, but they have missed no write of other nodes.
 #[test]
+#[ignore = "full suite"]
 fn the_first_owner_keeps_its_items_when_fallback_nodes_take_over_again() {
     let mut world = with_one_owner_back();
+    write(&mut world, 0, UNCHANGED, |key| format!("set {key} 0 0 3\r\nold\r\n"));
     world.stall(3, 8000);
     advance(&mut world, 10_000);
     control_transfers(&world, 0..3, Transfers::resume);
@@ -727,6 +765,7 @@ fn oldest_node(world: &World) -> usize {
 
 /// Each fallback node is away for a while in turn, so that no node has seen all their writes.
 #[test]
+#[ignore = "full suite"]
 fn a_value_does_not_come_back_when_the_fallback_nodes_have_lost_the_newer_one() {
     for restarts in [false, true] {
         let mut world = World::new(1, &Plan { nodes: 7, ..THREE });
@@ -780,6 +819,7 @@ fn a_write_is_not_acknowledged_while_the_second_fallback_node_ignores_it() {
 
 /// The second fallback node has seen all writes, so the owners need not drop anything.
 #[test]
+#[ignore = "full suite"]
 fn owners_keep_their_items_while_one_fallback_node_lasts() {
     let mut world = World::new(1, &Plan { nodes: 7, ..THREE });
     wait_until_settled(&mut world, 1, "at the start");
@@ -823,6 +863,7 @@ fn the_only_complete_owner_keeps_its_items_over_a_stall() {
 
 /// When the partition ends, the last that the node has heard of the other owner is that it is empty.
 #[test]
+#[ignore = "full suite"]
 fn a_node_keeps_its_items_if_the_other_owner_finished_its_restart_out_of_sight() {
     for seed in 1..=4 {
         let mut world = World::new(seed, &THREE);
@@ -838,13 +879,14 @@ fn a_node_keeps_its_items_if_the_other_owner_finished_its_restart_out_of_sight()
         advance(&mut world, 12_000);
         world.heal();
         wait_until_settled(&mut world, seed, "at the end");
-        assert_eq!(stat(&mut world, AWAY, "items_unconfirmed"), 0, "seed {seed}");
+        assert_eq!(stat(&mut world, AWAY, "items_dropped_unjournaled"), 0, "seed {seed}");
         assert_eq!(old_copies(&world, UNCHANGED), 2 * UNCHANGED.len(), "seed {seed}");
     }
 }
 
 /// The node wakes up to gossip from the start of a join, and to the ring from its end.
 #[test]
+#[ignore = "full suite"]
 fn a_node_keeps_its_items_if_another_has_joined_during_its_stall() {
     for seed in 1..=4 {
         let mut world = World::new(seed, &THREE);
@@ -861,7 +903,7 @@ fn a_node_keeps_its_items_if_another_has_joined_during_its_stall() {
         advance(&mut world, 200);
         world.gossip_delayed.clear();
         wait_until_settled(&mut world, seed, "at the end");
-        assert_eq!(stat(&mut world, AWAY, "items_unconfirmed"), 0, "seed {seed}");
+        assert_eq!(stat(&mut world, AWAY, "items_dropped_unjournaled"), 0, "seed {seed}");
         assert_eq!(old_copies(&world, UNCHANGED), 2 * UNCHANGED.len(), "seed {seed}");
     }
 }

@@ -57,6 +57,7 @@ fn world(seed: u64, plan: &Plan) -> World {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn diverged_replicas_converge() {
     for (seed, plan) in [(1, THREE), (4, FIVE)] {
         let mut world = world(seed, &plan);
@@ -105,6 +106,7 @@ fn diverged_replicas_converge() {
 
 /// One node has too little memory for everything that it was sent.
 #[test]
+#[ignore = "full suite"]
 fn evicted_items_are_not_sent_again() {
     let mut world = world(1, &THREE);
     let value = vec![b'x'; 200_000];
@@ -153,6 +155,7 @@ fn replicas_converge_soon_after_a_quick_restart() {
 /// With this seed, the last write of a killed primary reaches only an owner that is about to give up the
 /// slot. The restarted primary gets the write back from it, and is then the only owner that has it.
 #[test]
+#[ignore = "full suite"]
 fn a_node_that_has_caught_up_passes_on_what_only_one_owner_had() {
     let faults = Faults::of(Kind::JoinAndRestart);
     let plan = Plan { faults, conditions: Conditions::Full, mix: Mix::MostlyReads, ..FIVE };

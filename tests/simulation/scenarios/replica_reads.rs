@@ -43,6 +43,7 @@ pub(crate) fn sum_counter(
 }
 
 #[test]
+#[ignore = "full suite"]
 fn an_owner_answers_reads_locally() {
     let mut world = world(&FIVE);
     for number in 0..8 {
@@ -97,6 +98,7 @@ fn a_replica_that_lacks_an_item_asks_the_primary() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn a_non_owner_reads_from_a_replica_in_its_own_zone() {
     let mut world = world(&Plan { zones: 2, ..FIVE });
     let mut skipped = 0;
@@ -119,6 +121,7 @@ fn a_non_owner_reads_from_a_replica_in_its_own_zone() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn a_read_sees_earlier_writes_in_its_batch() {
     for plan in [FIVE, FIVE_PRIMARY_READS] {
         let mut world = world(&plan);
@@ -135,6 +138,7 @@ fn a_read_sees_earlier_writes_in_its_batch() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn only_the_primary_grants_a_recache() {
     for plan in [FIVE, FIVE_PRIMARY_READS] {
         let mut world = world(&plan);
@@ -274,17 +278,16 @@ fn buffered_local_reads_are_bounded() {
 
 /// The nearest copy cannot grant it, and passes the read on to the primary.
 #[test]
+#[ignore = "full suite"]
 fn a_recache_is_granted_through_every_node() {
     let mut world = world(&Plan { zones: 3, ..FIVE });
+    // A hedged read grants no recache.
+    world.has_delay_spikes = false;
     for (node, key) in (0..5).flat_map(|node| (0..20).map(move |key| (node, key))) {
         let mut client = Client::new(node);
-        let mut read_stale = || {
-            ask(&mut world, &mut client, &format!("set k{key} 0 0 1\r\nx\r\nmd k{key} I\r\n"));
-            ask(&mut world, &mut client, &format!("mg k{key}\r\n"))
-        };
-        // The network delays some frames for so long that a read is hedged, and grants nothing.
-        let answers = [(); 3].map(|()| read_stale());
-        assert!(answers.contains(&"HD X W\r\n".into()), "k{key} at {node}: {answers:?}");
+        ask(&mut world, &mut client, &format!("set k{key} 0 0 1\r\nx\r\nmd k{key} I\r\n"));
+        let answer = ask(&mut world, &mut client, &format!("mg k{key}\r\n"));
+        assert_eq!(answer, "HD X W\r\n", "k{key} at {node}");
     }
 }
 
@@ -293,15 +296,13 @@ fn a_recache_is_granted_through_every_node() {
 #[test]
 fn the_first_read_of_a_pipeline_gets_the_recache() {
     let mut world = world(&FIVE);
+    // A hedged read grants no recache.
+    world.has_delay_spikes = false;
     for node in 0..5 {
         let mut client = Client::new(node);
-        // A read that the network delays is hedged, and then neither read gets the recache.
-        let answers = [(); 3].map(|()| {
-            ask(&mut world, &mut client, "set k 0 0 1\r\nx\r\nmd k I\r\n");
-            advance(&mut world, 100);
-            ask(&mut world, &mut client, "mg k\r\nms other 1\r\nx\r\nmg k\r\n")
-        });
-        assert!(answers.contains(&"HD X W\r\nHD\r\nHD Z X\r\n".into()), "at {node}: {answers:?}");
-        assert!(!answers.iter().any(|it| it.ends_with("W\r\n")), "at {node}: {answers:?}");
+        ask(&mut world, &mut client, "set k 0 0 1\r\nx\r\nmd k I\r\n");
+        advance(&mut world, 100);
+        let answer = ask(&mut world, &mut client, "mg k\r\nms other 1\r\nx\r\nmg k\r\n");
+        assert_eq!(answer, "HD X W\r\nHD\r\nHD Z X\r\n", "at {node}");
     }
 }

@@ -54,6 +54,7 @@ fn break_link(world: &mut World) {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn an_interrupted_transfer_is_restarted() {
     for seed in 1..6 {
         let mut world = World::new(seed, &Plan::DEFAULT);
@@ -148,6 +149,7 @@ fn missed_writes_do_not_queue_behind_a_stalled_transfer() {
 /// A joining node repeats its request if it has not received everything within 2 s. Transfers under
 /// way do not restart for that.
 #[test]
+#[ignore = "full suite"]
 fn a_repeated_request_does_not_restart_a_transfer() {
     for seed in 1..6 {
         let mut world = World::new(seed, &Plan::DEFAULT);
@@ -194,6 +196,7 @@ fn moved(world: &mut World) -> u64 {
 /// The coordinator hears of a joining node and announces the ring change before gossip about the
 /// joining node reaches one of the owners. That owner, too, sends only what the transfer plan says.
 #[test]
+#[ignore = "full suite"]
 fn late_gossip_about_a_joining_node_causes_no_duplicate_transfers() {
     for (seed, after) in [1, 2].into_iter().flat_map(|after| (1..4).map(move |seed| (seed, after)))
     {
@@ -230,6 +233,7 @@ fn late_gossip_about_a_joining_node_causes_no_duplicate_transfers() {
 /// An operator pauses transfers: data in flight arrives, nothing items were sent while paused, and
 /// later the transfer continues where it stopped.
 #[test]
+#[ignore = "full suite"]
 fn a_paused_transfer_resumes_where_it_stopped() {
     for seed in 1..4 {
         let mut world = World::new(seed, &Plan::DEFAULT);
@@ -271,6 +275,7 @@ fn a_paused_transfer_resumes_where_it_stopped() {
 
 /// The coordinator asks less and less often whether all transfers are done, but is also notified.
 #[test]
+#[ignore = "full suite"]
 fn a_ring_change_continues_as_soon_as_transfers_finish() {
     for seed in 1..6 {
         let mut world = World::new(seed, &Plan::DEFAULT);
@@ -312,6 +317,7 @@ fn a_ring_change_continues_as_soon_as_transfers_finish() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn a_node_does_not_serve_while_its_sync_is_paused() {
     let mut world = World::new(1, &Plan::DEFAULT);
     wait_until_settled(&mut world, 1, "at the start");

@@ -116,6 +116,7 @@ fn check_wait_reports(world: &mut World, joined: u64, from: usize) {
 /// The time since the last ring change says nothing about how long the coordinator has waited for a
 /// node.
 #[test]
+#[ignore = "full suite"]
 fn a_crash_long_after_a_ring_change_logs_no_phase_wait() {
     for seed in 1..4 {
         let mut world = World::new(seed, &Plan::DEFAULT);

@@ -110,6 +110,7 @@ impl Scene {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn writes_recover_within_ten_seconds_and_the_node_returns_when_it_can() {
     for (seed, plan) in [(1, Plan::DEFAULT), (2, FIVE)] {
         for why in ALL {
@@ -131,6 +132,7 @@ fn writes_recover_within_ten_seconds_and_the_node_returns_when_it_can() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn a_node_returns_after_its_slots_got_new_owners() {
     let mut scene = Scene::new(3, &Plan::DEFAULT);
     scene.set_fault(Some(Impairment::Starved));
@@ -155,6 +157,7 @@ fn nodes_that_are_starved_alike_all_stay() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn a_node_with_the_only_copy_stays() {
     let mut scene = Scene::new(5, &Plan { copies: 1, ..Plan::DEFAULT });
     scene.set_fault(Some(Impairment::Starved));
@@ -164,6 +167,7 @@ fn a_node_with_the_only_copy_stays() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn a_starved_node_returns_when_the_others_are_gone() {
     let mut scene = Scene::new(7, &Plan::DEFAULT);
     scene.set_fault(Some(Impairment::Starved));
@@ -176,6 +180,7 @@ fn a_starved_node_returns_when_the_others_are_gone() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn a_node_that_has_withdrawn_fails_its_clients_and_stops_at_once() {
     let mut scene = Scene::new(6, &Plan::DEFAULT);
     scene.work(10);

@@ -68,6 +68,7 @@ fn write_meanwhile(world: &mut World, until: u64) -> Vec<usize> {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn only_the_majority_side_of_a_partition_accepts_writes() {
     for seed in 1..6 {
         let mut world = World::new(seed, &FIVE);

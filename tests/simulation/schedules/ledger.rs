@@ -1,0 +1,175 @@
+//! What has become of each key, and what may have.
+//!
+//! Every key is written before the faults, and changed at most once. So an old value is never covered up
+//! by a later write, and there is no order of writes to judge.
+
+use crate::harness::client::{BatchResult, Client};
+use crate::harness::run::ask;
+use crate::harness::world::{World, id};
+use ringcached_protocol::item::{HashedKey, Key};
+use std::collections::BTreeSet;
+use std::fmt::Write;
+
+pub(super) const CHANGED_KEYS: usize = 1000;
+const UNTOUCHED_KEYS: usize = 500;
+
+pub(super) struct Ledger {
+    keys: Vec<Entry>,
+    changes: usize,
+}
+
+struct Entry {
+    key: String,
+    /// The nodes that had the key before the faults.
+    first_holders: Vec<usize>,
+    is_changed: bool,
+    may_miss: bool,
+    /// If it was changed during a partition, the nodes on that side that have kept their memory since.
+    /// Once there are none, the old value may return.
+    side: Option<BTreeSet<usize>>,
+}
+
+/// The keys that break a guarantee.
+#[derive(Debug, Default)]
+pub(super) struct Audit {
+    pub(super) old: BTreeSet<String>,
+    pub(super) lost: BTreeSet<String>,
+}
+
+impl Ledger {
+    pub(super) fn create(world: &mut World) -> Self {
+        let names = (0..CHANGED_KEYS).map(|number| format!("changed-{number}"));
+        let names: Vec<String> =
+            names.chain((0..UNTOUCHED_KEYS).map(|number| format!("untouched-{number}"))).collect();
+        let mut sets = String::new();
+        for key in &names {
+            let _ = write!(sets, "ms {key} 3 q\r\nold\r\n");
+        }
+        assert_eq!(ask(world, &mut Client::new(0), &sets), "");
+        let entry = |key: String| Entry {
+            first_holders: (0..world.nodes.len())
+                .filter(|&node| value_at(world, node, &key).is_some())
+                .collect(),
+            key,
+            is_changed: false,
+            may_miss: world.conditions.is_full(),
+            side: None,
+        };
+        Self { keys: names.into_iter().map(entry).collect(), changes: 0 }
+    }
+
+    /// The number of the next key, and a request that overwrites it, lets it expire or deletes it.
+    pub(super) fn begin_change(&mut self) -> Option<(usize, String)> {
+        let number = self.changes;
+        let Entry { key, may_miss, .. } = self.keys[..CHANGED_KEYS].get_mut(number)?;
+        self.changes += 1;
+        *may_miss = true;
+        let request = match number % 3 {
+            0 => format!("ms {key} 3\r\nnew\r\n"),
+            1 => format!("ms {key} 3 T2\r\nttl\r\n"),
+            _ => format!("md {key}\r\n"),
+        };
+        Some((number, request))
+    }
+
+    /// `side` is that of the client's node, if nodes may be serving apart.
+    pub(super) fn end_change(
+        &mut self,
+        number: usize,
+        result: &BatchResult,
+        side: Option<BTreeSet<usize>>,
+        world: &World,
+    ) {
+        if !matches!(result, BatchResult::Answer(answer) if answer == "HD\r\n" || answer == "NF\r\n")
+        {
+            return;
+        }
+        let entry = &mut self.keys[number];
+        let has_it = |&node: &usize| {
+            side_of(world, node).contains(&node)
+                && value_at(world, node, &entry.key).is_some_and(|value| value == b"new")
+        };
+        // A write on a side without an owner in service misses after the heal.
+        entry.may_miss = world.conditions.is_full() || !entry.first_holders.iter().any(has_it);
+        world.trace(&format!("{} of {:?} has changed on {side:?}", entry.key, entry.first_holders));
+        entry.is_changed = true;
+        entry.side = side;
+    }
+
+    /// Allows what a node's failure may cost: the slots of which it is the only member in service.
+    pub(super) fn excuse_failure(&mut self, victim: usize, world: &World) {
+        let mut side = side_of(world, victim);
+        side.remove(&victim);
+        let mut reader = world.nodes[victim].up.as_ref().unwrap().shared.view.reader();
+        let view = reader.view();
+        let is_last_awake = !(0..world.nodes.len())
+            .any(|node| node != victim && side_of(world, node).contains(&node));
+        for entry in &mut self.keys {
+            let owners = view.read_owners(view.hash(entry.key.as_bytes()));
+            let is_member = |node| owners.iter().any(|owner| view.node(owner) == id(node));
+            let value = value_at(world, victim, &entry.key);
+            let is_involved = is_member(victim) || value.is_some();
+            let covers = |&node: &usize| {
+                is_member(node) && (value.is_none() || value_at(world, node, &entry.key).is_some())
+            };
+            entry.may_miss |= is_last_awake || is_involved && !side.iter().any(covers);
+            if let Some(side) = &mut entry.side {
+                side.remove(&victim);
+            }
+        }
+    }
+
+    /// Reads all keys through every node that is up.
+    pub(super) fn audit(&self, world: &mut World) -> Audit {
+        let mut audit = Audit::default();
+        let mut gets = String::new();
+        for entry in &self.keys {
+            let _ = write!(gets, "mg {} v\r\n", entry.key);
+        }
+        for node in 0..world.nodes.len() {
+            if !world.accepts_clients(node) {
+                continue;
+            }
+            let answer = ask(world, &mut Client::new(node), &gets);
+            let values: Vec<&str> =
+                answer.lines().filter(|line| !line.starts_with("VA ")).collect();
+            assert_eq!(values.len(), self.keys.len());
+            for (entry, value) in self.keys.iter().zip(values) {
+                let is_remembered = entry.side.as_ref().is_none_or(|side| !side.is_empty());
+                match value {
+                    "old" if entry.is_changed && is_remembered => {
+                        _ = audit.old.insert(entry.key.clone());
+                    }
+                    "EN" if !entry.may_miss => _ = audit.lost.insert(entry.key.clone()),
+                    _ => assert!(
+                        ["old", "new", "ttl", "EN"].contains(&value),
+                        "{}: {value}",
+                        entry.key
+                    ),
+                }
+            }
+        }
+        audit
+    }
+}
+
+/// The nodes that serve together with this one, both in its view and in fact.
+pub(super) fn side_of(world: &World, node: usize) -> BTreeSet<usize> {
+    let Some(up) = &world.nodes[node].up else { return BTreeSet::new() };
+    let mut reader = up.shared.view.reader();
+    let roster = reader.view().roster();
+    let serves = |other| roster.index_of(id(other)).is_some_and(|index| roster.executes(index));
+    (0..world.nodes.len())
+        .filter(|&other| world.is_up(other) && !world.is_cut(node, other) && serves(other))
+        .collect()
+}
+
+fn value_at(world: &World, node: usize, key: &str) -> Option<Vec<u8>> {
+    let shared = &world.nodes[node].up.as_ref()?.shared;
+    let key = HashedKey::new(shared.settings.layout.seed, Key::new(key.as_bytes()).unwrap());
+    shared.store.peek(key, shared.now(), |item| {
+        let mut value = Vec::new();
+        item.append_value(&mut value);
+        value
+    })
+}

@@ -1,0 +1,41 @@
+//! Random schedules of faults that overlap, in the manner of `TigerBeetle`'s VOPR.
+//!
+//! After each, no old value may be read, no item may be missing unless the table of costs in
+//! `docs/epochs.md` allows it, and the cluster has to be whole again soon. A schedule that fails is
+//! shrunk to the events that it needs.
+//!
+//! `SIMULATION_SCHEDULES=0..100` runs those
+//! seeds in place of the first few.
+//! `outages.rs` has the outages that have broken real clusters.
+
+mod ledger;
+mod outages;
+mod player;
+mod schedule;
+
+use player::play;
+use ringcached_random::shrink;
+use schedule::Schedule;
+
+#[test]
+#[ignore = "full suite"]
+fn random_schedules_keep_the_guarantees() {
+    let schedules = crate::range_from("SIMULATION_SCHEDULES", "0..8").map(Schedule::random);
+    let failed: Vec<_> = schedules
+        .filter_map(|schedule| {
+            let failures = play(&schedule);
+            println!("schedule {}: {failures:?}", schedule.seed);
+            Some((schedule, *failures.keys().next()?))
+        })
+        .collect();
+    let Some((first, check)) = failed.first() else { return };
+
+    let with = |events: &[_]| Schedule { events: events.to_vec(), ..first.clone() };
+    let shrunk =
+        with(&shrink(first.events.clone(), |events| play(&with(events)).contains_key(check)));
+    panic!(
+        "{} schedules fail. The first shrinks to {shrunk:?}, with {:?}",
+        failed.len(),
+        play(&shrunk)
+    );
+}

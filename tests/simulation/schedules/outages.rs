@@ -1,0 +1,58 @@
+//! Outages in which real clusters have lost items, or returned old values.
+
+use super::player::play;
+use super::schedule::{Event, Outage, Schedule, What};
+use crate::harness::conditions::Conditions;
+use crate::harness::run::Plan;
+
+fn schedule(nodes: usize, events: Vec<Event>) -> Schedule {
+    let plan = Plan { nodes, conditions: Conditions::Expiring, ..Plan::DEFAULT };
+    Schedule { seed: 0, plan, has_writes: true, events }
+}
+
+fn each_alone(nodes: usize, for_ms: u64) -> Vec<Event> {
+    (0..nodes)
+        .map(|node| Event { at_ms: 20_000, for_ms, what: What::Isolate(vec![node]) })
+        .collect()
+}
+
+fn assert_holds(schedule: &Schedule) {
+    for seed in 0..2 {
+        assert_eq!(play(&Schedule { seed, ..schedule.clone() }), [].into(), "seed {seed}");
+    }
+}
+
+#[test]
+#[ignore = "full suite"]
+fn a_switch_reboot_loses_nothing() {
+    assert_holds(&Schedule { has_writes: false, ..schedule(5, each_alone(5, 20_000)) });
+}
+
+#[test]
+#[ignore = "full suite"]
+fn two_isolated_nodes_bring_no_old_value_back() {
+    assert_holds(&schedule(5, each_alone(2, 20_000)));
+}
+
+#[test]
+#[ignore = "full suite"]
+fn an_outage_beyond_the_grace_period_brings_no_old_value_back() {
+    assert_holds(&schedule(3, each_alone(3, 40_000)));
+}
+
+#[test]
+#[ignore = "full suite"]
+fn overlapping_stalls_lose_nothing() {
+    let stall =
+        |node, at_ms| Event { at_ms, for_ms: 8000, what: What::Outage(node, Outage::Stall) };
+    let stalls = schedule(3, vec![stall(0, 1000), stall(1, 8000)]);
+    assert_holds(&Schedule { has_writes: false, ..stalls });
+}
+
+#[test]
+#[ignore = "full suite"]
+fn a_blip_after_a_death_loses_nothing() {
+    let mut events = each_alone(3, 5000);
+    events.push(Event { at_ms: 16_000, for_ms: 0, what: What::Outage(2, Outage::Death) });
+    assert_holds(&Schedule { has_writes: false, ..schedule(3, events) });
+}

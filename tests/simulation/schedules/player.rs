@@ -1,0 +1,254 @@
+//! Takes a simulated cluster through a schedule.
+
+use super::ledger::{CHANGED_KEYS, Ledger, side_of};
+use super::schedule::{Event, Outage, Schedule, What};
+use crate::harness::client::Client;
+use crate::harness::filler::Filler;
+use crate::harness::run::{advance, ask, wait_until_settled};
+use crate::harness::world::World;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The cluster has to be whole again this long after the last fault.
+const RECOVERY_MS: u64 = 20_000;
+
+/// Clients go on writing for this long after the last fault, while the cluster heals.
+const HEALING_MS: u64 = 3000;
+
+/// A node that takes longer to stop or to drain is killed, as its supervisor would do.
+const STOP_TIMEOUT_MS: u64 = 30_000;
+
+/// The three guarantees.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Check {
+    NoOldValue,
+    NoLoss,
+    Recovery,
+}
+
+/// Returns the checks that fail, with the details.
+pub(super) fn play(schedule: &Schedule) -> BTreeMap<Check, String> {
+    let mut world = World::new(schedule.seed, &schedule.plan);
+    wait_until_settled(&mut world, schedule.seed, "at the start");
+    let ledger = Ledger::create(&mut world);
+    let mut player = Player {
+        schedule,
+        began_ms: world.now_ms(),
+        world,
+        ledger,
+        filler: Filler::new(),
+        outages: BTreeMap::new(),
+        changes: Vec::new(),
+        is_split: false,
+    };
+    let ended_ms = player.run_faults();
+    let Player { mut world, ledger, .. } = player;
+    if !recovers(&mut world, ended_ms + RECOVERY_MS) {
+        world.trace(&world.describe());
+        return [(Check::Recovery, format!("not whole after {RECOVERY_MS} ms"))].into();
+    }
+    let audit = ledger.audit(&mut world);
+    let describe = |(check, keys): (Check, BTreeSet<String>)| {
+        Some((check, format!("{} keys, such as {}", keys.len(), keys.last()?)))
+    };
+    [(Check::NoOldValue, audit.old), (Check::NoLoss, audit.lost)]
+        .into_iter()
+        .filter_map(describe)
+        .collect()
+}
+
+/// Whether all nodes serve, see each other and take writes by this time.
+fn recovers(world: &mut World, deadline_ms: u64) -> bool {
+    let writes =
+        (0..50).map(|number| format!("ms probe-{number} 0 q\r\n\r\n")).collect::<Vec<_>>().concat();
+    while world.now_ms() < deadline_ms {
+        let takes_writes = |world: &mut World, node| {
+            !world.is_up(node) || ask(world, &mut Client::new(node), &writes).is_empty()
+        };
+        if world.is_settled()
+            && (0..world.nodes.len()).all(|node| takes_writes(world, node))
+            && world.is_settled()
+        {
+            return true;
+        }
+        advance(world, 100);
+    }
+    false
+}
+
+struct Player<'a> {
+    schedule: &'a Schedule,
+    began_ms: u64,
+    world: World,
+    ledger: Ledger,
+    filler: Filler,
+    /// A node has one outage at a time.
+    outages: BTreeMap<usize, (Outage, &'a Event)>,
+    changes: Vec<Change>,
+    /// Whether links have been cut, and the cluster has not settled since.
+    is_split: bool,
+}
+
+/// A write in flight. Each has its own connection, so that none waits behind another.
+struct Change {
+    number: usize,
+    node: usize,
+    client: Client,
+}
+
+impl<'a> Player<'a> {
+    /// Returns the world's time at the end of the last fault.
+    fn run_faults(&mut self) -> u64 {
+        let events = &self.schedule.events;
+        let mut end_ms = events.iter().map(Event::until_ms).max().unwrap_or_default();
+        let change_period_ms = (end_ms + HEALING_MS).div_ceil(CHANGED_KEYS as u64);
+        let mut now_ms = 0;
+        while now_ms < end_ms + HEALING_MS || !self.changes.is_empty() {
+            now_ms += 1;
+            self.world.step();
+            for event in events.iter().filter(|event| event.at_ms == now_ms) {
+                self.begin(event);
+            }
+            if events.iter().any(|event| [event.at_ms, event.until_ms()].contains(&now_ms)) {
+                self.update_cuts(now_ms);
+            }
+            self.poll_changes();
+            self.fill_memory();
+            self.end_outages(now_ms);
+            if !self.outages.is_empty() {
+                end_ms = end_ms.max(now_ms);
+            }
+            if self.schedule.has_writes
+                && now_ms.is_multiple_of(change_period_ms)
+                && now_ms < end_ms + HEALING_MS
+            {
+                self.begin_change();
+            }
+            self.is_split =
+                !self.world.cuts.is_empty() || self.is_split && !self.world.is_settled();
+        }
+        self.began_ms + end_ms
+    }
+
+    fn begin(&mut self, event: &'a Event) {
+        match event.what {
+            What::Isolate(_) | What::Cut(_) => {}
+            What::Outage(node, outage) => self.begin_outage(node, outage, event),
+            What::Join => self.world.add_node(),
+            What::Copies(copies) => {
+                let world = &self.world;
+                if let Some(node) =
+                    (0..world.nodes.len()).find(|&node| side_of(world, node).contains(&node))
+                {
+                    self.world.change_copies(node, copies);
+                }
+            }
+        }
+    }
+
+    fn begin_outage(&mut self, node: usize, outage: Outage, event: &'a Event) {
+        let is_free = |node: usize| self.world.is_up(node) && !self.outages.contains_key(&node);
+        // Once all processes have ended, it takes an operator or most of the seeds to start a cluster.
+        let has_survivor = (0..self.schedule.plan.nodes).any(|other| {
+            other != node && is_free(other) && side_of(&self.world, other).contains(&other)
+        });
+        if !is_free(node) || outage != Outage::Stall && !has_survivor {
+            return;
+        }
+        match outage {
+            Outage::Stall => self.world.stall(node, event.for_ms),
+            Outage::Crash | Outage::Death => self.kill(node),
+            Outage::ColdRestart | Outage::WarmRestart => self.world.stop(node),
+            Outage::Drain => self.world.drain(node),
+        }
+        if outage != Outage::Death {
+            self.outages.insert(node, (outage, event));
+        }
+    }
+
+    fn kill(&mut self, node: usize) {
+        self.ledger.excuse_failure(node, &self.world);
+        self.world.kill(node);
+    }
+
+    fn end_outages(&mut self, now_ms: u64) {
+        for (node, (outage, event)) in self.outages.clone() {
+            if self.world.nodes[node].leaving.is_some() {
+                self.watch_stop(node, outage, now_ms - event.at_ms);
+            } else if now_ms >= event.until_ms() {
+                self.outages.remove(&node);
+                match outage {
+                    Outage::Crash | Outage::ColdRestart => self.world.start(node, true),
+                    Outage::WarmRestart => self.world.start_warm(node),
+                    Outage::Stall | Outage::Death | Outage::Drain => {}
+                }
+            }
+        }
+    }
+
+    fn watch_stop(&mut self, node: usize, outage: Outage, elapsed_ms: u64) {
+        // A node can hand nothing over to those that it doesn't reach.
+        let is_hindered =
+            self.is_split || self.outages.values().any(|&(other, _)| other == Outage::Stall);
+        if elapsed_ms >= STOP_TIMEOUT_MS {
+            self.kill(node);
+        } else if is_hindered && outage != Outage::WarmRestart && elapsed_ms.is_multiple_of(100) {
+            self.ledger.excuse_failure(node, &self.world);
+        }
+    }
+
+    fn update_cuts(&mut self, now_ms: u64) {
+        let mut cuts = BTreeSet::new();
+        for event in self
+            .schedule
+            .events
+            .iter()
+            .filter(|event| (event.at_ms..event.until_ms()).contains(&now_ms))
+        {
+            match &event.what {
+                What::Cut(pairs) => cuts.extend(pairs),
+                What::Isolate(side) => {
+                    for other in (0..self.world.nodes.len()).filter(|node| !side.contains(node)) {
+                        cuts.extend(side.iter().flat_map(|&node| [(node, other), (other, node)]));
+                    }
+                }
+                _ => {}
+            }
+        }
+        self.world.set_cuts(&cuts);
+    }
+
+    fn begin_change(&mut self) {
+        let node = self.world.random.below(self.world.nodes.len());
+        if self.world.accepts_clients(node)
+            && let Some((number, request)) = self.ledger.begin_change()
+        {
+            let mut client = Client::new(node);
+            match client.begin(&mut self.world, &request) {
+                Some(result) => self.ledger.end_change(
+                    number,
+                    &result,
+                    self.is_split.then(|| side_of(&self.world, node)),
+                    &self.world,
+                ),
+                None => self.changes.push(Change { number, node, client }),
+            }
+        }
+    }
+
+    fn poll_changes(&mut self) {
+        self.changes.retain_mut(|change| {
+            let Some(result) = change.client.poll(&self.world) else { return true };
+            let side = self.is_split.then(|| side_of(&self.world, change.node));
+            self.ledger.end_change(change.number, &result, side, &self.world);
+            false
+        });
+    }
+
+    fn fill_memory(&mut self) {
+        let world = &mut self.world;
+        let has_server = (0..world.nodes.len()).any(|node| world.accepts_clients(node));
+        if world.conditions.is_full() && (has_server || self.filler.client.is_busy()) {
+            self.filler.step(world);
+        }
+    }
+}

@@ -1,0 +1,115 @@
+//! A cluster and the faults that it goes through, as plain data.
+
+use crate::harness::conditions::Conditions;
+use crate::harness::run::Plan;
+use ringcached_random::Random;
+
+#[derive(Clone, Debug)]
+pub(super) struct Schedule {
+    pub(super) seed: u64,
+    pub(super) plan: Plan,
+    /// Whether clients change keys during the faults.
+    pub(super) has_writes: bool,
+    pub(super) events: Vec<Event>,
+}
+
+/// A fault or an operation. Each ends by itself, so any of them can be left out of a schedule.
+#[derive(Clone, Debug)]
+pub(super) struct Event {
+    pub(super) at_ms: u64,
+    pub(super) for_ms: u64,
+    pub(super) what: What,
+}
+
+#[derive(Clone, Debug)]
+pub(super) enum What {
+    /// These nodes reach only each other.
+    Isolate(Vec<usize>),
+    /// Nothing arrives between these pairs `(from, to)`.
+    Cut(Vec<(usize, usize)>),
+    Outage(usize, Outage),
+    Join,
+    Copies(u8),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Outage {
+    Stall,
+    /// The node is killed, and comes back empty.
+    Crash,
+    /// The node is killed for good.
+    Death,
+    ColdRestart,
+    WarmRestart,
+    Drain,
+}
+
+impl Event {
+    pub(super) fn until_ms(&self) -> u64 {
+        self.at_ms + self.for_ms
+    }
+}
+
+impl Schedule {
+    pub(super) fn random(seed: u64) -> Self {
+        let random = &mut Random::new(seed);
+        let plan = Plan {
+            nodes: 2 + random.below(8),
+            copies: [2, 2, 2, 3][random.below(4)],
+            zones: 1 + random.below(3),
+            workers: 1 + random.below(3),
+            conditions: [Conditions::Expiring, Conditions::Expiring, Conditions::Full]
+                [random.below(3)],
+            ..Plan::DEFAULT
+        };
+        // Each schedule has its own few kinds of events, so that those of one kind often meet.
+        let menu: Vec<usize> = (0..=random.below(4)).map(|_| random.below(13)).collect();
+        let mut events = Vec::new();
+        let mut at_ms = 500;
+        for _ in 0..=random.below(5) {
+            // Below the detection time, above it, and beyond the grace period.
+            let ms_max = [3000, 12_000, 12_000, 50_000][random.below(4)];
+            let for_ms = 10 + random.below(ms_max);
+            let stagger_ms = [1, 8000][random.below(2)];
+            let kind = menu[random.below(menu.len())];
+            for what in draw(kind, &plan, random) {
+                events.push(Event {
+                    at_ms,
+                    for_ms: (for_ms + random.below(stagger_ms)) as u64,
+                    what,
+                });
+            }
+            at_ms += random.below(for_ms + 2000) as u64;
+        }
+        Self { seed, plan, has_writes: random.below(5) > 0, events }
+    }
+}
+
+/// Things that begin together.
+fn draw(kind: usize, plan: &Plan, random: &mut Random) -> Vec<What> {
+    let all = 0..plan.nodes;
+    let node = random.below(plan.nodes);
+    let outage = |outage| vec![What::Outage(node, outage)];
+    match kind {
+        0 => vec![What::Isolate(vec![node])],
+        1 => vec![What::Isolate(
+            all.filter(|&other| other == node || random.below(3) == 0).collect(),
+        )],
+        2 => all.map(|node| What::Isolate(vec![node])).collect(),
+        3 => (0..plan.zones)
+            .map(|zone| What::Isolate((zone..plan.nodes).step_by(plan.zones).collect()))
+            .collect(),
+        4 => {
+            let pairs = all.clone().flat_map(|from| all.clone().map(move |to| (from, to)));
+            vec![What::Cut(pairs.filter(|(from, to)| from != to && random.below(4) == 0).collect())]
+        }
+        5 => outage(Outage::Stall),
+        6 => outage(Outage::Crash),
+        7 => outage(Outage::Death),
+        8 => outage(Outage::ColdRestart),
+        9 => outage(Outage::WarmRestart),
+        10 => outage(Outage::Drain),
+        11 => vec![What::Join],
+        _ => vec![What::Copies(2 + random.below(2) as u8)],
+    }
+}
