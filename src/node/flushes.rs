@@ -39,7 +39,7 @@ impl FlushOrder {
         let store = &shared.store;
         if keys.are_all() {
             shared.remotes.queue_flush(store.version_time(at), store.version_time(now));
-            return Some(Self::of_all(store.flush(at, now)?));
+            return Some(Self::of_all(shared, store.flush(at, now)?));
         }
         // One that is due must not be replaced.
         run_due(shared, now);
@@ -61,10 +61,11 @@ impl FlushOrder {
         let floor = shared.store.next_floor(now);
         shared.store.raise_floor(floor);
         shared.remotes.queue_drop(shared.store.version_time(now));
-        Self::of_all(floor)
+        Self::of_all(shared, floor)
     }
 
-    fn of_all(floor: Version) -> Self {
+    fn of_all(shared: &Shared, floor: Version) -> Self {
+        shared.cluster.journal.add_flush(&[b""]);
         Self { keys: KeyPrefixes::ALL, floor, queued: None }
     }
 
@@ -75,6 +76,7 @@ impl FlushOrder {
         for prefix in &prefixes {
             queued = shared.remotes.queue(prefix, change, store.version_time(now)).or(queued);
         }
+        shared.cluster.journal.add_flush(&prefixes);
         let floor = store.flush_prefixes(&prefixes, store.next_floor(now));
         Self { keys: keys.clone(), floor, queued }
     }
@@ -98,6 +100,8 @@ impl FlushOrder {
         proposal: Option<FlushProposal>,
         to: &[NodeId],
     ) -> Arc<Completion> {
+        // A node may have gone down since the flush began.
+        shared.cluster.journal.add_flush(&self.keys.iter().collect::<Vec<_>>());
         if self.keys.are_all() {
             shared.cluster.note_flush_announced(self.floor);
         }
@@ -149,6 +153,7 @@ pub(crate) fn answer_proposal(
     }
     let floors = decode(list)?;
     let prefixes: Vec<&[u8]> = floors.iter().map(|&(prefix, _)| prefix).collect();
+    shared.cluster.journal.add_flush(&prefixes);
     if let Some(queued) = proposal.queued {
         for prefix in &prefixes {
             shared.remotes.keep(from, prefix, queued, time);

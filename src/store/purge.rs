@@ -40,9 +40,10 @@ impl Store {
         slots.for_each(|slot| self.shared.retired.add(slot, up_to));
     }
 
-    /// Retires the present items whose keys have these [fingerprints](ringcached_ring::KeyHash::fingerprint).
-    pub fn retire_keys(&self, fingerprints: &[u32]) {
-        self.shared.retired.add_keys(fingerprints, self.present_fence());
+    /// Retires the present items whose keys have these [fingerprints](ringcached_ring::KeyHash::fingerprint)
+    /// or prefixes.
+    pub fn retire_keys(&self, fingerprints: &[u32], prefixes: &[Box<[u8]>]) {
+        self.shared.retired.add_keys(fingerprints, prefixes, self.present_fence());
     }
 
     /// Hides the items of each slot up to its version in this list, and shows all others again. Only
@@ -115,16 +116,14 @@ impl Store {
                 break;
             }
             let record = Record::at(segment, place.word);
-            if !record.is_dead() {
-                let hash = shared.hash(record);
-                let slot = shared.digests.slot(hash);
-                if let Some(cause) = shared.retired.cause(slot, hash, record.version()) {
-                    if !record.is_tombstone() {
-                        visit(cause);
-                    }
-                    log.remove(shared, hash, place);
-                    removed += 1;
+            if !record.is_dead()
+                && let Some(cause) = shared.retired_by(record)
+            {
+                if !record.is_tombstone() {
+                    visit(cause);
                 }
+                log.remove(shared, shared.hash(record), place);
+                removed += 1;
             }
             place.word += record.words() as u32;
         }

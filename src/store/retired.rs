@@ -3,8 +3,7 @@
 //! A purge of a large store takes minutes, so the items count as gone from its first moment, as after a
 //! flush. Items can also be hidden, until it turns out whether they have to go. Newer ones are not affected.
 
-use ringcached_protocol::item::Version;
-use ringcached_ring::KeyHash;
+use ringcached_protocol::item::{HashedKey, Version};
 use ringcached_sync::Published;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -24,6 +23,16 @@ struct RetiredKeys {
     up_to: Version,
     /// In order.
     fingerprints: Vec<u32>,
+    /// In order, and none begins with another.
+    prefixes: Vec<Box<[u8]>>,
+}
+
+impl RetiredKeys {
+    fn include(&self, key: HashedKey<'_>) -> bool {
+        let after = self.prefixes.partition_point(|prefix| **prefix <= *key.bytes());
+        self.prefixes[..after].last().is_some_and(|prefix| key.bytes().starts_with(prefix))
+            || self.fingerprints.binary_search(&key.hash.fingerprint()).is_ok()
+    }
 }
 
 /// What has retired an item.
@@ -52,13 +61,17 @@ impl Retired {
     }
 
     #[inline(never)]
-    pub(super) fn cause(&self, slot: usize, hash: KeyHash, version: Version) -> Option<RetiredBy> {
+    pub(super) fn cause(
+        &self,
+        slot: usize,
+        key: HashedKey<'_>,
+        version: Version,
+    ) -> Option<RetiredBy> {
         if version.0 <= self.slots[slot].load(Ordering::Acquire) {
             return Some(RetiredBy::Slot(slot as u32));
         }
         let keys = self.keys.load();
-        (version <= keys.up_to && keys.fingerprints.binary_search(&hash.fingerprint()).is_ok())
-            .then_some(RetiredBy::Key)
+        (version <= keys.up_to && keys.include(key)).then_some(RetiredBy::Key)
     }
 
     pub(super) fn hides(&self, slot: usize, version: Version) -> bool {
@@ -72,13 +85,17 @@ impl Retired {
         }
     }
 
-    pub(super) fn add_keys(&self, added: &[u32], up_to: Version) {
-        let mut fingerprints = [&self.keys.load().fingerprints, added].concat();
+    pub(super) fn add_keys(&self, fingerprints: &[u32], prefixes: &[Box<[u8]>], up_to: Version) {
+        let before = self.keys.load();
+        let mut prefixes = [&before.prefixes, prefixes].concat();
+        prefixes.sort_unstable();
+        prefixes.dedup_by(|next, earlier| next.starts_with(earlier));
+        let mut fingerprints = [&before.fingerprints, fingerprints].concat();
         #[expect(clippy::stable_sort_primitive, reason = "it merges sorted runs in linear time")]
         fingerprints.sort();
         fingerprints.dedup();
         self.highest.fetch_max(up_to.0, Ordering::AcqRel);
-        self.keys.publish(RetiredKeys { up_to, fingerprints });
+        self.keys.publish(RetiredKeys { up_to, fingerprints, prefixes });
     }
 
     pub(super) fn set_hidden(&self, hidden: Vec<Version>) {

@@ -16,7 +16,7 @@ use super::pool::Pool;
 use super::prefix_floors::PrefixFloors;
 use super::recent_reads::ReadLog;
 use super::record::{KeyRoom, Record};
-use super::retired::Retired;
+use super::retired::{Retired, RetiredBy};
 use ringcached_protocol::item::{
     COUNTS_GRANTED, HashedKey, Key, Outcome, Timestamp, VERSION_AHEAD_MS, Version,
 };
@@ -203,14 +203,15 @@ impl StoreShared {
     /// Whether the record only waits for a purge.
     #[inline]
     pub(super) fn is_retired(&self, record: Record<'_>) -> bool {
-        self.retired.may_cover(record.version()) && self.has_retired_key(record)
+        self.retired.may_cover(record.version()) && self.retired_by(record).is_some()
     }
 
     #[cold]
     #[inline(never)]
-    fn has_retired_key(&self, record: Record<'_>) -> bool {
-        let hash = self.hash(record);
-        self.retired.cause(self.digests.slot(hash), hash, record.version()).is_some()
+    pub(super) fn retired_by(&self, record: Record<'_>) -> Option<RetiredBy> {
+        let mut room = KeyRoom::new();
+        let key = HashedKey { key: record.key(&mut room), hash: self.hash(record) };
+        self.retired.cause(self.digests.slot(key.hash), key, record.version())
     }
 
     pub(super) fn is_hidden(&self, record: Record<'_>) -> bool {

@@ -538,7 +538,7 @@ impl Stripe {
         let version = copied.version;
         let slot = shared.digests.slot(request.key.hash) as u32;
         let is_retired = shared.retired.may_cover(version)
-            && shared.retired.cause(slot as usize, request.key.hash, version).is_some();
+            && shared.retired.cause(slot as usize, request.key, version).is_some();
         if shared.is_version_flushed(request.key.key, version) || is_retired {
             return MergeOutcome::Outdated;
         }

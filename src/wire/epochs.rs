@@ -5,11 +5,13 @@ use bincode::de::BorrowDecoder;
 use bincode::error::DecodeError as BincodeError;
 use bincode::{BorrowDecode, Encode};
 use ringcached_cluster::epochs::{
-    Epoch, EpochId, EpochReport, EpochState, EpochTerms, Founding, JOURNAL_KEYS_MAX, NodeStanding,
-    OWN_RUNS_MAX, PeerTerms, RUNS_MAX, RunId, RunProgress, SlotList,
+    Epoch, EpochId, EpochReport, EpochState, EpochTerms, Founding, JOURNAL_KEYS_MAX,
+    JOURNAL_PREFIXES_MAX, Journal, NodeStanding, OWN_RUNS_MAX, PeerTerms, RUNS_MAX, RunId,
+    RunProgress, SlotList,
 };
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::{NODES_MAX, NodeId};
+use std::sync::Arc;
 
 /// Adds keys to the second copy of the sender's journal. The answer is an [`Ack`](crate::Ack), which
 /// refuses if the receiver has closed the epoch.
@@ -43,7 +45,6 @@ struct EncodedReport<'a> {
     echo: Option<(Run, u64)>,
     founding: Option<u64>,
     sleeper_peers: Option<Bounded<(Run, Option<u64>), LISTED_RUNS_MAX>>,
-
     refills: u64,
     ring: Option<u64>,
     flags: [bool; 4],
@@ -62,7 +63,13 @@ struct EncodedEpoch<'a> {
     journaled: &'a [u8],
     unjournaled: &'a [u8],
     is_open: bool,
-    keys: Option<Bounded<[u8; 4], JOURNAL_KEYS_MAX>>,
+    journal: Option<EncodedJournal<'a>>,
+}
+
+#[derive(Encode, BorrowDecode)]
+struct EncodedJournal<'a> {
+    keys: Bounded<[u8; 4], JOURNAL_KEYS_MAX>,
+    prefixes: Bounded<&'a [u8], JOURNAL_PREFIXES_MAX>,
 }
 
 #[derive(Encode)]
@@ -87,7 +94,6 @@ pub fn encode_epochs(report: &EpochReport) -> Vec<u8> {
         sleeper_peers: report.standing.sleeper_peers.as_ref().map(|peers| {
             Bounded(peers.iter().map(|(&run, &founding)| (from_run(run), time(founding))).collect())
         }),
-
         refills,
         ring,
         flags: [report.wants_reply, is_present, takes_values, wants_all],
@@ -145,10 +151,11 @@ fn from_epoch(epoch: &Epoch) -> EncodedEpoch<'_> {
         journaled: epoch.terms.journaled.bytes(),
         unjournaled: epoch.terms.unjournaled.bytes(),
         is_open: epoch.state == EpochState::Open,
-        keys: match &epoch.state {
-            EpochState::Closed(keys) => {
-                Some(Bounded(keys.iter().map(|key| key.to_le_bytes()).collect()))
-            }
+        journal: match &epoch.state {
+            EpochState::Closed(journal) => Some(EncodedJournal {
+                keys: Bounded(journal.keys.iter().map(|key| key.to_le_bytes()).collect()),
+                prefixes: Bounded(journal.prefixes.iter().map(|prefix| &**prefix).collect()),
+            }),
             EpochState::Open | EpochState::Abandoned => None,
         },
     }
@@ -164,8 +171,11 @@ fn to_epoch(encoded: EncodedEpoch<'_>) -> Option<Epoch> {
             journaled: SlotList::from_bytes(encoded.journaled)?,
             unjournaled: SlotList::from_bytes(encoded.unjournaled)?,
         },
-        state: match encoded.keys {
-            Some(keys) => EpochState::Closed(keys.0.into_iter().map(u32::from_le_bytes).collect()),
+        state: match encoded.journal {
+            Some(EncodedJournal { keys, prefixes }) => EpochState::Closed(Arc::new(Journal {
+                keys: keys.0.into_iter().map(u32::from_le_bytes).collect(),
+                prefixes: prefixes.0.into_iter().map(Box::from).collect(),
+            })),
             None if encoded.is_open => EpochState::Open,
             None => EpochState::Abandoned,
         },
@@ -186,6 +196,7 @@ mod tests {
 
     fn report(slot: u32) -> EpochReport {
         let run = to_run((1, 2));
+        let journal = Journal { keys: vec![18], prefixes: vec![[19].into()] };
         let epoch = |state| Epoch {
             id: EpochId { writer: run, number: 3 },
             opened_at: Timestamp::from_unix_ms(4),
@@ -215,7 +226,7 @@ mod tests {
             },
             progress: [(run, RunProgress { position: 16, trimmed: 1 })].into(),
             horizon: 17,
-            epochs: [EpochState::Open, EpochState::Abandoned, EpochState::Closed([18].into())]
+            epochs: [EpochState::Open, EpochState::Abandoned, EpochState::Closed(journal.into())]
                 .map(epoch)
                 .into(),
         }

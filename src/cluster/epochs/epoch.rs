@@ -1,7 +1,8 @@
 //! The record of one epoch.
 
+use super::journal::Journal;
 use ringcached_protocol::item::Timestamp;
-use ringcached_ring::{KeyHash, NodeId};
+use ringcached_ring::NodeId;
 use std::sync::Arc;
 
 /// A period in which one process writes to the same slots, with the same processes present.
@@ -55,8 +56,8 @@ pub enum EpochState {
     Open,
     /// Its writer has gone down, and its journal has not turned up.
     Abandoned,
-    /// It is over, and these are the [fingerprints](KeyHash::fingerprint) in its journal.
-    Closed(Arc<[u32]>),
+    /// It is over, and this is its journal.
+    Closed(Arc<Journal>),
 }
 
 impl Epoch {
@@ -69,7 +70,7 @@ impl Epoch {
 
     pub(super) fn may_have_writes(&self) -> bool {
         let has_keys = match &self.state {
-            EpochState::Closed(keys) => !keys.is_empty(),
+            EpochState::Closed(journal) => !journal.is_empty(),
             EpochState::Open | EpochState::Abandoned => !self.terms.journaled.is_empty(),
         };
         has_keys || !self.terms.unjournaled.is_empty()
@@ -103,8 +104,7 @@ impl Epoch {
 
     pub(super) fn bytes(&self) -> usize {
         let EpochTerms { present, journaled, unjournaled, .. } = &self.terms;
-        let keys =
-            if let EpochState::Closed(keys) = &self.state { size_of_val(&**keys) } else { 0 };
+        let keys = if let EpochState::Closed(journal) = &self.state { journal.bytes() } else { 0 };
         size_of::<Self>()
             + size_of_val(&present[..])
             + journaled.0.len()
@@ -179,37 +179,5 @@ impl SlotList {
             next = first + u32::from(taken);
             first..next
         })
-    }
-}
-
-/// The keys that were written in an open epoch.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Journal(Vec<u32>);
-
-/// The most keys in the journal of one epoch, so that its record fits into a message.
-pub const JOURNAL_KEYS_MAX: usize = 1 << 16;
-
-impl Journal {
-    /// Adds all these keys, or returns false if there is no room for them.
-    pub(super) fn add(&mut self, keys: &[KeyHash]) -> bool {
-        if self.0.len() + keys.len() > JOURNAL_KEYS_MAX {
-            self.compact();
-            // A journal that is nearly full would be sorted again and again.
-            if self.0.len() + keys.len() > JOURNAL_KEYS_MAX / 4 * 3 {
-                return false;
-            }
-        }
-        self.0.extend(keys.iter().map(|key| key.fingerprint()));
-        true
-    }
-
-    pub(super) fn close(mut self) -> EpochState {
-        self.compact();
-        EpochState::Closed(self.0.into())
-    }
-
-    fn compact(&mut self) {
-        self.0.sort_unstable();
-        self.0.dedup();
     }
 }

@@ -1,7 +1,8 @@
 //! One node's part in the rules, as a state machine.
 
 use super::contact::{Contact, PeerFacts, REPORT_PAUSE_MS};
-use super::epoch::{Epoch, EpochId, EpochState, EpochTerms, Journal, RunId, SlotList, end_of};
+use super::epoch::{Epoch, EpochId, EpochState, EpochTerms, RunId, SlotList, end_of};
+use super::journal::Journal;
 use super::log::EpochLog;
 use super::report::{EpochReport, OWN_RUNS_MAX, PeerTerms};
 use super::standing::{Founding, NodeStanding, Peers, Waking};
@@ -42,7 +43,6 @@ pub struct Epochs {
     /// Answers to the reports up to this one are from before the node last fell asleep.
     slept_at_sequence: u64,
     doubts: Vec<Doubt>,
-
     facts: OwnFacts,
     is_informed: bool,
     /// Nothing can be due before this time, unless there is an input.
@@ -70,9 +70,9 @@ pub struct OwnFacts {
 pub enum Doubt {
     /// Neither serve nor send those of these slots, or of all, until the doubt is settled.
     Hide(DoubtCause, Option<SlotList>),
-    /// Drop those with these keys, and those in these slots, or in all. If the cause has hidden items,
+    /// Drop those in this journal, and those in these slots, or in all. If the cause has hidden items,
     /// the slots apply only to them, and the others are shown again.
-    Settle(DoubtCause, Arc<[u32]>, Option<SlotList>),
+    Settle(DoubtCause, Arc<Journal>, Option<SlotList>),
 }
 
 /// Why items may have been overwritten.
@@ -106,7 +106,6 @@ impl Epochs {
             sequence: 0,
             slept_at_sequence: 0,
             doubts: Vec::new(),
-
             facts: OwnFacts::default(),
             is_informed: false,
             idle_until: Timestamp::default(),
@@ -209,6 +208,17 @@ impl Epochs {
     /// Adds keys to this node's journal. Returns false if that takes a new epoch.
     pub fn journal(&mut self, keys: &[KeyHash]) -> bool {
         self.own_epoch().is_some() && self.own.as_mut().is_some_and(|own| own.journal.add(keys))
+    }
+
+    /// Adds a flushed prefix to this node's journal, if it has one. That needs no keeper, because every
+    /// node that takes part in the flush does the same.
+    pub fn journal_flush(&mut self, prefix: &[u8], now: Timestamp) {
+        while let Some(own) = &mut self.own
+            && !own.journal.add_prefix(prefix)
+        {
+            let terms = own.record.terms.clone();
+            self.open(terms, now);
+        }
     }
 
     /// The keeper for this node's next epoch: the next live node, and one that executes if possible.
@@ -473,8 +483,8 @@ impl Epochs {
             EpochState::Open | EpochState::Abandoned => {
                 Doubt::Hide(cause, Some(epoch.terms.slots()))
             }
-            EpochState::Closed(keys) => {
-                Doubt::Settle(cause, Arc::clone(keys), Some(epoch.terms.unjournaled.clone()))
+            EpochState::Closed(journal) => {
+                Doubt::Settle(cause, Arc::clone(journal), Some(epoch.terms.unjournaled.clone()))
             }
         });
     }

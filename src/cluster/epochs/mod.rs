@@ -6,6 +6,7 @@
 
 mod contact;
 mod epoch;
+mod journal;
 mod log;
 mod machine;
 mod report;
@@ -14,7 +15,8 @@ mod standing;
 mod tests;
 
 pub use contact::PeerFacts;
-pub use epoch::{Epoch, EpochId, EpochState, EpochTerms, JOURNAL_KEYS_MAX, RunId, SlotList};
+pub use epoch::{Epoch, EpochId, EpochState, EpochTerms, RunId, SlotList};
+pub use journal::{JOURNAL_KEYS_MAX, JOURNAL_PREFIXES_MAX, Journal};
 pub use log::{RUNS_MAX, RunProgress};
 pub use machine::{Doubt, DoubtCause, Epochs, OwnFacts, RETENTION};
 pub use report::{EpochReport, OWN_RUNS_MAX, PeerTerms};

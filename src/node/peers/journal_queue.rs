@@ -5,6 +5,7 @@ use super::readers::HeldCall;
 use super::slots::SharedSlotSet;
 use ringcached_ring::{KeyHash, NodeId};
 use ringcached_sync::Locked;
+use std::collections::BTreeSet;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::Notify;
@@ -23,6 +24,7 @@ pub(crate) struct JournalQueue {
 #[derive(Debug, Default)]
 pub(crate) struct MissedWrites {
     pub(crate) keys: Vec<KeyHash>,
+    pub(crate) flushed_prefixes: BTreeSet<Box<[u8]>>,
     /// Nodes that may still count as present, although a copy hasn't reached them.
     pub(crate) missed_by: Vec<NodeId>,
     /// The calls that keep the writes from being acknowledged, each with the node that it was for.
@@ -56,6 +58,13 @@ impl JournalQueue {
         if is_awaited {
             self.is_awaited.store(true, Ordering::SeqCst);
             self.added.notify_one();
+        }
+    }
+
+    /// Adds a flush in which this node takes part.
+    pub(crate) fn add_flush(&self, prefixes: &[&[u8]]) {
+        if !self.slots.is_empty() {
+            self.writes.locked().flushed_prefixes.extend(prefixes.iter().copied().map(Box::from));
         }
     }
 

@@ -347,7 +347,9 @@ fn purge_during_eviction_keeps_the_store_consistent() {
 fn retired_keys_lose_only_their_present_items() {
     let cache = TestCache::new(16 << 20);
     (0..3).for_each(|number| _ = cache.set(&key(number), b"old"));
-    cache.store.retire_keys(&[0, 1].map(|number| KeyHash::new(SEED, &key(number)).fingerprint()));
+    cache
+        .store
+        .retire_keys(&[0, 1].map(|number| KeyHash::new(SEED, &key(number)).fingerprint()), &[]);
     cache.set(&key(1), b"new");
     assert_eq!(cache.walk().len(), 2);
     assert_eq!(purge(&cache.store, |_| true), 1);

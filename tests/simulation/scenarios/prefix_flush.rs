@@ -111,7 +111,31 @@ fn a_flush_on_either_side_of_a_partition_reaches_the_other() {
                 advance(&mut world, 50);
                 assert_eq!(hits(&mut world, flusher, "gone:"), 0, "through node {flusher}");
             }
-            assert_only_flushed_keys_miss(&mut world);
+            if flusher == AWAY {
+                // Both sides have changed the new keys.
+                assert_eq!(final_hits(&mut world), [0, KEYS, 0]);
+            } else {
+                assert_only_flushed_keys_miss(&mut world);
+            }
+        }
+    }
+}
+
+#[test]
+#[ignore = "full suite"]
+fn an_append_on_the_other_side_of_a_partition_cannot_undo_a_flush() {
+    // In the second case, the flush waits until the other side is declared down.
+    for (flusher, appender, pause_ms) in [(AWAY, 0, 8000), (0, AWAY, 0), (0, AWAY, 8000)] {
+        for (command, kept) in [("flush_prefix gone:\r\n", KEYS), ("flush_all\r\n", 0)] {
+            let mut world = cluster(&PLANS[0]);
+            world.partition(|node| node == AWAY);
+            advance(&mut world, pause_ms);
+            assert_eq!(ask(&mut world, &mut Client::new(flusher), command), "OK\r\n");
+            advance(&mut world, 5000);
+            let append = |key| format!("ms gone:{key} 1 MA\r\n1\r\n");
+            assert!(count_successes(&mut world, appender, append) > 0);
+            world.heal();
+            assert_eq!(final_hits(&mut world), [0, kept, 0], "{command:?} through node {flusher}");
         }
     }
 }

@@ -161,13 +161,13 @@ impl Node {
                     }),
                 );
             }
-            (Doubt::Settle(cause, keys, slots), _) => {
+            (Doubt::Settle(cause, journal, slots), _) => {
                 let fence = self.hidden.remove(&cause).unwrap_or(self.items);
                 let slots = slots.map(|slots| {
                     if flaw == Flaw::UnjournaledSlotsStay { SlotList::default() } else { slots }
                 });
                 for (key, item) in self.items.iter_mut().enumerate() {
-                    if keys.contains(&(key as u32))
+                    if journal.keys.contains(&(key as u32))
                         || covers(slots.as_ref(), key) && *item <= fence[key]
                     {
                         *item = 0;

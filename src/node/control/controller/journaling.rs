@@ -9,7 +9,7 @@ use ringcached_cluster::epochs::{Epochs, JOURNAL_KEYS_MAX};
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::{KeyHash, NodeId};
 use ringcached_store::IN_FLIGHT_MS;
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 /// The most keys in one message to the keeper. An empty journal always has room for them.
 const KEPT_KEYS_MAX: usize = JOURNAL_KEYS_MAX / 4;
@@ -18,6 +18,8 @@ const KEPT_KEYS_MAX: usize = JOURNAL_KEYS_MAX / 4;
 #[derive(Debug, Default)]
 pub(super) struct Journaling {
     batches: VecDeque<JournalBatch>,
+    /// The prefixes that were flushed since the last release. They may belong into the next epoch too.
+    flushes: BTreeSet<Box<[u8]>>,
 }
 
 #[derive(Debug)]
@@ -48,6 +50,10 @@ impl Journaling {
         }
     }
 
+    pub(super) fn add_flushes(&mut self, mut prefixes: BTreeSet<Box<[u8]>>) {
+        self.flushes.append(&mut prefixes);
+    }
+
     /// Makes the waiting writes enter the next epoch too, because another node may have missed them.
     pub(super) fn start_over(&mut self) {
         self.batches.iter_mut().for_each(|batch| batch.entered = None);
@@ -55,6 +61,9 @@ impl Journaling {
 
     /// Enters the new keys in the open epoch. If its journal is full, another one follows on the same terms.
     pub(super) fn enter(&mut self, epochs: &mut Epochs, now: Timestamp, out: &mut EffectQueue) {
+        for prefix in &self.flushes {
+            epochs.journal_flush(prefix, now);
+        }
         for batch in self.batches.iter_mut().filter(|batch| batch.entered.is_none()) {
             while !epochs.journal(&batch.keys) {
                 let Some(full) = epochs.own_epoch() else { return };
@@ -81,6 +90,7 @@ impl Journaling {
 
     /// Lets the writes be acknowledged that are safe now, and fails those that have waited for too long.
     pub(super) fn release(&mut self, epochs: &Epochs, cluster: &ClusterPeers, now: Timestamp) {
+        self.flushes.clear();
         while let Some(JournalBatch { entered: Some(call), since, calls, .. }) =
             self.batches.front_mut()
         {

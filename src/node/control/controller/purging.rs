@@ -8,7 +8,7 @@ use crate::peers::purge::DroppedItems;
 use crate::peers::slots::SlotSet;
 use crate::shared::Shared;
 use ringcached_cluster::ClusterView;
-use ringcached_cluster::epochs::{Doubt, DoubtCause, SlotList};
+use ringcached_cluster::epochs::{Doubt, DoubtCause, Journal, SlotList};
 use ringcached_protocol::item::Version;
 use ringcached_protocol::memcache::ChangeNotice;
 use std::collections::BTreeMap;
@@ -122,7 +122,7 @@ impl Purging {
     pub(super) fn apply(&mut self, doubts: &[Doubt], known: &Knowledge) -> bool {
         let fence = self.shared.store.present_fence();
         let was_hiding = !self.hidden.is_empty();
-        let mut keys = Vec::new();
+        let mut changed = Journal::default();
         let mut has_dropped = false;
         for doubt in doubts {
             match doubt {
@@ -134,8 +134,9 @@ impl Purging {
                     }
                     self.hidden.insert(*cause, (fence, slots));
                 }
-                Doubt::Settle(cause, written, slots) => {
-                    keys.extend_from_slice(written);
+                Doubt::Settle(cause, journal, slots) => {
+                    changed.keys.extend_from_slice(&journal.keys);
+                    changed.prefixes.extend_from_slice(&journal.prefixes);
                     let slots = if fence == Version::ZERO {
                         SlotSet::default()
                     } else {
@@ -152,8 +153,8 @@ impl Purging {
                 }
             }
         }
-        if !keys.is_empty() && fence > Version::ZERO {
-            self.shared.store.retire_keys(&keys);
+        if !changed.is_empty() && fence > Version::ZERO {
+            self.shared.store.retire_keys(&changed.keys, &changed.prefixes);
             self.begin_purge(PurgeReason::Doubt);
             has_dropped = true;
         }
@@ -173,7 +174,8 @@ impl Purging {
                 by_slot[slot as usize] = by_slot[slot as usize].max(*up_to);
             }
         }
-        self.shared.cluster.purges.set_hidden_slots(by_slot.iter().filter(|&&up_to| up_to > Version::ZERO).count() as u64);
+        let count = by_slot.iter().filter(|&&up_to| up_to > Version::ZERO).count();
+        self.shared.cluster.purges.set_hidden_slots(count as u64);
         self.shared.store.set_hidden(by_slot);
     }
 

@@ -282,6 +282,7 @@ impl Reconciler {
         }
         if self.shared.cluster.needs_flush_announcement(floor) {
             self.shared.cluster.note_flush_announced(floor);
+            self.shared.cluster.journal.add_flush(&[b""]);
             let flush = ControlCall::Flush(flushes::encode(&KeyPrefixes::ALL, floor));
             // The flush was scheduled, so no client waits for the answers.
             out.call(self.known.membership().live_others(), flush, now);

@@ -245,7 +245,8 @@ impl EpochRecorder {
         });
         // In this order: the writes that the admitted nodes have missed are in the queue by now.
         self.has_changed |= self.attendance.admit(&newcomers, &self.epochs, known, cluster);
-        let MissedWrites { keys, missed_by, calls } = cluster.journal.take();
+        let MissedWrites { keys, flushed_prefixes, missed_by, calls } = cluster.journal.take();
+        self.journaling.add_flushes(flushed_prefixes);
         self.journaling.add(&keys, calls, now);
         self.journaling.enter(&mut self.epochs, now, out);
         let has_stopped = mem::take(&mut self.has_stopped);
