@@ -201,7 +201,7 @@ impl<'a> Executor<'a> {
             visit(outcome, item)
         });
         if has_changed || is_missing {
-            self.invalidate_mirrors(key);
+            self.invalidate_elsewhere(key);
         }
         let watchers = &self.router.shared().watch;
         if has_changed && watchers.wants(Topic::Changes) {
@@ -247,22 +247,24 @@ impl<'a> Executor<'a> {
         queued: Option<QueuedChange>,
     ) {
         let router = self.router;
-        router.journal(key.hash);
         router.view(|view| {
             if !view.is_alone() {
+                router.journal(key.hash);
                 let makes_version = !matches!(op, Op::Get(_) | Op::Touch(_));
                 let write = CopiedWrite { key: key.hash, makes_version, queued };
-
                 let copies = router.replica().copies_of(key.key, item);
                 router.cluster().replicate(&mut router.copies(), view, key, write, item, copies);
             }
         });
     }
 
+    /// Outdates the values of a key that no copy is going to replace.
     #[inline]
-    fn invalidate_mirrors(self, key: HashedKey<'_>) {
+    fn invalidate_elsewhere(self, key: HashedKey<'_>) {
         let router = self.router;
-        if !router.view(ClusterView::is_alone) {
+        if router.view(ClusterView::is_alone) {
+            router.journal_alone(key.hash);
+        } else {
             router.invalidate_mirrors(key.hash);
         }
     }

@@ -50,6 +50,7 @@ impl Standalone {
                 Some(taken) => listener.has_neighbour(taken).await.then_some(taken),
                 None => None,
             };
+            shared.cluster.journal.begin_unattended(shared.store.slots());
             shared.cluster.begin_alone(start.info(&config, NodeState::Serving, address, 0));
             io::Result::Ok((listener, neighbour))
         };

@@ -240,13 +240,22 @@ impl Router {
         }
     }
 
+    /// Does the same on a node that knows no other, and so has no keeper to wait for.
+    #[inline]
+    pub(crate) fn journal_alone(&self, hash: KeyHash) {
+        let journal = &self.cluster().journal;
+        if !journal.slots().is_empty() {
+            journal.add(&[hash], None, None);
+        }
+    }
+
     #[cold]
     fn journal_if_missed(&self, hash: KeyHash) {
         let ClusterPeers { journal, write_ack, me, .. } = self.cluster();
         if !journal.slots().contains(self.shared.store.slot(hash)) {
             return;
         }
-        if *write_ack == WriteAck::One || self.view(ClusterView::is_alone) {
+        if *write_ack == WriteAck::One {
             journal.add(&[hash], None, None);
         } else {
             self.copies().add_to_journal(*me, hash);

@@ -15,7 +15,7 @@ use ringcached_cluster::epochs::{EpochTerms, Epochs, OwnFacts, PeerFacts, RunId,
 use ringcached_cluster::{ClusterView, Fitness, NodeInfo};
 use ringcached_protocol::item::{Timestamp, Version};
 use ringcached_ring::NodeId;
-use ringcached_store::{FullWalk, IN_FLIGHT_MS};
+use ringcached_store::IN_FLIGHT_MS;
 use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, mem};
@@ -31,9 +31,6 @@ const REVIEW_MS: u64 = 1000;
 
 /// The pause between two epochs that are opened only because the keeper has failed.
 const RETRY_MS: u64 = 100;
-
-/// A node that has served alone looks at this many regions of its store, which have up to 250,000 items.
-const EARLY_SCANS_MAX: usize = 500;
 
 /// Records in which slots this node writes, and without whom.
 pub(super) struct EpochRecorder {
@@ -69,8 +66,10 @@ impl EpochRecorder {
             epochs.restore(saved, now);
         }
         shared.cluster.note_last_own_version(shared.store.last_version());
-        if info.serves_since > 0 {
-            journal_early_writes(shared, info.serves_since);
+        if shared.cluster.journal.end_unattended() {
+            let unjournaled = SlotList::of_ascending(0..shared.store.slots());
+            epochs.open(EpochTerms { unjournaled, ..EpochTerms::default() }, now);
+            epochs.write_off();
         }
         Self {
             shared: Arc::clone(shared),
@@ -358,21 +357,4 @@ fn has_withdrawn(known: &Knowledge) -> bool {
 
 fn gets_writes(node: NodeId, view: &ClusterView, known: &Knowledge) -> bool {
     known.is_on_ring(node) && view.roster().is_available(node)
-}
-
-/// A node that was started alone has no epochs until it is contacted. If it has only restarted, the
-/// cluster that finds it has older values of what it has written since.
-fn journal_early_writes(shared: &Shared, since_ms: u64) {
-    let since = Version::start_of(Timestamp::from_unix_ms(since_ms));
-    let mut walk = FullWalk::default();
-    let mut keys = Vec::new();
-    for _ in 0..EARLY_SCANS_MAX {
-        let has_more = shared.store.list(&mut walk, shared.now(), |hash, _, item| {
-            keys.extend((item.meta().version >= since).then_some(hash));
-        });
-        if !has_more {
-            break;
-        }
-    }
-    shared.cluster.journal.add(&keys, None, None);
 }
