@@ -119,8 +119,7 @@ impl RingState {
     }
 
     /// Whether the live nodes are no majority, and the grace period of some other owner is still running.
-    /// If they began to remove an owner now, they would split off for good, and might give slots whose
-    /// items they have to nodes that are down.
+    /// If they began to remove an owner now, they would split off for good.
     fn minority_waits(&self, input: &OwnerInput<'_>) -> bool {
         let member = |node| input.members.find(node).filter(|member| member.is_compatible());
         let is_alive = |node| {

@@ -352,7 +352,7 @@ impl RingState {
         };
         // A node that leaves keeps its slots until a live node can take them.
         let has_heir = wanted.iter().any(|node| input.live.contains_key(&node.id));
-        let wanted = if has_heir { wanted } else { self.old.clone() };
+        let wanted = if has_heir { self.with_live_owners(wanted, input) } else { self.old.clone() };
         let is_acknowledged = input.is_acknowledged;
         let has_other_goal =
             wanted != self.new || self.wanted_settings(input, &wanted) != self.new_settings;
@@ -382,6 +382,15 @@ impl RingState {
             RingPhase::Fill => Some(self.with_phase(RingPhase::HandOver)),
             RingPhase::HandOver => Some(self.with_phase(RingPhase::Commit)),
         }
+    }
+
+    /// Ends the grace period of the nodes that are down, if a change to `wanted` could move a slot to them
+    /// alone. Its items would be lost, whereas a node that is removed keeps its own until it returns.
+    fn with_live_owners(&self, wanted: Box<[Node]>, input: &CoordinatorInput) -> Box<[Node]> {
+        let live: Box<[Node]> =
+            wanted.iter().filter(|node| input.live.contains_key(&node.id)).copied().collect();
+        let is_safe = wanted.len() - live.len() < usize::from(self.old_settings.copies);
+        if is_safe || wanted == self.old { wanted } else { live }
     }
 
     /// This ring for the coordinator's side of a partition. If both sides change their owners, the
