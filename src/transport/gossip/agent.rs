@@ -53,6 +53,8 @@ pub struct Agent {
     id_guard: IdGuard,
     admission: Admission,
     seeds: SeedAddresses,
+    /// When the last packet arrived, or this node resumed from a stall.
+    silent_since: Duration,
     effects: Effects,
     events: VecDeque<MemberEvent>,
 }
@@ -73,6 +75,7 @@ impl Agent {
             id_guard: IdGuard::new(&config),
             admission: Admission::new(me.node, me.generation),
             seeds: SeedAddresses::default(),
+            silent_since: now,
             effects: Effects::new(now, rng),
             events: VecDeque::new(),
             config,
@@ -80,6 +83,7 @@ impl Agent {
         agent.put_info(me);
         agent.effects.plan(agent.config.exchange_period, Task::Exchange);
         agent.effects.plan(agent.config.search_alone_period, Task::Search);
+        agent.check_silence();
         agent
     }
 
@@ -184,6 +188,7 @@ impl Agent {
     pub fn handle_packet(&mut self, from: SocketAddr, plain: &[u8], now: Duration) {
         // The stall check comes before new timers are planned, because only old timers can be late.
         self.detect_stall(now);
+        self.silent_since = now;
         if self.events.len() < EVENTS_MAX {
             self.handle_message(from, plain);
             self.settle();
@@ -230,6 +235,7 @@ impl Agent {
         let late = self.next_timeout().map_or(Duration::ZERO, |due| now.saturating_sub(due));
         if late > self.config.lag_max {
             self.effects.timers.postpone(late);
+            self.silent_since = now;
             self.effects.health.missed();
             self.claim.doubt_until(now + self.config.detection_time());
         }
@@ -388,6 +394,7 @@ impl Agent {
             }
             Task::CatchUp => self.infos.stop_catching_up(),
             Task::Search => self.search(),
+            Task::CheckSilence => self.check_silence(),
             Task::Rejoin => self.rejoin(),
             Task::RepeatLeave(0) => self.participation.finish_leaving(),
             Task::RepeatLeave(left) => {
@@ -395,6 +402,25 @@ impl Agent {
                 effects.plan(LEAVE_PAUSE, Task::RepeatLeave(left - 1));
             }
         }
+    }
+
+    /// Declares all members down once none has been heard for the detection time. Probes would take them
+    /// one by one, and ever more slowly, because missing answers look like a fault of this node.
+    fn check_silence(&mut self) {
+        let now = self.effects.now;
+        if now >= self.silent_since + self.config.detection_time() {
+            self.silent_since = now;
+            if self.live() > 1 && self.participation.takes_part() {
+                // Its packets may still get out, and must not cost the others their claim.
+                self.set_claim(self.claim.without_majority(), now);
+                for member in self.detector.live_members().collect::<Vec<_>>() {
+                    self.declare_down(member.node(), member.generation, now);
+                }
+            }
+        }
+        self.effects
+            .timers
+            .plan(self.silent_since + self.config.detection_time(), Task::CheckSilence);
     }
 
     fn exchange(&mut self) {

@@ -13,10 +13,8 @@
 
 use super::reported::ReportedMembers;
 use ringcached_cluster::{ClusterId, NodeInfo, PartitionClaim};
-
 use ringcached_wire::gossip::{GossipMessage, Identity};
 use std::cmp::Ordering;
-
 use std::time::Duration;
 
 /// This node's side in disputes.
@@ -37,6 +35,10 @@ impl OwnClaim {
 
     pub(super) fn set(&mut self, claim: PartitionClaim) {
         self.claim = claim;
+    }
+
+    pub(super) fn without_majority(&self) -> PartitionClaim {
+        PartitionClaim { has_majority: false, ..self.claim }
     }
 
     pub(super) fn note_own_info(&mut self, info: &NodeInfo) {

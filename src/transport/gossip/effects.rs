@@ -32,6 +32,8 @@ pub(super) enum Task {
     CatchUp,
     /// Search for members.
     Search,
+    /// Check whether this node has heard from any other lately.
+    CheckSilence,
     /// Rejoin with a new generation.
     Rejoin,
     /// Announce once more that this node leaves.

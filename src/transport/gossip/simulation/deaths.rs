@@ -107,6 +107,14 @@ fn a_tenth_that_dies_at_once_is_seen_in_seconds() {
 }
 
 #[test]
+fn a_node_that_hears_nobody_is_alone_after_the_detection_time() {
+    let mut world = World::grown(9, GossipConfig::lan(), 1);
+    (1..9).for_each(|node| world.kill(node));
+    world.run(GossipConfig::lan().detection_time() + 50 * MS);
+    assert_eq!(world.hosts[0].agent.as_ref().unwrap().live(), 0);
+}
+
+#[test]
 fn a_pause_of_two_seconds_is_survived() {
     for seed in 0..20 {
         let mut world = World::grown(5, GossipConfig::lan(), seed);
