@@ -186,6 +186,7 @@ impl<'a> Executor<'a> {
     ) -> R {
         let now = self.now();
         self.router.sample(key, || SampledOp::of(op));
+        let is_alone = self.router.view(ClusterView::is_alone);
         let mut has_changed = false;
         let mut is_missing = false;
         let replaced = self.router.shared().remotes.has_targets().then(|| self.replaced(key, op));
@@ -193,7 +194,9 @@ impl<'a> Executor<'a> {
             has_changed = op.has_changed(outcome);
             if let Some(item) = item.filter(|item| has_changed || item.is_tombstone()) {
                 let queued = replaced.and_then(|it| self.queue_for_remotes(key, op, outcome, it));
-                self.replicate(key, op, item, queued);
+                if !is_alone {
+                    self.replicate(key, op, item, queued);
+                }
             }
             // A tombstone is for the other owners. The client sees that there is no item.
             let item = item.filter(|item| !item.is_tombstone());
@@ -247,14 +250,12 @@ impl<'a> Executor<'a> {
         queued: Option<QueuedChange>,
     ) {
         let router = self.router;
+        router.journal(key.hash);
         router.view(|view| {
-            if !view.is_alone() {
-                router.journal(key.hash);
-                let makes_version = !matches!(op, Op::Get(_) | Op::Touch(_));
-                let write = CopiedWrite { key: key.hash, makes_version, queued };
-                let copies = router.replica().copies_of(key.key, item);
-                router.cluster().replicate(&mut router.copies(), view, key, write, item, copies);
-            }
+            let makes_version = !matches!(op, Op::Get(_) | Op::Touch(_));
+            let write = CopiedWrite { key: key.hash, makes_version, queued };
+            let copies = router.replica().copies_of(key.key, item);
+            router.cluster().replicate(&mut router.copies(), view, key, write, item, copies);
         });
     }
 

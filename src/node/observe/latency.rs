@@ -124,12 +124,13 @@ impl Latencies {
     /// Records a batch of requests. Only the worker itself may call this.
     #[inline]
     pub(crate) fn record(&self, path: RequestPath, requests: RequestCounts, took: Duration) {
-        let us = took.as_nanos().div_ceil(1000) as u64;
+        let ns = took.as_nanos() as u64;
+        let us = ns.div_ceil(1000);
         let bucket = LATENCY_BOUNDS_US.partition_point(|&bound| bound < us);
         for (group, &count) in self.0[path as usize].iter().zip(&requests.0) {
             if count > 0 {
                 group.histogram.bucket(bucket).add(count);
-                group.sum_ns.add(count * took.as_nanos() as u64);
+                group.sum_ns.add(count * ns);
             }
         }
     }

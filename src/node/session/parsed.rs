@@ -30,7 +30,9 @@ impl<'a> ParsedRequests<'a> {
         }
         if self.requests.get(self.taken).is_none_or(|next| next.input().len() != input.len()) {
             self.parse(protocol, input, router.seed());
-            router.prefetch(self.requests.iter().map(|request| request.hash));
+            if self.requests.len() > 1 {
+                router.prefetch(self.requests.iter().map(|request| request.hash));
+            }
         }
         self.taken += 1;
         self.requests.get(self.taken - 1)
