@@ -164,6 +164,12 @@ pub(super) fn side_of(world: &World, node: usize) -> BTreeSet<usize> {
         .collect()
 }
 
+/// What each node has of a key.
+pub(super) fn copies_of(world: &World, key: &str) -> String {
+    let copy = |node| Some(format!("{node}: {}", value_at(world, node, key)?.escape_ascii()));
+    (0..world.nodes.len()).filter_map(copy).collect::<Vec<_>>().join(", ")
+}
+
 fn value_at(world: &World, node: usize, key: &str) -> Option<Vec<u8>> {
     let shared = &world.nodes[node].up.as_ref()?.shared;
     let key = HashedKey::new(shared.settings.layout.seed, Key::new(key.as_bytes()).unwrap());

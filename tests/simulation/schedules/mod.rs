@@ -1,11 +1,11 @@
 //! Random schedules of faults that overlap, in the manner of `TigerBeetle`'s VOPR.
 //!
 //! After each, no old value may be read, no item may be missing unless the table of costs in
-//! `docs/epochs.md` allows it, and the cluster has to be whole again soon. A schedule that fails is
+//! `docs/consistency.md` allows it, and the cluster has to be whole again soon. A schedule that fails is
 //! shrunk to the events that it needs.
 //!
-//! `SIMULATION_SCHEDULES=0..100` runs those
-//! seeds in place of the first few.
+//! `SIMULATION_SCHEDULES=0..100` runs those seeds in place of the first few. With `SIMULATION_LOG`,
+//! `SIMULATION_KEY=changed-7` shows which nodes have that key when.
 //! `outages.rs` has the outages that have broken real clusters.
 
 mod ledger;

@@ -1,6 +1,6 @@
 //! Takes a simulated cluster through a schedule.
 
-use super::ledger::{CHANGED_KEYS, Ledger, side_of};
+use super::ledger::{CHANGED_KEYS, Ledger, copies_of, side_of};
 use super::schedule::{Event, Outage, Schedule, What};
 use crate::harness::client::Client;
 use crate::harness::filler::Filler;
@@ -102,9 +102,16 @@ impl<'a> Player<'a> {
         let mut end_ms = events.iter().map(Event::until_ms).max().unwrap_or_default();
         let change_period_ms = (end_ms + HEALING_MS).div_ceil(CHANGED_KEYS as u64);
         let mut now_ms = 0;
+        let traced_key = std::env::var("SIMULATION_KEY");
+        let mut copies = String::new();
         while now_ms < end_ms + HEALING_MS || !self.changes.is_empty() {
             now_ms += 1;
             self.world.step();
+            if let Ok(key) = &traced_key
+                && std::mem::replace(&mut copies, copies_of(&self.world, key)) != copies
+            {
+                self.world.trace(&format!("{key} is now [{copies}]"));
+            }
             for event in events.iter().filter(|event| event.at_ms == now_ms) {
                 self.begin(event);
             }
