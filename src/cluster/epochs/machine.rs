@@ -203,6 +203,12 @@ impl Epochs {
         self.log.last_of(self.me).is_none_or(|last| self.awaited().all(|contact| contact.has(last)))
     }
 
+    /// A present node never doubts an epoch. Without the record, it could take old values from an absent one.
+    fn is_known_to_present(&self, epoch: &Epoch) -> bool {
+        let knows = |run: &RunId| self.contacts.get(&run.node).is_some_and(|live| live.has(epoch));
+        epoch.terms.present.iter().all(knows)
+    }
+
     // Rule 2: journal.
 
     /// Adds keys to this node's journal. Returns false if that takes a new epoch.
@@ -321,7 +327,8 @@ impl Epochs {
                     && !is_harmless
             };
             self.is_informed = has_heard_all && !self.log.last_of_each().any(is_left_out);
-            let is_active = self.own_epoch().is_some() && self.has_told_all();
+            let is_active = self.own_epoch().is_some_and(|own| self.is_known_to_present(own))
+                && self.has_told_all();
             if let Some(own) = &mut self.own {
                 own.is_active |= is_active;
             }

@@ -60,6 +60,10 @@ impl Attendance {
         self.present.contains_key(&node)
     }
 
+    pub(super) fn is_any_present(&self, is_meant: impl Fn(NodeId) -> bool) -> bool {
+        self.present.keys().copied().any(is_meant)
+    }
+
     /// Whether no node has been absent for so long that old records are of no use.
     pub(super) fn has_long_been_full(&self, now: Timestamp) -> bool {
         now >= self.last_absence_at + RETENTION

@@ -249,13 +249,13 @@ impl EpochRecorder {
         self.journaling.add(&keys, calls, now);
         self.journaling.enter(&mut self.epochs, now, out);
         let has_stopped = mem::take(&mut self.has_stopped);
-        if has_stopped || missed_by.iter().any(|&node| self.attendance.is_present(node)) {
-            self.attendance.dismiss(
-                |node| has_stopped || missed_by.contains(&node),
-                view,
-                known,
-                now,
-            );
+        let is_gone = |node| {
+            has_stopped
+                || missed_by.contains(&node)
+                || cluster.unreachable_nodes.has(node) && !known.is_linked(node)
+        };
+        if has_stopped || self.attendance.is_any_present(is_gone) {
+            self.attendance.dismiss(is_gone, view, known, now);
             self.has_changed = true;
         }
         self.review(known, now);
