@@ -46,8 +46,8 @@ impl Trust {
         admits
     }
 
-    pub(crate) fn has_turned_away(&self) -> bool {
-        !self.turned_away.locked().is_empty()
+    pub(crate) fn has_turned_away(&self, is_meant: impl Fn(NodeId) -> bool) -> bool {
+        self.turned_away.locked().iter().copied().any(is_meant)
     }
 
     /// Takes the nodes whose values were turned away, and would be stored now.

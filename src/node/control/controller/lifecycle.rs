@@ -138,7 +138,7 @@ impl Lifecycle {
             (state @ Self::Joining(_), Input::WorkEnded) => (state, &[Effect::Resume]),
 
             (state @ Self::Announcing(..), Input::Joins { is_safe, is_accepted, .. })
-                if !is_safe || is_accepted.is_none() =>
+                if is_accepted.is_none_or(|by_all| by_all && !is_safe) =>
             {
                 (state, &[])
             }
@@ -347,6 +347,7 @@ mod tests {
                 (joins(true, false, true), announcing(), &[]),
                 (ready(Some(false)), announcing(), &[Effect::CallPeers]),
                 (joins(false, true, false), joining(), &[Effect::Announce]),
+                (joins(true, false, false), joining(), &[Effect::Announce]),
                 (phase, joining(), &[Effect::Announce]),
                 (Input::StepDown, joining_again(), REJOINS),
             ],

@@ -102,7 +102,7 @@ impl EpochRecorder {
             && self.epochs.is_active()
             && !self.has_changed
             && self.epochs.are_refills_heard()
-            && !self.shared.cluster.trust.has_turned_away()
+            && !self.shared.cluster.trust.has_turned_away(|node| self.attendance.is_present(node))
     }
 
     /// How often this node has asked to be synced again.
