@@ -553,7 +553,7 @@ impl World {
         self.nodes[number].up.is_some() && !self.is_stalled(number)
     }
 
-    fn is_stalled(&self, number: usize) -> bool {
+    pub(crate) fn is_stalled(&self, number: usize) -> bool {
         self.nodes[number].stalled_until > self.now_ms()
     }
 

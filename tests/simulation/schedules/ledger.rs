@@ -6,8 +6,9 @@
 use crate::harness::client::{BatchResult, Client};
 use crate::harness::run::ask;
 use crate::harness::world::{World, id};
+use ringcached_cluster::{ClusterView, NodeState};
 use ringcached_protocol::item::{HashedKey, Key};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 
 pub(super) const CHANGED_KEYS: usize = 1000;
@@ -16,12 +17,14 @@ const UNTOUCHED_KEYS: usize = 500;
 pub(super) struct Ledger {
     keys: Vec<Entry>,
     changes: usize,
+    /// The view of a serving node from before any partition.
+    common_view: ClusterView,
+    /// The nodes that are joining, with their last view and the changed keys they have.
+    returning: BTreeMap<usize, (u64, Vec<usize>)>,
 }
 
 struct Entry {
     key: String,
-    /// The nodes that had the key before the faults.
-    first_holders: Vec<usize>,
     is_changed: bool,
     may_miss: bool,
     /// If it was changed during a partition, the nodes on that side that have kept their memory since.
@@ -47,15 +50,17 @@ impl Ledger {
         }
         assert_eq!(ask(world, &mut Client::new(0), &sets), "");
         let entry = |key: String| Entry {
-            first_holders: (0..world.nodes.len())
-                .filter(|&node| value_at(world, node, &key).is_some())
-                .collect(),
             key,
             is_changed: false,
             may_miss: world.conditions.is_full(),
             side: None,
         };
-        Self { keys: names.into_iter().map(entry).collect(), changes: 0 }
+        Self {
+            keys: names.into_iter().map(entry).collect(),
+            changes: 0,
+            common_view: view_of(world, 0),
+            returning: BTreeMap::new(),
+        }
     }
 
     /// The number of the next key, and a request that overwrites it, lets it expire or deletes it.
@@ -86,14 +91,50 @@ impl Ledger {
         }
         let entry = &mut self.keys[number];
         let has_it = |&node: &usize| {
-            side_of(world, node).contains(&node)
-                && value_at(world, node, &entry.key).is_some_and(|value| value == b"new")
+            side_of(world, node).contains(&node) && has_new_value(world, node, &entry.key)
         };
         // A write on a side without an owner in service misses after the heal.
-        entry.may_miss = world.conditions.is_full() || !entry.first_holders.iter().any(has_it);
-        world.trace(&format!("{} of {:?} has changed on {side:?}", entry.key, entry.first_holders));
+        let owners = owners_in(&self.common_view, &entry.key, world);
+        entry.may_miss = world.conditions.is_full() || !owners.iter().any(has_it);
+        world.trace(&format!("{} of {owners:?} has changed on {side:?}", entry.key));
         entry.is_changed = true;
         entry.side = side;
+    }
+
+    /// Call it while there is no partition.
+    pub(super) fn follow_ring(&mut self, world: &World) {
+        if let Some(node) = (0..world.nodes.len())
+            .find(|&node| !world.is_stalled(node) && side_of(world, node).contains(&node))
+        {
+            self.common_view = view_of(world, node);
+        }
+    }
+
+    /// Allows a write to miss if its side has no owner on the ring that it returns to.
+    pub(super) fn excuse_lost_ownership(&mut self, world: &World) {
+        for (node, up) in world
+            .nodes
+            .iter()
+            .enumerate()
+            .filter_map(|(number, node)| Some((number, node.up.as_ref()?)))
+        {
+            let mut reader = up.shared.view.reader();
+            let view = reader.view();
+            if self.returning.get(&node).is_some_and(|&(seen, _)| seen == view.fingerprint()) {
+                continue;
+            }
+            for number in self.returning.remove(&node).unwrap_or_default().1 {
+                let Entry { key, may_miss, .. } = &mut self.keys[number];
+                *may_miss |= view.is_changing()
+                    && !view.receives_writes(view.hash(key.as_bytes()), id(node))
+                    && !(0..world.nodes.len()).any(|other| has_new_value(world, other, key));
+            }
+            if up.controller.info().state == NodeState::Joining {
+                let held = (0..self.changes)
+                    .filter(|&number| has_new_value(world, node, &self.keys[number].key));
+                self.returning.insert(node, (view.fingerprint(), held.collect()));
+            }
+        }
     }
 
     /// Allows what a node's failure may cost: the slots of which it is the only member in service.
@@ -162,6 +203,21 @@ pub(super) fn side_of(world: &World, node: usize) -> BTreeSet<usize> {
     (0..world.nodes.len())
         .filter(|&other| world.is_up(other) && !world.is_cut(node, other) && serves(other))
         .collect()
+}
+
+fn view_of(world: &World, node: usize) -> ClusterView {
+    world.nodes[node].up.as_ref().unwrap().shared.view.reader().view().clone()
+}
+
+fn owners_in(view: &ClusterView, key: &str, world: &World) -> Vec<usize> {
+    let owners = view.read_table().owners(view.hash(key.as_bytes()));
+    (0..world.nodes.len())
+        .filter(|&node| owners.iter().any(|owner| view.node(owner) == id(node)))
+        .collect()
+}
+
+fn has_new_value(world: &World, node: usize, key: &str) -> bool {
+    value_at(world, node, key).is_some_and(|value| value == b"new")
 }
 
 /// What each node has of a key.

@@ -118,6 +118,10 @@ impl<'a> Player<'a> {
             if events.iter().any(|event| [event.at_ms, event.until_ms()].contains(&now_ms)) {
                 self.update_cuts(now_ms);
             }
+            if !self.is_split && now_ms.is_multiple_of(10) {
+                self.ledger.follow_ring(&self.world);
+            }
+            self.ledger.excuse_lost_ownership(&self.world);
             self.poll_changes();
             self.fill_memory();
             self.end_outages(now_ms);
