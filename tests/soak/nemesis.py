@@ -3,6 +3,7 @@
 import json
 import random
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 from harness import note, wait_until
 from harness.cluster import STATS_INTERVAL_S
@@ -20,7 +21,11 @@ FAULTS = (
     "interrupt",
     "partition",
     "clock",
+    "overlap",
+    "blackout",
 )
+# These lose acknowledged writes, because all owners of a key may be away.
+LOSSY = ("overlap", "blackout")
 # Clients must not notice these.
 MAINTENANCE = ("rotate", "copies")
 # Outages range from shorter than failure detection to longer than the grace period.
@@ -67,17 +72,10 @@ class Nemesis:
         return name
 
     def kill(self):
-        node = self._any_node()
-        node.kill()
-        return self._restart_later(node)
+        return self._kill(self._any_node(), self._any_outage())
 
     def freeze(self):
-        node = self._any_node()
-        with self._history.stall(node.name):
-            node.freeze()
-            outage_s = self._sit_out()
-            node.resume()
-        return f"{node.name} for {outage_s} s"
+        return self._freeze(self._any_node(), self._any_outage())
 
     def stop(self):
         node = self._any_node()
@@ -87,9 +85,7 @@ class Nemesis:
         return node.name
 
     def warm(self):
-        node = self._any_node()
-        node.stop(STOP_TIMEOUT_S)
-        return self._restart_later(node)
+        return self._stop_warm(self._any_node(), self._any_outage())
 
     def replace(self):
         old = self._any_node()
@@ -128,8 +124,7 @@ class Nemesis:
             "are making copies", lambda other: other.stats("cluster")["ring_phase"] == "fill"
         )
         self._command(node, "rebalance resume")
-        node.kill()
-        what = self._restart_later(node)
+        what = self._kill(node, self._any_outage())
         self._cluster.settle()
         self._set_copies(self._options.copies)
         return what
@@ -141,7 +136,7 @@ class Nemesis:
         )
         minority = self._random.sample(nodes, count)
         majority = [node for node in nodes if node not in minority]
-        outage_s = self._random.choice(OUTAGES_S)
+        outage_s = self._any_outage()
         direction = self._random.choice(("both ways", "outbound only", "inbound only"))
         self._clients.use(majority)
         if direction != "inbound only":
@@ -158,8 +153,38 @@ class Nemesis:
         nodes = self._random.choice((self._cluster.nodes, [self._any_node()]))
         step_s = self._random.choice(CLOCK_STEPS_S) * self._random.choice((-1, 1))
         self._cluster.set_clocks(nodes, step_s)
-        self._sit_out()
+        time.sleep(self._any_outage())
         return f"{names(nodes)} by {step_s:+} s"
+
+    def overlap(self):
+        def run(node, kind, delay_s, outage_s):
+            time.sleep(delay_s)
+            return f"{kind} {outages[kind](node, outage_s)}"
+
+        outages = {"kill": self._kill, "freeze": self._freeze, "warm": self._stop_warm}
+        nodes = self._cluster.nodes
+        victims = self._random.sample(nodes, min(self._random.randint(2, 3), len(nodes) - 1))
+        # Only one node loses its memory, so every untouched item has a copy left.
+        kinds = self._random.sample(list(outages), len(victims), counts=(1, 3, 2))
+        with ThreadPoolExecutor(len(victims)) as pool:
+            runs = [
+                pool.submit(run, node, kind, self._random.uniform(0, QUIET_S), self._any_outage())
+                for node, kind in zip(victims, kinds, strict=True)
+            ]
+        return ", ".join(each.result() for each in runs)
+
+    def blackout(self):
+        nodes = self._random.sample(self._cluster.nodes, len(self._cluster.nodes))
+        count = self._random.randint(2, len(nodes))
+        sides = [nodes[first::count] for first in range(count)]
+        outage_s = self._any_outage()
+        self._clients.use(sides[0])
+        self._cluster.split(sides)
+        time.sleep(outage_s)
+        self._cluster.heal()
+        self._cluster.settle()
+        self._clients.use(nodes)
+        return f"{' | '.join(map(names, sides))} for {outage_s} s"
 
     def _change_namespace(self):
         name = self._random.choice((*NAMESPACE_PREFIXES, "default"))
@@ -172,18 +197,30 @@ class Nemesis:
     def _any_node(self):
         return self._random.choice(self._cluster.nodes)
 
-    def _sit_out(self):
-        """Lets an outage pass, and returns its length."""
-        outage_s = self._random.choice(OUTAGES_S)
-        time.sleep(outage_s)
-        return outage_s
+    def _any_outage(self):
+        return self._random.choice(OUTAGES_S)
+
+    def _kill(self, node, outage_s):
+        node.kill()
+        return self._restart_after(node, outage_s)
+
+    def _freeze(self, node, outage_s):
+        with self._history.stall(node.name):
+            node.freeze()
+            time.sleep(outage_s)
+            node.resume()
+        return f"{node.name} for {outage_s} s"
+
+    def _stop_warm(self, node, outage_s):
+        node.stop(STOP_TIMEOUT_S)
+        return self._restart_after(node, outage_s)
 
     def _restart(self, node):
         with self._history.stall(node.name):
             self._cluster.restart(node)
 
-    def _restart_later(self, node):
-        outage_s = self._sit_out()
+    def _restart_after(self, node, outage_s):
+        time.sleep(outage_s)
         self._restart(node)
         return f"{node.name} for {outage_s} s"
 

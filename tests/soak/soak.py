@@ -10,8 +10,9 @@
     tests/soak/soak.py --minutes 60 --locks 4   # also run programs under `ringcached lock`
 
 The nodes run as a real cache does: their memory is full, and many items have short TTLs. A read may miss, but it must
-never return an old value or a wrong count. With --ample-memory nothing expires or is evicted, and no acknowledged
-write may be lost either, because faults come one at a time, each after all copies have been restored.
+never return an old value or a wrong count. Items that nobody changes, in a namespace with reserved memory, have to
+survive every fault. With --ample-memory nothing expires or is evicted, and no acknowledged write may be lost either,
+so the last two faults are left out.
 
 The seed determines each fault, its node and its duration. The script prints the seed and a line for each fault.
 Clients send requests to all nodes throughout and log them, and at the end `check-history` judges that log by the rules
@@ -28,6 +29,8 @@ clock       The wall clock of one node, or of all, is set forward or back by up 
 rotate      The secret is replaced, in three steps. No request may fail.
 copies      The copies go up by one, down to one, and back. No request may fail.
 interrupt   The copies go up by one, and a node is killed while they are being made. Then they go back.
+overlap     Two or three nodes are frozen, stopped or killed within two seconds.
+blackout    The network splits into any number of sides, down to single nodes. Clients stay on one of them.
 
 With --locks, writes need a majority of the nodes, and the programs use any node, even one that is cut off. Each
 holder of the lock must get a higher fencing token than all earlier holders.
@@ -50,7 +53,7 @@ from pathlib import Path
 from clients import Clients
 from harness import Failed, network, note, script, table, wait_until
 from history import History
-from nemesis import FAULTS, NAMESPACE_PREFIXES, POLICIES, Nemesis
+from nemesis import FAULTS, LOSSY, NAMESPACE_PREFIXES, POLICIES, Nemesis
 from testbed import AMPLE_MEMORY_MIB, Testbed
 
 # Full nodes differ in size, so that one owner often has an item that another has evicted.
@@ -64,6 +67,7 @@ FORGETTING_STATS = ("evictions", "expired_unfetched")
 # The reads that a primary did not answer for a client of its own.
 READ_STATS = ("reads_from_replica", "reads_from_mirror", "reads_forwarded")
 HOT_READS_FORWARDED_MAX = 0.5
+UNTOUCHED_KEYS = [f"untouched-{number}" for number in range(500)]
 
 
 class NodeStats:
@@ -145,9 +149,23 @@ def lock_holders(options, cluster, history):
     note_most_common(failures)
 
 
+def write_untouched_items(node):
+    with node.connect() as client:
+        for key in UNTOUCHED_KEYS:
+            client.store("set", key, "x")
+
+
+def require_untouched_items(node):
+    with node.connect() as client:
+        lost = set(UNTOUCHED_KEYS) - set(client.retrieve("get", UNTOUCHED_KEYS))
+    if lost:
+        raise Failed(f"{len(lost)} untouched items miss through {node.name}, such as {min(lost)}")
+
+
 def soak(options, cluster, history):
     stats = NodeStats()
     injected = Counter()
+    write_untouched_items(cluster.nodes[0])
     with Clients(options, history) as clients:
         clients.use(cluster.nodes)
         wait_until("the clients have warmed up", lambda: clients.requests() >= WARM_UP_REQUESTS)
@@ -156,6 +174,8 @@ def soak(options, cluster, history):
         with lock_holders(options, cluster, history) if options.locks else contextlib.nullcontext():
             while not injected or time.monotonic() < deadline:
                 injected[nemesis.inject()] += 1
+                if options.copies > 1:
+                    require_untouched_items(cluster.nodes[0])
                 stats.sample(cluster.nodes)
                 clients.collect_errors()
         clients.finish(cluster.nodes)
@@ -179,7 +199,11 @@ def note_most_common(errors):
 
 
 def create_cluster(options, folder):
-    flags = [f"--copies={options.copies}", f"--profile={options.profile}"]
+    flags = [
+        f"--copies={options.copies}",
+        f"--profile={options.profile}",
+        "--namespace=untouched,prefix=untouched-,min=5%,copies=all",
+    ]
     if options.locks:
         flags.append(f"--min-nodes-for-writes={options.nodes // 2 + 1}")
     if options.namespaces:
@@ -242,6 +266,10 @@ def arguments():
         parser.error(
             "namespaces evict and do without copies, so --ample-memory would find lost writes"
         )
+    if options.ample_memory:
+        options.only = [name for name in options.only if name not in LOSSY]
+        if not options.only:
+            parser.error("these faults may lose writes, which --ample-memory forbids")
     return options
 
 

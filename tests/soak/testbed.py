@@ -81,21 +81,14 @@ class Testbed(Cluster):
         return self.add()
 
     def drop_packets(self, sources, targets):
-        for source, target in itertools.product(sources, targets):
-            output(
-                [
-                    "iptables",
-                    "-w",
-                    "-A",
-                    "INPUT",
-                    "-s",
-                    source.host.ip,
-                    "-d",
-                    target.host.ip,
-                    "-j",
-                    "DROP",
-                ]
-            )
+        sources, targets = (
+            ",".join(node.host.ip for node in nodes) for nodes in (sources, targets)
+        )
+        output(["iptables", "-w", "-A", "INPUT", "-s", sources, "-d", targets, "-j", "DROP"])
+
+    def split(self, sides):
+        for side in sides:
+            self.drop_packets(side, [node for node in self.nodes if node not in side])
 
     def heal(self):
         output(["iptables", "-w", "-F", "INPUT"])
