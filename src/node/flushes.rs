@@ -10,7 +10,7 @@ use crate::shared::Shared;
 use crate::users::KeyPrefixes;
 use ringcached_protocol::item::{KEY_BYTES_MAX, Timestamp, VERSION_UNIX_MS_MAX, Version};
 use ringcached_ring::NodeId;
-use ringcached_store::Store;
+use ringcached_store::{FullWalk, Store};
 use ringcached_sync::Locked;
 use ringcached_wire::{Flush, FlushProposal, KeyChange, Message, PrefixFlush, QueuedChange};
 use std::sync::Arc;
@@ -18,6 +18,9 @@ use std::sync::Arc;
 /// How long a proposal is valid. It takes longer than that to declare its receiver down, and so the
 /// client is still waiting for its reply.
 const PROPOSAL_MS: u64 = 1000;
+
+/// An estimate of the flushed items looks at this many regions of the store, for a few milliseconds.
+const SAMPLED_SCANS: usize = 32;
 
 /// A flush that this node has applied.
 #[derive(Debug)]
@@ -120,6 +123,36 @@ impl FlushOrder {
     fn floors(&self) -> Vec<u8> {
         encode(&self.keys, self.floor)
     }
+}
+
+/// Tells `status` and the metrics of a flush for another cluster, before it begins. Returns the line for the log.
+pub(crate) fn report_remote_drop(shared: &Shared, keys: &KeyPrefixes, reason: &str) -> String {
+    let items = estimate_items(shared, keys, shared.now());
+    shared.cluster.purges.count_for_remote(items);
+    shared.report_drop(format!("about {items} items of the cluster, because {reason}"));
+    format!("dropping {keys}, about {items} items, because {reason}")
+}
+
+/// About how many items the cluster has with these keys, judging by a sample of this node's.
+fn estimate_items(shared: &Shared, keys: &KeyPrefixes, now: Timestamp) -> u64 {
+    let mut walk = FullWalk::default();
+    let mut sampled = 0;
+    let mut covered = 0;
+    for _ in 0..SAMPLED_SCANS {
+        let has_more = shared.store.list(&mut walk, now, |_, key, item| {
+            if !item.is_tombstone() {
+                sampled += 1;
+                covered += u64::from(keys.cover(key.bytes()));
+            }
+        });
+        if !has_more {
+            break;
+        }
+    }
+    let here = shared.store.stats().items * covered / u64::max(sampled, 1);
+    let view = shared.view.load();
+    let nodes = view.roster().on_read_ring().count() as u64;
+    here * nodes / nodes.min(view.settings().copies.into()).max(1)
 }
 
 /// Carries out the delayed flushes of prefixes whose time has come.

@@ -19,6 +19,7 @@ pub(crate) struct Purges {
     hidden_slots: AtomicU64,
     overwritten: AtomicU64,
     unjournaled: AtomicU64,
+    for_remotes: AtomicU64,
 }
 
 /// Items that a node has dropped because it was away, by the reason.
@@ -54,6 +55,15 @@ impl Purges {
             overwritten: self.overwritten.load(Ordering::Relaxed),
             unjournaled: self.unjournaled.load(Ordering::Relaxed),
         }
+    }
+
+    /// An estimate of the items that this node has flushed from the whole cluster for other clusters.
+    pub(crate) fn dropped_for_remotes(&self) -> u64 {
+        self.for_remotes.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn count_for_remote(&self, items: u64) {
+        self.for_remotes.fetch_add(items, Ordering::Relaxed);
     }
 
     /// The slots whose older items are hidden until a node that is down returns.

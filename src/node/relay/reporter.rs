@@ -1,6 +1,6 @@
 //! Keeps the outbox informed of the cluster, and the cluster of the outbox. It talks to no remote.
 
-use crate::flushes::FlushOrder;
+use crate::flushes::{FlushOrder, report_remote_drop};
 use crate::remotes::config::RemoteTarget;
 use crate::remotes::{ClusterFacts, OutboxEvent, StaleReason};
 use crate::router::Router;
@@ -70,19 +70,18 @@ impl OutboxReporter {
     /// it when they catch up.
     fn drop_stale(&self, region: &RemoteTarget, reason: StaleReason) {
         let name = &region.remote().name;
-        match reason {
-            StaleReason::Lag(lag) => warn!(
-                "dropping the keys that are shared with {name}, because its invalidations are {} s \
-                 behind. If that region is gone for good, remove it from --remotes",
+        let reason = match reason {
+            StaleReason::Lag(lag) => format!(
+                "the invalidations of {name} are {} s behind (if that region is gone for good, remove \
+                 it from --remotes)",
                 lag.as_secs()
             ),
-            StaleReason::Restart => warn!(
-                "dropping the keys that are shared with {name}, because all its nodes have restarted \
-                 and may have lost invalidations"
-            ),
-        }
-        self.shared
-            .report_drop(format!("all keys that {name} may have changed without telling it"));
+            StaleReason::Restart => {
+                format!("all nodes of {name} have restarted, and may have lost invalidations")
+            }
+        };
+        let line = report_remote_drop(&self.shared, region.prefixes(), &reason);
+        warn!("{line}");
         FlushOrder::for_remote(&self.shared, region.prefixes(), self.shared.now())
             .announce(&self.shared);
     }

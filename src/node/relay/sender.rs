@@ -183,7 +183,14 @@ impl<'a> RemoteConnection<'a> {
             batch.retain(|entry| entry.change.of_each_key() != KeyChange::FromRemote);
         }
         if batch.iter().any(|entry| entry.key.is_none()) {
-            return self.flush(self.target.prefixes()).await;
+            let keys = self.target.prefixes();
+            self.flush(keys).await?;
+            let name = &self.target.remote().name;
+            self.shared.report_drop(format!(
+                "{keys} at {} of {name}, after a flush here or a loss of invalidations",
+                self.address
+            ));
+            return Ok(());
         }
         let mut keys = Vec::new();
         let mut prefixes = Vec::new();

@@ -163,10 +163,11 @@ fn transfers(cluster: &ClusterPeers) {
     let name = "ringcached_items_dropped_total";
     describe_counter!(
         name,
-        "Items dropped because they may have been overwritten while this node was away"
+        "Items dropped because they may have been overwritten while this node was away, or in a remote"
     );
     counter!(name, "reason" => "overwritten").absolute(dropped.overwritten);
     counter!(name, "reason" => "unjournaled").absolute(dropped.unjournaled);
+    counter!(name, "reason" => "remote").absolute(cluster.purges.dropped_for_remotes());
     set(
         "ringcached_slots_hidden",
         "Slots whose older items miss until a node that is down returns",

@@ -83,3 +83,11 @@ fn a_delete_outlasts_a_stop_of_all_nodes_while_the_old_server_is_away() {
     wait_until("the delete arrives", || !has_item(&server));
     server.connect().ask("mg other\r\n", "HD\r\n");
 }
+
+#[test]
+fn status_says_how_many_items_were_dropped_for_a_remote() {
+    let node = Node::builder().start();
+    let writes = "ms a:1 0 q\r\n\r\nms a:2 0 q\r\n\r\nms b:1 0 q\r\n\r\n";
+    node.connect().ask(&format!("{writes}remote flush a:\r\n"), "OK\r\n");
+    assert_prints(&format!("status --server {}", node.address()), 0, "dropped about 2 items");
+}

@@ -3,7 +3,7 @@
 
 use super::Sequel;
 use super::flush::TOO_MANY_PREFIXES;
-use crate::flushes::FlushOrder;
+use crate::flushes::{FlushOrder, report_remote_drop};
 use crate::remotes::first_version_after;
 use crate::session::batch::RequestBatch;
 use crate::session::client::{ClientContext, answer};
@@ -92,10 +92,10 @@ fn flush(batch: &mut RequestBatch<'_>, encoded: &[u8], out: &mut Output) -> Sequ
         return Sequel::Continue;
     }
     let keys = KeyPrefixes::of([&*prefix]);
+    let line =
+        report_remote_drop(shared, &keys, "another cluster was flushed or has lost invalidations");
     if let Some(requester) = client.requester("remote flush") {
-        warn!(
-            "dropping {keys}, because the cluster of {requester} was flushed or has lost invalidations"
-        );
+        warn!("remote flush by {requester}: {line}");
     }
     let order = FlushOrder::for_remote(shared, &keys, client.now());
     let from = out.bytes().len();
