@@ -344,7 +344,13 @@ impl RecordLog {
         record: Record<'_>,
     ) {
         shared.forget(hash, record);
-        if record.is_tombstone() || shared.is_retired(record) {
+        if record.is_tombstone() {
+            return self.remove(shared, hash, place);
+        }
+        if shared.retired.may_cover(record.version())
+            && let Some(cause) = shared.retired_by(record)
+        {
+            shared.retired.count(cause);
             return self.remove(shared, hash, place);
         }
         let is_flushed = shared.is_flushed(record);

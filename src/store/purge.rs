@@ -7,7 +7,7 @@
 use super::arena::{Place, Segment};
 use super::log::RecordLog;
 use super::record::Record;
-use super::retired::RetiredBy;
+use super::retired::DroppedItems;
 use super::state::{Store, WalkPosition};
 use super::walk::{FullWalk, WALK_ITEMS};
 use ringcached_protocol::item::Version;
@@ -40,6 +40,17 @@ impl Store {
         slots.for_each(|slot| self.shared.retired.add(slot, up_to));
     }
 
+    /// Like [`Store::retire`], for slots that this node keeps. Their items count as dropped.
+    pub fn retire_in_doubt(&self, slots: impl Iterator<Item = u32>, up_to: Version) {
+        self.retire(slots.inspect(|&slot| self.shared.retired.doubt(slot)), up_to);
+    }
+
+    /// The items that were retired in doubt or by key, and have been removed since.
+    #[must_use]
+    pub fn dropped(&self) -> DroppedItems {
+        self.shared.retired.dropped()
+    }
+
     /// Retires the present items whose keys have these [fingerprints](ringcached_ring::KeyHash::fingerprint)
     /// or prefixes.
     pub fn retire_keys(&self, fingerprints: &[u32], prefixes: &[Box<[u8]>]) {
@@ -69,12 +80,10 @@ impl Store {
     /// [`Store::crawl`] frees empty segments.
     ///
     /// The walk reaches every item that exists from its beginning to its end.
-    ///
-    /// `visit` is told of each item, but of no tombstone. It runs under the lock of a stripe.
-    pub fn purge(&self, walk: &mut FullWalk, visit: &mut dyn FnMut(RetiredBy)) -> Purged {
+    pub fn purge(&self, walk: &mut FullWalk) -> Purged {
         let mut items = 0;
         let more = self.advance_walk(walk, |from| {
-            let (reached, next, removed) = self.purge_segment(from, visit);
+            let (reached, next, removed) = self.purge_segment(from);
             items = removed;
             (reached, next)
         });
@@ -83,15 +92,11 @@ impl Store {
 
     /// Purges part of a segment. Returns the position it reached, where to continue in the segment,
     /// and how many items it removed.
-    fn purge_segment(
-        &self,
-        from: WalkPosition,
-        visit: &mut dyn FnMut(RetiredBy),
-    ) -> (WalkPosition, Option<WalkPosition>, usize) {
+    fn purge_segment(&self, from: WalkPosition) -> (WalkPosition, Option<WalkPosition>, usize) {
         let purged = self.with_locked_segment(from.segment, |log, segment| {
             let from = from.within(segment);
             let place = Place::new(from.segment, from.word);
-            let (word, removed) = self.purge_records(log, segment, place, visit);
+            let (word, removed) = self.purge_records(log, segment, place);
             let reached = WalkPosition { word, ..from };
             (reached, (word < segment.filled()).then_some(reached), removed)
         });
@@ -100,13 +105,7 @@ impl Store {
 
     /// Removes the retired items among some records of a segment, starting at `from`.
     /// Returns the word it reached, and how many items it removed.
-    fn purge_records(
-        &self,
-        log: &mut RecordLog,
-        segment: &Segment,
-        from: Place,
-        visit: &mut dyn FnMut(RetiredBy),
-    ) -> (u32, usize) {
+    fn purge_records(&self, log: &mut RecordLog, segment: &Segment, from: Place) -> (u32, usize) {
         let shared = &self.shared;
         let mut place = from;
         let mut removed = 0;
@@ -120,7 +119,7 @@ impl Store {
                 && let Some(cause) = shared.retired_by(record)
             {
                 if !record.is_tombstone() {
-                    visit(cause);
+                    shared.retired.count(cause);
                 }
                 log.remove(shared, shared.hash(record), place);
                 removed += 1;

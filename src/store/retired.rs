@@ -5,17 +5,41 @@
 
 use ringcached_protocol::item::{HashedKey, Version};
 use ringcached_sync::Published;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// The versions up to which items are retired or hidden. Only one thread may change them.
 #[derive(Debug)]
 pub(super) struct Retired {
     slots: Box<[AtomicU64]>,
+    /// Whether each slot is retired for lack of a journal, and not because it has moved.
+    in_doubt: Box<[AtomicBool]>,
     keys: Published<RetiredKeys>,
     /// By slot. It is empty if nothing is hidden.
     hidden: Published<Vec<Version>>,
     /// The greatest of them all. It is usually zero, so that reads need not look further.
     highest: AtomicU64,
+    overwritten: AtomicU64,
+    unjournaled: AtomicU64,
+}
+
+/// Items that a node has dropped because it was away, by the reason.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct DroppedItems {
+    /// Their keys were written without this node.
+    pub overwritten: u64,
+    /// No journal tells whether they were.
+    pub unjournaled: u64,
+}
+
+impl DroppedItems {
+    /// Those that were dropped after an earlier count.
+    #[must_use]
+    pub fn since(self, earlier: Self) -> Self {
+        Self {
+            overwritten: self.overwritten - earlier.overwritten,
+            unjournaled: self.unjournaled - earlier.unjournaled,
+        }
+    }
 }
 
 #[derive(Debug, Default)]
@@ -37,7 +61,7 @@ impl RetiredKeys {
 
 /// What has retired an item.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RetiredBy {
+pub(super) enum RetiredBy {
     /// [`Store::retire_keys`](crate::Store::retire_keys).
     Key,
     /// [`Store::retire`](crate::Store::retire), for this slot.
@@ -48,9 +72,12 @@ impl Retired {
     pub(super) fn new(slot_bits: u8) -> Self {
         Self {
             slots: bytemuck::zeroed_slice_box(1 << slot_bits),
+            in_doubt: bytemuck::zeroed_slice_box(1 << slot_bits),
             keys: Published::default(),
             hidden: Published::default(),
             highest: AtomicU64::new(0),
+            overwritten: AtomicU64::new(0),
+            unjournaled: AtomicU64::new(0),
         }
     }
 
@@ -85,6 +112,31 @@ impl Retired {
         }
     }
 
+    pub(super) fn doubt(&self, slot: u32) {
+        if let Some(flag) = self.in_doubt.get(slot as usize) {
+            flag.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Counts an item that is being removed.
+    pub(super) fn count(&self, cause: RetiredBy) {
+        let counter = match cause {
+            RetiredBy::Key => &self.overwritten,
+            RetiredBy::Slot(slot) if self.in_doubt[slot as usize].load(Ordering::Relaxed) => {
+                &self.unjournaled
+            }
+            RetiredBy::Slot(_) => return,
+        };
+        counter.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(super) fn dropped(&self) -> DroppedItems {
+        DroppedItems {
+            overwritten: self.overwritten.load(Ordering::Relaxed),
+            unjournaled: self.unjournaled.load(Ordering::Relaxed),
+        }
+    }
+
     pub(super) fn add_keys(&self, fingerprints: &[u32], prefixes: &[Box<[u8]>], up_to: Version) {
         let before = self.keys.load();
         let mut prefixes = [&before.prefixes, prefixes].concat();
@@ -111,8 +163,11 @@ impl Retired {
     pub(super) fn clear(&self) {
         self.keys.publish(RetiredKeys::default());
         // A store into a word that is zero already would take a page of memory.
-        for word in self.slots.iter().filter(|word| word.load(Ordering::Relaxed) != 0) {
-            word.store(0, Ordering::Release);
+        for (word, in_doubt) in self.slots.iter().zip(&self.in_doubt) {
+            if word.load(Ordering::Relaxed) != 0 {
+                word.store(0, Ordering::Release);
+                in_doubt.store(false, Ordering::Relaxed);
+            }
         }
         self.update_highest();
     }

@@ -102,7 +102,6 @@ impl ClusterPeers {
             active_batches,
             peers,
             journal: JournalQueue::new(slots),
-            purges: Purges::new(slots),
             ..Self::default()
         }
     }

@@ -1,8 +1,7 @@
 //! The walk that frees the memory of retired items. The controller asks for it, and the transfer
 //! thread carries it out. They share no lock, because that thread runs at low priority.
 
-use super::slots::SharedSlotSet;
-use ringcached_store::{FullWalk, RetiredBy, Store};
+use ringcached_store::{FullWalk, Store};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Maximum store regions that one step scans: about a millisecond.
@@ -15,48 +14,11 @@ pub(crate) struct Purges {
     /// The last request that was followed by a whole walk.
     finished: AtomicU64,
     steps: AtomicU64,
-    doubted_slots: SharedSlotSet,
     hidden_slots: AtomicU64,
-    overwritten: AtomicU64,
-    unjournaled: AtomicU64,
     for_remotes: AtomicU64,
 }
 
-/// Items that a node has dropped because it was away, by the reason.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct DroppedItems {
-    /// Their keys were written without this node.
-    pub overwritten: u64,
-    /// No journal tells whether they were.
-    pub unjournaled: u64,
-}
-
-impl DroppedItems {
-    pub(crate) fn since(self, earlier: Self) -> Self {
-        Self {
-            overwritten: self.overwritten - earlier.overwritten,
-            unjournaled: self.unjournaled - earlier.unjournaled,
-        }
-    }
-}
-
 impl Purges {
-    pub(crate) fn new(slots: u32) -> Self {
-        Self { doubted_slots: SharedSlotSet::new(slots), ..Self::default() }
-    }
-
-    /// The slots that are retired for lack of a journal, and not because they have moved.
-    pub(crate) fn doubted_slots(&self) -> &SharedSlotSet {
-        &self.doubted_slots
-    }
-
-    pub(crate) fn dropped(&self) -> DroppedItems {
-        DroppedItems {
-            overwritten: self.overwritten.load(Ordering::Relaxed),
-            unjournaled: self.unjournaled.load(Ordering::Relaxed),
-        }
-    }
-
     /// An estimate of the items that this node has flushed from the whole cluster for other clusters.
     pub(crate) fn dropped_for_remotes(&self) -> u64 {
         self.for_remotes.load(Ordering::Relaxed)
@@ -73,15 +35,6 @@ impl Purges {
 
     pub(crate) fn set_hidden_slots(&self, slots: u64) {
         self.hidden_slots.store(slots, Ordering::Relaxed);
-    }
-
-    fn count(&self, cause: RetiredBy) {
-        let counter = match cause {
-            RetiredBy::Key => &self.overwritten,
-            RetiredBy::Slot(slot) if self.doubted_slots.contains(slot) => &self.unjournaled,
-            RetiredBy::Slot(_) => return,
-        };
-        counter.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Asks for a walk over all items that are retired by now.
@@ -118,9 +71,7 @@ impl PurgeWalk {
             *self = Self { request, walk: FullWalk::default() };
         }
         purges.steps.fetch_add(1, Ordering::Relaxed);
-        if (0..SCANS_MAX)
-            .any(|_| !store.purge(&mut self.walk, &mut |cause| purges.count(cause)).more)
-        {
+        if (0..SCANS_MAX).any(|_| !store.purge(&mut self.walk).more) {
             purges.finished.store(request, Ordering::Release);
         }
         !purges.are_finished()

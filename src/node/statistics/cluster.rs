@@ -52,7 +52,7 @@ pub(super) fn report(shared: &Shared, now: Timestamp, report: &mut StatsWriter<'
     report.stat("slots_compared", syncs.slots_compared);
     report.stat("slots_differing", syncs.slots_differing);
     report.stat("items_repaired", syncs.items_repaired);
-    let dropped = cluster.purges.dropped();
+    let dropped = shared.store.dropped();
     report.stat("items_dropped_overwritten", dropped.overwritten);
     report.stat("items_dropped_unjournaled", dropped.unjournaled);
     report.stat("slots_hidden", cluster.purges.hidden_slots());

@@ -16,7 +16,7 @@ pub(super) fn record(shared: &Shared, cluster: &ClusterPeers) {
     traffic(cluster);
     failovers(cluster);
     ring_change(cluster);
-    transfers(cluster);
+    transfers(shared, cluster);
     members(cluster);
     count(
         "ringcached_peers_refused_total",
@@ -129,7 +129,7 @@ fn ring_change(cluster: &ClusterPeers) {
     );
 }
 
-fn transfers(cluster: &ClusterPeers) {
+fn transfers(shared: &Shared, cluster: &ClusterPeers) {
     let (items, bytes) = cluster.transfers.counts();
     count(
         "ringcached_transferred_items_total",
@@ -159,7 +159,7 @@ fn transfers(cluster: &ClusterPeers) {
         "Items that anti-entropy sent to owners that were missing them",
         syncs.items_repaired,
     );
-    let dropped = cluster.purges.dropped();
+    let dropped = shared.store.dropped();
     let name = "ringcached_items_dropped_total";
     describe_counter!(
         name,

@@ -36,7 +36,7 @@ fn purge(store: &Store, is_kept: impl Fn(u32) -> bool) -> usize {
     let mut walk = FullWalk::default();
     let mut items = 0;
     loop {
-        let purged = store.purge(&mut walk, &mut |_| ());
+        let purged = store.purge(&mut walk);
         items += purged.items;
         if !purged.more {
             return items;
@@ -207,7 +207,7 @@ fn purge_steps_are_bounded() {
     let mut steps = 0;
     loop {
         let before = cache.store.stats();
-        let purged = cache.store.purge(&mut walk, &mut |_| ());
+        let purged = cache.store.purge(&mut walk);
         assert!(purged.items <= 500, "{} items", purged.items);
         let bytes = before.bytes - cache.store.stats().bytes;
         assert!(bytes < 6_000_000, "{bytes} bytes");
@@ -257,7 +257,7 @@ fn purge_finds_items_moved_by_compaction() {
         }
         let mut walk = FullWalk::default();
         retire_all_but(&cache.store, is_kept);
-        while cache.store.purge(&mut walk, &mut |_| ()).more {
+        while cache.store.purge(&mut walk).more {
             for _ in 0..500 {
                 let value = vec![b's'; 200 + random.below(400) as usize];
                 cache.set(&kept_keys[random.below(30_000) as usize], &value);
@@ -358,6 +358,16 @@ fn retired_keys_lose_only_their_present_items() {
         [0, 1, 2].map(|number| cache.get(&key(number))),
         [None, Some(b"new".to_vec()), Some(b"old".to_vec())]
     );
+}
+
+#[test]
+fn dropped_items_are_counted_even_if_a_sync_finds_them_before_the_purge() {
+    let cache = TestCache::new(16 << 20);
+    (0..3).for_each(|number| _ = cache.set(&key(number), b"old"));
+    cache.store.retire_in_doubt(0..cache.store.slots(), cache.store.present_fence());
+    let mut walk = FullWalk::default();
+    while cache.store.list(&mut walk, cache.now, |_, _, _| ()) {}
+    assert_eq!(cache.store.dropped().unjournaled, 3);
 }
 
 #[test]

@@ -50,7 +50,7 @@ fn random_operation(cache: &TestCache, random: &mut Random, now: Timestamp) {
         5..7 => {
             let mut walk = FullWalk::default();
             super::retire_all_but(&cache.store, |slot| slot % 8 > 0);
-            while cache.store.purge(&mut walk, &mut |_| ()).more {}
+            while cache.store.purge(&mut walk).more {}
         }
         7..10 => {
             let mut walk = FullWalk::default();

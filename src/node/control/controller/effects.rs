@@ -3,12 +3,12 @@
 
 use super::coordinator::PhaseWait;
 use super::transmit::{Answers, ControlCall, ControlNotice, ControlReply, Transmit};
-use crate::peers::purge::DroppedItems;
 use ringcached_cluster::{
     ClusterSettings, Fitness, MemberChange, NodeInfo, PartitionClaim, PlanFlaw, RingPhase,
 };
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::NodeId;
+use ringcached_store::DroppedItems;
 use ringcached_transport::peers::Link;
 use ringcached_wire::NodeGeneration;
 use ringcached_wire::gossip::Identity;

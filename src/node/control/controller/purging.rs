@@ -4,13 +4,13 @@
 use super::effects::{ControlEffect, EffectQueue};
 use super::knowledge::Knowledge;
 use super::owned_slots::OwnedSlots;
-use crate::peers::purge::DroppedItems;
 use crate::peers::slots::SlotSet;
 use crate::shared::Shared;
 use ringcached_cluster::ClusterView;
 use ringcached_cluster::epochs::{Doubt, DoubtCause, Journal, SlotList};
 use ringcached_protocol::item::Version;
 use ringcached_protocol::memcache::ChangeNotice;
+use ringcached_store::DroppedItems;
 use std::collections::BTreeMap;
 use std::mem;
 use std::sync::Arc;
@@ -96,10 +96,9 @@ impl Purging {
         let purges = &self.shared.cluster.purges;
         if self.purge.take_if(|_| purges.are_finished()).is_some() {
             self.shared.store.end_retirement();
-            purges.doubted_slots().clear();
             // A worker may have stored a copy by the old view just after its slot was retired.
             self.may_have_strays = true;
-            let total = purges.dropped();
+            let total = self.shared.store.dropped();
             let dropped = total.since(mem::replace(&mut self.logged, total));
             if dropped != DroppedItems::default() {
                 out.push(ControlEffect::LogDropped(dropped));
@@ -194,9 +193,10 @@ impl Purging {
     fn drop_slots(&mut self, slots: &SlotSet, up_to: Version, known: &Knowledge) -> bool {
         if !slots.is_empty() {
             if known.has_own_items() {
-                self.shared.cluster.purges.doubted_slots().add(slots.iter());
+                self.shared.store.retire_in_doubt(slots.iter(), up_to);
+            } else {
+                self.shared.store.retire(slots.iter(), up_to);
             }
-            self.shared.store.retire(slots.iter(), up_to);
             self.begin_purge(PurgeReason::Doubt);
         }
         !slots.is_empty()

@@ -1,7 +1,6 @@
 //! Log lines about this and other nodes, one for each event.
 
 use crate::control::controller::coordinator::PhaseWait;
-use crate::peers::purge::DroppedItems;
 use crate::settings::Settings;
 use crate::statistics::node_report;
 use ringcached_cluster::{
@@ -9,6 +8,7 @@ use ringcached_cluster::{
     RingPhase,
 };
 use ringcached_ring::NodeId;
+use ringcached_store::DroppedItems;
 use std::collections::BTreeMap;
 use tracing::{debug, info, warn};
 
