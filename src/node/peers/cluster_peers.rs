@@ -196,6 +196,17 @@ impl ClusterPeers {
         }
     }
 
+    /// Ends the calls to a node, and fails the writes that wait for it instead of journaling them.
+    pub(crate) fn fail_waiting_writes(&self, node: NodeId) {
+        for mut failed in self.peers.get(node).map(|peer| peer.give_up()).unwrap_or_default() {
+            if let Some(call) = failed.held.take_if(|_| failed.is_awaited) {
+                call.fail();
+                failed.is_missed = false;
+            }
+            self.settle(node, failed);
+        }
+    }
+
     /// Handles a node that is down: all calls to it end.
     pub(crate) fn down(&self, node: NodeId) {
         self.breakers.clear(node);

@@ -108,6 +108,8 @@ pub(crate) struct FailedCall {
     pub(crate) keys: Vec<KeyHash>,
     /// Whether their writes count although the node may still have the older values.
     pub(crate) is_missed: bool,
+    /// Whether their writes cannot have been acknowledged yet.
+    pub(crate) is_awaited: bool,
     /// Set if the call has not ended yet, because its writes may be acknowledged without the node.
     pub(crate) held: Option<HeldCall>,
 }
@@ -422,16 +424,22 @@ pub(crate) fn failed(call: Call, outcome: CallOutcome) -> FailedCall {
         CallOutcome::NoRoom => false,
         _ => call.is_optional,
     };
+    let is_awaited = !call.keys.is_empty() && !call.is_optional;
     let later = match outcome {
         _ if !call.holdings.is_empty() => CallOutcome::ReadLeaseOver,
         CallOutcome::PeerDown if !call.keys.is_empty() => CallOutcome::PeerDown,
         outcome => {
             call.end(outcome);
-            return FailedCall { keys: call.keys, is_missed, held: None };
+            return FailedCall { keys: call.keys, is_missed, is_awaited, held: None };
         }
     };
     let (completion, number) = call.waiter;
-    FailedCall { keys: call.keys, is_missed, held: Some(HeldCall::new(completion, number, later)) }
+    FailedCall {
+        keys: call.keys,
+        is_missed,
+        is_awaited,
+        held: Some(HeldCall::new(completion, number, later)),
+    }
 }
 
 #[cfg(test)]

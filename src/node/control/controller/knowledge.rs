@@ -11,8 +11,8 @@ use super::own_state::OwnState;
 use crate::peer_server::executor::SyncedBy;
 use crate::shared::Shared;
 use ringcached_cluster::{
-    AppliedRings, Capability, ClusterId, ClusterSettings, ClusterView, Member, MemberEvent,
-    Members, NodeInfo, NodeState, RingState, RingTables, choose_coordinator,
+    AppliedRings, Capability, ClusterId, ClusterSettings, ClusterView, Liveness, Member,
+    MemberEvent, Members, NodeInfo, NodeState, RingState, RingTables, choose_coordinator,
 };
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::{Layout, NodeId, RingError};
@@ -191,6 +191,13 @@ impl Knowledge {
             node == self.me() || member.is_some_and(&is_seen)
         };
         self.rings().is_none_or(|rings| rings.is_majority(is_seen))
+    }
+
+    /// Whether more than half of the owners are silent, so that it is probably this node that is cut off.
+    pub(super) fn is_outnumbered(&self) -> bool {
+        let owners = self.rings().map_or(&[][..], RingState::read_nodes);
+        let members = owners.iter().filter_map(|owner| self.members().find(owner.id));
+        2 * members.filter(|member| member.liveness != Liveness::Alive).count() > owners.len()
     }
 
     /// The coordinator, as far as this node knows.

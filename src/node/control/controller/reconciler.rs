@@ -336,7 +336,7 @@ impl Reconciler {
             return Ok(());
         }
         let lost = changes.iter().filter(|change| change.what == MemberChangeKind::Down);
-        let lost: Vec<NodeId> = lost.map(|change| change.node).collect();
+        let lost: Vec<(NodeId, Cause)> = lost.map(|change| (change.node, change.cause)).collect();
         self.takeover.hold_back_failed(&changes);
         let only_suspicions = changes.iter().all(|change| {
             matches!(change.what, MemberChangeKind::Suspected | MemberChangeKind::Cleared)
@@ -353,7 +353,11 @@ impl Reconciler {
         if !lost.is_empty() {
             note_lost_slots(&self.shared, out);
         }
-        for node in lost {
+        for (node, cause) in lost {
+            if cause == Cause::NoAnswer && self.known.is_outnumbered() {
+                // Most have come from the other side, which would lose their keys at the heal.
+                self.shared.cluster.fail_waiting_writes(node);
+            }
             self.takeover.cut_off(node);
         }
         self.takeover.advance_read_leases(self.shared.now(), out);
