@@ -166,6 +166,10 @@ impl Knowledge {
         self.rings().is_some_and(|rings| rings.has(node))
     }
 
+    pub(super) fn is_warm(&self) -> bool {
+        self.is_warm
+    }
+
     /// Whether this node may have items that no other one has.
     pub(super) fn has_own_items(&self) -> bool {
         self.is_warm || self.own.has_served()

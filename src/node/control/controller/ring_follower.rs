@@ -138,7 +138,7 @@ impl RingFollower {
         self.trust = RingTrust::Doubted { senders: BTreeSet::new() };
     }
 
-    /// Bootstraps a cluster with these nodes, which include this one.
+    /// Bootstraps a cluster with these nodes as its owners.
     pub(super) fn bootstrap(&mut self, me: &NodeInfo, nodes: Vec<Node>) {
         let cluster = ClusterId { generation: me.generation, founder: me.node };
         self.follow(RingState::bootstrap(cluster, nodes, self.shared.settings.for_new_cluster()));
