@@ -45,6 +45,8 @@ pub struct NodeInfo {
     /// When the node began to serve, in milliseconds since 1970 by the clock of versions. Zero if
     /// this process has never served. Catching up does not change it.
     pub serves_since: u64,
+    /// Whether its store had items when it started.
+    pub is_warm: bool,
     /// The flush floor: items up to this version were flushed.
     pub flush_floor: Version,
     /// The release that the node runs.
@@ -88,6 +90,12 @@ impl fmt::Display for NodeState {
 }
 
 impl NodeInfo {
+    /// Whether the node may have items that no other one has.
+    #[must_use]
+    pub fn has_own_items(&self) -> bool {
+        self.is_warm || self.serves_since > 0
+    }
+
     /// The address at which the node accepts calls from other nodes.
     #[must_use]
     pub fn call_address(&self) -> SocketAddr {

@@ -361,6 +361,7 @@ pub(super) mod tests {
             weight: 1,
             state: NodeState::Serving,
             serves_since: 0,
+            is_warm: false,
             flush_floor: Version::ZERO,
             build: "".into(),
             fitness: Fitness::Fit,

@@ -24,6 +24,7 @@ pub struct ClusterView {
     settings: ClusterSettings,
     /// The nodes that serve keys whose owners are all down: see [`ClusterView::with_fallback`].
     fallback: FallbackOwners,
+    returning: Box<[u16]>,
 }
 
 impl ClusterView {
@@ -74,6 +75,7 @@ impl ClusterView {
             write_only,
             settings: ClusterSettings::with_copies(copies),
             fallback: FallbackOwners::none(),
+            returning: Box::default(),
         }
     }
 
@@ -103,7 +105,13 @@ impl ClusterView {
         }
         let fallback = FallbackOwners::none();
         let settings = rings.settings();
-        Ok(Self { roster, fingerprint, read, write_only, phase: rings.phase, settings, fallback })
+        let info = |node| if node == me.node { Some(me) } else { members.current_info(node) };
+        let returns =
+            |&node: &NodeId| !rings.had(node) && info(node).is_some_and(NodeInfo::has_own_items);
+        let returning = rings.new.iter().map(|node| node.id).filter(returns);
+        let returning = returning.filter_map(|node| roster.index_of(node)).collect();
+        let phase = rings.phase;
+        Ok(Self { roster, fingerprint, read, write_only, phase, settings, fallback, returning })
     }
 
     /// A view of the same rings in which each node has the capability that `capability` returns.
@@ -217,7 +225,7 @@ impl ClusterView {
         self.phase == RingPhase::Commit && self.changes_owners(hash, self.read_owners(hash))
     }
 
-    /// Whether a node gets the writes of a key, as a present, future or former owner.
+    /// Whether a node gets the writes of a key, as a present, future or former owner, or because it returns.
     #[must_use]
     pub fn receives_writes(&self, hash: KeyHash, node: NodeId) -> bool {
         let (owners, write_only) = self.owners_for_write(hash);
@@ -225,12 +233,26 @@ impl ClusterView {
             || self.receives_slot_writes(self.slot(hash), node)
     }
 
-    /// Whether a node gets the writes of a slot, as a present, future or former owner.
+    /// Whether a node gets the writes of a slot, as a present, future or former owner, or because it returns.
     #[must_use]
     pub fn receives_slot_writes(&self, slot: u32, node: NodeId) -> bool {
         let rings = [Some(&self.read), self.write_only.as_ref()].into_iter().flatten();
         let mut owners = rings.filter_map(|ring| ring.slot_owners(slot)).flat_map(Owners::iter);
-        owners.any(|owner| self.node(owner) == node)
+        owners.any(|owner| self.node(owner) == node) || self.is_returning(node)
+    }
+
+    /// The nodes that this ring change adds, and that bring items of their own. Some of those may be the only
+    /// copies, in slots that go to other nodes. To pass them on safely, these nodes hear of every write.
+    #[inline]
+    #[must_use]
+    pub fn returning(&self) -> &[u16] {
+        &self.returning
+    }
+
+    /// Whether a node is one of the [returning](Self::returning) ones.
+    #[must_use]
+    pub fn is_returning(&self, node: NodeId) -> bool {
+        self.returning.iter().any(|&index| self.node(index) == node)
     }
 
     /// Whether a node may answer reads of a key. Former owners may too while they still get every
@@ -282,7 +304,7 @@ impl ClusterView {
         self.slots_in(&self.read, node)
     }
 
-    /// The slots whose writes a node gets.
+    /// The slots that a node owns on either ring, or serves as a fallback.
     #[must_use]
     pub fn slots_kept_by(&self, node: NodeId) -> Vec<u32> {
         let tables = std::iter::once(&self.read).chain(&self.write_only);

@@ -50,6 +50,7 @@ pub(crate) fn info(node: NodeId) -> NodeInfo {
         weight: 1,
         state: NodeState::Serving,
         serves_since: 0,
+        is_warm: false,
         flush_floor: Version::ZERO,
         build: "".into(),
         fitness: Fitness::Fit,

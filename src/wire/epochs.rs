@@ -47,7 +47,7 @@ struct EncodedReport<'a> {
     sleeper_peers: Option<Bounded<(Run, Option<u64>), LISTED_RUNS_MAX>>,
     refills: u64,
     ring: Option<u64>,
-    flags: [bool; 5],
+    flags: [bool; 4],
     progress: Bounded<(Run, u64, u32), LISTED_RUNS_MAX>,
     horizon: u64,
     epochs: Bounded<EncodedEpoch<'a>, EPOCHS_MAX>,
@@ -84,7 +84,7 @@ impl<'de, C, T: BorrowDecode<'de, C>, const MAX: usize> BorrowDecode<'de, C> for
 /// Encodes a report, for a [`Message::Epochs`](crate::Message::Epochs) or a warm file.
 #[must_use]
 pub fn encode_epochs(report: &EpochReport) -> Vec<u8> {
-    let PeerTerms { refills, ring, is_present, takes_values, wants_all, is_warm } = report.terms;
+    let PeerTerms { refills, ring, is_present, takes_values, wants_all } = report.terms;
     let time = |founding: Option<Founding>| founding.map(|founding| founding.0);
     let encoded = EncodedReport {
         runs: Bounded(report.runs.iter().copied().map(from_run).collect()),
@@ -96,7 +96,7 @@ pub fn encode_epochs(report: &EpochReport) -> Vec<u8> {
         }),
         refills,
         ring,
-        flags: [report.wants_reply, is_present, takes_values, wants_all, is_warm],
+        flags: [report.wants_reply, is_present, takes_values, wants_all],
         progress: Bounded(
             report
                 .progress
@@ -119,7 +119,7 @@ pub fn encode_epochs(report: &EpochReport) -> Vec<u8> {
 pub fn decode_epochs(bytes: &[u8]) -> Result<EpochReport, DecodeError> {
     let encoded: EncodedReport<'_> = decode(bytes)?;
     let EncodedReport { sequence, refills, ring, horizon, .. } = encoded;
-    let [wants_reply, is_present, takes_values, wants_all, is_warm] = encoded.flags;
+    let [wants_reply, is_present, takes_values, wants_all] = encoded.flags;
     let peer = |(run, founding): (Run, Option<u64>)| (to_run(run), founding.map(Founding));
     let progress = |(run, position, trimmed)| (to_run(run), RunProgress { position, trimmed });
     let epochs: Option<Vec<Epoch>> = encoded.epochs.0.into_iter().map(to_epoch).collect();
@@ -134,7 +134,7 @@ pub fn decode_epochs(bytes: &[u8]) -> Result<EpochReport, DecodeError> {
                 .sleeper_peers
                 .map(|peers| peers.0.into_iter().map(peer).collect()),
         },
-        terms: PeerTerms { refills, ring, is_present, takes_values, wants_all, is_warm },
+        terms: PeerTerms { refills, ring, is_present, takes_values, wants_all },
         progress: encoded.progress.0.into_iter().map(progress).collect(),
         horizon,
         epochs: epochs.ok_or(DecodeError::LimitExceeded)?,
@@ -223,7 +223,6 @@ mod tests {
                 is_present: false,
                 takes_values: true,
                 wants_all: false,
-                is_warm: true,
             },
             progress: [(run, RunProgress { position: 16, trimmed: 1 })].into(),
             horizon: 17,

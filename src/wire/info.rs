@@ -12,7 +12,7 @@ use ringcached_ring::{NodeId, WEIGHT_MAX};
 use std::net::SocketAddr;
 
 /// The format of the bytes after the first.
-const FORMAT: u8 = 2;
+const FORMAT: u8 = 3;
 
 /// Maximum bytes of an encoded node info: its four texts, two addresses, the numbers, the lengths
 /// and tags between them, and the fields of newer versions.
@@ -48,6 +48,7 @@ struct EncodedNodeInfo<'a> {
     weight: u32,
     state: EncodedState,
     serves_since: u64,
+    is_warm: bool,
     flush_floor: u64,
     build: &'a str,
     fitness: EncodedFitness,
@@ -149,6 +150,7 @@ impl<'a> From<&'a NodeInfo> for EncodedNodeInfo<'a> {
                 NodeState::Stopping => EncodedState::Stopping,
             },
             serves_since: info.serves_since,
+            is_warm: info.is_warm,
             flush_floor: info.flush_floor.0,
             build: &info.build,
             fitness: match info.fitness {
@@ -187,6 +189,7 @@ impl From<EncodedNodeInfo<'_>> for NodeInfo {
                 EncodedState::Stopping => NodeState::Stopping,
             },
             serves_since: encoded.serves_since,
+            is_warm: encoded.is_warm,
             flush_floor: Version(encoded.flush_floor),
             build: encoded.build.into(),
             fitness: match encoded.fitness {
@@ -245,6 +248,7 @@ mod tests {
             weight: 2,
             state: NodeState::Serving,
             serves_since: 4,
+            is_warm: true,
             flush_floor: Version(9),
             build: "b".into(),
             fitness: Fitness::Withdrawn(Impairment::HungThread),
@@ -261,7 +265,7 @@ mod tests {
     #[test]
     fn bytes_stay_as_they_are() {
         let golden = [
-            &[2][..],                            // format
+            &[3][..],                            // format
             &[253, 8, 7, 6, 5, 4, 3, 2, 1],      // node
             &[1, b'a', 7, 251, 44, 1],           // name, generation, sequence
             &[3, b'h', b':', b'1'],              // client
@@ -269,10 +273,10 @@ mod tests {
             &[251, 0x0b, 0x1f],                  // RPC port
             &[1, 1],                             // admin: an IPv6 address
             &[0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 80],
-            &[1, b'z', 2, 2, 4, 9, 1, b'b'], // zone, weight, state, serves since, floor, build
-            &[2, 1],                         // fitness
-            &[2, 5, 6],                      // secrets
-            &[1, 8, 3, 1],                   // requested settings
+            &[1, b'z', 2, 2, 4, 1, 9, 1, b'b'], // zone, weight, state, serves since, warm, floor, build
+            &[2, 1],                            // fitness
+            &[2, 5, 6],                         // secrets
+            &[1, 8, 3, 1],                      // requested settings
         ]
         .concat();
         assert_eq!(encode_info(&sample()).unwrap(), golden);
@@ -294,6 +298,7 @@ mod tests {
             weight: WEIGHT_MAX,
             state: NodeState::Stopping,
             serves_since: u64::MAX,
+            is_warm: true,
             flush_floor: Version(u64::MAX),
             build: "b".repeat(NODE_NAME_BYTES_MAX).into(),
             fitness: Fitness::Impaired(Impairment::BlockedLinks),

@@ -285,6 +285,7 @@ fn info(number: usize) -> NodeInfo {
         weight: 1,
         state: NodeState::Joining,
         serves_since: 0,
+        is_warm: false,
         flush_floor: Version::ZERO,
         build: "".into(),
         fitness: Fitness::Fit,

@@ -392,6 +392,7 @@ fn info(node: usize, starts: u64) -> NodeInfo {
         weight: 1,
         state: NodeState::Serving,
         serves_since: 0,
+        is_warm: false,
         flush_floor: Version::ZERO,
         build: concat!("ringcached ", env!("CARGO_PKG_VERSION")).into(),
         fitness: Fitness::Fit,

@@ -63,8 +63,6 @@ pub struct OwnFacts {
     pub ring: Option<u64>,
     /// Whether its store is ready for the values of a sync.
     pub takes_values: bool,
-    /// Whether it had items when it started.
-    pub is_warm: bool,
 }
 
 /// What a node has to do to the items that it has now.
@@ -626,7 +624,7 @@ impl Epochs {
 
     /// What all reports have in common.
     pub(super) fn draft(&self) -> EpochReport {
-        let OwnFacts { ring, takes_values, is_warm } = self.facts;
+        let OwnFacts { ring, takes_values } = self.facts;
         EpochReport {
             runs: self.runs.clone(),
             sequence: self.sequence,
@@ -634,7 +632,7 @@ impl Epochs {
                 founding: self.founding,
                 sleeper_peers: self.asleep_since.map(|_| self.peers.clone()),
             },
-            terms: PeerTerms { ring, takes_values, is_warm, ..PeerTerms::default() },
+            terms: PeerTerms { ring, takes_values, ..PeerTerms::default() },
             horizon: self.log.horizon(),
             ..EpochReport::default()
         }

@@ -33,7 +33,6 @@ pub const OWN_RUNS_MAX: usize = 8;
 
 /// The part of a report that is sent as soon as it changes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
 pub struct PeerTerms {
     /// Rises when the sender has dropped items, or turned values away, that a sync may bring back.
     pub refills: u64,
@@ -45,8 +44,6 @@ pub struct PeerTerms {
     pub takes_values: bool,
     /// Whether the sender asks for the records of all writers, and not only for the receiver's own.
     pub wants_all: bool,
-    /// Whether the sender had items when it started.
-    pub is_warm: bool,
 }
 
 impl EpochReport {

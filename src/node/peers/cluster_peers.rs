@@ -143,6 +143,13 @@ impl ClusterPeers {
                 batch.add_copy(node, write, key, item, content);
             }
         }
+        for &index in view.returning() {
+            let node = view.node(index);
+            let is_owner = owners.contains(index) || write_only.contains(index);
+            if !is_owner && node != self.me && view.roster().keeps_copies(index) {
+                batch.add_copy(node, write, key, item, CopyContent::Withheld);
+            }
+        }
     }
 
     /// Adds invalidations for the mirrors of a key that has just changed. Returns their number.

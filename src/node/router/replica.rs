@@ -68,11 +68,15 @@ impl<'a> LocalReplica<'a> {
         })
     }
 
-    /// The slots whose writes both this node and another one receive.
+    /// The slots that another node owns on either ring, as far as this one receives their writes.
     pub(crate) fn slots_kept_with(self, node: NodeId) -> Vec<u32> {
         self.router.view(|view| {
-            let mut slots = view.slots_kept_by(self.router.me());
-            slots.retain(|&slot| view.receives_slot_writes(slot, node));
+            let me = self.router.me();
+            let mut slots = view.slots_of_any(|other| other == node);
+            if !view.is_returning(me) {
+                let kept: SlotSet = view.slots_kept_by(me).into_iter().collect();
+                slots.retain(|&slot| kept.contains(slot));
+            }
             slots
         })
     }

@@ -277,6 +277,7 @@ mod tests {
             weight: 1,
             state: NodeState::Serving,
             serves_since: START_MS,
+            is_warm: false,
             flush_floor: Version::ZERO,
             build: "0.1.0".into(),
             fitness: Fitness::Fit,

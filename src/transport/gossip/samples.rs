@@ -29,6 +29,7 @@ pub(super) fn info(node: u64) -> NodeInfo {
         weight: 1,
         state: NodeState::Serving,
         serves_since: 0,
+        is_warm: false,
         flush_floor: Version::ZERO,
         build: "ringcached 0.1.0".into(),
         fitness: Fitness::Fit,

@@ -367,6 +367,7 @@ impl World {
         let namespaces = options_for(self.conditions);
         store.set_namespaces(&namespaces.clone().into());
         snapshot.restore_into(&store, layout.seed, now);
+        let info = NodeInfo { is_warm: store.stats().items > 0, ..info };
         let ring = Ring::new(&layout, &[info.ring_node()]).unwrap();
         let clock = Arc::clone(&self.clock);
         let skew_ms = self.nodes[number].skew_ms;
@@ -479,6 +480,7 @@ impl World {
             weight: 1,
             state: NodeState::Joining,
             serves_since: 0,
+            is_warm: false,
             flush_floor: Version::ZERO,
             build: "".into(),
             fitness: Fitness::Fit,

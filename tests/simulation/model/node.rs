@@ -446,6 +446,7 @@ impl Peer {
             weight: 1,
             state,
             serves_since,
+            is_warm: false,
             flush_floor: Version::ZERO,
             build: "".into(),
             fitness: Fitness::Fit,

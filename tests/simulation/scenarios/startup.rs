@@ -199,9 +199,12 @@ fn the_last_survivor_keeps_its_items_when_it_meets_an_empty_cluster() {
 #[ignore = "full suite"]
 fn nodes_that_were_stopped_one_at_a_time_come_back_with_all_items() {
     let requests = |request: fn(usize) -> String| (0..300).map(request).collect::<String>();
-    for (seed, copies, order) in
-        [(1, 2, [0, 1, 2, 3, 4]), (2, 2, [4, 3, 2, 0, 1]), (3, 1, [0, 1, 2, 3, 4])]
-    {
+    for (seed, copies, order, pause_ms) in [
+        (1, 2, [0, 1, 2, 3, 4], 0),
+        (2, 2, [4, 3, 2, 0, 1], 0),
+        (3, 1, [0, 1, 2, 3, 4], 0),
+        (4, 2, [0, 1, 2, 3, 4], 8000),
+    ] {
         let mut world = World::new(seed, &Plan { nodes: 5, copies, ..Plan::DEFAULT });
         wait_until_settled(&mut world, seed, "at the start");
         ask(&mut world, &mut Client::new(0), &requests(|key| format!("ms {key} 0\r\n\r\n")));
@@ -209,7 +212,10 @@ fn nodes_that_were_stopped_one_at_a_time_come_back_with_all_items() {
             world.stop(node);
             wait_until(&mut world, "the stop", |world| !world.is_up(node));
         }
-        (0..5).for_each(|node| world.start_warm(node));
+        for node in order {
+            world.start_warm(node);
+            advance(&mut world, pause_ms);
+        }
         wait_until_settled(&mut world, seed, "after the restart");
         let answer = ask(&mut world, &mut Client::new(0), &requests(|key| format!("mg {key}\r\n")));
         assert_eq!(answer.matches("HD").count(), 300, "seed {seed}");

@@ -6,9 +6,9 @@
 use crate::harness::client::{BatchResult, Client};
 use crate::harness::run::ask;
 use crate::harness::world::{World, id};
-use ringcached_cluster::{ClusterView, NodeState};
+use ringcached_cluster::ClusterView;
 use ringcached_protocol::item::{HashedKey, Key};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fmt::Write;
 
 pub(super) const CHANGED_KEYS: usize = 1000;
@@ -19,8 +19,6 @@ pub(super) struct Ledger {
     changes: usize,
     /// The view of a serving node from before any partition.
     common_view: ClusterView,
-    /// The nodes that are joining, with their last view and the changed keys they have.
-    returning: BTreeMap<usize, (u64, Vec<usize>)>,
 }
 
 struct Entry {
@@ -59,7 +57,6 @@ impl Ledger {
             keys: names.into_iter().map(entry).collect(),
             changes: 0,
             common_view: view_of(world, 0),
-            returning: BTreeMap::new(),
         }
     }
 
@@ -107,33 +104,6 @@ impl Ledger {
             .find(|&node| !world.is_stalled(node) && side_of(world, node).contains(&node))
         {
             self.common_view = view_of(world, node);
-        }
-    }
-
-    /// Allows a write to miss if its side has no owner on the ring that it returns to.
-    pub(super) fn excuse_lost_ownership(&mut self, world: &World) {
-        for (node, up) in world
-            .nodes
-            .iter()
-            .enumerate()
-            .filter_map(|(number, node)| Some((number, node.up.as_ref()?)))
-        {
-            let mut reader = up.shared.view.reader();
-            let view = reader.view();
-            if self.returning.get(&node).is_some_and(|&(seen, _)| seen == view.fingerprint()) {
-                continue;
-            }
-            for number in self.returning.remove(&node).unwrap_or_default().1 {
-                let Entry { key, may_miss, .. } = &mut self.keys[number];
-                *may_miss |= view.is_changing()
-                    && !view.receives_writes(view.hash(key.as_bytes()), id(node))
-                    && !(0..world.nodes.len()).any(|other| has_new_value(world, other, key));
-            }
-            if up.controller.info().state == NodeState::Joining {
-                let held = (0..self.changes)
-                    .filter(|&number| has_new_value(world, node, &self.keys[number].key));
-                self.returning.insert(node, (view.fingerprint(), held.collect()));
-            }
         }
     }
 

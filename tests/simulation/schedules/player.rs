@@ -121,7 +121,6 @@ impl<'a> Player<'a> {
             if !self.is_split && now_ms.is_multiple_of(10) {
                 self.ledger.follow_ring(&self.world);
             }
-            self.ledger.excuse_lost_ownership(&self.world);
             self.poll_changes();
             self.fill_memory();
             self.end_outages(now_ms);

@@ -332,11 +332,8 @@ impl Model {
         node.is_serving |= knows_all
             && node.epochs.is_active()
             && (node.epochs.is_informed() || self.flaw == Flaw::NodesServeUninformed);
-        let facts = OwnFacts {
-            is_warm: false,
-            ring: None,
-            takes_values: node.is_serving || node.epochs.is_informed(),
-        };
+        let facts =
+            OwnFacts { ring: None, takes_values: node.is_serving || node.epochs.is_informed() };
         self.reports.extend(
             node.epochs
                 .poll_reports(facts, now)

@@ -9,7 +9,6 @@ use super::reconciler::Reconciler;
 use super::ring_follower::RingFollower;
 use super::status;
 use crate::shared::Shared;
-use ringcached_cluster::epochs::Epochs;
 use ringcached_cluster::{NodeInfo, NodeState, RingPhase, Seeds, SeedsMet};
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::{NodeId, RingError};
@@ -69,7 +68,7 @@ impl Joiner {
                 || !self.may_bootstrap(&others, known, now)
                 || !self.is_safe_to_serve(follower, coordinator, reconciler);
             if !waits_for_others {
-                bootstrap_if_first(&others, follower, known, reconciler.recorder().epochs());
+                bootstrap_if_first(&others, follower, known);
             } else if !others.is_empty() {
                 reconciler.repeat_join_announce(now, out);
             }
@@ -163,22 +162,14 @@ impl Joiner {
 /// If no other node knows a ring either, the present nodes bootstrap a cluster together, and the node
 /// with the least ID starts it. If some have items, the first ring is theirs, and the rest join it:
 /// a node drops the items of the slots that its first ring doesn't give it.
-fn bootstrap_if_first(
-    others: &[NodeId],
-    follower: &mut RingFollower,
-    known: &Knowledge,
-    epochs: &Epochs,
-) {
-    let has_to_wait_for = |&node: &NodeId| node < known.me() || epochs.run_of(node).is_none();
-    if known.is_cluster_known() || others.iter().any(has_to_wait_for) {
-        return;
+fn bootstrap_if_first(others: &[NodeId], follower: &mut RingFollower, known: &Knowledge) {
+    if !known.is_cluster_known() && others.iter().all(|&node| known.me() < node) {
+        let infos = others.iter().filter_map(|&node| known.members().current_info(node));
+        let (warm, empty): (Vec<_>, Vec<_>) =
+            infos.chain([known.info()]).partition(|info| info.is_warm);
+        let owners = if warm.is_empty() { empty } else { warm };
+        follower.bootstrap(known.info(), owners.into_iter().map(NodeInfo::ring_node).collect());
     }
-    let is_warm =
-        |node| if node == known.me() { known.is_warm() } else { epochs.terms_of(node).is_warm };
-    let infos = others.iter().filter_map(|&node| known.members().current_info(node));
-    let (warm, empty): (Vec<_>, Vec<_>) =
-        infos.chain([known.info()]).map(NodeInfo::ring_node).partition(|node| is_warm(node.id));
-    follower.bootstrap(known.info(), if warm.is_empty() { empty } else { warm });
 }
 
 /// The peer addresses of all live nodes, this one included.

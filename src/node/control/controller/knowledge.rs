@@ -33,8 +33,6 @@ pub(super) struct Knowledge {
     detection_time: Duration,
     own: OwnState,
     membership: Membership,
-    /// Whether the store had items at the start.
-    is_warm: bool,
     applied: Option<AppliedRings>,
     /// A ring of this node alone, used until it knows another one.
     alone: Option<AppliedRings>,
@@ -55,7 +53,6 @@ impl Knowledge {
             detection_time: config.detection_time,
             membership: Membership::new(info.node, started, config.grace),
             own: OwnState::new(info, started),
-            is_warm: shared.store.stats().items > 0,
             applied: None,
             alone: None,
             tables: RingTables::default(),
@@ -166,13 +163,9 @@ impl Knowledge {
         self.rings().is_some_and(|rings| rings.has(node))
     }
 
-    pub(super) fn is_warm(&self) -> bool {
-        self.is_warm
-    }
-
     /// Whether this node may have items that no other one has.
     pub(super) fn has_own_items(&self) -> bool {
-        self.is_warm || self.own.has_served()
+        self.info().has_own_items()
     }
 
     /// Whether a node owns slots on the ring that is read.

@@ -19,7 +19,8 @@ use std::sync::Arc;
 pub(super) struct Purging {
     shared: Arc<Shared>,
     /// The slots whose writes this node gets. While it waits for a place on the ring, those that it had:
-    /// it is absent from all epochs then, so it will hear of their writes later.
+    /// it is absent from all epochs then, so it will hear of their writes later. It keeps them
+    /// until it has passed their items on.
     kept: SlotSet,
     /// Those of them that it only keeps as a fallback node.
     borrowed: SlotSet,
@@ -77,11 +78,19 @@ impl Purging {
         let kept: SlotSet = if known.is_on_ring(me) || known.lifecycle().join().is_none() {
             let mut kept = self.owned.of(vec![me], view, known.rings());
             kept.insert_all(&borrowed);
+            if view.is_returning(me) && !view.has_new_primaries() {
+                kept.insert_all(&self.kept.without(&self.borrowed));
+            }
             kept
         } else {
             self.kept.without(&self.borrowed)
         };
         let mut gained = kept.without(&self.kept);
+        if view.is_returning(me) && !self.shared.view.load().is_returning(me) {
+            // From now on, it passes on whatever it has.
+            gained =
+                (0..self.shared.store.slots()).filter(|&slot| !self.kept.contains(slot)).collect();
+        }
         if view.has_new_primaries() && self.shared.view.load().has_new_primaries() {
             // The owners may have finished the ring change, and stopped sending their writes here.
             gained.insert_all(&borrowed.without(&self.borrowed));

@@ -471,7 +471,7 @@ impl Reconciler {
         if phase == RingPhase::Fill {
             let me = self.known.me();
             transfers.extend(self.router.view(|view| self.fallback.transfers(view, me)));
-            if self.known.has_own_items() && self.known.is_on_ring(me) && !self.known.owns(me) {
+            if self.router.view(|view| view.is_returning(me)) {
                 // This node is back after it was removed from the ring, and may have the only copies.
                 let others = self.known.membership().live_others().into_iter();
                 transfers

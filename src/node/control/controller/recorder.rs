@@ -180,8 +180,9 @@ impl EpochRecorder {
 
         let is_caught_up = known.lifecycle().executes() || self.epochs.is_informed();
         let takes_values = is_caught_up && known.is_on_ring(known.me()) && !purging.is_dropping();
-        let facts = OwnFacts { ring: known.ring_id(), takes_values, is_warm: known.is_warm() };
-        for (node, report) in self.epochs.poll_reports(facts, now) {
+        for (node, report) in
+            self.epochs.poll_reports(OwnFacts { ring: known.ring_id(), takes_values }, now)
+        {
             out.tell(vec![node], ControlNotice::Epochs(ringcached_wire::encode_epochs(&report)));
         }
         self.shared.cluster.trust.set_own_sequence(self.epochs.sequence());

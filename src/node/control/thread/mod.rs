@@ -186,6 +186,7 @@ impl NodeStart {
             state,
             // A node that serves from the start has no peer to learn the time from.
             serves_since: if state == NodeState::Serving { self.generation } else { 0 },
+            is_warm: false,
             flush_floor: Version::ZERO,
             build: BUILD.into(),
             fitness: Fitness::Fit,
@@ -306,6 +307,7 @@ impl ControlLoop {
         let serves = config.starts_alone || seed_search.wait_all_met.is_zero();
         let state = if serves { NodeState::Serving } else { NodeState::Joining };
         let info = start.info(&config, state, address, control_links.local_addr().port());
+        let info = NodeInfo { is_warm: shared.store.stats().items > 0, ..info };
         let log = NodeLog::new(&info);
         let me = NodeGeneration { node: start.node.id, generation };
         let events = Arc::clone(&inbox);
