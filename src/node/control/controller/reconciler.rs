@@ -474,6 +474,7 @@ impl Reconciler {
             if self.router.view(|view| view.is_returning(me)) {
                 // This node is back after it was removed from the ring, and may have the only copies.
                 let others = self.known.membership().live_others().into_iter();
+                let others = others.filter(|&node| self.known.is_on_ring(node));
                 transfers
                     .extend(others.map(|node| (node, self.router.replica().slots_kept_with(node))));
             }
