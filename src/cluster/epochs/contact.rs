@@ -133,6 +133,15 @@ impl Contact {
         self.trusted_from = (!lacks_record && !is_left_out).then_some(since);
     }
 
+    /// Whether the node is still trusted although it knows of an open epoch that leaves it out.
+    pub(super) fn serves_despite(&self, epoch: &Epoch) -> bool {
+        self.trusted_from.is_some()
+            && epoch.state == EpochState::Open
+            && !epoch.terms.journaled.is_empty()
+            && self.has(epoch)
+            && self.heard().is_some_and(|report| epoch.was_missed_by(&report.runs))
+    }
+
     /// Stops taking the values that are on their way.
     pub(super) fn distrust(&mut self) {
         self.trusted_from = None;

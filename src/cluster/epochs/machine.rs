@@ -8,7 +8,7 @@ use super::report::{EpochReport, OWN_RUNS_MAX, PeerTerms};
 use super::standing::{Founding, NodeStanding, Peers, Waking};
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::{KeyHash, NodeId};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,6 +34,8 @@ pub struct Epochs {
     kept: BTreeMap<EpochId, Journal>,
     /// The epochs that aren't closed and whose writers aren't live, and since when.
     orphans: BTreeMap<EpochId, Timestamp>,
+    /// The open epochs during which this node has taken the values of an absent one.
+    bridged: BTreeSet<EpochId>,
     contacts: BTreeMap<NodeId, Contact>,
     founding: Option<Founding>,
     peers: Peers,
@@ -98,6 +100,7 @@ impl Epochs {
             own: None,
             kept: BTreeMap::new(),
             orphans: BTreeMap::new(),
+            bridged: BTreeSet::new(),
             contacts: BTreeMap::new(),
             founding: None,
             peers: Peers::new(),
@@ -334,6 +337,11 @@ impl Epochs {
             }
             for contact in self.contacts.values_mut() {
                 contact.update_trust(&self.log, self.me, &self.runs, self.slept_at_sequence);
+                let bridged = self
+                    .log
+                    .last_of_each()
+                    .filter(|epoch| self.facts.takes_values && contact.serves_despite(epoch));
+                self.bridged.extend(bridged.map(|epoch| epoch.id));
             }
         }
 
@@ -482,10 +490,16 @@ impl Epochs {
                 contact.distrust();
             }
         }
+        let cause = DoubtCause::Missed(epoch.id);
+        if let EpochState::Closed(journal) = &epoch.state
+            && self.bridged.remove(&epoch.id)
+            && !has_missed
+        {
+            self.doubts.push(Doubt::Settle(cause, Arc::clone(journal), Some(SlotList::default())));
+        }
         if !has_missed {
             return;
         }
-        let cause = DoubtCause::Missed(epoch.id);
         self.doubts.push(match &epoch.state {
             EpochState::Open | EpochState::Abandoned => {
                 Doubt::Hide(cause, Some(epoch.terms.slots()))
