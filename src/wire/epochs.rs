@@ -6,8 +6,8 @@ use bincode::error::DecodeError as BincodeError;
 use bincode::{BorrowDecode, Encode};
 use ringcached_cluster::epochs::{
     Epoch, EpochId, EpochReport, EpochState, EpochTerms, Founding, JOURNAL_KEYS_MAX,
-    JOURNAL_PREFIXES_MAX, Journal, NodeStanding, OWN_RUNS_MAX, PeerTerms, RUNS_MAX, RunId,
-    RunProgress, SlotList,
+    JOURNAL_PREFIXES_MAX, Journal, NodeStanding, OWN_RUNS_MAX, PeerStanding, PeerTerms, RUNS_MAX,
+    RunId, RunProgress, SlotList,
 };
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::{NODES_MAX, NodeId};
@@ -38,13 +38,17 @@ const LISTED_RUNS_MAX: usize = 16 * RUNS_MAX;
 /// A node and the generation with which its process started.
 type Run = (u64, u64);
 
+/// A run with its founding and its sleep.
+type Peer = (Run, Option<u64>, Option<u64>);
+
 #[derive(Encode, BorrowDecode)]
 struct EncodedReport<'a> {
     runs: Bounded<Run, OWN_RUNS_MAX>,
     sequence: u64,
     echo: Option<(Run, u64)>,
     founding: Option<u64>,
-    sleeper_peers: Option<Bounded<(Run, Option<u64>), LISTED_RUNS_MAX>>,
+    sleeper_peers: Option<Bounded<Peer, LISTED_RUNS_MAX>>,
+    slept_at: Option<u64>,
     refills: u64,
     ring: Option<u64>,
     flags: [bool; 4],
@@ -92,8 +96,14 @@ pub fn encode_epochs(report: &EpochReport) -> Vec<u8> {
         echo: report.echo.map(|(run, sequence)| (from_run(run), sequence)),
         founding: time(report.standing.founding),
         sleeper_peers: report.standing.sleeper_peers.as_ref().map(|peers| {
-            Bounded(peers.iter().map(|(&run, &founding)| (from_run(run), time(founding))).collect())
+            Bounded(
+                peers
+                    .iter()
+                    .map(|(&run, peer)| (from_run(run), time(peer.founding), peer.slept_at))
+                    .collect(),
+            )
         }),
+        slept_at: report.standing.slept_at,
         refills,
         ring,
         flags: [report.wants_reply, is_present, takes_values, wants_all],
@@ -120,7 +130,9 @@ pub fn decode_epochs(bytes: &[u8]) -> Result<EpochReport, DecodeError> {
     let encoded: EncodedReport<'_> = decode(bytes)?;
     let EncodedReport { sequence, refills, ring, horizon, .. } = encoded;
     let [wants_reply, is_present, takes_values, wants_all] = encoded.flags;
-    let peer = |(run, founding): (Run, Option<u64>)| (to_run(run), founding.map(Founding));
+    let peer = |(run, founding, slept_at): Peer| {
+        (to_run(run), PeerStanding { founding: founding.map(Founding), slept_at })
+    };
     let progress = |(run, position, trimmed)| (to_run(run), RunProgress { position, trimmed });
     let epochs: Option<Vec<Epoch>> = encoded.epochs.0.into_iter().map(to_epoch).collect();
     Ok(EpochReport {
@@ -130,6 +142,7 @@ pub fn decode_epochs(bytes: &[u8]) -> Result<EpochReport, DecodeError> {
         wants_reply,
         standing: NodeStanding {
             founding: encoded.founding.map(Founding),
+            slept_at: encoded.slept_at,
             sleeper_peers: encoded
                 .sleeper_peers
                 .map(|peers| peers.0.into_iter().map(peer).collect()),
@@ -215,7 +228,11 @@ mod tests {
             wants_reply: true,
             standing: NodeStanding {
                 founding: Some(Founding(11)),
-                sleeper_peers: Some([(run, Some(Founding(12)))].into()),
+                sleeper_peers: Some(
+                    [(run, PeerStanding { founding: Some(Founding(12)), slept_at: Some(20) })]
+                        .into(),
+                ),
+                slept_at: Some(13),
             },
             terms: PeerTerms {
                 refills: 14,

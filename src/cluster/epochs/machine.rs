@@ -5,7 +5,7 @@ use super::epoch::{Epoch, EpochId, EpochState, EpochTerms, RunId, SlotList, end_
 use super::journal::Journal;
 use super::log::EpochLog;
 use super::report::{EpochReport, OWN_RUNS_MAX, PeerTerms};
-use super::standing::{Founding, NodeStanding, Peers, Waking};
+use super::standing::{Founding, NodeStanding, PeerStanding, Peers, Waking};
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::{KeyHash, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -290,10 +290,11 @@ impl Epochs {
             return false;
         };
         let epochs = mem::take(&mut report.epochs);
-        let known = self.peers.entry(sender).or_default();
-        *known = known.iter().chain(&report.standing.founding).min().copied();
+        let NodeStanding { founding, slept_at, .. } = report.standing;
+        let known = self.peers.entry(sender).or_insert(PeerStanding { founding, slept_at });
+        known.founding = known.founding.into_iter().chain(founding).min();
         if self.asleep_since.is_none() {
-            *known = report.standing.founding;
+            *known = PeerStanding { founding, slept_at };
         }
         let wants_refill = contact.receive(report, self.me);
         for epoch in &epochs {
@@ -645,6 +646,7 @@ impl Epochs {
             standing: NodeStanding {
                 founding: self.founding,
                 sleeper_peers: self.asleep_since.map(|_| self.peers.clone()),
+                slept_at: self.asleep_since.map(|_| self.slept_at_sequence),
             },
             terms: PeerTerms { ring, takes_values, ..PeerTerms::default() },
             horizon: self.log.horizon(),

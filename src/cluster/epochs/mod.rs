@@ -20,4 +20,4 @@ pub use journal::{JOURNAL_KEYS_MAX, JOURNAL_PREFIXES_MAX, Journal};
 pub use log::{RUNS_MAX, RunProgress};
 pub use machine::{Doubt, DoubtCause, Epochs, OwnFacts, RETENTION};
 pub use report::{EpochReport, OWN_RUNS_MAX, PeerTerms};
-pub use standing::{Founding, NodeStanding};
+pub use standing::{Founding, NodeStanding, PeerStanding};

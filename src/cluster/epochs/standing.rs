@@ -9,15 +9,26 @@ use std::collections::{BTreeMap, BTreeSet};
 pub struct NodeStanding {
     /// None until it takes part in one.
     pub founding: Option<Founding>,
-    /// If it is a sleeper, the processes that may have gone on without it, with the founding that each had.
+    /// If it is a sleeper, the processes that may have gone on without it.
     pub sleeper_peers: Option<Peers>,
+    /// If it is a sleeper, the sequence of its reports at which it fell asleep.
+    pub slept_at: Option<u64>,
+}
+
+/// What a node remembers of the standing of a peer.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct PeerStanding {
+    /// The peer's founding.
+    pub founding: Option<Founding>,
+    /// The sleep that it was in. As long as that lasts, its own peers cannot have gone on with it.
+    pub slept_at: Option<u64>,
 }
 
 /// The time since which the awake nodes have passed on all that they know, in Unix milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Founding(pub u64);
 
-pub(super) type Peers = BTreeMap<RunId, Option<Founding>>;
+pub(super) type Peers = BTreeMap<RunId, PeerStanding>;
 
 /// What a sleeper concludes from the answers of all live nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,7 +68,7 @@ fn missing_peers(first: &EpochReport, reports: &[&EpochReport]) -> Vec<RunId> {
     let mut visited = BTreeSet::new();
     let mut open = vec![first];
     while let Some(report) = open.pop() {
-        for (&peer, &founding) in
+        for (&peer, &PeerStanding { founding, slept_at }) in
             report.standing.sleeper_peers.iter().flatten().filter(|&peer| visited.insert(peer))
         {
             // A node that has given up has a later founding.
@@ -65,7 +76,13 @@ fn missing_peers(first: &EpochReport, reports: &[&EpochReport]) -> Vec<RunId> {
                 other.runs.contains(&peer)
                     && (founding.is_none() || other.standing.founding <= founding)
             };
+            let has_slept_on = |back: &EpochReport| {
+                back.sender() == Some(peer)
+                    && slept_at.is_some()
+                    && back.standing.slept_at == slept_at
+            };
             match reports.iter().find(is_back) {
+                Some(back) if has_slept_on(back) => {}
                 Some(back) => open.push(back),
                 None => missing.push(peer),
             }
