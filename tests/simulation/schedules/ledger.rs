@@ -6,9 +6,10 @@
 use crate::harness::client::{BatchResult, Client};
 use crate::harness::run::ask;
 use crate::harness::world::{World, id};
-use ringcached_cluster::ClusterView;
+use ringcached_cluster::{ClusterView, NodeState};
 use ringcached_protocol::item::{HashedKey, Key};
-use std::collections::BTreeSet;
+use ringcached_ring::NodeId;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 
 pub(super) const CHANGED_KEYS: usize = 1000;
@@ -19,11 +20,15 @@ pub(super) struct Ledger {
     changes: usize,
     /// The view of a serving node from before any partition.
     common_view: ClusterView,
+    /// The views of sides that a new node has joined, by their fingerprints.
+    joined_views: BTreeMap<u64, ClusterView>,
 }
 
 struct Entry {
     key: String,
     is_changed: bool,
+    /// The owners in service that got its new value.
+    holders: Vec<usize>,
     may_miss: bool,
     /// If it was changed during a partition, the nodes on that side that have kept their memory since.
     /// Once there are none, the old value may return.
@@ -50,6 +55,7 @@ impl Ledger {
         let entry = |key: String| Entry {
             key,
             is_changed: false,
+            holders: Vec::new(),
             may_miss: world.conditions.is_full(),
             side: None,
         };
@@ -57,6 +63,7 @@ impl Ledger {
             keys: names.into_iter().map(entry).collect(),
             changes: 0,
             common_view: view_of(world, 0),
+            joined_views: BTreeMap::new(),
         }
     }
 
@@ -92,7 +99,9 @@ impl Ledger {
         };
         // A write on a side without an owner in service misses after the heal.
         let owners = owners_in(&self.common_view, &entry.key, world);
-        entry.may_miss = world.conditions.is_full() || !owners.iter().any(has_it);
+        let holders: Vec<usize> = owners.iter().copied().filter(has_it).collect();
+        entry.may_miss = world.conditions.is_full() || holders.is_empty();
+        entry.holders = holders;
         world.trace(&format!("{} of {owners:?} has changed on {side:?}", entry.key));
         entry.is_changed = true;
         entry.side = side;
@@ -105,6 +114,35 @@ impl Ledger {
         {
             self.common_view = view_of(world, node);
         }
+    }
+
+    /// Call it during a partition.
+    pub(super) fn follow_sides(&mut self, world: &World) {
+        for (number, node) in world.nodes.iter().enumerate() {
+            let Some(up) = &node.up else { continue };
+            if up.controller.info().state == NodeState::Leaving {
+                self.keys
+                    .iter_mut()
+                    .for_each(|entry| entry.holders.retain(|&holder| holder != number));
+            }
+            let mut reader = up.shared.view.reader();
+            let view = reader.view();
+            let is_new = |index| !is_on_ring(&self.common_view, view.node(index));
+            if view.roster().on_read_ring().any(is_new) {
+                self.joined_views.entry(view.fingerprint()).or_insert_with(|| view.clone());
+            }
+        }
+    }
+
+    /// Whether a join or a drain has left the side on which a key was written without an owner.
+    fn has_lost_its_owners(&self, entry: &Entry, world: &World) -> bool {
+        let is_displaced = |holder: &usize| {
+            self.joined_views.values().any(|view| {
+                is_on_ring(view, id(*holder))
+                    && !owners_in(view, &entry.key, world).contains(holder)
+            })
+        };
+        entry.side.is_some() && entry.holders.iter().all(is_displaced)
     }
 
     /// Allows what a node's failure may cost: the slots of which it is the only member in service.
@@ -145,13 +183,16 @@ impl Ledger {
             let values: Vec<&str> =
                 answer.lines().filter(|line| !line.starts_with("VA ")).collect();
             assert_eq!(values.len(), self.keys.len());
+
             for (entry, value) in self.keys.iter().zip(values) {
                 let is_remembered = entry.side.as_ref().is_none_or(|side| !side.is_empty());
                 match value {
                     "old" if entry.is_changed && is_remembered => {
                         _ = audit.old.insert(entry.key.clone());
                     }
-                    "EN" if !entry.may_miss => _ = audit.lost.insert(entry.key.clone()),
+                    "EN" if !entry.may_miss && !self.has_lost_its_owners(entry, world) => {
+                        _ = audit.lost.insert(entry.key.clone());
+                    }
                     _ => assert!(
                         ["old", "new", "ttl", "EN"].contains(&value),
                         "{}: {value}",
@@ -177,6 +218,10 @@ pub(super) fn side_of(world: &World, node: usize) -> BTreeSet<usize> {
 
 fn view_of(world: &World, node: usize) -> ClusterView {
     world.nodes[node].up.as_ref().unwrap().shared.view.reader().view().clone()
+}
+
+fn is_on_ring(view: &ClusterView, node: NodeId) -> bool {
+    view.roster().on_read_ring().any(|index| view.node(index) == node)
 }
 
 fn owners_in(view: &ClusterView, key: &str, world: &World) -> Vec<usize> {
