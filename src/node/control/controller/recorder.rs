@@ -269,8 +269,9 @@ impl EpochRecorder {
         let is_needed = known.lifecycle().executes()
             || !self.journaling.is_idle()
             || is_joining && !has_stopped && (own.is_some() || may_open());
-        let has_failed =
-            self.journaling.needs_new_epoch() && now >= self.opened_at.after_ms(RETRY_MS);
+        let has_failed = self.journaling.needs_new_epoch()
+            && now >= self.opened_at.after_ms(RETRY_MS)
+            && self.epochs.next_keeper().is_none_or(|keeper| known.is_linked(keeper.node));
         let has_other_keeper = own.is_some_and(|own| {
             !own.terms.journaled.is_empty() && own.terms.keeper != self.epochs.next_keeper()
         });
