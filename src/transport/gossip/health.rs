@@ -8,9 +8,9 @@
 /// The greatest number of counted misses, and thereby the greatest extension of timeouts.
 const MISSES_MAX: u32 = 8;
 
-/// Answers in a row that cancel one miss. A node that receives only every second answer is not
+/// Answers in a row that halve the misses. A node that receives only every second answer is not
 /// healthy.
-const ANSWERS_FOR_ONE: u32 = 3;
+const ANSWERS_FOR_HALF: u32 = 3;
 
 /// The health of this node, measured by the answers to its probes.
 #[derive(Clone, Copy, Debug, Default)]
@@ -29,9 +29,9 @@ impl LocalHealth {
     /// Counts an answer.
     pub(super) fn answered(&mut self) {
         self.answers += 1;
-        if self.answers == ANSWERS_FOR_ONE {
+        if self.answers == ANSWERS_FOR_HALF {
             self.answers = 0;
-            self.misses = self.misses.saturating_sub(1);
+            self.misses /= 2;
         }
     }
 
@@ -72,7 +72,7 @@ mod tests {
         }
         health.missed();
         assert_eq!(health.stretch(), 4, "the row was broken");
-        for _ in 0..12 {
+        for _ in 0..6 {
             health.answered();
         }
         assert_eq!(health.stretch(), 1);
