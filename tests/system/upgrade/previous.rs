@@ -6,7 +6,7 @@ use std::process::Command;
 use std::{env, fs};
 
 /// The commit of the previous release.
-const PREVIOUS: &str = "e04ea1970fa95e06ff056362c0d2c931574eeb5f";
+const PREVIOUS: &str = "1c14ecee6dd43500e5e2d07818aebfae8682d266";
 
 /// This variable names a program to use instead.
 const READY_PROGRAM: &str = "PREVIOUS_RINGCACHED";
