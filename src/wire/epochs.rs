@@ -39,7 +39,7 @@ const LISTED_RUNS_MAX: usize = 16 * RUNS_MAX;
 type Run = (u64, u64);
 
 /// A run with its founding and its sleep.
-type Peer = (Run, Option<u64>, Option<u64>);
+type EncodedPeer = (Run, Option<u64>, Option<u64>);
 
 #[derive(Encode, BorrowDecode)]
 struct EncodedReport<'a> {
@@ -47,7 +47,7 @@ struct EncodedReport<'a> {
     sequence: u64,
     echo: Option<(Run, u64)>,
     founding: Option<u64>,
-    sleeper_peers: Option<Bounded<Peer, LISTED_RUNS_MAX>>,
+    sleeper_peers: Option<Bounded<EncodedPeer, LISTED_RUNS_MAX>>,
     slept_at: Option<u64>,
     refills: u64,
     ring: Option<u64>,
@@ -130,7 +130,7 @@ pub fn decode_epochs(bytes: &[u8]) -> Result<EpochReport, DecodeError> {
     let encoded: EncodedReport<'_> = decode(bytes)?;
     let EncodedReport { sequence, refills, ring, horizon, .. } = encoded;
     let [wants_reply, is_present, takes_values, wants_all] = encoded.flags;
-    let peer = |(run, founding, slept_at): Peer| {
+    let peer = |(run, founding, slept_at): EncodedPeer| {
         (to_run(run), PeerStanding { founding: founding.map(Founding), slept_at })
     };
     let progress = |(run, position, trimmed)| (to_run(run), RunProgress { position, trimmed });

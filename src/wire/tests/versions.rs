@@ -43,7 +43,7 @@ fn types_in_messages_have_no_new_variants() {
         ("Failure", variants(b"\x01\x00\x01\x01", is_message)),
         ("SwimMessage", variants(&[0; 17], |bytes| swim_header(bytes).is_ok())),
         ("SwimState", variants(&[0; 9], |bytes| swim_member(bytes).is_ok())),
-        ("NodeState", variants(&[&[2][..], &[0; 15]].concat(), |bytes| decode_info(bytes).is_ok())),
+        ("NodeState", variants(&[&[3][..], &[0; 15]].concat(), |bytes| decode_info(bytes).is_ok())),
         ("RingPhase", ring_phases()),
     ];
     let golden = [
