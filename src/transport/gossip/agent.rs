@@ -412,10 +412,12 @@ impl Agent {
             self.silent_since = now;
             if self.live() > 1 && self.participation.takes_part() {
                 // Its packets may still get out, and must not cost the others their claim.
-                self.set_claim(self.claim.without_majority(), now);
+                let claim = self.claim.current();
+                self.set_claim(PartitionClaim { has_majority: false, ..claim }, now);
                 for member in self.detector.live_members().collect::<Vec<_>>() {
                     self.declare_down(member.node(), member.generation, now);
                 }
+                self.set_claim(claim, now);
             }
         }
         self.effects

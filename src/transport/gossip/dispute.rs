@@ -37,8 +37,8 @@ impl OwnClaim {
         self.claim = claim;
     }
 
-    pub(super) fn without_majority(&self) -> PartitionClaim {
-        PartitionClaim { has_majority: false, ..self.claim }
+    pub(super) fn current(&self) -> PartitionClaim {
+        self.claim
     }
 
     pub(super) fn note_own_info(&mut self, info: &NodeInfo) {
