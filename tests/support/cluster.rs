@@ -128,10 +128,12 @@ impl ClusterBuilder {
     }
 
     /// Starts the nodes and then one more, which owns almost nothing and so forwards nearly all
-    /// requests.
+    /// requests. Without a secret, the few keys that it does own would differ from one boot to the next.
     #[track_caller]
     pub(crate) fn start_with_non_owner(self) -> Cluster {
-        let mut cluster = self.flags("--weight 20").start();
+        let template =
+            self.template.env("RINGCACHED_SECRET", "seed = 1\nsecret = only for the tests");
+        let mut cluster = Self { template, ..self }.flags("--weight 20").start();
         cluster.start_node_with(cluster.len(), "--weight 1");
         wait_until_all_serve(&cluster);
         cluster
