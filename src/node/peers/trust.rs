@@ -5,7 +5,7 @@ use ringcached_ring::NodeId;
 use ringcached_sync::{Locked, Published};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// Whose values this node takes.
 #[derive(Debug, Default)]
@@ -13,8 +13,8 @@ pub(crate) struct Trust {
     own_sequence: AtomicU64,
     /// For each live node, the report after which it must have read them. None if it lacks some epochs.
     from_sequence: Published<BTreeMap<NodeId, Option<u64>>>,
-    /// No node needs a later one, so most checks end here.
-    from_sequence_max: AtomicU64,
+    /// Whether any live node lacks some epochs. Most checks end here.
+    has_laggard: AtomicBool,
     turned_away: Mutex<BTreeSet<NodeId>>,
 }
 
@@ -27,19 +27,15 @@ impl Trust {
 
     /// Whether a node has accounted for all writes that it has missed, as far as this one knows.
     pub(crate) fn includes(&self, node: NodeId) -> bool {
-        self.from_sequence_max.load(Ordering::Acquire) < u64::MAX
+        !self.has_laggard.load(Ordering::Acquire)
             || self.from_sequence.load().get(&node) != Some(&None)
     }
 
     /// Whether to store the values that a node has read after this report. If not, it is asked for
-    /// them again later.
+    /// them again later. A node that gossip has yet to report may have missed anything.
     pub(crate) fn admits(&self, node: NodeId, sequence: u64) -> bool {
-        let admits = sequence >= self.from_sequence_max.load(Ordering::Acquire)
-            || self
-                .from_sequence
-                .load()
-                .get(&node)
-                .is_none_or(|from| from.is_some_and(|from| sequence >= from));
+        let from = self.from_sequence.load().get(&node).copied().flatten();
+        let admits = from.is_some_and(|from| sequence >= from);
         if !admits {
             self.turned_away.locked().insert(node);
         }
@@ -62,14 +58,27 @@ impl Trust {
     /// Call it before the doubts are applied, so that no dropped value is stored again.
     pub(crate) fn set_peers(&self, from_sequence: BTreeMap<NodeId, Option<u64>>) {
         if **self.from_sequence.load() != from_sequence {
-            let most = from_sequence.values().map(|from| from.unwrap_or(u64::MAX)).max();
+            let has_laggard = from_sequence.values().any(Option::is_none);
             self.from_sequence.publish(from_sequence);
-            self.from_sequence_max.store(most.unwrap_or(0), Ordering::Release);
+            self.has_laggard.store(has_laggard, Ordering::Release);
         }
     }
 
     /// Call it after the doubts are applied.
     pub(crate) fn set_own_sequence(&self, sequence: u64) {
         self.own_sequence.store(sequence, Ordering::Release);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_values_that_a_known_node_has_read_after_catching_up_are_taken() {
+        let trust = Trust::default();
+        trust.set_peers([(NodeId(1), Some(5)), (NodeId(2), None)].into());
+        let admits = |(node, sequence)| trust.admits(NodeId(node), sequence);
+        assert_eq!([(1, 5), (1, 4), (2, 9), (3, 9)].map(admits), [true, false, false, false]);
     }
 }

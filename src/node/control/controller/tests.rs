@@ -334,7 +334,11 @@ fn accepts_copy(controller: &mut Controller, link: &Arc<Link>) -> bool {
     frames.push(&link.take_outgoing());
     while let Some(frame) = frames.next_frame().unwrap() {
         if let Message::Ack(Ack { call: 7, accepted }) = Message::decode(frame).unwrap() {
-            assert!(!accepted || controller.shared.store.stats().items == 1);
+            assert_eq!(
+                controller.shared.store.stats().items,
+                0,
+                "the sender has not reported its epochs"
+            );
             return accepted;
         }
     }
