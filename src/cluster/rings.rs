@@ -390,7 +390,9 @@ impl RingState {
         let live: Box<[Node]> =
             wanted.iter().filter(|node| input.live.contains_key(&node.id)).copied().collect();
         let is_safe = wanted.len() - live.len() < usize::from(self.old_settings.copies);
-        if is_safe || wanted == self.old { wanted } else { live }
+        let stays = wanted == self.old
+            && self.wanted_settings(input, &wanted).copies == self.old_settings.copies;
+        if is_safe || stays { wanted } else { live }
     }
 
     /// This ring for the coordinator's side of a partition. If both sides change their owners, the
