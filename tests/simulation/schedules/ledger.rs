@@ -6,7 +6,7 @@
 use crate::harness::client::{BatchResult, Client};
 use crate::harness::run::ask;
 use crate::harness::world::{World, id};
-use ringcached_cluster::{ClusterView, NodeState};
+use ringcached_cluster::ClusterView;
 use ringcached_protocol::item::{HashedKey, Key};
 use ringcached_ring::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
@@ -120,13 +120,16 @@ impl Ledger {
     pub(super) fn follow_sides(&mut self, world: &World) {
         for (number, node) in world.nodes.iter().enumerate() {
             let Some(up) = &node.up else { continue };
-            if up.controller.info().state == NodeState::Leaving {
-                self.keys
-                    .iter_mut()
-                    .for_each(|entry| entry.holders.retain(|&holder| holder != number));
-            }
             let mut reader = up.shared.view.reader();
             let view = reader.view();
+            if view.is_changing() && is_on_ring(view, id(number)) {
+                for entry in self.keys.iter_mut().filter(|entry| entry.holders.contains(&number)) {
+                    let (_, future) = view.owners_for_write(view.hash(entry.key.as_bytes()));
+                    let hands_over = !view.has_new_primaries()
+                        && future.iter().all(|owner| view.node(owner) != id(number));
+                    entry.holders.retain(|&holder| holder != number || !hands_over);
+                }
+            }
             let is_new = |index| !is_on_ring(&self.common_view, view.node(index));
             if view.roster().on_read_ring().any(is_new) {
                 self.joined_views.entry(view.fingerprint()).or_insert_with(|| view.clone());
@@ -134,7 +137,7 @@ impl Ledger {
         }
     }
 
-    /// Whether a join or a drain has left the side on which a key was written without an owner.
+    /// Whether ring changes have left the side on which a key was written without an owner.
     fn has_lost_its_owners(&self, entry: &Entry, world: &World) -> bool {
         let is_displaced = |holder: &usize| {
             self.joined_views.values().any(|view| {

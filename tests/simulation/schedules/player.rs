@@ -42,6 +42,7 @@ pub(super) fn play(schedule: &Schedule) -> BTreeMap<Check, String> {
     };
     let ended_ms = player.run_faults();
     let Player { mut world, ledger, .. } = player;
+    let ended_ms = wait_for_withdrawn_nodes(&mut world, ended_ms);
     if !recovers(&mut world, ended_ms + RECOVERY_MS) {
         world.trace(&world.describe());
         return [(Check::Recovery, format!("not whole after {RECOVERY_MS} ms"))].into();
@@ -54,6 +55,23 @@ pub(super) fn play(schedule: &Schedule) -> BTreeMap<Check, String> {
         .into_iter()
         .filter_map(describe)
         .collect()
+}
+
+/// A node that has withdrawn sits out its pause, which is never longer than the faults have lasted.
+/// Returns when the last fault or pause has ended.
+fn wait_for_withdrawn_nodes(world: &mut World, mut ended_ms: u64) -> u64 {
+    let deadline_ms = 2 * ended_ms;
+    while world.now_ms() < deadline_ms
+        && world
+            .nodes
+            .iter()
+            .flat_map(|node| &node.up)
+            .any(|up| up.controller.info().fitness.is_withdrawn())
+    {
+        world.step();
+        ended_ms = world.now_ms();
+    }
+    ended_ms
 }
 
 /// Whether all nodes serve, see each other and take writes by this time.
