@@ -6,7 +6,7 @@
 use crate::harness::client::{BatchResult, Client};
 use crate::harness::run::ask;
 use crate::harness::world::{World, id};
-use ringcached_cluster::ClusterView;
+use ringcached_cluster::{ClusterView, NodeState};
 use ringcached_protocol::item::{HashedKey, Key};
 use ringcached_ring::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
@@ -122,11 +122,13 @@ impl Ledger {
             let Some(up) = &node.up else { continue };
             let mut reader = up.shared.view.reader();
             let view = reader.view();
-            if view.is_changing() && is_on_ring(view, id(number)) {
+            if view.is_changing()
+                && [NodeState::Serving, NodeState::Leaving].contains(&up.controller.info().state)
+            {
                 for entry in self.keys.iter_mut().filter(|entry| entry.holders.contains(&number)) {
-                    let (_, future) = view.owners_for_write(view.hash(entry.key.as_bytes()));
-                    let hands_over = !view.has_new_primaries()
-                        && future.iter().all(|owner| view.node(owner) != id(number));
+                    let (read, written) = view.owners_for_write(view.hash(entry.key.as_bytes()));
+                    let future = if view.has_new_primaries() { read } else { written };
+                    let hands_over = future.iter().all(|owner| view.node(owner) != id(number));
                     entry.holders.retain(|&holder| holder != number || !hands_over);
                 }
             }
