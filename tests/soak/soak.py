@@ -155,10 +155,12 @@ def write_untouched_items(node):
             client.store("set", key, "x")
 
 
-def require_untouched_items(node):
+def require_untouched_items(cluster):
+    node = cluster.nodes[0]
     with node.connect() as client:
         lost = set(UNTOUCHED_KEYS) - set(client.retrieve("get", UNTOUCHED_KEYS))
     if lost:
+        note(cluster.command("ring", "owner", min(lost)))
         raise Failed(f"{len(lost)} untouched items miss through {node.name}, such as {min(lost)}")
 
 
@@ -175,7 +177,7 @@ def soak(options, cluster, history):
             while not injected or time.monotonic() < deadline:
                 injected[nemesis.inject()] += 1
                 if options.copies > 1:
-                    require_untouched_items(cluster.nodes[0])
+                    require_untouched_items(cluster)
                 stats.sample(cluster.nodes)
                 clients.collect_errors()
         clients.finish(cluster.nodes)
