@@ -222,10 +222,8 @@ fn a_blocked_stderr_does_not_prevent_shutdown() {
     let node = Node::builder().flags("-vv").blocked_stderr().start();
     // More lines than the pipe and the queue in front of it hold.
     for _ in 0..3000 {
-        drop(node.connect());
+        node.connect().ask("mn\r\n", "MN\r\n");
     }
-    let mut client = node.connect();
-    client.ask("mn\r\n", "MN\r\n");
     node.signal("HUP");
     node.signal("TERM");
     assert_eq!(node.end().0.code(), Some(0));
