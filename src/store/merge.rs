@@ -30,8 +30,10 @@ impl CopySource {
 pub enum MergeOutcome {
     /// The store has it now.
     Stored,
-    /// The local version is as new or newer, or a newer one may have been forgotten.
+    /// The local version is as new or newer.
     Outdated,
+    /// Since the copy was read, the store has forgotten a write that may have replaced it.
+    Late,
     /// There is no room for the item. An older version of it was removed.
     NoRoom,
     /// Its version is too far in the future: no clock produces it.

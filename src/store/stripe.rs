@@ -556,7 +556,7 @@ impl Stripe {
         let outcome = match (version.cmp(&local), copied.body) {
             // A tombstone may be from before writes that this store has missed.
             (_, Some(_)) if (local == Version::ZERO || tombstone) && may_be_replaced() => {
-                MergeOutcome::Outdated
+                MergeOutcome::Late
             }
             (Ordering::Equal, Some(body)) if !tombstone => {
                 // The local copy has expired, but a `touch` may have extended the other one.

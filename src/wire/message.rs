@@ -35,7 +35,7 @@ pub enum Message<'a> {
     CompareItems(CompareItems<'a>),
     /// A report on epochs, as [`encode_epochs`](crate::encode_epochs) writes it.
     Epochs(&'a [u8]),
-    /// The answer to one of the two messages of a slot sync, or to a [`FlushProposal`].
+    /// The answer to a message of a slot sync, or to a [`FlushProposal`].
     SyncAnswer(SyncAnswer<'a>),
     /// The clocks of the sender.
     Clocks(Clocks),
@@ -112,7 +112,8 @@ pub struct Executed<'a> {
     pub left_out: Vec<u64>,
 }
 
-/// Items that the receiver keeps a copy of.
+/// Items that the receiver keeps a copy of. If some were read too long ago to be stored, a
+/// [`SyncAnswer`] with their hashes takes the place of the accepting [`Ack`].
 #[derive(Clone, Debug, PartialEq, Eq, Encode)]
 pub struct Replicate<'a> {
     /// The call number.
@@ -282,7 +283,7 @@ pub struct CompareItems<'a> {
     pub items: &'a [u8],
 }
 
-/// The answer to a [`CompareDigests`] or a [`CompareItems`].
+/// The answer to a [`CompareDigests`], a [`CompareItems`] or a late [`Replicate`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
 pub struct SyncAnswer<'a> {
     /// The call number.

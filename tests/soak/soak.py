@@ -67,7 +67,7 @@ FORGETTING_STATS = ("evictions", "expired_unfetched")
 # The reads that a primary did not answer for a client of its own.
 READ_STATS = ("reads_from_replica", "reads_from_mirror", "reads_forwarded")
 HOT_READS_FORWARDED_MAX = 0.5
-UNTOUCHED_KEYS = [f"untouched-{number}" for number in range(500)]
+UNTOUCHED_KEYS = [f"untouched-{number}" for number in range(6000)]
 
 
 class NodeStats:

@@ -417,6 +417,7 @@ impl PeerExecutor {
         }
         let is_trusted = self.router.cluster().trust.admits(link.node(), message.sequence);
         let mut worst = CopyOutcome::Accepted;
+        let mut late = Vec::new();
         if Version(message.floor) > self.router.shared().store.flush_floor(now) {
             self.router.shared().apply_flush(Version(message.floor));
         }
@@ -432,15 +433,23 @@ impl PeerExecutor {
             self.router.shared().store.prefetch(&hashes);
             for (item, &hash) in items.iter().zip(&hashes) {
                 let item = if is_trusted { item } else { &without_value(item) };
-                worst = worst.max(self.store_copy(link.node(), hash, source, item, now));
+                let outcome = self.store_copy(link.node(), hash, source, item, now);
+                if outcome == CopyOutcome::Late {
+                    late.extend(hash.0.to_le_bytes());
+                }
+                worst = worst.max(outcome);
             }
         }
         // No client waits for the invalidations that the copies may have caused.
         self.router.send_copies();
-        if worst == CopyOutcome::NoRoom {
-            respond(link, &Message::NoRoom(message.call));
-        } else {
-            acknowledge(link, message.call, worst == CopyOutcome::Accepted);
+        let call = message.call;
+        match worst {
+            CopyOutcome::Accepted => acknowledge(link, call, true),
+            CopyOutcome::Late => {
+                respond(link, &Message::SyncAnswer(SyncAnswer { call, bytes: &late }))
+            }
+            CopyOutcome::NoRoom => respond(link, &Message::NoRoom(call)),
+            CopyOutcome::Refused => acknowledge(link, call, false),
         }
     }
 
@@ -532,6 +541,7 @@ impl PeerExecutor {
             CopySource { has_current_expiry: source.has_current_expiry && !is_first, ..source };
         match self.router.replica().merge(key, &to_replicated_item(item, now), source, now) {
             Some(MergeOutcome::Stored | MergeOutcome::Outdated) => CopyOutcome::Accepted,
+            Some(MergeOutcome::Late) => CopyOutcome::Late,
             Some(MergeOutcome::NoRoom) => CopyOutcome::NoRoom,
             // An owner sends needless copies at the end of a ring change. Any other sender stands in
             // for owners that this node still takes for live, and counts on this copy.
@@ -545,6 +555,7 @@ impl PeerExecutor {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum CopyOutcome {
     Accepted,
+    Late,
     NoRoom,
     Refused,
 }

@@ -225,6 +225,11 @@ impl Peer {
         self.latency.note(now.unix_ms().saturating_sub(started_ms(&call)), now);
         match outcome {
             CallOutcome::Refused | CallOutcome::NoRoom => Err(self.fail(call, outcome)),
+            // The copy of a write that comes too late is as good as evicted.
+            CallOutcome::Answered(_) if !call.keys.is_empty() => {
+                call.end(CallOutcome::Accepted);
+                Ok(call.holdings)
+            }
             outcome => {
                 call.end(outcome);
                 Ok(call.holdings)

@@ -2,7 +2,6 @@
 
 use crate::peers::completion::CallOutcome;
 use crate::peers::copies::SentCopies;
-use crate::peers::transfers::TransferOutcome;
 use ringcached_ring::NodeId;
 use std::collections::VecDeque;
 use std::task::Waker;
@@ -29,22 +28,15 @@ impl InFlight {
         self.0.iter().map(|(_, bytes)| bytes).sum::<usize>() >= BULK_WINDOW_BYTES
     }
 
-    /// Removes the calls that have ended. Returns the nodes that refused a message or did not
-    /// answer.
-    pub(crate) fn reap(&mut self, waker: &Waker) -> Vec<(NodeId, TransferOutcome)> {
-        let mut failed = Vec::new();
+    /// Removes the calls that have ended. Returns the receiver and the outcome of each.
+    pub(crate) fn reap(&mut self, waker: &Waker) -> Vec<(NodeId, CallOutcome)> {
+        let mut ended = Vec::new();
         while self.0.front().is_some_and(|(sent, _)| sent.completion.is_over(waker)) {
             let Some((sent, _)) = self.0.pop_front() else { break };
             for (call, to) in sent.receivers() {
-                match sent.completion.take(call) {
-                    Some(CallOutcome::Accepted) => {}
-                    Some(CallOutcome::Refused | CallOutcome::NoRoom) => {
-                        failed.push((to, TransferOutcome::Refused));
-                    }
-                    _ => failed.push((to, TransferOutcome::Lost)),
-                }
+                ended.push((to, sent.completion.take(call).unwrap_or(CallOutcome::Lost)));
             }
         }
-        failed
+        ended
     }
 }

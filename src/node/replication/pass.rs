@@ -5,7 +5,7 @@
 
 use super::in_flight::InFlight;
 use super::verdict::listed;
-use crate::peers::completion::Completion;
+use crate::peers::completion::{CallOutcome, Completion};
 use crate::peers::copies::{CopyBatch, CopyContent};
 use crate::peers::transfers::{SyncReason, SyncScope, TransferOutcome};
 use crate::router::Router;
@@ -64,6 +64,8 @@ pub(super) struct Pass {
     lists: VecDeque<SentList>,
     wanted: VecDeque<WantedItem>,
     sent: InFlight,
+    /// One for each wanted item, so that a pass ends even if its receiver forgets everything at once.
+    resends_left: usize,
     /// The bytes of all items that were listed, and of those in `lists` and `wanted`.
     listed_bytes: u64,
     ahead_bytes: usize,
@@ -103,6 +105,7 @@ impl Pass {
             lists: VecDeque::new(),
             wanted: VecDeque::new(),
             sent: InFlight::default(),
+            resends_left: 0,
             listed_bytes: 0,
             ahead_bytes: 0,
             began,
@@ -136,7 +139,14 @@ impl Pass {
             self.take_verdicts(&list);
         }
         for (node, outcome) in self.sent.reap(waker) {
-            self.note_outcome(node, outcome);
+            match outcome {
+                CallOutcome::Accepted => {}
+                CallOutcome::Answered(late) => self.want_again(node, &late, router),
+                CallOutcome::Refused | CallOutcome::NoRoom => {
+                    self.note_outcome(node, TransferOutcome::Refused)
+                }
+                _ => self.note_outcome(node, TransferOutcome::Lost),
+            }
         }
         let is_complete = self.is_scanned
             && self.lists.is_empty()
@@ -155,6 +165,21 @@ impl Pass {
         self.parts.entry(node).and_modify(|part| part.outcome = outcome.max(part.outcome));
     }
 
+    /// Queues the items that have arrived too late. Only their primary can do better the next time.
+    fn want_again(&mut self, by: NodeId, hashes: &[u8], router: &Router) {
+        let now = router.shared().now();
+        for hash in hashes.as_chunks().0.iter().map(|&hash| KeyHash(u64::from_le_bytes(hash))) {
+            if self.resends_left > 0 && router.is_primary_at(hash, now) {
+                self.resends_left -= 1;
+                self.wanted.push_back(WantedItem {
+                    by,
+                    entry: Entry { hash, bytes: 0 },
+                    listed_at: now,
+                });
+            }
+        }
+    }
+
     fn take_verdicts(&mut self, list: &SentList) {
         self.ahead_bytes -= list.entries.iter().map(|entry| entry.bytes).sum::<usize>();
         let Some(answer) =
@@ -166,6 +191,7 @@ impl Pass {
             list.entries.iter().zip(&*answer).filter(|&(_, &is_wanted)| is_wanted == 1)
         {
             self.ahead_bytes += entry.bytes;
+            self.resends_left += 1;
             self.wanted.push_back(WantedItem { by: list.to, entry, listed_at: list.listed_at });
         }
     }

@@ -183,6 +183,6 @@ mod tests {
         let body = ReplicatedBody { flags: 0, cas: 1, lease: RecacheState::default(), value: b"v" };
         let copied = ReplicatedItem { version, body: Some(body), ..tombstone };
         let source = CopySource { current_until: Version(26), has_current_expiry: true };
-        assert_eq!(shared.store.merge_from(key, NOW, &copied, source), MergeOutcome::Outdated);
+        assert_eq!(shared.store.merge_from(key, NOW, &copied, source), MergeOutcome::Late);
     }
 }

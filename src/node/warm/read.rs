@@ -245,7 +245,7 @@ impl<'a, R: Read> Reading<'a, R> {
         match self.store.merge(key, now, &copied) {
             MergeOutcome::Stored => self.read_in.items += is_item,
             // The item was flushed.
-            MergeOutcome::Outdated => {}
+            MergeOutcome::Outdated | MergeOutcome::Late => {}
             MergeOutcome::NoRoom | MergeOutcome::InvalidVersion => self.read_in.refused += is_item,
         }
         if is_fetched {
