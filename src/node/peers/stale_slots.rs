@@ -11,8 +11,10 @@ use ringcached_sync::{Locked, Published};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-/// Milliseconds between two attempts to sync a node.
-pub(crate) const SYNC_PAUSE_MS: u64 = 1000;
+/// Milliseconds between two attempts to sync a node. After a lost sync, the pauses start short and
+/// double: during a heal, its receiver was usually just finishing a purge, and clients are waiting.
+const SYNC_PAUSE_MS: u64 = 1000;
+const FIRST_PAUSE_MS: u64 = 50;
 
 /// Number of attempts to send a node items that it refuses for lack of room. After that the sync
 /// counts as done: the node has dropped its older copies of them.
@@ -48,6 +50,7 @@ struct SyncAttempts {
     is_running: bool,
     /// How often in a row the node has refused items.
     refusals: u32,
+    pause_ms: u64,
     /// The time of the next attempt after a sync that failed.
     retry_at: Option<Timestamp>,
 }
@@ -179,7 +182,12 @@ impl StaleSlots {
         self.look(node, |copies| {
             let mut attempts = copies.attempts.locked();
             attempts.is_running = false;
-            attempts.retry_at = Some(now.after_ms(SYNC_PAUSE_MS));
+            attempts.pause_ms = if outcome == TransferOutcome::Lost {
+                (2 * attempts.pause_ms).clamp(FIRST_PAUSE_MS, SYNC_PAUSE_MS)
+            } else {
+                SYNC_PAUSE_MS
+            };
+            attempts.retry_at = Some(now.after_ms(attempts.pause_ms));
             attempts.refusals += u32::from(outcome == TransferOutcome::Refused);
             let is_over = match outcome {
                 TransferOutcome::Done => true,
@@ -352,7 +360,12 @@ mod tests {
             assert!(stale.has_missed(NODE) && stale.due(at(ms)) == [NODE]);
             assert_eq!(listed(&stale.begin_sync(NODE).missed), [7]);
             stale.end_sync(NODE, outcome, at(ms));
-            assert!(stale.due(at(ms + SYNC_PAUSE_MS - 1)).is_empty());
+            let pause_ms = match outcome {
+                TransferOutcome::Lost => SYNC_PAUSE_MS.min(FIRST_PAUSE_MS << attempts),
+                _ => SYNC_PAUSE_MS,
+            };
+            assert!(stale.due(at(ms + pause_ms - 1)).is_empty());
+            assert_eq!(stale.due(at(ms + pause_ms)).is_empty(), stale.is_synced(NODE));
             attempts += 1;
         }
         attempts

@@ -352,7 +352,7 @@ impl Knowledge {
             let is_unknown = if member.is_live() {
                 member.current_info().is_none()
             } else {
-                may_answer && !member.is_down_for_good()
+                may_answer && !member.is_down_for_good() && !membership.has_exited(node)
             };
             is_unknown && matters(node)
         }) || reported.any(|&node| {

@@ -3,7 +3,8 @@
 
 use crate::peers::overview::InfoVersion;
 use ringcached_cluster::{
-    Capability, Incompatibility, Member, MemberChange, MemberEvent, Members, NodeInfo, NodeState,
+    Capability, Cause, Incompatibility, Member, MemberChange, MemberEvent, Members, NodeInfo,
+    NodeState,
 };
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::NodeId;
@@ -20,17 +21,34 @@ pub(super) struct Membership {
     members: Members,
     /// Nodes that announced their shutdown, with their generations.
     shut_down: BTreeMap<NodeId, u64>,
+    /// Nodes that are down, and whose processes this node has seen end.
+    exited: BTreeSet<NodeId>,
     has_forgotten_any: bool,
 }
 
 impl Membership {
     pub(super) fn new(me: NodeId, started: Timestamp, grace: Duration) -> Self {
         let members = Members::new();
-        Self { me, started, grace, members, shut_down: BTreeMap::new(), has_forgotten_any: false }
+        Self {
+            me,
+            started,
+            grace,
+            members,
+            shut_down: BTreeMap::new(),
+            exited: BTreeSet::new(),
+            has_forgotten_any: false,
+        }
     }
 
     pub(super) fn apply(&mut self, event: &MemberEvent, now: Timestamp) -> Vec<MemberChange> {
-        self.members.apply(event, now.since(self.started))
+        let changes = self.members.apply(event, now.since(self.started));
+        if let MemberEvent::Down(notice) = event
+            && notice.cause == Cause::ProcessEnded
+        {
+            self.exited.insert(notice.node);
+        }
+        self.exited.retain(|&node| self.members.find(node).is_some_and(|member| !member.is_live()));
+        changes
     }
 
     /// Forgets the nodes that have been down for longer than the grace period.
@@ -81,6 +99,10 @@ impl Membership {
     /// The nodes that have announced their shutdown in their present generation.
     pub(super) fn shutting_down(&self) -> BTreeSet<NodeId> {
         self.shut_down.keys().copied().filter(|&node| self.has_shut_down(node)).collect()
+    }
+
+    pub(super) fn has_exited(&self, node: NodeId) -> bool {
+        self.exited.contains(&node)
     }
 
     pub(super) fn is_live(&self, node: NodeId) -> bool {
