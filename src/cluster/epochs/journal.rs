@@ -1,7 +1,7 @@
 //! What was changed in an epoch.
 
-use super::epoch::EpochState;
 use ringcached_ring::KeyHash;
+use std::sync::Arc;
 
 /// The keys that were written in an epoch, and the prefixes that were flushed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -56,10 +56,10 @@ impl Journal {
         has_room
     }
 
-    pub(super) fn close(mut self) -> EpochState {
+    pub(super) fn close(mut self) -> Arc<Self> {
         self.compact();
         self.keys.shrink_to_fit();
-        EpochState::Closed(self.into())
+        self.into()
     }
 
     fn compact(&mut self) {

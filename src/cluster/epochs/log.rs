@@ -104,10 +104,12 @@ impl EpochLog {
         true
     }
 
-    /// The closed record that was opened first.
-    pub(super) fn oldest(&self) -> Option<&Epoch> {
-        let first = self.runs.values().filter_map(|records| records.epochs.front());
-        first.filter(|epoch| epoch.is_closed()).min_by_key(|epoch| epoch.opened_at)
+    /// The first record of each writer, if it is closed.
+    pub(super) fn first_closed(&self) -> impl Iterator<Item = &Epoch> {
+        self.runs
+            .values()
+            .filter_map(|records| records.epochs.front())
+            .filter(|epoch| epoch.is_closed())
     }
 
     /// Does without a writer's records up to this number, whether they are here or not.

@@ -30,6 +30,11 @@ pub struct Epochs {
     patience: Duration,
     log: EpochLog,
     own: Option<OwnEpoch>,
+    /// The keys in this node's closed journals that no other node has heard of, in order. Whoever
+    /// hears of a later epoch drops them too, so they need no second entry.
+    unshared_keys: Vec<u32>,
+    /// Since when this node has lacked records that no live node has.
+    gap_since: Option<Timestamp>,
     /// The journals of which this node is the keeper.
     kept: BTreeMap<EpochId, Journal>,
     /// The epochs that aren't closed and whose writers aren't live, and since when.
@@ -56,6 +61,8 @@ struct OwnEpoch {
     record: Epoch,
     journal: Journal,
     is_active: bool,
+    /// Whether another node may have its record, and so may have closed it.
+    is_shared: bool,
 }
 
 /// What the caller knows of its own node.
@@ -98,6 +105,8 @@ impl Epochs {
             patience,
             log: EpochLog::default(),
             own: None,
+            unshared_keys: Vec::new(),
+            gap_since: None,
             kept: BTreeMap::new(),
             orphans: BTreeMap::new(),
             bridged: BTreeSet::new(),
@@ -159,18 +168,31 @@ impl Epochs {
         };
         let record = Epoch { id, opened_at: now, terms, state: EpochState::Open };
         self.learn(&record);
-        self.own = Some(OwnEpoch { record, journal: Journal::default(), is_active: false });
+        let is_shared = !self.contacts.is_empty();
+        self.own =
+            Some(OwnEpoch { record, journal: Journal::default(), is_active: false, is_shared });
     }
 
     /// Closes this node's epoch, if it has one.
     pub fn close(&mut self) {
-        let Some(OwnEpoch { mut record, journal, is_active }) = self.own.take() else { return };
+        let Some(OwnEpoch { mut record, journal, is_active, is_shared }) = self.own.take() else {
+            return;
+        };
         if !is_active {
             // Writes to the other slots have relied on the epoch before.
             record.terms.journaled = record.terms.slots();
             record.terms.unjournaled = SlotList::default();
         }
-        self.learn(&record.with_state(journal.close()));
+        let journal = journal.close();
+        if !is_shared {
+            self.unshared_keys.extend(&journal.keys);
+            #[expect(
+                clippy::stable_sort_primitive,
+                reason = "it merges sorted runs in linear time"
+            )]
+            self.unshared_keys.sort();
+        }
+        self.learn(&record.with_state(EpochState::Closed(journal)));
     }
 
     /// Closes an epoch in which any key may have been written.
@@ -216,7 +238,9 @@ impl Epochs {
 
     /// Adds keys to this node's journal. Returns false if that takes a new epoch.
     pub fn journal(&mut self, keys: &[KeyHash]) -> bool {
-        self.own_epoch().is_some() && self.own.as_mut().is_some_and(|own| own.journal.add(keys))
+        let is_new = |key: &KeyHash| self.unshared_keys.binary_search(&key.fingerprint()).is_err();
+        let keys: Vec<KeyHash> = keys.iter().copied().filter(is_new).collect();
+        self.own_epoch().is_some() && self.own.as_mut().is_some_and(|own| own.journal.add(&keys))
     }
 
     /// Adds a flushed prefix to this node's journal, if it has one. That needs no keeper, because every
@@ -258,6 +282,10 @@ impl Epochs {
             .eq(live.iter().copied())
         {
             return;
+        }
+        self.unshared_keys = Vec::new();
+        if let Some(own) = &mut self.own {
+            own.is_shared = true;
         }
         let mut before = mem::take(&mut self.contacts);
         for &(node, facts) in live {
@@ -310,7 +338,7 @@ impl Epochs {
             self.end_orphans(now);
             let has_all_answers = self.awaited().count() == self.answers().count();
             if has_all_answers {
-                self.skip_trimmed_records();
+                self.skip_trimmed_records(now);
             }
             let has_heard_all = has_all_answers
                 && !self.answers().any(|report| {
@@ -407,14 +435,29 @@ impl Epochs {
         last.into_iter().map(|epoch| (epoch.id.writer.node, epoch)).collect()
     }
 
-    /// Drops the oldest records until the rest fit into `bytes`. One that a live node lacks goes only
-    /// beyond `bytes_max`, because that node would have to drop all its items.
+    /// Drops the oldest records until the rest fit into `bytes`, beginning with those that their writers
+    /// still have. One that a live node lacks goes only beyond `bytes_max`, because that node may have
+    /// to drop all its items.
     pub fn trim(&mut self, bytes: usize, bytes_max: usize) {
-        while self.log.bytes() > bytes
-            && let Some(oldest) = self.log.oldest()
-            && (self.log.bytes() > bytes_max || self.awaited().all(|contact| contact.has(oldest)))
-        {
-            self.log.trim(oldest.id.writer, oldest.id.number);
+        while self.log.bytes() > bytes {
+            let is_with_writer = |EpochId { writer, number }| {
+                let report = self.contacts.get(&writer.node).and_then(Contact::heard);
+                report
+                    .and_then(|report| report.progress.get(&writer))
+                    .is_some_and(|known| known.trimmed < number)
+            };
+            let first = self
+                .log
+                .first_closed()
+                .min_by_key(|epoch| (!is_with_writer(epoch.id), epoch.opened_at));
+            let may_go = |epoch: &&Epoch| {
+                self.log.bytes() > bytes_max || self.awaited().all(|contact| contact.has(epoch))
+            };
+            let Some(&Epoch { id, .. }) = first.filter(may_go) else { return };
+            self.log.trim(id.writer, id.number);
+        }
+        if size_of_val(&self.unshared_keys[..]) > bytes {
+            self.unshared_keys = Vec::new();
         }
     }
 
@@ -470,7 +513,7 @@ impl Epochs {
             return;
         };
         let state = if epoch.terms.keeper == Some(self.me) || epoch.terms.journaled.is_empty() {
-            self.kept.remove(&epoch.id).unwrap_or_default().close()
+            EpochState::Closed(self.kept.remove(&epoch.id).unwrap_or_default().close())
         } else {
             EpochState::Abandoned
         };
@@ -511,7 +554,7 @@ impl Epochs {
         });
     }
 
-    fn skip_trimmed_records(&mut self) {
+    fn skip_trimmed_records(&mut self, now: Timestamp) {
         let mut trimmed: BTreeMap<RunId, u32> = BTreeMap::new();
         for (&run, &theirs) in self.answers().flat_map(|report| &report.progress) {
             let has_next = |report: &EpochReport| {
@@ -523,6 +566,16 @@ impl Epochs {
             if self.log.is_behind(run, theirs) && !self.answers().any(has_next) {
                 trimmed.insert(run, theirs.trimmed);
             }
+        }
+        self.gap_since = (!trimmed.is_empty()).then(|| self.gap_since.unwrap_or(now));
+        // A writer keeps its records the longest, and nodes find each other one by one after a heal.
+        let may_turn_up =
+            trimmed.keys().all(|run| !self.answers().any(|report| report.runs.contains(run)));
+        if may_turn_up
+            && self.founding.is_some()
+            && self.gap_since.is_some_and(|since| now < since + self.patience)
+        {
+            return;
         }
         let mut has_gap = false;
         for (run, number) in trimmed {

@@ -1,7 +1,7 @@
 //! What faults cost. Dropping everything would satisfy the invariants too.
 
 use super::model::Step::{Crash, Heal, Isolate, RestoreSnapshot, Stall, Start, Stop, Trim, Write};
-use super::model::{ALL, Flaw, Model, Step};
+use super::model::{ALL, Flaw, Model, PATIENCE, Step};
 
 const SETTLE: (usize, Step) = (0, Step::Settle(ALL));
 const NOTHING: [usize; 0] = [];
@@ -52,5 +52,6 @@ fn a_stale_snapshot_loses_what_was_written_since() {
 fn trimmed_records_cost_nothing_while_another_node_has_them() {
     let away: [&[_]; 2] = [&[(0, Stall)], &[(1, Stop), (1, Start)]];
     assert_eq!(hits_after(&[away[0], away[1], &[(1, Trim), (0, Start)]]), [0, 1, 2, 3]);
-    assert_eq!(hits_after(&[away[0], away[1], &[(1, Trim), (2, Trim), (0, Start)]]), NOTHING);
+    let trimmed = [(1, Trim), (2, Trim), (0, Start)];
+    assert_eq!(hits_after(&[away[0], away[1], &trimmed, &[(0, Step::Wait(PATIENCE))]]), NOTHING);
 }

@@ -4,4 +4,5 @@
 
 mod costs;
 mod model;
+mod room;
 mod search;

@@ -19,7 +19,7 @@ pub(super) const KEYS: usize = 4;
 pub(super) type Set = u8;
 pub(super) const ALL: Set = Set::MAX;
 
-const PATIENCE: Duration = Duration::from_secs(3);
+pub(super) const PATIENCE: Duration = Duration::from_secs(3);
 
 /// For each key, the number of a write. Zero stands for none.
 type Versions = [u64; KEYS];
