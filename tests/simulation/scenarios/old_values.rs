@@ -943,3 +943,41 @@ fn a_write_is_not_executed_after_its_client_was_told_that_it_failed() {
     let read = ask(&mut world, &mut Client::new(3), &format!("get {key}\r\n"));
     assert_eq!(read, format!("VALUE {key} 0 3\r\nnew\r\nEND\r\n"));
 }
+
+#[test]
+#[ignore = "full suite"]
+fn deaths_on_a_side_without_a_write_quorum_cost_the_other_side_nothing() {
+    let mut world = World::new(1, &Plan { nodes: 7, min_nodes_for_writes: 4, ..FIVE });
+    wait_until_settled(&mut world, 1, "at the start");
+    write(&mut world, 0, UNCHANGED, |key| format!("set {key} 0 0 3\r\nold\r\n"));
+    world.partition(|node| node >= 4);
+    advance(&mut world, 15_000);
+    world.kill(5);
+    world.kill(6);
+    world.heal();
+    advance(&mut world, 5000);
+    world.start(5, true);
+    world.start(6, true);
+    wait_until_settled(&mut world, 1, "at the end");
+    for node in 0..4 {
+        assert_eq!(stat(&mut world, node, "items_dropped_unjournaled"), 0, "node {node}");
+    }
+}
+
+#[test]
+fn items_that_arrive_after_a_newer_write_was_evicted_are_sent_again() {
+    let mut world = World::new(1, &Plan { copies: 2, ..FIVE });
+    wait_until_settled(&mut world, 1, "at the start");
+    write(&mut world, 0, UNCHANGED, |key| format!("set {key} 0 0 3\r\nold\r\n"));
+    world.kill(AWAY);
+    advance(&mut world, 1000);
+    world.set_latency(10);
+    world.start(AWAY, true);
+    wait_until(&mut world, "the first items", |world| old_copies_on(world, AWAY, UNCHANGED) > 0);
+    // The items from the other nodes are still on their way.
+    let store = &world.nodes[AWAY].up.as_ref().unwrap().shared.store;
+    let evicted = store.fence(world.now_at(AWAY));
+    (0..store.slots()).for_each(|slot| store.forgotten().raise(slot, evicted));
+    wait_until_settled(&mut world, 1, "at the end");
+    assert_eq!(old_copies(&world, UNCHANGED), 2 * UNCHANGED.len());
+}

@@ -17,6 +17,7 @@ use ringcached_protocol::item::{Timestamp, Version};
 use ringcached_ring::NodeId;
 use ringcached_store::IN_FLIGHT_MS;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use std::{fmt, mem};
 
@@ -44,6 +45,9 @@ pub(super) struct EpochRecorder {
     has_changed: bool,
     /// Whether the node has stopped executing since the epoch was opened.
     has_stopped: bool,
+    /// Whether this side refuses writes and has none left to journal. Its epochs then claim no slots of
+    /// absent nodes, who would lose them if the journal were lost.
+    is_read_only: bool,
     refills: u64,
     opened_at: Timestamp,
     advanced_at: Timestamp,
@@ -79,6 +83,7 @@ impl EpochRecorder {
             slot_lists: Default::default(),
             has_changed: true,
             has_stopped: false,
+            is_read_only: false,
             refills: 0,
             opened_at: now,
             advanced_at: now,
@@ -258,6 +263,11 @@ impl EpochRecorder {
             self.attendance.dismiss(is_gone, view, known, now);
             self.has_changed = true;
         }
+        let is_read_only = cluster.lacks_write_quorum.load(Ordering::Relaxed)
+            && known.lifecycle().executes()
+            && self.journaling.is_idle()
+            && known.membership().live_infos().all(|info| self.attendance.is_present(info.node));
+        self.has_changed |= mem::replace(&mut self.is_read_only, is_read_only) != is_read_only;
         self.review(known, now);
 
         let own = self.epochs.own_epoch();
@@ -293,8 +303,10 @@ impl EpochRecorder {
         let of_absent = self.attendance.slots_of_absent(view, &self.epochs, known);
         self.shared.cluster.journal.slots().replace(&of_absent);
         let unjournaled = kept.without(&of_absent);
+        let journaled =
+            if self.is_read_only { SlotSet::default() } else { kept.without(&unjournaled) };
         for (slots, (listed, list)) in
-            [kept.without(&unjournaled), unjournaled].into_iter().zip(&mut self.slot_lists)
+            [journaled, unjournaled].into_iter().zip(&mut self.slot_lists)
         {
             if slots != *listed {
                 *list = SlotList::of_ascending(slots.iter());
