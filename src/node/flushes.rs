@@ -129,7 +129,7 @@ impl FlushOrder {
 pub(crate) fn report_remote_drop(shared: &Shared, keys: &KeyPrefixes, reason: &str) -> String {
     let items = estimate_items(shared, keys, shared.now());
     shared.cluster.purges.count_for_remote(items);
-    shared.report_drop(format!("about {items} items of the cluster, because {reason}"));
+    shared.drops.add(items, reason, shared.now());
     format!("dropping {keys}, about {items} items, because {reason}")
 }
 

@@ -7,6 +7,7 @@ use crate::namespaces::Namespaces;
 use crate::observe::connections::{ConnectionCount, ConnectionLines};
 use crate::observe::counters::{Counters, Sums};
 use crate::observe::delays::Delays;
+use crate::observe::drops::RecentDrops;
 use crate::observe::forecast_exchange::ForecastExchange;
 use crate::observe::hot_keys::HotKeys;
 use crate::observe::key_sample::KeySample;
@@ -167,8 +168,7 @@ pub struct Shared {
     pub(crate) delays: Delays,
     /// When the last flush of a client takes or took effect, and the address of that client.
     pub(crate) last_flush: Mutex<Option<(Timestamp, Option<SocketAddr>)>>,
-    /// When this node last dropped items for safety, and which.
-    pub(crate) last_drop: Mutex<Option<(Timestamp, String)>>,
+    pub(crate) drops: RecentDrops,
     /// The delayed flushes of prefixes: at most one for each set of them that rights are limited to.
     pub(crate) scheduled_flushes: Mutex<Vec<(KeyPrefixes, Timestamp)>>,
     /// Counters of each worker, for requests that other nodes forwarded.
@@ -229,7 +229,7 @@ impl Shared {
             slow_log: SlowLog::new(settings.slow_request_ms, threads),
             delays: Delays::new(threads),
             last_flush: Mutex::default(),
-            last_drop: Mutex::default(),
+            drops: RecentDrops::default(),
             scheduled_flushes: Mutex::default(),
             peer_counters: counters(),
             sums_at_reset: Mutex::default(),
@@ -268,11 +268,6 @@ impl Shared {
         // A copy that misses a delete learns of it from the tombstone.
         self.store.keep_tombstones();
         self.joinable(me, write_ack)
-    }
-
-    /// Lets `status` say that this node has dropped items for safety.
-    pub(crate) fn report_drop(&self, items: String) {
-        *self.last_drop.locked() = Some((self.now(), items));
     }
 
     /// Sets the epochs that belong to the items of the store, while no controller runs.

@@ -51,8 +51,8 @@ pub struct NodeReport {
     pub nearest_round_trip_s: Option<f64>,
     /// The last `flush_all` that a client sent to this node. Null if there was none.
     pub last_flush: Option<FlushReport>,
-    /// The last time that the node dropped items for safety. Null if it never has.
-    pub last_drop: Option<DropReport>,
+    /// What the node has dropped for safety, for each reason that came up in the last ten minutes.
+    pub drops: Vec<DropReport>,
     /// The slots whose older items the node hides, until it learns whether they were overwritten.
     pub hidden_slots: u64,
     /// The namespaces that the node follows.
@@ -109,8 +109,10 @@ pub struct FlushReport {
 pub struct DropReport {
     /// How long ago.
     pub ago_s: f64,
-    /// How many or which, and why.
-    pub items: String,
+    /// How many. For a flush, that is an estimate.
+    pub items: u64,
+    /// Why.
+    pub reason: String,
 }
 
 /// A machine whose gossip or links a node rejects.

@@ -19,7 +19,8 @@ pub(crate) struct Purges {
 }
 
 impl Purges {
-    /// An estimate of the items that this node has flushed from the whole cluster for other clusters.
+    /// An estimate of the items that this node has flushed, from this cluster or from an old memcached,
+    /// because the two may have been out of step.
     pub(crate) fn dropped_for_remotes(&self) -> u64 {
         self.for_remotes.load(Ordering::Relaxed)
     }

@@ -53,8 +53,9 @@ impl OutboxReporter {
                 .as_ref()
                 .is_some_and(|info| info.state != NodeState::Joining);
         let replica = self.router.replica();
-        let on_ring =
-            |view: &ClusterView| view.roster().on_read_ring().map(|it| view.node(it)).collect();
+        let on_ring = |view: &ClusterView| {
+            view.roster().on_read_ring().map(|index| view.node(index)).collect()
+        };
         let mut owners: Vec<NodeId> = self.router.view(on_ring);
         owners.retain(|&node| node != cluster.me);
         let mut executing = self.router.view(|view| view.nodes().to_vec());

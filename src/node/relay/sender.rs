@@ -184,12 +184,10 @@ impl<'a> RemoteConnection<'a> {
         }
         if batch.iter().any(|entry| entry.key.is_none()) {
             let keys = self.target.prefixes();
-            self.flush(keys).await?;
-            let name = &self.target.remote().name;
-            self.shared.report_drop(format!(
-                "{keys} at {} of {name}, after a flush here or a loss of invalidations",
-                self.address
-            ));
+            let items = self.flush(keys).await?;
+            if items > 0 {
+                self.report_drop(items);
+            }
             return Ok(());
         }
         let mut keys = Vec::new();
@@ -203,7 +201,19 @@ impl<'a> RemoteConnection<'a> {
             }
         }
         self.delete(keys).await?;
-        if prefixes.is_empty() { Ok(()) } else { self.flush(&KeyPrefixes::of(prefixes)).await }
+        if !prefixes.is_empty() {
+            self.flush(&KeyPrefixes::of(prefixes)).await?;
+        }
+        Ok(())
+    }
+
+    fn report_drop(&self, items: u64) {
+        let name = &self.target.remote().name;
+        let reason =
+            format!("their copies in {name} were outdated by a flush or by lost invalidations");
+        warn!("dropped {items} items at {}, because {reason}", self.address);
+        self.shared.cluster.purges.count_for_remote(items);
+        self.shared.drops.add(items, &reason, self.shared.now());
     }
 
     async fn delete(&self, mut keys: Vec<&[u8]>) -> Result<(), ClientError> {
@@ -213,21 +223,31 @@ impl<'a> RemoteConnection<'a> {
         self.server.delete(&keys, self.software).await
     }
 
-    async fn flush(&self, keys: &KeyPrefixes) -> Result<(), ClientError> {
+    /// Returns how many items a memcached has lost by it. A cluster counts its own.
+    async fn flush(&self, keys: &KeyPrefixes) -> Result<u64, ClientError> {
         if self.software == ServerSoftware::Ringcached {
             for prefix in keys.iter() {
                 let command = format!("remote flush {}", UriEncoded(prefix));
                 self.server.command(command.trim_end()).await?;
             }
-        } else if keys.are_all() || !self.delete_listed(keys).await? {
-            self.server.command("flush_all").await?;
+            return Ok(0);
         }
-        Ok(())
+        if !keys.are_all()
+            && let Some(deleted) = self.delete_listed(keys).await?
+        {
+            return Ok(deleted);
+        }
+        // Some proxies have no statistics, which must not hold up the flush.
+        let stats = self.server.command("stats").await.unwrap_or_default();
+        self.server.command("flush_all").await?;
+        let items =
+            stats.lines().find_map(|line| line.strip_prefix("STAT curr_items ")?.parse().ok());
+        Ok(items.unwrap_or(0))
     }
 
-    /// Deletes keys one by one, because a memcached cannot flush a prefix. Returns false if it does not
-    /// list them.
-    async fn delete_listed(&self, keys: &KeyPrefixes) -> Result<bool, ClientError> {
+    /// Deletes keys one by one, because a memcached cannot flush a prefix. Returns their number, unless it
+    /// refuses to list them.
+    async fn delete_listed(&self, keys: &KeyPrefixes) -> Result<Option<u64>, ClientError> {
         let _turn = self.dump_turn.acquire().await;
         let access = self.target.remote().access.clone().timeout(TIMEOUT);
         let mut dump = loop {
@@ -240,21 +260,23 @@ impl<'a> RemoteConnection<'a> {
                     warn!(
                         "flushing all of {address} to remove {keys}, because -X forbids listing them"
                     );
-                    return Ok(false);
+                    return Ok(None);
                 }
                 dump => break dump?,
             }
         };
         let mut batch = Vec::new();
+        let mut deleted = 0;
         loop {
             let next = dump.next_key().await?;
             if next.is_none() || batch.len() == BATCH_KEYS_MAX {
                 self.delete(batch.iter().map(Vec::as_slice).collect()).await?;
                 batch.clear();
             }
-            let Some(dumped) = next else { return Ok(true) };
+            let Some(dumped) = next else { return Ok(Some(deleted)) };
             if keys.cover(&dumped.key) {
                 batch.push(dumped.key);
+                deleted += 1;
             }
         }
     }

@@ -13,8 +13,8 @@ use crate::shared::Shared;
 use ringcached_cluster::ClusterSettings;
 use ringcached_protocol::item::{HashedKey, Key, Timestamp, UriEncoded};
 use ringcached_report::{
-    ActivityLists, DropReport, Failures, FlushReport, ItemReport, LargeKey, Latency, MemoryReport,
-    Misses, NodeAnswer, NodeReport, SettingsReport, Traffic, TransferReport,
+    ActivityLists, Failures, FlushReport, ItemReport, LargeKey, Latency, MemoryReport, Misses,
+    NodeAnswer, NodeReport, SettingsReport, Traffic, TransferReport,
 };
 use ringcached_ring::NodeId;
 use ringcached_store::StoreStats;
@@ -82,11 +82,7 @@ pub(crate) fn of_node(shared: &Shared, now: Timestamp) -> NodeAnswer {
         executed_hit_ratio: recent.executed_hit_ratio(),
         stalled_share: shared.delays.stalled_share(now),
         last_flush: last_flush(shared, now),
-        last_drop: shared
-            .last_drop
-            .locked()
-            .clone()
-            .map(|(at, items)| DropReport { ago_s: now.since(at).as_secs_f64(), items }),
+        drops: shared.drops.reports(now),
         hidden_slots: shared.cluster.purges.hidden_slots(),
         remotes: shared.remotes.reports(shared.store.version_time(now)),
         namespaces: namespaces::reports(shared, &recent.namespaces, recent.seconds),

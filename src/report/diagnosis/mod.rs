@@ -13,8 +13,8 @@ mod tests;
 mod traffic;
 
 use super::{
-    ClusterReport, EventLevel, Health, MemberReport, MemberState, NodeReport, Problem, RingReport,
-    Severity,
+    ClusterReport, DropReport, EventLevel, Health, MemberReport, MemberState, NodeReport, Problem,
+    RingReport, Severity,
 };
 use phrases::{agreeing, listed, percent, span};
 use std::collections::{BTreeMap, BTreeSet};
@@ -223,17 +223,21 @@ impl ClusterReport {
     }
 
     fn dropped_items(&self) -> impl Iterator<Item = Problem> {
-        let drops =
-            self.reports().filter_map(|(name, report)| Some((name, report.last_drop.as_ref()?)));
-        drops
-            .filter(|(_, drop)| drop.ago_s * 1000.0 <= ERROR_SHOWN_MS as f64)
-            .take(ERRORS_SHOWN)
-            .map(|(name, drop)| {
-                let ago = span(drop.ago_s);
-                let message =
-                    format!("{ago} ago, {name} dropped {}: expect some misses", drop.items);
-                Problem::notice(message).about(&[name])
-            })
+        let mut by_reason: BTreeMap<&str, Vec<(&str, &DropReport)>> = BTreeMap::new();
+        for (name, report) in self.reports() {
+            for drop in &report.drops {
+                by_reason.entry(&drop.reason).or_default().push((name, drop));
+            }
+        }
+        by_reason.into_iter().map(|(reason, drops)| {
+            let names: Vec<&str> = drops.iter().map(|&(name, _)| name).collect();
+            let items = drops.iter().map(|(_, drop)| drop.items).fold(0, u64::saturating_add);
+            let ago = span(drops.iter().map(|(_, drop)| drop.ago_s).fold(f64::MAX, f64::min));
+            let noun = if items == 1 { "item" } else { "items" };
+            let message =
+                format!("{ago} ago, {} dropped {items} {noun}, because {reason}", listed(&names));
+            Problem::notice(message).about(&names)
+        })
     }
 
     fn paused_transfers(&self) -> Option<Problem> {

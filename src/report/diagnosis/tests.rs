@@ -306,14 +306,11 @@ fn trouble_with_the_traffic_leaves_the_cluster_healthy() {
 
 #[test]
 fn dropped_and_hidden_items_are_named() {
-    let dropped = |ago_s| {
-        move |cluster: &mut ClusterReport| {
-            report(cluster, 1).last_drop =
-                Some(crate::DropReport { ago_s, items: "7 items".to_owned() });
-        }
-    };
-    expect(Healthy, &["2 s ago, b dropped 7 items"], dropped(2.0));
-    expect(Healthy, &[], dropped(601.0));
+    let drop = |ago_s, items| crate::DropReport { ago_s, items, reason: "of x".to_owned() };
+    expect(Healthy, &["2 s ago, a and b dropped 7 items, because of x"], |cluster| {
+        report(cluster, 0).drops = vec![drop(9.0, 3)];
+        report(cluster, 1).drops = vec![drop(2.0, 4)];
+    });
     expect(Degraded, &["older items on b miss"], |cluster| report(cluster, 1).hidden_slots = 1);
 }
 

@@ -510,6 +510,8 @@ def scenario_prefix():
         wait_until_gone(connect(server), shared)
         us.wait_until_delivered()
         assert values(connect(server), others) == kept, server
+    assert connect(21).ask("flush_all") == "OK"
+    eu.wait_for_status("dropped 2 items, because their copies in old")
 
 
 def percentile_99(samples):

@@ -112,12 +112,17 @@ impl Purging {
             if dropped != DroppedItems::default() {
                 out.push(ControlEffect::LogDropped(dropped));
             }
-            if dropped.unjournaled > 0 {
-                self.shared.report_drop(format!(
-                    "{} items that may have been overwritten without it",
-                    dropped.unjournaled
-                ));
-            }
+            let now = self.shared.now();
+            self.shared.drops.add(
+                dropped.overwritten,
+                "their keys were written on other nodes during an outage",
+                now,
+            );
+            self.shared.drops.add(
+                dropped.unjournaled,
+                "no journal tells which keys were written during an outage",
+                now,
+            );
         }
         if mem::take(&mut self.may_have_strays) {
             self.retire_given_up(
