@@ -15,6 +15,7 @@ mod eviction_order;
 mod eviction_scan;
 mod evictions;
 mod figures;
+mod fingerprints;
 mod forgotten;
 mod found;
 mod ghost;

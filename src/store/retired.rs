@@ -3,6 +3,7 @@
 //! A purge of a large store takes minutes, so the items count as gone from its first moment, as after a
 //! flush. Items can also be hidden, until it turns out whether they have to go. Newer ones are not affected.
 
+use super::fingerprints::Fingerprints;
 use ringcached_protocol::item::{HashedKey, Version};
 use ringcached_sync::Published;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -45,8 +46,7 @@ impl DroppedItems {
 #[derive(Debug, Default)]
 struct RetiredKeys {
     up_to: Version,
-    /// In order.
-    fingerprints: Vec<u32>,
+    fingerprints: Fingerprints,
     /// In order, and none begins with another.
     prefixes: Vec<Box<[u8]>>,
 }
@@ -55,7 +55,7 @@ impl RetiredKeys {
     fn include(&self, key: HashedKey<'_>) -> bool {
         let after = self.prefixes.partition_point(|prefix| **prefix <= *key.bytes());
         self.prefixes[..after].last().is_some_and(|prefix| key.bytes().starts_with(prefix))
-            || self.fingerprints.binary_search(&key.hash.fingerprint()).is_ok()
+            || self.fingerprints.contains(key.hash.fingerprint())
     }
 }
 
@@ -137,15 +137,13 @@ impl Retired {
         }
     }
 
-    pub(super) fn add_keys(&self, fingerprints: &[u32], prefixes: &[Box<[u8]>], up_to: Version) {
+    pub(super) fn add_keys(&self, keys: &[u32], prefixes: &[Box<[u8]>], up_to: Version) {
         let before = self.keys.load();
         let mut prefixes = [&before.prefixes, prefixes].concat();
         prefixes.sort_unstable();
         prefixes.dedup_by(|next, earlier| next.starts_with(earlier));
-        let mut fingerprints = [&before.fingerprints, fingerprints].concat();
-        #[expect(clippy::stable_sort_primitive, reason = "it merges sorted runs in linear time")]
-        fingerprints.sort();
-        fingerprints.dedup();
+        let mut fingerprints = before.fingerprints.clone();
+        fingerprints.add(keys);
         self.highest.fetch_max(up_to.0, Ordering::AcqRel);
         self.keys.publish(RetiredKeys { up_to, fingerprints, prefixes });
     }
