@@ -77,11 +77,6 @@ impl Store {
         list.entries.iter().filter(is_news).for_each(|entry| visit(&entry.prefix, entry.floor));
     }
 
-    /// The highest floor of a prefix that was dropped for lack of room.
-    pub fn forgotten_prefix_floor(&self) -> Version {
-        self.shared.prefix_floors.list.load().forgotten
-    }
-
     /// The greatest version that was flushed under any prefix.
     #[must_use]
     pub fn highest_prefix_floor(&self) -> Version {

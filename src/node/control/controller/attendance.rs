@@ -69,14 +69,6 @@ impl Attendance {
         now >= self.last_absence_at + RETENTION
     }
 
-    pub(super) fn longest_absence(&self, now: Timestamp) -> Duration {
-        let length = |absence: &Absence| match absence {
-            Absence::Since(since, _) => now.since(*since),
-            Absence::ForGood => Duration::ZERO,
-        };
-        self.absent.values().map(length).max().unwrap_or_default()
-    }
-
     /// Counts some nodes as absent, with their slots in the view that they were present in.
     pub(super) fn dismiss(
         &mut self,

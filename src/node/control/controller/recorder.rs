@@ -15,7 +15,6 @@ use ringcached_cluster::epochs::{EpochTerms, Epochs, OwnFacts, PeerFacts, RunId,
 use ringcached_cluster::{ClusterView, Fitness, NodeInfo};
 use ringcached_protocol::item::{Timestamp, Version};
 use ringcached_ring::NodeId;
-use ringcached_store::IN_FLIGHT_MS;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -52,7 +51,6 @@ pub(super) struct EpochRecorder {
     opened_at: Timestamp,
     advanced_at: Timestamp,
     reviewed_at: Timestamp,
-    forgotten_floor: Version,
     /// After a stall this long, the others may have gone on without this node.
     sleep_after: Duration,
 }
@@ -88,7 +86,6 @@ impl EpochRecorder {
             opened_at: now,
             advanced_at: now,
             reviewed_at: now,
-            forgotten_floor: Version::ZERO,
             sleep_after: detection_time * 3 / 4,
         }
     }
@@ -173,7 +170,6 @@ impl EpochRecorder {
         }
         let is_ending = matches!(known.lifecycle(), Lifecycle::ShuttingDown | Lifecycle::Ended);
         self.epochs.set_unheard(is_ending || has_withdrawn(known), now);
-        self.check_forgotten_flushes(now);
         let view = Arc::clone(&self.shared.view.load());
         self.update_contacts(known);
         self.apply_doubts(known, purging, now);
@@ -327,18 +323,6 @@ impl EpochRecorder {
         self.opened_at = now;
         self.journaling.start_over();
         self.journaling.enter(&mut self.epochs, now, out);
-    }
-
-    /// An absent node hears of the flushes of prefixes by their floors. If one of those is forgotten first,
-    /// any of its keys may have been flushed.
-    fn check_forgotten_flushes(&mut self, now: Timestamp) {
-        let floor = self.shared.store.forgotten_prefix_floor();
-        if mem::replace(&mut self.forgotten_floor, floor) < floor {
-            let ended_at = Timestamp::from_unix_ms(floor.unix_ms()).after_ms(IN_FLIGHT_MS);
-            if self.attendance.longest_absence(now) > self.shared.cluster_time().since(ended_at) {
-                self.epochs.write_off();
-            }
-        }
     }
 
     fn review(&mut self, known: &Knowledge, now: Timestamp) {
