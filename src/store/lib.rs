@@ -61,7 +61,7 @@ pub use prefix_floors::PREFIX_FLOORS_MAX;
 pub use purge::Purged;
 pub use recent_reads::RECENT_READS_MAX;
 pub use record::INLINE_VALUE_BYTES_MAX;
-pub use retired::DroppedItems;
+pub use retired::DropReason;
 pub use state::{Store, WalkPosition, lock_wait};
 pub use walk::FullWalk;
 

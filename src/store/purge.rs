@@ -7,7 +7,7 @@
 use super::arena::{Place, Segment};
 use super::log::RecordLog;
 use super::record::Record;
-use super::retired::DroppedItems;
+use super::retired::DropReason;
 use super::state::{Store, WalkPosition};
 use super::walk::{FullWalk, WALK_ITEMS};
 use ringcached_protocol::item::Version;
@@ -40,15 +40,15 @@ impl Store {
         slots.for_each(|slot| self.shared.retired.add(slot, up_to));
     }
 
-    /// Like [`Store::retire`], for slots that this node keeps. Their items count as dropped.
-    pub fn retire_in_doubt(&self, slots: impl Iterator<Item = u32>, up_to: Version) {
-        self.retire(slots.inspect(|&slot| self.shared.retired.doubt(slot)), up_to);
+    /// Like [`Store::retire`], for items that have not moved to other nodes. They count as dropped.
+    pub fn drop_slots(&self, slots: impl Iterator<Item = u32>, up_to: Version, reason: DropReason) {
+        self.retire(slots.inspect(|&slot| self.shared.retired.set_reason(slot, reason)), up_to);
     }
 
-    /// The items that were retired in doubt or by key, and have been removed since.
+    /// The items that were dropped for this reason, and have been removed since.
     #[must_use]
-    pub fn dropped(&self) -> DroppedItems {
-        self.shared.retired.dropped()
+    pub fn dropped(&self, reason: DropReason) -> u64 {
+        self.shared.retired.dropped(reason)
     }
 
     /// Retires the present items whose keys have these [fingerprints](ringcached_ring::KeyHash::fingerprint)

@@ -6,39 +6,55 @@
 use super::fingerprints::Fingerprints;
 use ringcached_protocol::item::{HashedKey, Version};
 use ringcached_sync::Published;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 
 /// The versions up to which items are retired or hidden. Only one thread may change them.
 #[derive(Debug)]
 pub(super) struct Retired {
     slots: Box<[AtomicU64]>,
-    /// Whether each slot is retired for lack of a journal, and not because it has moved.
-    in_doubt: Box<[AtomicBool]>,
+    /// The [`DropReason`] of each slot, or zero if it has only moved.
+    reasons: Box<[AtomicU8]>,
     keys: Published<RetiredKeys>,
     /// By slot. It is empty if nothing is hidden.
     hidden: Published<Vec<Version>>,
     /// The greatest of them all. It is usually zero, so that reads need not look further.
     highest: AtomicU64,
-    overwritten: AtomicU64,
-    unjournaled: AtomicU64,
+    /// The removed items, by the same numbers.
+    removed: [AtomicU64; DropReason::ALL.len() + 1],
 }
 
-/// Items that a node has dropped because it was away, by the reason.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct DroppedItems {
+/// Why a node has dropped items after an outage.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DropReason {
     /// Their keys were written without this node.
-    pub overwritten: u64,
+    Overwritten = 1,
     /// No journal tells whether they were.
-    pub unjournaled: u64,
+    Unjournaled,
+    /// The node had them in place of their owners, who are back.
+    Fallback,
 }
 
-impl DroppedItems {
-    /// Those that were dropped after an earlier count.
+impl DropReason {
+    /// Every reason.
+    pub const ALL: [Self; 3] = [Self::Overwritten, Self::Unjournaled, Self::Fallback];
+
+    /// Its name in statistics and metrics.
     #[must_use]
-    pub fn since(self, earlier: Self) -> Self {
-        Self {
-            overwritten: self.overwritten - earlier.overwritten,
-            unjournaled: self.unjournaled - earlier.unjournaled,
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Overwritten => "overwritten",
+            Self::Unjournaled => "unjournaled",
+            Self::Fallback => "fallback",
+        }
+    }
+
+    /// What follows "because" in a message for operators.
+    #[must_use]
+    pub fn explanation(self) -> &'static str {
+        match self {
+            Self::Overwritten => "their keys were written on other nodes during an outage",
+            Self::Unjournaled => "no journal tells which keys were written during an outage",
+            Self::Fallback => "they were written while all their owners were away",
         }
     }
 }
@@ -72,12 +88,11 @@ impl Retired {
     pub(super) fn new(slot_bits: u8) -> Self {
         Self {
             slots: bytemuck::zeroed_slice_box(1 << slot_bits),
-            in_doubt: bytemuck::zeroed_slice_box(1 << slot_bits),
+            reasons: bytemuck::zeroed_slice_box(1 << slot_bits),
             keys: Published::default(),
             hidden: Published::default(),
             highest: AtomicU64::new(0),
-            overwritten: AtomicU64::new(0),
-            unjournaled: AtomicU64::new(0),
+            removed: Default::default(),
         }
     }
 
@@ -112,29 +127,26 @@ impl Retired {
         }
     }
 
-    pub(super) fn doubt(&self, slot: u32) {
-        if let Some(flag) = self.in_doubt.get(slot as usize) {
-            flag.store(true, Ordering::Relaxed);
+    /// The first reason stays.
+    pub(super) fn set_reason(&self, slot: u32, reason: DropReason) {
+        if let Some(byte) = self.reasons.get(slot as usize)
+            && byte.load(Ordering::Relaxed) == 0
+        {
+            byte.store(reason as u8, Ordering::Relaxed);
         }
     }
 
     /// Counts an item that is being removed.
     pub(super) fn count(&self, cause: RetiredBy) {
-        let counter = match cause {
-            RetiredBy::Key => &self.overwritten,
-            RetiredBy::Slot(slot) if self.in_doubt[slot as usize].load(Ordering::Relaxed) => {
-                &self.unjournaled
-            }
-            RetiredBy::Slot(_) => return,
+        let reason = match cause {
+            RetiredBy::Key => DropReason::Overwritten as u8,
+            RetiredBy::Slot(slot) => self.reasons[slot as usize].load(Ordering::Relaxed),
         };
-        counter.fetch_add(1, Ordering::Relaxed);
+        self.removed[usize::from(reason)].fetch_add(1, Ordering::Relaxed);
     }
 
-    pub(super) fn dropped(&self) -> DroppedItems {
-        DroppedItems {
-            overwritten: self.overwritten.load(Ordering::Relaxed),
-            unjournaled: self.unjournaled.load(Ordering::Relaxed),
-        }
+    pub(super) fn dropped(&self, reason: DropReason) -> u64 {
+        self.removed[reason as usize].load(Ordering::Relaxed)
     }
 
     pub(super) fn add_keys(&self, keys: &[u32], prefixes: &[Box<[u8]>], up_to: Version) {
@@ -161,10 +173,10 @@ impl Retired {
     pub(super) fn clear(&self) {
         self.keys.publish(RetiredKeys::default());
         // A store into a word that is zero already would take a page of memory.
-        for (word, in_doubt) in self.slots.iter().zip(&self.in_doubt) {
+        for (word, reason) in self.slots.iter().zip(&self.reasons) {
             if word.load(Ordering::Relaxed) != 0 {
                 word.store(0, Ordering::Release);
-                in_doubt.store(false, Ordering::Relaxed);
+                reason.store(0, Ordering::Relaxed);
             }
         }
         self.update_highest();

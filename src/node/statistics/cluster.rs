@@ -7,6 +7,7 @@ use crate::shared::Shared;
 use ringcached_cluster::{ClusterView, Member, NodeInfo};
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::NodeId;
+use ringcached_store::DropReason;
 use std::sync::atomic::Ordering;
 
 pub(super) fn report(shared: &Shared, now: Timestamp, report: &mut StatsWriter<'_>) {
@@ -52,9 +53,9 @@ pub(super) fn report(shared: &Shared, now: Timestamp, report: &mut StatsWriter<'
     report.stat("slots_compared", syncs.slots_compared);
     report.stat("slots_differing", syncs.slots_differing);
     report.stat("items_repaired", syncs.items_repaired);
-    let dropped = shared.store.dropped();
-    report.stat("items_dropped_overwritten", dropped.overwritten);
-    report.stat("items_dropped_unjournaled", dropped.unjournaled);
+    for reason in DropReason::ALL {
+        report.stat(format_args!("items_dropped_{}", reason.name()), shared.store.dropped(reason));
+    }
     report.stat("slots_hidden", cluster.purges.hidden_slots());
     let others = || overview.members.iter().filter(|&(node, _)| node != me.node);
     report.stat("members", others().count() + 1);

@@ -7,6 +7,7 @@ use crate::shared::Shared;
 use metrics::{Label, counter, describe_counter, describe_gauge, gauge};
 use ringcached_cluster::{Member, NodeInfo, RingPhase};
 use ringcached_ring::NodeId;
+use ringcached_store::DropReason;
 use ringcached_sync::Locked;
 
 /// Records these metrics for one scrape.
@@ -159,14 +160,14 @@ fn transfers(shared: &Shared, cluster: &ClusterPeers) {
         "Items that anti-entropy sent to owners that were missing them",
         syncs.items_repaired,
     );
-    let dropped = shared.store.dropped();
     let name = "ringcached_items_dropped_total";
     describe_counter!(
         name,
         "Items dropped because they may have been overwritten while this node was away, or in a remote"
     );
-    counter!(name, "reason" => "overwritten").absolute(dropped.overwritten);
-    counter!(name, "reason" => "unjournaled").absolute(dropped.unjournaled);
+    for reason in DropReason::ALL {
+        counter!(name, "reason" => reason.name()).absolute(shared.store.dropped(reason));
+    }
     counter!(name, "reason" => "remote").absolute(cluster.purges.dropped_for_remotes());
     set(
         "ringcached_slots_hidden",

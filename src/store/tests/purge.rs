@@ -364,10 +364,11 @@ fn retired_keys_lose_only_their_present_items() {
 fn dropped_items_are_counted_even_if_a_sync_finds_them_before_the_purge() {
     let cache = TestCache::new(16 << 20);
     (0..3).for_each(|number| _ = cache.set(&key(number), b"old"));
-    cache.store.retire_in_doubt(0..cache.store.slots(), cache.store.present_fence());
+    let reason = crate::DropReason::Unjournaled;
+    cache.store.drop_slots(0..cache.store.slots(), cache.store.present_fence(), reason);
     let mut walk = FullWalk::default();
     while cache.store.list(&mut walk, cache.now, |_, _, _| ()) {}
-    assert_eq!(cache.store.dropped().unjournaled, 3);
+    assert_eq!(cache.store.dropped(reason), 3);
 }
 
 #[test]

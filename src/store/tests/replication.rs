@@ -272,7 +272,7 @@ fn a_late_copy_does_not_replace_a_write_that_has_expired() {
         (0, 1),
         "it is young"
     );
-    assert_eq!(merge_late(&cache, version - 1, 0), MergeOutcome::Late);
+    assert_eq!(merge_late(&cache, version - 1, 0), MergeOutcome::Outdated);
     cache.now = NOW.after_ms(2 * IN_FLIGHT_MS + 1000);
     cache.crawl_all();
     assert_eq!((forgotten(&cache, b"key"), cache.store.stats().items), (version, 0));

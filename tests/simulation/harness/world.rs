@@ -920,7 +920,7 @@ impl World {
                 self.trace(&format!("node-{number}: {effect:?}"));
                 self.reports.push((self.now_ms(), number, effect.clone()));
             }
-            ControlEffect::LogDropped(items) => self.trace(&format!("node-{number}: {items:?}")),
+            ControlEffect::LogDropped(..) => self.trace(&format!("node-{number}: {effect:?}")),
             ControlEffect::GossipInfo(info) => {
                 // New links carry the generation with which a node has rejoined.
                 self.nodes[number].generation = info.generation;

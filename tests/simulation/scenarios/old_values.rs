@@ -981,3 +981,17 @@ fn items_that_arrive_after_a_newer_write_was_evicted_are_sent_again() {
     wait_until_settled(&mut world, 1, "at the end");
     assert_eq!(old_copies(&world, UNCHANGED), 2 * UNCHANGED.len());
 }
+
+#[test]
+fn the_items_that_a_fallback_node_drops_at_a_heal_are_counted() {
+    let mut world = World::new(1, &Plan { copies: 2, ..FIVE });
+    wait_until_settled(&mut world, 1, "at the start");
+    world.partition(|node| node == AWAY);
+    advance(&mut world, 10_000);
+    write(&mut world, AWAY, UNCHANGED, |key| format!("set {key} 0 0 3\r\nold\r\n"));
+    world.heal();
+    wait_until_settled(&mut world, 1, "at the end");
+    let lost = UNCHANGED.len() - old_copies(&world, UNCHANGED) / 2;
+    assert!(lost > 0);
+    assert_eq!(stat(&mut world, AWAY, "items_dropped_fallback") as usize, lost);
+}

@@ -8,7 +8,7 @@ use ringcached_cluster::{
 };
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::NodeId;
-use ringcached_store::DroppedItems;
+use ringcached_store::DropReason;
 use ringcached_transport::peers::Link;
 use ringcached_wire::NodeGeneration;
 use ringcached_wire::gossip::Identity;
@@ -52,8 +52,8 @@ pub enum ControlEffect {
     LogWritesAccepted(bool, usize),
     /// Log which percentage of the keys has no live copy any more.
     LogLostKeys(usize),
-    /// Log the items that this node has dropped because it was away.
-    LogDropped(DroppedItems),
+    /// Log the items that this node has dropped after an outage.
+    LogDropped(u64, DropReason),
     /// Log that gossip reaches another node but calls do not.
     LogUnlinked(NodeId),
     /// Log that this node stepped down because it cannot call most of the serving nodes.

@@ -10,7 +10,7 @@ use ringcached_cluster::ClusterView;
 use ringcached_cluster::epochs::{Doubt, DoubtCause, Journal, SlotList};
 use ringcached_protocol::item::Version;
 use ringcached_protocol::memcache::ChangeNotice;
-use ringcached_store::DroppedItems;
+use ringcached_store::DropReason;
 use std::collections::BTreeMap;
 use std::mem;
 use std::sync::Arc;
@@ -24,12 +24,14 @@ pub(super) struct Purging {
     kept: SlotSet,
     /// Those of them that it only keeps as a fallback node.
     borrowed: SlotSet,
+    /// Borrowed slots that it has just given up without passing their items on.
+    returned: SlotSet,
     owned: OwnedSlots,
     may_have_strays: bool,
     hidden: BTreeMap<DoubtCause, (Version, SlotSet)>,
     has_shown_items: bool,
     purge: Option<PurgeReason>,
-    logged: DroppedItems,
+    reported: [u64; DropReason::ALL.len()],
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -44,12 +46,13 @@ impl Purging {
             shared: Arc::clone(shared),
             kept: (0..shared.store.slots()).collect(),
             borrowed: SlotSet::default(),
+            returned: SlotSet::default(),
             owned: OwnedSlots::default(),
             may_have_strays: false,
             hidden: BTreeMap::new(),
             has_shown_items: false,
             purge: None,
-            logged: DroppedItems::default(),
+            reported: Default::default(),
         }
     }
 
@@ -97,6 +100,10 @@ impl Purging {
         }
         self.retire_given_up(&gained);
         self.may_have_strays |= !self.kept.without(&kept).is_empty();
+        if !view.has_new_primaries() && !self.shared.view.load().has_new_primaries() {
+            self.returned.insert_all(&self.borrowed);
+        }
+        self.returned = self.returned.without(&kept);
         self.kept = kept;
         self.borrowed = borrowed;
     }
@@ -107,27 +114,24 @@ impl Purging {
             self.shared.store.end_retirement();
             // A worker may have stored a copy by the old view just after its slot was retired.
             self.may_have_strays = true;
-            let total = self.shared.store.dropped();
-            let dropped = total.since(mem::replace(&mut self.logged, total));
-            if dropped != DroppedItems::default() {
-                out.push(ControlEffect::LogDropped(dropped));
-            }
-            let now = self.shared.now();
-            self.shared.drops.add(
-                dropped.overwritten,
-                "their keys were written on other nodes during an outage",
-                now,
-            );
-            self.shared.drops.add(
-                dropped.unjournaled,
-                "no journal tells which keys were written during an outage",
-                now,
-            );
+            self.report_drops(out);
         }
         if mem::take(&mut self.may_have_strays) {
             self.retire_given_up(
                 &(0..self.shared.store.slots()).filter(|&slot| !self.kept.contains(slot)).collect(),
             );
+            self.returned = SlotSet::default();
+        }
+    }
+
+    fn report_drops(&mut self, out: &mut EffectQueue) {
+        for (reason, reported) in DropReason::ALL.into_iter().zip(&mut self.reported) {
+            let total = self.shared.store.dropped(reason);
+            let items = total - mem::replace(reported, total);
+            if items > 0 {
+                self.shared.drops.add(items, reason.explanation(), self.shared.now());
+                out.push(ControlEffect::LogDropped(items, reason));
+            }
         }
     }
 
@@ -207,7 +211,9 @@ impl Purging {
     fn drop_slots(&mut self, slots: &SlotSet, up_to: Version, known: &Knowledge) -> bool {
         if !slots.is_empty() {
             if known.has_own_items() {
-                self.shared.store.retire_in_doubt(slots.iter(), up_to);
+                let borrowed = slots.iter().filter(|&slot| self.borrowed.contains(slot));
+                self.shared.store.drop_slots(borrowed, up_to, DropReason::Fallback);
+                self.shared.store.drop_slots(slots.iter(), up_to, DropReason::Unjournaled);
             } else {
                 self.shared.store.retire(slots.iter(), up_to);
             }
@@ -219,7 +225,10 @@ impl Purging {
     fn retire_given_up(&mut self, slots: &SlotSet) {
         let filled: SlotSet = slots.iter().filter(|&slot| self.has_items(slot)).collect();
         if !filled.is_empty() {
-            self.shared.store.retire(filled.iter(), self.shared.store.present_fence());
+            let fence = self.shared.store.present_fence();
+            let returned = filled.iter().filter(|&slot| self.returned.contains(slot));
+            self.shared.store.drop_slots(returned, fence, DropReason::Fallback);
+            self.shared.store.retire(filled.iter(), fence);
             self.begin_purge(PurgeReason::SlotsGivenUp);
         }
     }

@@ -8,7 +8,7 @@ use ringcached_cluster::{
     RingPhase,
 };
 use ringcached_ring::NodeId;
-use ringcached_store::DroppedItems;
+use ringcached_store::DropReason;
 use std::collections::BTreeMap;
 use tracing::{debug, info, warn};
 
@@ -196,15 +196,13 @@ pub(super) fn log_lost_keys(percent: usize) {
     );
 }
 
-pub(super) fn log_dropped(DroppedItems { overwritten, unjournaled }: DroppedItems) {
-    if overwritten > 0 {
-        info!("dropped {overwritten} items whose keys were written without this node");
-    }
-    if unjournaled > 0 {
-        warn!(
-            "dropped {unjournaled} items that may have been overwritten without this node, because \
-             no journal of that time is left. They will miss unless another owner has them"
-        );
+pub(super) fn log_dropped(items: u64, reason: DropReason) {
+    let noun = if items == 1 { "item" } else { "items" };
+    let line = format!("dropped {items} {noun}, because {}", reason.explanation());
+    if reason == DropReason::Unjournaled {
+        warn!("{line}. They will miss unless another owner has them");
+    } else {
+        info!("{line}");
     }
 }
 

@@ -642,7 +642,7 @@ impl ControlLoop {
                     error!(epoch, "ring change refused, so keys keep their owners: {flaw}");
                 }
                 ControlEffect::LogLostKeys(percent) => log_lost_keys(percent),
-                ControlEffect::LogDropped(items) => log_dropped(items),
+                ControlEffect::LogDropped(items, reason) => log_dropped(items, reason),
                 ControlEffect::LogUnlinked(node) => log_unlinked(node, self.controller.members()),
                 ControlEffect::LogSteppedDown => warn!("{STEPPED_DOWN}"),
                 ControlEffect::LogFitness(fitness) => log_fitness(fitness),
