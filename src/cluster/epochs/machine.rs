@@ -33,6 +33,7 @@ pub struct Epochs {
     /// The keys in this node's closed journals that no other node has heard of, in order. Whoever
     /// hears of a later epoch drops them too, so they need no second entry.
     unshared_keys: Vec<u32>,
+    recorded_bytes: u64,
     /// Since when this node has lacked records that no live node has.
     gap_since: Option<Timestamp>,
     /// The journals of which this node is the keeper.
@@ -106,6 +107,7 @@ impl Epochs {
             log: EpochLog::default(),
             own: None,
             unshared_keys: Vec::new(),
+            recorded_bytes: 0,
             gap_since: None,
             kept: BTreeMap::new(),
             orphans: BTreeMap::new(),
@@ -192,7 +194,15 @@ impl Epochs {
             )]
             self.unshared_keys.sort();
         }
-        self.learn(&record.with_state(EpochState::Closed(journal)));
+        record.state = EpochState::Closed(journal);
+        self.recorded_bytes += record.bytes() as u64;
+        self.learn(&record);
+    }
+
+    /// The size of all records that this node has closed, whether it still has them or not.
+    #[must_use]
+    pub fn recorded_bytes(&self) -> u64 {
+        self.recorded_bytes
     }
 
     /// Closes an epoch in which any key may have been written.

@@ -103,7 +103,7 @@ impl ClusterReport {
         let read_only = self.names_reporting(|report| report.refuses_writes);
         if !read_only.is_empty() {
             let message = format!(
-                "{} {} writes because fewer than --min-nodes-for-writes nodes are up",
+                "{} {} writes because too few nodes are up",
                 listed(&read_only),
                 agreeing(&read_only, "rejects", "reject")
             );

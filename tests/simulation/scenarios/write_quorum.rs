@@ -1,7 +1,7 @@
 //! The minority side of a network partition takes no writes.
 
 use crate::harness::client::{BatchResult, Client};
-use crate::harness::run::{Plan, ask, wait_until_settled};
+use crate::harness::run::{Plan, advance, ask, wait_until_settled};
 use crate::harness::world::{World, id};
 use ringcached_node::testing::ControlEffect;
 
@@ -120,5 +120,28 @@ fn only_the_majority_side_of_a_partition_accepts_writes() {
         }
         assert_eq!(world.replica_differences(), Vec::<String>::new());
         assert_eq!(set(&mut world, 0, 0, "again"), "STORED\r\n");
+    }
+}
+
+#[test]
+#[ignore = "full suite"]
+fn a_minority_refuses_writes_before_it_would_empty_the_cache_of_the_majority() {
+    let mut world = World::new(1, &Plan { nodes: 5, ..Plan::DEFAULT });
+    wait_until_settled(&mut world, 1, "at the start");
+    for number in 0..KEYS {
+        assert_eq!(set(&mut world, 0, number, "old"), "STORED\r\n");
+    }
+    world.partition(|node| node == 0);
+    advance(&mut world, DETECTION_MS);
+    let thousands = (0..1200).position(|batch| {
+        let deletes: Vec<_> = (0..1000).map(|number| format!("md {batch}-{number}\r\n")).collect();
+        ask(&mut world, &mut Client::new(0), &deletes.concat()).ends_with(REFUSED)
+    });
+    assert!(thousands > Some(700), "{thousands:?}");
+    world.heal();
+    wait_until_settled(&mut world, 1, "at the end");
+    for number in 0..KEYS {
+        assert_eq!(get(&mut world, 1, number), hit(number, "old"));
+        assert_eq!(set(&mut world, 0, number, "new"), "STORED\r\n");
     }
 }

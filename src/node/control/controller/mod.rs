@@ -30,6 +30,7 @@ mod leases;
 mod leaving;
 mod lifecycle;
 mod membership;
+mod minority;
 mod namespaces;
 mod outbox_closing;
 mod own_state;

@@ -136,7 +136,7 @@ impl Reconciler {
 
     /// Builds and publishes the view from all that is known.
     pub(super) fn publish(&mut self, out: &mut EffectQueue) -> Result<(), RingError> {
-        self.view.update_write_quorum(&self.known, out);
+        self.view.update_write_quorum(self.recorder.write_quorum(), &self.known, out);
         self.view.update_partition_claim(&self.known, out);
         let view = self.known.build_view()?;
         self.takeover.hold_back(&self.fallback.update(&view, self.known.me()));
@@ -564,6 +564,10 @@ impl Reconciler {
     pub(super) fn advance_epochs(&mut self, out: &mut EffectQueue) {
         self.purging.advance(out);
         self.recorder.advance(&self.known, &mut self.purging, out);
+        let quorum = self.recorder.write_quorum();
+        if quorum != self.view.write_quorum() {
+            self.view.update_write_quorum(quorum, &self.known, out);
+        }
         if self.purging.take_shown_items() {
             self.known
                 .membership()

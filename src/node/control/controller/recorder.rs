@@ -6,6 +6,7 @@ use super::effects::EffectQueue;
 use super::journaling::Journaling;
 use super::knowledge::Knowledge;
 use super::lifecycle::Lifecycle;
+use super::minority::{Census, MinorityBudget};
 use super::purging::Purging;
 use super::transmit::ControlNotice;
 use crate::peers::journal_queue::MissedWrites;
@@ -38,6 +39,7 @@ pub(super) struct EpochRecorder {
     epochs: Epochs,
     attendance: Attendance,
     journaling: Journaling,
+    minority: MinorityBudget,
     /// The journaled and the other slots of the last terms, with their encodings.
     slot_lists: [(SlotSet, SlotList); 2],
     /// Whether the terms of the open epoch may no longer hold.
@@ -78,6 +80,7 @@ impl EpochRecorder {
             epochs,
             attendance: Attendance::new(now),
             journaling: Journaling::default(),
+            minority: MinorityBudget::default(),
             slot_lists: Default::default(),
             has_changed: true,
             has_stopped: false,
@@ -105,6 +108,16 @@ impl EpochRecorder {
             && !self.has_changed
             && self.epochs.are_refills_heard()
             && !self.shared.cluster.trust.has_turned_away(|node| self.attendance.is_present(node))
+    }
+
+    /// How many nodes have to serve for this one to take writes, as of the last advance.
+    pub(super) fn write_quorum(&self) -> usize {
+        let for_journals = self.minority.write_quorum(
+            self.epochs.recorded_bytes(),
+            self.log_bytes(),
+            self.advanced_at,
+        );
+        for_journals.max(self.shared.settings.min_nodes_for_writes)
     }
 
     /// How often this node has asked to be synced again.
@@ -325,12 +338,16 @@ impl EpochRecorder {
         self.journaling.enter(&mut self.epochs, now, out);
     }
 
+    fn log_bytes(&self) -> u64 {
+        (self.shared.store.memory_limit() / LOG_PART).clamp(LOG_BYTES_MIN, LOG_BYTES_MAX)
+    }
+
     fn review(&mut self, known: &Knowledge, now: Timestamp) {
         if self.has_changed || now >= self.reviewed_at.after_ms(REVIEW_MS) {
             self.reviewed_at = now;
             self.has_changed |= self.attendance.review(&self.epochs, known, now);
-            let bytes = (self.shared.store.memory_limit() / LOG_PART)
-                .clamp(LOG_BYTES_MIN, LOG_BYTES_MAX) as usize;
+            self.minority.update(Census::of(known), self.epochs.recorded_bytes(), now);
+            let bytes = self.log_bytes() as usize;
             self.epochs
                 .trim(if self.attendance.has_long_been_full(now) { 0 } else { bytes }, 2 * bytes);
         }

@@ -16,23 +16,30 @@ pub(super) struct ViewPublisher {
     shared: Arc<Shared>,
     /// The claim that gossip was last given.
     claim: PartitionClaim,
+    write_quorum: usize,
 }
 
 impl ViewPublisher {
     pub(super) fn new(shared: &Arc<Shared>) -> Self {
-        Self { shared: Arc::clone(shared), claim: PartitionClaim::NEWCOMER }
+        Self { shared: Arc::clone(shared), claim: PartitionClaim::NEWCOMER, write_quorum: 0 }
+    }
+
+    pub(super) fn write_quorum(&self) -> usize {
+        self.write_quorum
     }
 
     /// Counts the serving nodes. Call this before the next view is published, so that the result is
     /// known to all users of that view.
-    pub(super) fn update_write_quorum(&self, known: &Knowledge, out: &mut EffectQueue) {
-        let least = self.shared.settings.min_nodes_for_writes;
-        if least <= 1 {
-            return;
-        }
+    pub(super) fn update_write_quorum(
+        &mut self,
+        least: usize,
+        known: &Knowledge,
+        out: &mut EffectQueue,
+    ) {
+        self.write_quorum = least;
         let me = usize::from(Capability::of(known.info().state) == Capability::Executes);
         let serving = me + known.membership().serving_others().len();
-        let is_few = serving < least;
+        let is_few = least > 1 && serving < least;
         if self.shared.cluster.lacks_write_quorum.swap(is_few, Ordering::Relaxed) != is_few {
             out.push(ControlEffect::LogWritesAccepted(!is_few, serving));
         }

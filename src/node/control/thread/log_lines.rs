@@ -206,6 +206,17 @@ pub(super) fn log_dropped(items: u64, reason: DropReason) {
     }
 }
 
+pub(super) fn log_refused_writes(serving: usize, own: &Settings) {
+    if serving < own.min_nodes_for_writes {
+        warn!("writes are refused: only {serving} nodes are serving (--min-nodes-for-writes)");
+    } else {
+        warn!(
+            "writes are refused: most nodes are out of reach, and the journal of what they have \
+             missed is full. Writes resume when they are back, or after ten minutes without them"
+        );
+    }
+}
+
 pub(super) fn log_settings(in_force: ClusterSettings, own: &Settings) {
     let own = own.for_new_cluster();
     let described = |settings: ClusterSettings| node_report::settings(settings).to_string();

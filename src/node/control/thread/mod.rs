@@ -17,8 +17,8 @@ use crate::settings::{BUILD, random_id};
 use crate::shared::{Shared, ShutdownMode, StopOnPanic};
 use lanes::{BoundLanes, bind_lanes};
 use log_lines::{
-    NodeLog, log_clock, log_dropped, log_fitness, log_lost_keys, log_settings, log_unlinked,
-    waits_line,
+    NodeLog, log_clock, log_dropped, log_fitness, log_lost_keys, log_refused_writes, log_settings,
+    log_unlinked, waits_line,
 };
 use ringcached_cluster::{Fitness, HeldSecrets, Incompatibility, NodeInfo, NodeState};
 use ringcached_protocol::item::Version;
@@ -632,10 +632,7 @@ impl ControlLoop {
                     info!("writes are accepted: {seen} nodes are serving");
                 }
                 ControlEffect::LogWritesAccepted(false, seen) => {
-                    warn!(
-                        "writes are refused: only {seen} nodes are serving \
-                         (--min-nodes-for-writes)"
-                    );
+                    log_refused_writes(seen, &self.inbox.shared.settings);
                 }
                 ControlEffect::LogPhaseWait(waits) => warn!("{}", waits_line(&waits)),
                 ControlEffect::LogRefusedPlan(epoch, flaw) => {
