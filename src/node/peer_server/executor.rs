@@ -446,7 +446,7 @@ impl PeerExecutor {
         match worst {
             CopyOutcome::Accepted => acknowledge(link, call, true),
             CopyOutcome::Late => {
-                respond(link, &Message::SyncAnswer(SyncAnswer { call, bytes: &late }))
+                respond(link, &Message::SyncAnswer(SyncAnswer { call, bytes: &late }));
             }
             CopyOutcome::NoRoom => respond(link, &Message::NoRoom(call)),
             CopyOutcome::Refused => acknowledge(link, call, false),

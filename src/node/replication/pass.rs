@@ -143,7 +143,7 @@ impl Pass {
                 CallOutcome::Accepted => {}
                 CallOutcome::Answered(late) => self.want_again(node, &late, router),
                 CallOutcome::Refused | CallOutcome::NoRoom => {
-                    self.note_outcome(node, TransferOutcome::Refused)
+                    self.note_outcome(node, TransferOutcome::Refused);
                 }
                 _ => self.note_outcome(node, TransferOutcome::Lost),
             }
