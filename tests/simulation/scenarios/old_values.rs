@@ -991,6 +991,9 @@ fn the_items_that_a_fallback_node_drops_at_a_heal_are_counted() {
     write(&mut world, AWAY, UNCHANGED, |key| format!("set {key} 0 0 3\r\nold\r\n"));
     world.heal();
     wait_until_settled(&mut world, 1, "at the end");
+    wait_until(&mut world, "the refills", |world| {
+        old_copies(world, UNCHANGED) == 2 * old_copies_on(world, AWAY, UNCHANGED)
+    });
     let lost = UNCHANGED.len() - old_copies(&world, UNCHANGED) / 2;
     assert!(lost > 0);
     assert_eq!(stat(&mut world, AWAY, "items_dropped_fallback") as usize, lost);
