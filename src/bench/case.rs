@@ -1,6 +1,6 @@
 //! One row of the comparison: an algorithm on clusters of one size.
 
-use super::census::Census;
+use super::census::KeyCensus;
 use super::figure::Figure;
 use super::keys::Keys;
 use super::placement::{Algorithm, Parameter, Setup};
@@ -55,7 +55,7 @@ impl Case {
             let change =
                 |&scenario: &Scenario| Some((scenario, scenario.apply(&setup, &mut random)?));
             let changes = scenarios.iter().filter_map(change).collect();
-            let census = Census::take(&self.algorithm, setup, changes, keys)?;
+            let census = KeyCensus::take(&self.algorithm, setup, changes, keys)?;
             for (figure, value) in census.figures {
                 values.entry(figure).or_default().push(value);
             }

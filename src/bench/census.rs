@@ -12,13 +12,13 @@ use ringcached_ring::{COPIES_MAX, Node, NodeId};
 use std::collections::{BTreeMap, HashSet};
 
 /// The results for one cluster.
-pub(crate) struct Census {
+pub(crate) struct KeyCensus {
     pub(crate) figures: Vec<(Figure, f64)>,
     /// The primaries of each node, relative to its fair share.
     pub(crate) loads: Vec<f64>,
 }
 
-impl Census {
+impl KeyCensus {
     /// Places the keys on a cluster and on each of its changed versions. A change that the
     /// algorithm does not support gets no figures.
     ///
@@ -90,7 +90,7 @@ impl CountedCluster {
     }
 
     /// How evenly the nodes are loaded, once all `keys` have been placed.
-    fn balance(&self, keys: usize) -> Census {
+    fn balance(&self, keys: usize) -> KeyCensus {
         let shares = fair_shares(&self.nodes, self.copies);
         let nodes = self.held.iter().zip(&shares);
         let load = |held: i64, share: f64| held as f64 / keys as f64 / share;
@@ -105,7 +105,7 @@ impl CountedCluster {
             figures.push((Figure::CopiesStddev, copies.stddev));
         }
         figures.extend(self.placement.bytes().map(|bytes| (Figure::MemoryBytes, bytes as f64)));
-        Census { figures, loads: loads.collect() }
+        KeyCensus { figures, loads: loads.collect() }
     }
 }
 
