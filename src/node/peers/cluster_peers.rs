@@ -84,6 +84,7 @@ pub(crate) struct ClusterPeers {
     /// The highest flush version that was announced to all other nodes, or is being announced.
     announced_floor: AtomicU64,
     last_own_version: AtomicU64,
+    incomplete_below: AtomicU64,
 }
 
 impl ClusterPeers {
@@ -318,6 +319,16 @@ impl ClusterPeers {
 
     pub(crate) fn overview(&self) -> Arc<ClusterOverview> {
         self.overviews.last()
+    }
+
+    /// This node may never have had the items below this version, because only absent nodes had them when
+    /// it got their slots.
+    pub(crate) fn incomplete_below(&self) -> Version {
+        Version(self.incomplete_below.load(Ordering::Relaxed))
+    }
+
+    pub(crate) fn set_incomplete_below(&self, version: Version) {
+        self.incomplete_below.store(version.0, Ordering::Relaxed);
     }
 
     /// The newest version that this node had at its start, or when it last stopped executing.

@@ -11,7 +11,7 @@ use crate::peers::transfers::{SyncReason, SyncScope, TransferOutcome};
 use crate::router::Router;
 use ringcached_protocol::item::{Timestamp, Version};
 use ringcached_ring::{KeyHash, NodeId};
-use ringcached_store::{FullWalk, PREFETCH_MAX, StoredItem};
+use ringcached_store::{FullWalk, IN_FLIGHT_MS, PREFETCH_MAX, StoredItem};
 use ringcached_wire::{CompareItems, ListedItem, Message, SYNC_ENTRIES_MAX};
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, VecDeque};
@@ -32,6 +32,9 @@ const LISTS_MAX: usize = 64;
 /// ten gigabits busy over 5 ms, and a verdict from getting old.
 const AHEAD_BYTES_MAX: usize = 8 << 20;
 
+/// How often a pass waits to send postponed items again.
+const POSTPONEMENTS_MAX: u8 = 2;
+
 /// What an item counts beside its value.
 const ITEM_BYTES_MIN: usize = 64;
 
@@ -41,6 +44,8 @@ pub(super) struct Part {
     pub(super) node: NodeId,
     scope: SyncScope,
     pub(super) outcome: TransferOutcome,
+    /// Items that came too late, and that this node can vouch for once the writes in flight have ended.
+    postponed: Vec<KeyHash>,
 }
 
 impl Part {
@@ -66,6 +71,8 @@ pub(super) struct Pass {
     sent: InFlight,
     /// One for each wanted item, so that a pass ends even if its receiver forgets everything at once.
     resends_left: usize,
+    postponed_until: Option<Timestamp>,
+    postponements: u8,
     /// The bytes of all items that were listed, and of those in `lists` and `wanted`.
     listed_bytes: u64,
     ahead_bytes: usize,
@@ -92,12 +99,20 @@ struct WantedItem {
     listed_at: Timestamp,
 }
 
+impl WantedItem {
+    fn again(by: NodeId, hash: KeyHash, now: Timestamp) -> Self {
+        Self { by, entry: Entry { hash, bytes: 0 }, listed_at: now }
+    }
+}
+
 impl Pass {
     pub(super) fn new(
         scopes: impl IntoIterator<Item = (NodeId, SyncScope)>,
         began: Duration,
     ) -> Self {
-        let part = |(node, scope)| (node, Part { node, scope, outcome: TransferOutcome::Done });
+        let part = |(node, scope)| {
+            (node, Part { node, scope, outcome: TransferOutcome::Done, postponed: Vec::new() })
+        };
         Self {
             parts: scopes.into_iter().map(part).collect(),
             walk: FullWalk::default(),
@@ -106,6 +121,8 @@ impl Pass {
             wanted: VecDeque::new(),
             sent: InFlight::default(),
             resends_left: 0,
+            postponed_until: None,
+            postponements: 0,
             listed_bytes: 0,
             ahead_bytes: 0,
             began,
@@ -155,9 +172,14 @@ impl Pass {
         for part in self.parts.values_mut().filter(|part| !router.replica().is_live(part.node)) {
             part.outcome = TransferOutcome::Lost;
         }
-        let has_ended = |part: &&Part| is_complete || part.outcome == TransferOutcome::Lost;
+        let has_ended = |part: &&Part| {
+            is_complete && part.postponed.is_empty() || part.outcome == TransferOutcome::Lost
+        };
         let ended: Vec<NodeId> =
             self.parts.values().filter(has_ended).map(|part| part.node).collect();
+        if is_complete {
+            self.resume_postponed(router.shared().now());
+        }
         ended.iter().filter_map(|node| self.parts.remove(node)).collect()
     }
 
@@ -165,19 +187,37 @@ impl Pass {
         self.parts.entry(node).and_modify(|part| part.outcome = outcome.max(part.outcome));
     }
 
-    /// Queues the items that have arrived too late. Only their primary can do better the next time.
+    /// Queues the items that have arrived too late. Only their primary can do better at once, and a node
+    /// that has yet to serve isn't kept waiting for the others.
     fn want_again(&mut self, by: NodeId, hashes: &[u8], router: &Router) {
+        let Some(part) = self.parts.get_mut(&by) else { return };
         let now = router.shared().now();
-        for hash in hashes.as_chunks().0.iter().map(|&hash| KeyHash(u64::from_le_bytes(hash))) {
-            if self.resends_left > 0 && router.is_primary_at(hash, now) {
-                self.resends_left -= 1;
-                self.wanted.push_back(WantedItem {
-                    by,
-                    entry: Entry { hash, bytes: 0 },
-                    listed_at: now,
-                });
+        let may_postpone = self.postponements < POSTPONEMENTS_MAX && router.replica().executes(by);
+        for &hash in hashes.as_chunks().0.iter().take(self.resends_left) {
+            let hash = KeyHash(u64::from_le_bytes(hash));
+            self.resends_left -= 1;
+            if router.is_primary_at(hash, now) {
+                self.wanted.push_back(WantedItem::again(by, hash, now));
+            } else if may_postpone {
+                part.postponed.push(hash);
+                self.postponed_until = Some(now.after_ms(IN_FLIGHT_MS));
             }
         }
+    }
+
+    fn resume_postponed(&mut self, now: Timestamp) {
+        if self.postponed_until.take_if(|until| now > *until).is_some() {
+            self.postponements += 1;
+            for (&by, part) in &mut self.parts {
+                self.wanted
+                    .extend(part.postponed.drain(..).map(|hash| WantedItem::again(by, hash, now)));
+            }
+        }
+    }
+
+    /// Whether some items wait for a time, and not for an answer.
+    pub(super) fn has_postponed(&self) -> bool {
+        self.postponed_until.is_some()
     }
 
     fn take_verdicts(&mut self, list: &SentList) {

@@ -218,7 +218,11 @@ impl SlotTransfer {
         let receivers = pass.parts().map(|part| part.node);
         transfers.update_progress(receivers, pass.share_done(&self.router), took);
         if !pass.can_send() || transfers.is_paused() {
-            return NextStep::WhenWoken;
+            return if pass.has_postponed() {
+                NextStep::After(LINK_CHECK)
+            } else {
+                NextStep::WhenWoken
+            };
         }
         let wait = self.rate.wait(at);
         if !wait.is_zero() {

@@ -45,6 +45,7 @@ pub(crate) fn judge_list(
     };
     let copies_added_at = router.shared().namespaces.copies_added_at();
     let is_full = store.is_nearly_full();
+    let had_from = router.cluster().incomplete_below();
     let had_until = if router.replica().executes(me) {
         Version(u64::MAX)
     } else {
@@ -56,7 +57,7 @@ pub(crate) fn judge_list(
         store,
         may_have_evicted: &|item| {
             is_full
-                && item.version <= had_until
+                && (had_from..=had_until).contains(&item.version)
                 && router.authority(|authority| authority.owns(item.hash))
                 && !was_spared(item)
         },

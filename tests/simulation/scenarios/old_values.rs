@@ -998,3 +998,30 @@ fn the_items_that_a_fallback_node_drops_at_a_heal_are_counted() {
     assert!(lost > 0);
     assert_eq!(stat(&mut world, AWAY, "items_dropped_fallback") as usize, lost);
 }
+
+#[test]
+#[ignore = "full suite"]
+fn a_full_node_takes_the_items_that_only_a_stalled_owner_had_during_its_restart() {
+    let mut world = World::new(1, &Plan { copies: 2, conditions: Conditions::Full, ..FIVE });
+    wait_until_settled(&mut world, 1, "at the start");
+    write(&mut world, 0, UNCHANGED, |key| format!("set {key} 0 0 3\r\nold\r\n"));
+    let before = old_copies_on(&world, 1, UNCHANGED);
+    world.kill(1);
+    world.stall(AWAY, ABSENCE_MS);
+    advance(&mut world, 8000);
+    world.start(1, true);
+    advance(&mut world, 5000);
+    let restarted = Arc::clone(&world.nodes[1].up.as_ref().unwrap().shared);
+    let store = &restarted.store;
+    let value = "x".repeat(1000);
+    for first in (1000..20_000).step_by(100).take_while(|_| !store.is_nearly_full()) {
+        write(&mut world, 1, first..first + 100, |key| {
+            format!("set {key} 0 0 1000\r\n{value}\r\n")
+        });
+    }
+    assert!(store.is_nearly_full() && old_copies_on(&world, 1, UNCHANGED) < before);
+    wait_until(&mut world, "the end of the stall", |world| !world.is_stalled(AWAY));
+    let evicted = store.fence(world.now_at(1));
+    (0..store.slots()).for_each(|slot| store.forgotten().raise(slot, evicted));
+    wait_until(&mut world, "the refill", |world| old_copies_on(world, 1, UNCHANGED) == before);
+}

@@ -104,6 +104,10 @@ impl Purging {
             self.returned.insert_all(&self.borrowed);
         }
         self.returned = self.returned.without(&kept);
+        let adopts_slots = self.borrowed.without(&borrowed).iter().any(|slot| kept.contains(slot));
+        if adopts_slots || !known.has_own_items() {
+            self.shared.cluster.set_incomplete_below(Version::start_of(self.shared.cluster_time()));
+        }
         self.kept = kept;
         self.borrowed = borrowed;
     }
