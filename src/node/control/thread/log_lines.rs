@@ -168,7 +168,10 @@ fn log_down(name: &str, cause: &Cause, before: Option<LoggedNode>, members: &Mem
     };
     warn!(node = name, "node {name} is down: {cause}. Other nodes are taking over its keys");
     let live = 1 + members.iter().filter(|(_, it)| it.is_live()).count();
-    let all = 1 + members.len();
+    // Gossip also tells of nodes that have left for good.
+    let down = members.iter().filter(|(_, member)| !member.is_live());
+    let infos = down.filter_map(|(_, member)| member.info.as_ref());
+    let all = live + infos.filter(|info| info.state != NodeState::Leaving).count();
     if 2 * live < all {
         warn!(
             "this node sees only {live} of {all} nodes: either the others are down, or it is cut \
