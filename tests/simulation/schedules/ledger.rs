@@ -158,21 +158,13 @@ impl Ledger {
         let view = reader.view();
         let is_last_awake = !(0..world.nodes.len())
             .any(|node| node != victim && side_of(world, node).contains(&node));
-        // Such a node is on two sides, and treats the victim's writes as those of the other one.
-        let is_bridge = |node| {
-            (0..world.nodes.len()).any(|other| {
-                world.is_up(other) && world.is_cut(victim, other) && !world.is_cut(node, other)
-            })
-        };
         for entry in &mut self.keys {
             let owners = view.read_owners(view.hash(entry.key.as_bytes()));
             let is_member = |node| owners.iter().any(|owner| view.node(owner) == id(node));
             let value = value_at(world, victim, &entry.key);
             let is_involved = is_member(victim) || value.is_some();
             let covers = |&node: &usize| {
-                is_member(node)
-                    && (value.is_none() || value_at(world, node, &entry.key).is_some())
-                    && !(entry.side.is_some() && is_bridge(node))
+                is_member(node) && (value.is_none() || value_at(world, node, &entry.key).is_some())
             };
             entry.may_miss |= is_last_awake || is_involved && !side.iter().any(covers);
             if let Some(side) = &mut entry.side {
