@@ -54,7 +54,12 @@ impl Store {
     /// Retires the present items whose keys have these [fingerprints](ringcached_ring::KeyHash::fingerprint)
     /// or prefixes.
     pub fn retire_keys(&self, fingerprints: &[u32], prefixes: &[Box<[u8]>]) {
-        self.shared.retired.add_keys(fingerprints, prefixes, self.present_fence());
+        self.shared.retired.add_keys(None, fingerprints, prefixes, self.present_fence());
+    }
+
+    /// Like [`Store::retire_keys`], but only in these slots, which are in order.
+    pub fn retire_keys_in(&self, slots: Vec<u32>, fingerprints: &[u32]) {
+        self.shared.retired.add_keys(Some(slots.into()), fingerprints, &[], self.present_fence());
     }
 
     /// Hides the items of each slot up to its version in this list, and shows all others again. Only

@@ -6,6 +6,8 @@
 use super::fingerprints::Fingerprints;
 use ringcached_protocol::item::{HashedKey, Version};
 use ringcached_sync::Published;
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 
 /// The versions up to which items are retired or hidden. Only one thread may change them.
@@ -14,7 +16,8 @@ pub(super) struct Retired {
     slots: Box<[AtomicU64]>,
     /// The [`DropReason`] of each slot, or zero if it has only moved.
     reasons: Box<[AtomicU8]>,
-    keys: Published<RetiredKeys>,
+    /// By the slots that they are limited to, if any.
+    keys: Published<BTreeMap<Option<Arc<[u32]>>, RetiredKeys>>,
     /// By slot. It is empty if nothing is hidden.
     hidden: Published<Vec<Version>>,
     /// The greatest of them all. It is usually zero, so that reads need not look further.
@@ -59,7 +62,7 @@ impl DropReason {
     }
 }
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct RetiredKeys {
     up_to: Version,
     fingerprints: Fingerprints,
@@ -112,8 +115,12 @@ impl Retired {
         if version.0 <= self.slots[slot].load(Ordering::Acquire) {
             return Some(RetiredBy::Slot(slot as u32));
         }
-        let keys = self.keys.load();
-        (version <= keys.up_to && keys.include(key)).then_some(RetiredBy::Key)
+        let is_retired = self.keys.load().iter().any(|(slots, keys)| {
+            version <= keys.up_to
+                && slots.as_ref().is_none_or(|slots| slots.binary_search(&(slot as u32)).is_ok())
+                && keys.include(key)
+        });
+        is_retired.then_some(RetiredBy::Key)
     }
 
     pub(super) fn hides(&self, slot: usize, version: Version) -> bool {
@@ -149,15 +156,22 @@ impl Retired {
         self.removed[reason as usize].load(Ordering::Relaxed)
     }
 
-    pub(super) fn add_keys(&self, keys: &[u32], prefixes: &[Box<[u8]>], up_to: Version) {
-        let before = self.keys.load();
-        let mut prefixes = [&before.prefixes, prefixes].concat();
-        prefixes.sort_unstable();
-        prefixes.dedup_by(|next, earlier| next.starts_with(earlier));
-        let mut fingerprints = before.fingerprints.clone();
-        fingerprints.add(keys);
+    pub(super) fn add_keys(
+        &self,
+        slots: Option<Arc<[u32]>>,
+        fingerprints: &[u32],
+        prefixes: &[Box<[u8]>],
+        up_to: Version,
+    ) {
+        let mut all = BTreeMap::clone(&self.keys.load());
+        let keys = all.entry(slots).or_default();
+        keys.up_to = up_to;
+        keys.fingerprints.add(fingerprints);
+        keys.prefixes.extend_from_slice(prefixes);
+        keys.prefixes.sort_unstable();
+        keys.prefixes.dedup_by(|next, earlier| next.starts_with(earlier));
         self.highest.fetch_max(up_to.0, Ordering::AcqRel);
-        self.keys.publish(RetiredKeys { up_to, fingerprints, prefixes });
+        self.keys.publish(all);
     }
 
     pub(super) fn set_hidden(&self, hidden: Vec<Version>) {
@@ -171,7 +185,7 @@ impl Retired {
 
     /// Hidden items stay hidden.
     pub(super) fn clear(&self) {
-        self.keys.publish(RetiredKeys::default());
+        self.keys.publish(BTreeMap::new());
         // A store into a word that is zero already would take a page of memory.
         for (word, reason) in self.slots.iter().zip(&self.reasons) {
             if word.load(Ordering::Relaxed) != 0 {
@@ -183,7 +197,8 @@ impl Retired {
     }
 
     fn update_highest(&self) {
-        let hidden = self.hidden.load().iter().copied().fold(self.keys.load().up_to, Version::max);
+        let by_key = self.keys.load().values().map(|keys| keys.up_to).max().unwrap_or_default();
+        let hidden = self.hidden.load().iter().copied().fold(by_key, Version::max);
         let highest =
             self.slots.iter().map(|word| word.load(Ordering::Relaxed)).fold(hidden.0, u64::max);
         self.highest.store(highest, Ordering::Release);

@@ -133,12 +133,11 @@ impl Contact {
         self.trusted_from = (!lacks_record && !is_left_out).then_some(since);
     }
 
-    /// Whether the node is still trusted although it knows of an open epoch that leaves it out.
-    pub(super) fn serves_despite(&self, epoch: &Epoch) -> bool {
+    /// Whether the node is still trusted although an open epoch leaves it out.
+    pub(super) fn is_trusted_despite(&self, epoch: &Epoch) -> bool {
         self.trusted_from.is_some()
             && epoch.state == EpochState::Open
             && !epoch.terms.journaled.is_empty()
-            && self.has(epoch)
             && self.heard().is_some_and(|report| epoch.was_missed_by(&report.runs))
     }
 

@@ -8,7 +8,7 @@ use super::report::{EpochReport, OWN_RUNS_MAX, PeerTerms};
 use super::standing::{Founding, NodeStanding, PeerStanding, Peers, Waking};
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::{KeyHash, NodeId};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,8 +40,8 @@ pub struct Epochs {
     kept: BTreeMap<EpochId, Journal>,
     /// The epochs that aren't closed and whose writers aren't live, and since when.
     orphans: BTreeMap<EpochId, Timestamp>,
-    /// The open epochs during which this node has taken the values of an absent one.
-    bridged: BTreeSet<EpochId>,
+    /// The open epochs during which this node has trusted an absent one.
+    bridged: BTreeMap<EpochId, Bridge>,
     contacts: BTreeMap<NodeId, Contact>,
     founding: Option<Founding>,
     peers: Peers,
@@ -66,6 +66,13 @@ struct OwnEpoch {
     is_shared: bool,
 }
 
+#[derive(Clone, Copy, Debug)]
+struct Bridge {
+    since: Timestamp,
+    /// Whether the absent node has been heard from since. Usually it has just died.
+    is_confirmed: bool,
+}
+
 /// What the caller knows of its own node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct OwnFacts {
@@ -83,6 +90,9 @@ pub enum Doubt {
     /// Drop those in this journal, and those in these slots, or in all. If the cause has hidden items,
     /// the slots apply only to them, and the others are shown again.
     Settle(DoubtCause, Arc<Journal>, Option<SlotList>),
+    /// Drop the keys in this writer's journal, in the slots that have been
+    /// [contested](super::Origins::contested_slots) since this time.
+    Contest(NodeId, Arc<Journal>, Timestamp),
 }
 
 /// Why items may have been overwritten.
@@ -111,7 +121,7 @@ impl Epochs {
             gap_since: None,
             kept: BTreeMap::new(),
             orphans: BTreeMap::new(),
-            bridged: BTreeSet::new(),
+            bridged: BTreeMap::new(),
             contacts: BTreeMap::new(),
             founding: None,
             peers: Peers::new(),
@@ -376,11 +386,15 @@ impl Epochs {
             }
             for contact in self.contacts.values_mut() {
                 contact.update_trust(&self.log, self.me, &self.runs, self.slept_at_sequence);
-                let bridged = self
-                    .log
-                    .last_of_each()
-                    .filter(|epoch| self.facts.takes_values && contact.serves_despite(epoch));
-                self.bridged.extend(bridged.map(|epoch| epoch.id));
+                for epoch in
+                    self.log.last_of_each().filter(|epoch| contact.is_trusted_despite(epoch))
+                {
+                    let bridge = self
+                        .bridged
+                        .entry(epoch.id)
+                        .or_insert(Bridge { since: now, is_confirmed: false });
+                    bridge.is_confirmed |= self.facts.takes_values && contact.has(epoch);
+                }
             }
         }
 
@@ -546,10 +560,10 @@ impl Epochs {
         }
         let cause = DoubtCause::Missed(epoch.id);
         if let EpochState::Closed(journal) = &epoch.state
-            && self.bridged.remove(&epoch.id)
+            && let Some(Bridge { since, is_confirmed: true }) = self.bridged.remove(&epoch.id)
             && !has_missed
         {
-            self.doubts.push(Doubt::Settle(cause, Arc::clone(journal), Some(SlotList::default())));
+            self.doubts.push(Doubt::Contest(epoch.id.writer.node, Arc::clone(journal), since));
         }
         if !has_missed {
             return;
@@ -612,6 +626,23 @@ impl Epochs {
     /// For each live node, the sequence from which on its values are taken, if they are.
     pub fn trust(&self) -> impl Iterator<Item = (NodeId, Option<u64>)> {
         self.contacts.iter().map(|(&node, contact)| (node, contact.trusted_from()))
+    }
+
+    /// Whether the values that this node takes now have to enter its [`Origins`](super::Origins).
+    #[must_use]
+    pub fn is_bridge(&self) -> bool {
+        self.bridged.iter().any(|(id, bridge)| {
+            bridge.is_confirmed
+                || self.log.last_of(id.writer).is_some_and(|epoch| {
+                    self.contacts.values().any(|contact| contact.is_trusted_despite(epoch))
+                })
+        })
+    }
+
+    /// The earliest time that a [`Doubt::Contest`] for the open epochs may name.
+    #[must_use]
+    pub fn bridged_since(&self) -> Option<Timestamp> {
+        self.bridged.values().map(|bridge| bridge.since).min()
     }
 
     /// Asks some nodes to sync this one again.

@@ -9,6 +9,7 @@ mod epoch;
 mod journal;
 mod log;
 mod machine;
+mod origins;
 mod report;
 mod standing;
 #[cfg(test)]
@@ -19,5 +20,6 @@ pub use epoch::{Epoch, EpochId, EpochState, EpochTerms, RunId, SlotList};
 pub use journal::{JOURNAL_KEYS_MAX, JOURNAL_PREFIXES_MAX, Journal};
 pub use log::{RUNS_MAX, RunProgress};
 pub use machine::{Doubt, DoubtCause, Epochs, OwnFacts, RETENTION};
+pub use origins::Origins;
 pub use report::{EpochReport, OWN_RUNS_MAX, PeerTerms};
 pub use standing::{Founding, NodeStanding, PeerStanding};

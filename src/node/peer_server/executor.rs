@@ -431,6 +431,10 @@ impl PeerExecutor {
             hashes.clear();
             hashes.extend(items.iter().map(|item| KeyHash::new(seed, item.key)));
             self.router.shared().store.prefetch(&hashes);
+            if is_trusted {
+                let slots = hashes.iter().map(|&hash| self.router.shared().store.slot(hash));
+                self.router.cluster().trust.add_origins(link.node(), slots, now);
+            }
             for (item, &hash) in items.iter().zip(&hashes) {
                 let item = if is_trusted { item } else { &without_value(item) };
                 let outcome = self.store_copy(link.node(), hash, source, item, now);

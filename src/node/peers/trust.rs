@@ -1,7 +1,10 @@
 //! Which nodes may still have values that this one knows to be overwritten. The control thread decides
 //! that by the epochs, and all threads act on it.
 
+use ringcached_cluster::epochs::Origins;
+use ringcached_protocol::item::Timestamp;
 use ringcached_ring::NodeId;
+use ringcached_store::IN_FLIGHT_MS;
 use ringcached_sync::{Locked, Published};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
@@ -16,6 +19,9 @@ pub(crate) struct Trust {
     /// Whether any live node lacks some epochs. Most checks end here.
     has_laggard: AtomicBool,
     turned_away: Mutex<BTreeSet<NodeId>>,
+    /// Whether this node hears two others that have lost each other. Only then are origins added.
+    is_bridge: AtomicBool,
+    origins: Mutex<Origins>,
 }
 
 impl Trust {
@@ -42,6 +48,29 @@ impl Trust {
         admits
     }
 
+    /// Call it before the values of a node are stored in these slots.
+    #[inline]
+    pub(crate) fn add_origins(
+        &self,
+        sender: NodeId,
+        slots: impl Iterator<Item = u32>,
+        now: Timestamp,
+    ) {
+        if self.is_bridge.load(Ordering::Acquire) {
+            self.origins.locked().add(sender, slots, now);
+        }
+    }
+
+    /// See [`Origins::contested_slots`].
+    pub(crate) fn contested_slots(&self, writer: NodeId, since: Timestamp) -> Vec<u32> {
+        self.origins.locked().contested_slots(writer, start_of_writes_at(since))
+    }
+
+    /// Forgets the origins that no question about this time or a later one needs.
+    pub(crate) fn trim_origins(&self, since: Timestamp) {
+        self.origins.locked().forget_before(start_of_writes_at(since));
+    }
+
     pub(crate) fn has_turned_away(&self, is_meant: impl Fn(NodeId) -> bool) -> bool {
         self.turned_away.locked().iter().copied().any(is_meant)
     }
@@ -56,18 +85,26 @@ impl Trust {
     }
 
     /// Call it before the doubts are applied, so that no dropped value is stored again.
-    pub(crate) fn set_peers(&self, from_sequence: BTreeMap<NodeId, Option<u64>>) {
+    pub(crate) fn set_peers(&self, from_sequence: BTreeMap<NodeId, Option<u64>>, is_bridge: bool) {
+        // The flag covers both the old peers and the new ones while they change.
+        self.is_bridge.fetch_or(is_bridge, Ordering::AcqRel);
         if **self.from_sequence.load() != from_sequence {
             let has_laggard = from_sequence.values().any(Option::is_none);
             self.from_sequence.publish(from_sequence);
             self.has_laggard.store(has_laggard, Ordering::Release);
         }
+        self.is_bridge.store(is_bridge, Ordering::Release);
     }
 
     /// Call it after the doubts are applied.
     pub(crate) fn set_own_sequence(&self, sequence: u64) {
         self.own_sequence.store(sequence, Ordering::Release);
     }
+}
+
+/// A journal also has the writes that were waiting for a replica when its epoch began.
+fn start_of_writes_at(time: Timestamp) -> Timestamp {
+    Timestamp::from_unix_ms(time.unix_ms().saturating_sub(IN_FLIGHT_MS))
 }
 
 #[cfg(test)]
@@ -77,7 +114,7 @@ mod tests {
     #[test]
     fn only_values_that_a_known_node_has_read_after_catching_up_are_taken() {
         let trust = Trust::default();
-        trust.set_peers([(NodeId(1), Some(5)), (NodeId(2), None)].into());
+        trust.set_peers([(NodeId(1), Some(5)), (NodeId(2), None)].into(), false);
         let admits = |(node, sequence)| trust.admits(NodeId(node), sequence);
         assert_eq!([(1, 5), (1, 4), (2, 9), (3, 9)].map(admits), [true, false, false, false]);
     }

@@ -56,3 +56,9 @@ fn a_blip_after_a_death_loses_nothing() {
     events.push(Event { at_ms: 16_000, for_ms: 0, what: What::Outage(2, Outage::Death) });
     assert_holds(&Schedule { has_writes: false, ..schedule(3, events) });
 }
+
+#[test]
+#[ignore = "full suite"]
+fn a_death_while_some_links_are_cut_loses_nothing() {
+    assert_eq!(play(&Schedule::random(907)), [].into());
+}

@@ -55,3 +55,12 @@ fn trimmed_records_cost_nothing_while_another_node_has_them() {
     let trimmed = [(1, Trim), (2, Trim), (0, Start)];
     assert_eq!(hits_after(&[away[0], away[1], &trimmed, &[(0, Step::Wait(PATIENCE))]]), NOTHING);
 }
+
+#[test]
+fn a_bridge_drops_the_keys_of_a_dead_writer_only_where_others_have_sent_values() {
+    let cut = [(1, Step::CutOneWay(2)), (2, Step::CutOneWay(1))];
+    let writes = [(1, Write(0)), (1, Write(1))];
+    let old_value = [(0, Step::Evict(1)), (2, Step::Fill), (0, Step::ReceiveItems)];
+    assert_eq!(hits_after(&[&cut, &writes, &old_value]), [0, 1, 2, 3]);
+    assert_eq!(hits_after(&[&cut, &writes, &old_value, &[(1, Crash)]]), [0, 2, 3]);
+}

@@ -4,7 +4,7 @@
 //! chance. That covers every ring, fallback and dispute. No rule reads the fields named `ghost`.
 
 use crate::epochs::{
-    Doubt, DoubtCause, EpochReport, EpochTerms, Epochs, Founding, NodeStanding, OwnFacts,
+    Doubt, DoubtCause, EpochReport, EpochTerms, Epochs, Founding, NodeStanding, Origins, OwnFacts,
     PeerFacts, RunId, SlotList,
 };
 use ringcached_protocol::item::Timestamp;
@@ -98,6 +98,7 @@ struct Node {
     live: Vec<(NodeId, PeerFacts)>,
     items: Versions,
     hidden: BTreeMap<DoubtCause, Versions>,
+    origins: Origins,
     /// Items on their way here, with their sender and its sequence.
     transfers: Vec<(usize, u64, Versions)>,
     snapshot: Option<(EpochReport, Versions)>,
@@ -130,6 +131,7 @@ impl Node {
             live: Vec::new(),
             items: [0; KEYS],
             hidden: BTreeMap::new(),
+            origins: Origins::default(),
             transfers: Vec::new(),
             snapshot: None,
             is_running: true,
@@ -149,6 +151,15 @@ impl Node {
         })
     }
 
+    fn take(&mut self, from: usize, key: usize, version: u64, now: Timestamp) {
+        if version > self.items[key] {
+            if self.epochs.is_bridge() {
+                self.origins.add(id(from), [key as u32 % 2], now);
+            }
+            self.items[key] = version;
+        }
+    }
+
     fn apply(&mut self, doubt: Doubt, flaw: Flaw) {
         match (doubt, flaw) {
             (Doubt::Hide(DoubtCause::Missed(_), _), Flaw::AbandonedEpochsHideNothing)
@@ -160,6 +171,12 @@ impl Node {
                         if covers(slots.as_ref(), key) { self.items[key] } else { 0 }
                     }),
                 );
+            }
+            (Doubt::Contest(writer, journal, since), _) => {
+                let slots = self.origins.contested_slots(writer, since);
+                for &key in journal.keys.iter().filter(|&key| slots.contains(&(key % 2))) {
+                    self.items[key as usize] = 0;
+                }
             }
             (Doubt::Settle(cause, journal, slots), _) => {
                 let fence = self.hidden.remove(&cause).unwrap_or(self.items);
@@ -422,9 +439,11 @@ impl Model {
         if self.nodes[at].epochs.draft().standing == self.ghost_standing {
             self.ghost_acknowledged[key] = self.clock;
         }
+        let now = self.now();
+        self.nodes[at].items[key] = self.clock;
         for node in present.into_iter().chain([at]) {
             let node = &mut self.nodes[node];
-            node.items[key] = self.clock;
+            node.take(at, key, self.clock, now);
             node.ghost_known[key] = self.clock;
             // The store's watermark keeps out the copies that this write has overtaken.
             node.transfers.iter_mut().for_each(|(_, _, items)| items[key] = 0);
@@ -442,6 +461,7 @@ impl Model {
     }
 
     fn receive_items(&mut self, at: usize) {
+        let now = self.now();
         let node = &mut self.nodes[at];
         for (from, sequence, items) in std::mem::take(&mut node.transfers) {
             let trusted_from =
@@ -451,7 +471,7 @@ impl Model {
                     sequence >= least || self.flaw == Flaw::CopiesCarryNoSequence
                 })
             {
-                node.items = std::array::from_fn(|key| node.items[key].max(items[key]));
+                (0..KEYS).for_each(|key| node.take(from, key, items[key], now));
             }
         }
     }

@@ -155,6 +155,15 @@ impl Purging {
                     }
                     self.hidden.insert(*cause, (fence, slots));
                 }
+                Doubt::Contest(writer, journal, since) => {
+                    changed.prefixes.extend_from_slice(&journal.prefixes);
+                    let slots = self.shared.cluster.trust.contested_slots(*writer, *since);
+                    if !slots.is_empty() && !journal.keys.is_empty() {
+                        self.shared.store.retire_keys_in(slots, &journal.keys);
+                        self.begin_purge(PurgeReason::Doubt);
+                        has_dropped = true;
+                    }
+                }
                 Doubt::Settle(cause, journal, slots) => {
                     changed.keys.extend_from_slice(&journal.keys);
                     changed.prefixes.extend_from_slice(&journal.prefixes);

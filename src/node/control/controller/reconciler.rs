@@ -532,7 +532,8 @@ impl Reconciler {
     }
 
     pub(super) fn advance_failover(&mut self) {
-        if self.takeover.advance(self.known.rings()) {
+        // A node that still hears the former primary has to know that before it gets a write from here.
+        if !self.recorder.is_opening() && self.takeover.advance(self.known.rings()) {
             self.syncs.check_soon();
         }
     }

@@ -110,6 +110,11 @@ impl EpochRecorder {
             && !self.shared.cluster.trust.has_turned_away(|node| self.attendance.is_present(node))
     }
 
+    /// Whether some live node has yet to hear of this node's epoch.
+    pub(super) fn is_opening(&self) -> bool {
+        self.epochs.own_epoch().is_some() && !self.epochs.is_active()
+    }
+
     /// How many nodes have to serve for this one to take writes, as of the last advance.
     pub(super) fn write_quorum(&self) -> usize {
         let for_journals = self.minority.write_quorum(
@@ -226,7 +231,7 @@ impl EpochRecorder {
     fn apply_doubts(&mut self, known: &Knowledge, purging: &mut Purging, now: Timestamp) {
         let trust = &self.shared.cluster.trust;
         let doubts = self.epochs.advance(now);
-        trust.set_peers(self.epochs.trust().collect());
+        trust.set_peers(self.epochs.trust().collect(), self.epochs.is_bridge());
         let turned_away = trust.take_turned_away();
         let has_dropped = !doubts.is_empty() && purging.apply(&doubts, known);
 
@@ -345,6 +350,7 @@ impl EpochRecorder {
     fn review(&mut self, known: &Knowledge, now: Timestamp) {
         if self.has_changed || now >= self.reviewed_at.after_ms(REVIEW_MS) {
             self.reviewed_at = now;
+            self.shared.cluster.trust.trim_origins(self.epochs.bridged_since().unwrap_or(now));
             self.has_changed |= self.attendance.review(&self.epochs, known, now);
             self.minority.update(Census::of(known), self.epochs.recorded_bytes(), now);
             let bytes = self.log_bytes() as usize;
