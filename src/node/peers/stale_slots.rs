@@ -203,12 +203,9 @@ impl StaleSlots {
         });
     }
 
-    /// The number of stale slots of a node, without those of the sync in progress.
+    /// The number of stale slots of a node, including those of the sync in progress.
     pub(crate) fn count(&self, node: NodeId) -> u32 {
-        let waiting = |copies: &StaleCopies| {
-            if copies.attempts().is_running { copies.new.snapshot() } else { copies.snapshot() }
-        };
-        self.look(node, waiting).map_or(0, |marks| marks.slots.len())
+        self.look(node, StaleCopies::snapshot).map_or(0, |marks| marks.slots.len())
     }
 
     /// Whether a node has everything that this one has for it, or keeps refusing the rest.
@@ -311,6 +308,7 @@ mod tests {
         assert_eq!(listed(&stale.begin_sync(NODE).slots), [3, 255]);
         stale.mark_missed(NODE, [9]);
         assert_eq!(listed(&stale.lacking()[&NODE]), [3, 9, 255]);
+        assert_eq!(stale.count(NODE), 3);
         assert!(stale.due(at(0)).is_empty(), "one sync at a time");
         stale.end_sync(NODE, TransferOutcome::Done, at(0));
         assert!(stale.has_missed(NODE) && !stale.has(NODE, 3) && stale.due(at(0)) == [NODE]);
