@@ -31,7 +31,7 @@ const PHASE_ANNOUNCE_DOUBLINGS: u32 = 3;
 const HAND_OVER_TRIES: u32 = 4;
 
 /// Number of times that the pause before the next attempt doubles after a late `hand_over`. The
-/// first pause is as long as the limit.
+/// first pause is as long as the first limit.
 const HAND_OVER_DOUBLINGS: u32 = 7;
 
 /// Milliseconds after which the coordinator logs the nodes that a ring phase waits for. The
@@ -199,7 +199,8 @@ impl Coordinator {
         };
         if next.phase == RingPhase::Commit {
             self.timeouts = 0;
-        } else if let Some(limit) = late_after.filter(|_| input.is_late && !input.is_acknowledged) {
+        } else if input.is_late && !input.is_acknowledged {
+            let limit = follower.hand_over_limit(reconciler.known());
             let pause = limit * (1 << self.timeouts.min(HAND_OVER_DOUBLINGS));
             self.next_hand_over_at = now + pause;
             self.timeouts += 1;
