@@ -233,10 +233,11 @@ impl Controller {
             && self.shared.cluster.is_idle()
     }
 
-    /// Whether requests wait for the next ticks, as they do in a hand-over.
+    /// Whether requests wait for the next ticks, as they do in a hand-over and after a kill.
     #[must_use]
     pub fn is_urgent(&self) -> bool {
         self.follower.is_handing_over(self.reconciler.known())
+            || self.exits.is_urgent(self.shared.now())
     }
 
     /// Whether this node knows of no cluster and may not bootstrap one, because it has met too few

@@ -12,10 +12,14 @@ use ringcached_protocol::item::Timestamp;
 use ringcached_ring::RingError;
 use ringcached_wire::NodeGeneration;
 
+/// A failover that takes longer waits for something that faster ticks would not bring about.
+const FAILOVER_MS: u64 = 25;
+
 /// The probes of processes that may have ended.
 #[derive(Debug, Default)]
 pub(super) struct ExitProbes {
     exits: Vec<PossibleExit>,
+    urgent_until: Timestamp,
 }
 
 /// A process that may have ended, and the probe that decides it.
@@ -32,6 +36,11 @@ impl ExitProbes {
         self.exits.is_empty()
     }
 
+    /// Whether writes are waiting for a probe, or for the failover after it.
+    pub(super) fn is_urgent(&self, now: Timestamp) -> bool {
+        now < self.urgent_until
+    }
+
     pub(super) fn begin(
         &mut self,
         ended: NodeGeneration,
@@ -41,6 +50,7 @@ impl ExitProbes {
     ) {
         let probe = out.call(vec![ended.node], ControlCall::PathProbe(b""), now);
         let until = now.after_ms(2 * cluster.peers.hedge_after_ms(ended.node));
+        self.urgent_until = self.urgent_until.max(until.after_ms(FAILOVER_MS));
         self.exits.push(PossibleExit { ended, probe, until });
     }
 
