@@ -315,13 +315,25 @@ impl ClusterView {
     /// The slots that any of some nodes owns on either ring.
     pub fn slots_of_any(&self, is_given: impl Fn(NodeId) -> bool) -> Vec<u32> {
         let given: Vec<bool> = self.nodes().iter().copied().map(is_given).collect();
-        let tables =
-            std::iter::once(&self.read).chain(&self.write_only).filter(|_| given.contains(&true));
-        let slots = tables.flat_map(|table| (0..).zip(table.slots()));
+        let mut slots = Vec::new();
+        if !given.contains(&true) {
+            return slots;
+        }
+        for table in std::iter::once(&self.read).chain(&self.write_only) {
+            let mut count = slots.len();
+            slots.resize(count + table.slots().len(), 0);
+            // Writes wait for this after a failure, and a branch on the owners would be unpredictable.
+            for (slot, owners) in table.slots().enumerate() {
+                let mut is_owned = false;
+                for owner in owners {
+                    is_owned |= given[usize::from(owner)];
+                }
+                slots[count] = slot as u32;
+                count += usize::from(is_owned);
+            }
+            slots.truncate(count);
+        }
         slots
-            .filter(|(_, owners)| owners.iter().any(|owner| given[usize::from(owner)]))
-            .map(|(slot, _)| slot)
-            .collect()
     }
 
     fn slots_in(&self, table: &Table, node: NodeId) -> Vec<u32> {

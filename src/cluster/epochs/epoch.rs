@@ -122,6 +122,9 @@ impl EpochTerms {
     /// All slots of the writer.
     #[must_use]
     pub fn slots(&self) -> SlotList {
+        if self.journaled.is_empty() {
+            return self.unjournaled.clone();
+        }
         let mut slots: Vec<u32> = self.journaled.iter().chain(self.unjournaled.iter()).collect();
         slots.sort_unstable();
         slots.dedup();
