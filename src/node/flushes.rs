@@ -129,7 +129,9 @@ impl FlushOrder {
 pub(crate) fn report_remote_drop(shared: &Shared, keys: &KeyPrefixes, reason: &str) -> String {
     let items = estimate_items(shared, keys, shared.now());
     shared.cluster.purges.count_for_remote(items);
-    shared.drops.add(items, reason, shared.now());
+    if shared.store.stats().items > 0 {
+        shared.drops.add_estimate(items, reason, shared.now());
+    }
     format!("dropping {keys}, about {items} items, because {reason}")
 }
 

@@ -109,8 +109,10 @@ pub struct FlushReport {
 pub struct DropReport {
     /// How long ago.
     pub ago_s: f64,
-    /// How many. For a flush, that is an estimate.
+    /// How many.
     pub items: u64,
+    /// Whether a flush has dropped them without counting. Zero items then stands for an unknown number.
+    pub is_estimate: bool,
     /// Why.
     pub reason: String,
 }

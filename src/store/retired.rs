@@ -55,9 +55,9 @@ impl DropReason {
     #[must_use]
     pub fn explanation(self) -> &'static str {
         match self {
-            Self::Overwritten => "their keys were written on other nodes during an outage",
+            Self::Overwritten => "of writes on other nodes during an outage",
             Self::Unjournaled => "no journal tells which keys were written during an outage",
-            Self::Fallback => "they were written while all their owners were away",
+            Self::Fallback => "the owners are back, and writes on fallback nodes are not passed on",
         }
     }
 }

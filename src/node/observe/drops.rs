@@ -10,29 +10,43 @@ use std::time::Duration;
 /// How long after the last drop its reason is reported.
 const REPORTED_FOR: Duration = Duration::from_secs(600);
 
-/// The time of the last drop and the number of items, by reason. One heal causes many drops, so they add up.
+/// The drops by reason. One heal causes many, so they add up. A reason has to read well after "because".
 #[derive(Debug, Default)]
-pub(crate) struct RecentDrops(Mutex<BTreeMap<String, (Timestamp, u64)>>);
+pub(crate) struct RecentDrops(Mutex<BTreeMap<String, DropTotal>>);
+
+#[derive(Debug, Default)]
+struct DropTotal {
+    last_at: Timestamp,
+    items: u64,
+    is_estimate: bool,
+}
 
 impl RecentDrops {
-    /// The reason has to read well after "because".
     pub(crate) fn add(&self, items: u64, reason: &str, now: Timestamp) {
-        if items > 0 {
-            let mut drops = self.0.locked();
-            drops.retain(|_, (at, _)| now < *at + REPORTED_FOR);
-            let (at, total) = drops.entry(reason.to_owned()).or_default();
-            *at = now;
-            *total = total.saturating_add(items);
-        }
+        self.merge(reason, &DropTotal { last_at: now, items, is_estimate: false });
+    }
+
+    pub(crate) fn add_estimate(&self, items: u64, reason: &str, now: Timestamp) {
+        self.merge(reason, &DropTotal { last_at: now, items, is_estimate: true });
+    }
+
+    fn merge(&self, reason: &str, new: &DropTotal) {
+        let mut drops = self.0.locked();
+        drops.retain(|_, total| new.last_at < total.last_at + REPORTED_FOR);
+        let total = drops.entry(reason.to_owned()).or_default();
+        total.last_at = new.last_at;
+        total.items = total.items.saturating_add(new.items);
+        total.is_estimate |= new.is_estimate;
     }
 
     pub(crate) fn reports(&self, now: Timestamp) -> Vec<DropReport> {
         let drops = self.0.locked();
-        let recent = drops.iter().filter(|(_, (at, _))| now < *at + REPORTED_FOR);
+        let recent = drops.iter().filter(|(_, total)| now < total.last_at + REPORTED_FOR);
         recent
-            .map(|(reason, &(at, items))| DropReport {
-                ago_s: now.since(at).as_secs_f64(),
+            .map(|(reason, &DropTotal { last_at, items, is_estimate })| DropReport {
+                ago_s: now.since(last_at).as_secs_f64(),
                 items,
+                is_estimate,
                 reason: reason.clone(),
             })
             .collect()
@@ -53,8 +67,8 @@ mod tests {
         drops.add(90, "a", at(0));
         drops.add(5, "b", at(0));
         drops.add(1, "a", at(10));
-        drops.add(0, "c", at(10));
-        assert_eq!(items(10), [91, 5]);
+        drops.add_estimate(0, "c", at(0));
+        assert_eq!(items(10), [91, 5, 0]);
         assert_eq!(items(605), [91]);
         drops.add(2, "a", at(700));
         assert_eq!(items(700), [2]);

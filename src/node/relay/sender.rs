@@ -185,7 +185,7 @@ impl<'a> RemoteConnection<'a> {
         if batch.iter().any(|entry| entry.key.is_none()) {
             let keys = self.target.prefixes();
             let items = self.flush(keys).await?;
-            if items > 0 {
+            if items != Some(0) {
                 self.report_drop(items);
             }
             return Ok(());
@@ -207,10 +207,14 @@ impl<'a> RemoteConnection<'a> {
         Ok(())
     }
 
-    fn report_drop(&self, items: u64) {
+    fn report_drop(&self, items: Option<u64>) {
         let name = &self.target.remote().name;
         let reason =
             format!("their copies in {name} were outdated by a flush or by lost invalidations");
+        let Some(items) = items else {
+            warn!("dropped all items at {}, because {reason}", self.address);
+            return self.shared.drops.add_estimate(0, &reason, self.shared.now());
+        };
         warn!("dropped {items} items at {}, because {reason}", self.address);
         self.shared.cluster.purges.count_for_remote(items);
         self.shared.drops.add(items, &reason, self.shared.now());
@@ -223,26 +227,24 @@ impl<'a> RemoteConnection<'a> {
         self.server.delete(&keys, self.software).await
     }
 
-    /// Returns how many items a memcached has lost by it. A cluster counts its own.
-    async fn flush(&self, keys: &KeyPrefixes) -> Result<u64, ClientError> {
+    /// Returns how many items a memcached has lost by it, if it tells. A cluster counts its own.
+    async fn flush(&self, keys: &KeyPrefixes) -> Result<Option<u64>, ClientError> {
         if self.software == ServerSoftware::Ringcached {
             for prefix in keys.iter() {
                 let command = format!("remote flush {}", UriEncoded(prefix));
                 self.server.command(command.trim_end()).await?;
             }
-            return Ok(0);
+            return Ok(Some(0));
         }
         if !keys.are_all()
             && let Some(deleted) = self.delete_listed(keys).await?
         {
-            return Ok(deleted);
+            return Ok(Some(deleted));
         }
         // Some proxies have no statistics, which must not hold up the flush.
         let stats = self.server.command("stats").await.unwrap_or_default();
         self.server.command("flush_all").await?;
-        let items =
-            stats.lines().find_map(|line| line.strip_prefix("STAT curr_items ")?.parse().ok());
-        Ok(items.unwrap_or(0))
+        Ok(stats.lines().find_map(|line| line.strip_prefix("STAT curr_items ")?.parse().ok()))
     }
 
     /// Deletes keys one by one, because a memcached cannot flush a prefix. Returns their number, unless it

@@ -233,9 +233,14 @@ impl ClusterReport {
             let names: Vec<&str> = drops.iter().map(|&(name, _)| name).collect();
             let items = drops.iter().map(|(_, drop)| drop.items).fold(0, u64::saturating_add);
             let ago = span(drops.iter().map(|(_, drop)| drop.ago_s).fold(f64::MAX, f64::min));
-            let noun = if items == 1 { "item" } else { "items" };
+            let items = match (items, drops.iter().any(|(_, drop)| drop.is_estimate)) {
+                (0, _) => "an unknown number of items".to_owned(),
+                (1, _) => "1 item".to_owned(),
+                (_, true) => format!("about {items} items"),
+                (_, false) => format!("{items} items"),
+            };
             let message =
-                format!("{ago} ago, {} dropped {items} {noun}, because {reason}", listed(&names));
+                format!("{ago} ago, {} dropped {items}, because {reason}", listed(&names));
             Problem::notice(message).about(&names)
         })
     }

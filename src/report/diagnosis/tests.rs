@@ -306,7 +306,12 @@ fn trouble_with_the_traffic_leaves_the_cluster_healthy() {
 
 #[test]
 fn dropped_and_hidden_items_are_named() {
-    let drop = |ago_s, items| crate::DropReport { ago_s, items, reason: "of x".to_owned() };
+    let drop = |ago_s, items| crate::DropReport {
+        ago_s,
+        items,
+        is_estimate: items == 0,
+        reason: "of x".to_owned(),
+    };
     expect(Healthy, &["2 s ago, a and b dropped 7 items, because of x"], |cluster| {
         report(cluster, 0).drops = vec![drop(9.0, 3)];
         report(cluster, 1).drops = vec![drop(2.0, 4)];
