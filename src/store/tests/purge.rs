@@ -361,6 +361,17 @@ fn retired_keys_lose_only_their_present_items() {
 }
 
 #[test]
+fn each_journal_retires_keys_only_in_its_own_slots() {
+    let cache = TestCache::new(16 << 20);
+    (0..3).for_each(|number| _ = cache.set(&key(number), b"old"));
+    let hashes = [0, 1, 2].map(|number| KeyHash::new(SEED, &key(number)));
+    let fingerprints = hashes.map(KeyHash::fingerprint);
+    cache.store.retire_keys_in(vec![cache.store.slot(hashes[0])], &fingerprints[..2]);
+    cache.store.retire_keys_in(vec![cache.store.slot(hashes[1])], &fingerprints[2..]);
+    assert_eq!([0, 1, 2].map(|number| cache.get(&key(number)).is_some()), [false, true, true]);
+}
+
+#[test]
 fn dropped_items_are_counted_even_if_a_sync_finds_them_before_the_purge() {
     let cache = TestCache::new(16 << 20);
     (0..3).for_each(|number| _ = cache.set(&key(number), b"old"));

@@ -89,5 +89,5 @@ fn status_says_how_many_items_were_dropped_for_a_remote() {
     let node = Node::builder().start();
     let writes = "ms a:1 0 q\r\n\r\nms a:2 0 q\r\n\r\nms b:1 0 q\r\n\r\n";
     node.connect().ask(&format!("{writes}remote flush a:\r\n"), "OK\r\n");
-    assert_prints(&format!("status --server {}", node.address()), 0, "dropped 2 items");
+    assert_prints(&format!("status --server {}", node.address()), 0, "dropped about 2 items");
 }
