@@ -9,9 +9,9 @@ use std::collections::BTreeMap;
 pub struct Origins(BTreeMap<(u32, NodeId), Timestamp>);
 
 impl Origins {
-    /// Call it before the values are stored.
-    pub fn add(&mut self, sender: NodeId, slots: impl IntoIterator<Item = u32>, now: Timestamp) {
-        self.0.extend(slots.into_iter().map(|slot| ((slot, sender), now)));
+    /// Call it before the value is stored.
+    pub fn add(&mut self, sender: NodeId, slot: u32, now: Timestamp) {
+        self.0.insert((slot, sender), now);
     }
 
     /// The slots with values that any node but this writer has sent since some time, in order.

@@ -431,12 +431,10 @@ impl PeerExecutor {
             hashes.clear();
             hashes.extend(items.iter().map(|item| KeyHash::new(seed, item.key)));
             self.router.shared().store.prefetch(&hashes);
-            if is_trusted {
-                let slots = hashes.iter().map(|&hash| self.router.shared().store.slot(hash));
-                self.router.cluster().trust.add_origins(link.node(), slots, now);
-            }
             for (item, &hash) in items.iter().zip(&hashes) {
-                let item = if is_trusted { item } else { &without_value(item) };
+                let takes_value =
+                    is_trusted && self.admits_value(link.node(), message.sequence, hash, item, now);
+                let item = if takes_value { item } else { &without_value(item) };
                 let outcome = self.store_copy(link.node(), hash, source, item, now);
                 if outcome == CopyOutcome::Late {
                     late.extend(hash.0.to_le_bytes());
@@ -523,6 +521,25 @@ impl PeerExecutor {
         };
         respond(link, &Message::SyncAnswer(SyncAnswer { call, bytes: &bytes }));
         Ok(())
+    }
+
+    /// A trusted node's value needs a closer look if two nodes may be writing its key apart.
+    fn admits_value(
+        &self,
+        from: NodeId,
+        sequence: u64,
+        hash: KeyHash,
+        item: &ringcached_wire::ReplicaItem<'_>,
+        now: Timestamp,
+    ) -> bool {
+        let trust = &self.router.cluster().trust;
+        let store = &self.router.shared().store;
+        let is_unexpected_write = || {
+            self.router.view(|view| view.primary(hash)) != Some(from)
+                && Version(item.version) > store.delivered_until(now)
+        };
+        let may_be_rival = item.body.is_some() && (trust.is_bridge() || is_unexpected_write());
+        !may_be_rival || trust.admits_rival(from, sequence, store.slot(hash), now)
     }
 
     fn store_copy(

@@ -19,7 +19,7 @@ pub(crate) struct Trust {
     /// Whether any live node lacks some epochs. Most checks end here.
     has_laggard: AtomicBool,
     turned_away: Mutex<BTreeSet<NodeId>>,
-    /// Whether this node hears two others that have lost each other. Only then are origins added.
+    /// Whether this node hears two others that have lost each other.
     is_bridge: AtomicBool,
     origins: Mutex<Origins>,
 }
@@ -48,17 +48,23 @@ impl Trust {
         admits
     }
 
-    /// Call it before the values of a node are stored in these slots.
     #[inline]
-    pub(crate) fn add_origins(
+    pub(crate) fn is_bridge(&self) -> bool {
+        self.is_bridge.load(Ordering::Acquire)
+    }
+
+    /// Like [`Trust::admits`], but first records the origin of the value. If an epoch closes meanwhile,
+    /// either its doubt covers the slot, or the value is turned away.
+    #[cold]
+    pub(crate) fn admits_rival(
         &self,
-        sender: NodeId,
-        slots: impl Iterator<Item = u32>,
+        node: NodeId,
+        sequence: u64,
+        slot: u32,
         now: Timestamp,
-    ) {
-        if self.is_bridge.load(Ordering::Acquire) {
-            self.origins.locked().add(sender, slots, now);
-        }
+    ) -> bool {
+        self.origins.locked().add(node, slot, now);
+        self.admits(node, sequence)
     }
 
     /// See [`Origins::contested_slots`].

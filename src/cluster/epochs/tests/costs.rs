@@ -58,9 +58,20 @@ fn trimmed_records_cost_nothing_while_another_node_has_them() {
 
 #[test]
 fn a_bridge_drops_the_keys_of_a_dead_writer_only_where_others_have_sent_values() {
-    let cut = [(1, Step::CutOneWay(2)), (2, Step::CutOneWay(1))];
-    let writes = [(1, Write(0)), (1, Write(1))];
-    let old_value = [(0, Step::Evict(1)), (2, Step::Fill), (0, Step::ReceiveItems)];
-    assert_eq!(hits_after(&[&cut, &writes, &old_value]), [0, 1, 2, 3]);
-    assert_eq!(hits_after(&[&cut, &writes, &old_value, &[(1, Crash)]]), [0, 2, 3]);
+    let mut model = Model::new(3, Flaw::None);
+    let mut hits_after = |steps: &[(usize, Step)]| {
+        steps.iter().for_each(|&(node, step)| model.step(node, step));
+        model.hits(0)
+    };
+    hits_after(&[
+        (1, Step::CutOneWay(2)),
+        (2, Step::CutOneWay(1)),
+        (1, Step::Notice),
+        (1, Step::Open(ALL)),
+    ]);
+    let news = [(0, Step::Wait(PATIENCE / 6)), (0, Step::Exchange(100))];
+    hits_after(&news.repeat(3));
+    assert_eq!(hits_after(&[(1, Write(0)), (1, Write(1)), (0, Step::Evict(1))]), [0, 2, 3]);
+    assert_eq!(hits_after(&[(2, Step::Fill), (0, Step::ReceiveItems)]), [0, 1, 2, 3]);
+    assert_eq!(hits_after(&[(1, Crash), SETTLE]), [0, 2, 3]);
 }

@@ -154,7 +154,7 @@ impl Node {
     fn take(&mut self, from: usize, key: usize, version: u64, now: Timestamp) {
         if version > self.items[key] {
             if self.epochs.is_bridge() {
-                self.origins.add(id(from), [key as u32 % 2], now);
+                self.origins.add(id(from), key as u32 % 2, now);
             }
             self.items[key] = version;
         }

@@ -532,8 +532,7 @@ impl Reconciler {
     }
 
     pub(super) fn advance_failover(&mut self) {
-        // A node that still hears the former primary has to know that before it gets a write from here.
-        if !self.recorder.is_opening() && self.takeover.advance(self.known.rings()) {
+        if self.takeover.advance(self.known.rings()) {
             self.syncs.check_soon();
         }
     }

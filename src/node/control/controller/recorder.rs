@@ -110,11 +110,6 @@ impl EpochRecorder {
             && !self.shared.cluster.trust.has_turned_away(|node| self.attendance.is_present(node))
     }
 
-    /// Whether some live node has yet to hear of this node's epoch.
-    pub(super) fn is_opening(&self) -> bool {
-        self.epochs.own_epoch().is_some() && !self.epochs.is_active()
-    }
-
     /// How many nodes have to serve for this one to take writes, as of the last advance.
     pub(super) fn write_quorum(&self) -> usize {
         let for_journals = self.minority.write_quorum(
