@@ -129,9 +129,7 @@ impl FlushOrder {
 pub(crate) fn report_remote_drop(shared: &Shared, keys: &KeyPrefixes, reason: &str) -> String {
     let items = estimate_items(shared, keys, shared.now());
     shared.cluster.purges.count_for_remote(items);
-    if shared.store.stats().items > 0 {
-        shared.drops.add_estimate(items, reason, shared.now());
-    }
+    shared.drops.add_estimate(items, reason, shared.now());
     format!("dropping {keys}, about {items} items, because {reason}")
 }
 
