@@ -60,7 +60,9 @@ fn trimmed_records_cost_nothing_while_another_node_has_them() {
 fn a_bridge_drops_the_keys_of_a_dead_writer_only_where_others_have_sent_values() {
     let mut model = Model::new(3, Flaw::None);
     let mut hits_after = |steps: &[(usize, Step)]| {
-        steps.iter().for_each(|&(node, step)| model.step(node, step));
+        for &(node, step) in steps {
+            model.step(node, step);
+        }
         model.hits(0)
     };
     hits_after(&[
