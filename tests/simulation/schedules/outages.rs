@@ -62,3 +62,9 @@ fn a_blip_after_a_death_loses_nothing() {
 fn a_death_while_some_links_are_cut_loses_nothing() {
     assert_eq!(play(&Schedule::random(907)), [].into());
 }
+
+#[test]
+#[ignore = "full suite"]
+fn a_node_that_catches_up_during_a_hand_over_serves_soon() {
+    assert_eq!(play(&Schedule::random(1500)), [].into());
+}

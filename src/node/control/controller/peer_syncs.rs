@@ -80,7 +80,11 @@ impl PeerSyncs {
         let membership = known.membership();
         if membership.is_joining(node)
             && !membership.has_shut_down(node)
-            && !self.sync.update_repeated_join(node, membership.info_version(node))
+            && !self.sync.update_repeated_join(
+                node,
+                membership.info_version(node),
+                known.ring_fingerprint(),
+            )
         {
             self.sync_peer(node, known);
         }

@@ -101,13 +101,21 @@ impl SlotSync {
         self.is_check_wanted = true;
     }
 
-    /// Handles a repeated join of a node. If a sync for this generation is already in progress,
+    /// Handles a repeated join of a node. If a sync for this generation and ring is already in progress,
     /// only the announced node info is updated, because the node has lost nothing since. Returns
     /// whether that is the case.
-    pub(super) fn update_repeated_join(&mut self, node: NodeId, announced: InfoVersion) -> bool {
-        let known = self.to_notify.get_mut(&node).map(|(known, _)| known);
-        let known = known.filter(|known| known.generation == announced.generation);
-        known.map(|known| *known = announced.max(*known)).is_some()
+    pub(super) fn update_repeated_join(
+        &mut self,
+        node: NodeId,
+        announced: InfoVersion,
+        ring: u64,
+    ) -> bool {
+        let Some((known, begun_by)) = self.to_notify.get_mut(&node) else { return false };
+        let is_same = known.generation == announced.generation && *begun_by == ring;
+        if is_same {
+            *known = announced.max(*known);
+        }
+        is_same
     }
 
     /// Forgets a node that is no longer a member.
