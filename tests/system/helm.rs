@@ -3,7 +3,6 @@
 use crate::support::folder::Folder;
 use crate::support::program::program;
 use crate::tools::{ROOT, output, require};
-use serde_json::json;
 use std::fs;
 use std::path::Path;
 use std::process::Command;
@@ -139,49 +138,6 @@ fn an_application_gets_a_port_of_the_service() {
     for expected in arguments.into_iter().chain(ports) {
         assert!(made.lines().any(|line| line.trim() == expected), "{expected}: {made}");
     }
-}
-
-#[test]
-fn the_autoscaler_follows_the_forecast() {
-    require("helm");
-    require("promtool");
-    let folder = Folder::new();
-    let values = "existingSecret=shared,autoscaling.enabled=true";
-    let made =
-        output("helm", &["template", "cache", "bin/deploy/helm", "-n", "shop", "--set", values]);
-    let objects = YamlLoader::load_from_str(&made).unwrap();
-    let scaler = objects.iter().find(|it| it["kind"].as_str() == Some("ScaledObject")).unwrap();
-    let query = scaler["spec"]["triggers"][0]["metadata"]["query"].as_str().unwrap();
-    let series = [
-        r#"namespace_requests_total{result="hit","#,
-        r#"forecast_misses_total{scenario="one_fewer_node","#,
-        r#"forecast_misses_total{scenario="current","#,
-        r#"forecast_misses_total{scenario="one_more_node","#,
-        "forecast_unknown_hits_total{",
-    ];
-    let tests = [
-        ("a pod would gain", "cache-0", [10_000, 1200, 1000, 890, 0], 2.0),
-        ("the size is right", "cache-0", [10_000, 1030, 1000, 910, 0], 1.0),
-        ("a pod is spare", "cache-0", [10_000, 1020, 1000, 990, 0], 0.5),
-        ("the simulation warms up", "cache-0", [10_000, 1000, 1000, 1000, 500], 1.0),
-        ("there are few reads", "cache-0", [900, 120, 100, 50, 0], 1.0),
-        ("only another release reports", "cache-b-0", [10_000, 1200, 1000, 890, 0], 1.0),
-    ];
-    let tests = tests.map(|(name, pod, rates, expected)| {
-        let input = series.iter().zip(rates).map(|(series, per_s)| {
-            let series = format!(r#"ringcached_{series}namespace="shop",pod="{pod}"}}"#);
-            json!({ "series": series, "values": format!("0+{}x20", 60 * per_s) })
-        });
-        let samples = json!([{ "labels": "{}", "value": expected }]);
-        json!({
-            "name": name,
-            "interval": "1m",
-            "input_series": input.collect::<Vec<_>>(),
-            "promql_expr_test": [{ "expr": query, "eval_time": "20m", "exp_samples": samples }],
-        })
-    });
-    let file = folder.write("autoscaling-test.json", json!({ "tests": tests }).to_string());
-    output("promtool", &["test", "rules", file.to_str().unwrap()]);
 }
 
 #[test]

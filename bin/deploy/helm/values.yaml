@@ -36,18 +36,6 @@ serviceMonitor:
   enabled: false
   labels: {}
 
-# Adds and removes pods by what that would do to the hit ratio, with `replicas` as the minimum. It needs KEDA, and a
-# Prometheus that scrapes the pods. See docs/sizing.md.
-autoscaling:
-  enabled: false
-  prometheus: http://prometheus-operated.monitoring:9090
-  maxReplicas: 10
-  # A pod is added if it would gain more than this many percentage points, and removed if that would cost fewer.
-  addAbovePoints: 1
-  removeBelowPoints: 0.25
-  # With less traffic the forecast is too noisy, so nothing changes.
-  minReadsPerSecond: 1000
-
 # Extra fields for the spec of the client Service, such as `type: LoadBalancer`. Clients stay in their own zone;
 # `trafficDistribution: null` spreads them over all zones.
 service:

@@ -5,12 +5,7 @@ metadata:
   labels:
     {{- include "labels" . | nindent 4 }}
 spec:
-  {{- $replicas := .Values.replicas }}
-  {{- if .Values.autoscaling.enabled }}
-  {{- /* Keeps the autoscaler's choice. Without the field, turning it on would shrink the cluster to one pod. */}}
-  {{- $replicas = lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name | dig "spec" "replicas" $replicas }}
-  {{- end }}
-  replicas: {{ $replicas }}
+  replicas: {{ .Values.replicas }}
   serviceName: {{ .Release.Name }}-peers
   # All pods start at once. Updates still replace them one at a time.
   podManagementPolicy: Parallel
