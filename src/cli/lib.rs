@@ -9,7 +9,6 @@ mod getopt;
 mod hash_password;
 mod help;
 mod host_names;
-mod moved;
 mod operator;
 mod options;
 mod reach;
@@ -58,7 +57,6 @@ enum CliCommand {
     Advise(operator::ReportArgs),
     /// Remove a node for good: it hands its keys to the others and stops. To restart a node, send
     /// it SIGTERM instead
-    #[command(alias = "decommission")]
     Drain(operator::DrainArgs),
     /// Stop listing a dead node that will not return
     Dismiss(operator::DismissArgs),
@@ -102,9 +100,6 @@ enum CliCommand {
     Lead(operator::LockArgs),
     #[command(hide = true)]
     RunLocked(operator::RunLockedArgs),
-    /// See `ringcached-bench load`
-    #[command(hide = true)]
-    Bench(moved::MovedArgs),
     /// Make a secret for a new cluster, or replace that of a running one
     #[command(subcommand)]
     Secret(secret::SecretCommand),
@@ -172,7 +167,6 @@ impl CliCommand {
     fn run(&self) -> Result<Exit, CliError> {
         match self {
             Self::Ring(args) => ring::run(args),
-            Self::Bench(_) => Err(moved::to_bench_program("load")),
             Self::Config(command) => config::run(command),
             Self::Namespace(command) => operator::namespace(command),
             Self::Demo(args) => demo::run(args),

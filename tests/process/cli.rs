@@ -172,24 +172,6 @@ mod program {
     }
 
     #[test]
-    fn benchmark_subcommands_name_the_other_program() {
-        let moved = [
-            ("bench", "load"),
-            ("bench --help", "load"),
-            ("bench --server 127.0.0.1:1 -o json", "load"),
-            ("ring bench --nodes 3 -o wide", "ring"),
-            ("ring -o json scale", "scale"),
-        ];
-        for (line, now) in moved {
-            let error_message = run(line).error_message(2);
-            assert!(
-                error_message.contains(&format!("run `ringcached-bench {now}`")),
-                "{line}: {error_message}"
-            );
-        }
-    }
-
-    #[test]
     #[ignore = "full suite"]
     fn an_invalid_admin_address_exits_with_2() {
         for wrong in [

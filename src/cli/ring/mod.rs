@@ -12,7 +12,6 @@ mod show;
 
 pub(crate) use cluster_file::node_id;
 
-use crate::moved::{MovedArgs, to_bench_program};
 use clap::{Args, Subcommand};
 use ringcached_terminal::output::Format;
 use ringcached_terminal::{CliError, Exit};
@@ -44,12 +43,6 @@ enum RingCommand {
     Plan(plan::PlanArgs),
     /// Print the owners of every slot
     Export(export::ExportArgs),
-    /// See `ringcached-bench ring`
-    #[command(hide = true)]
-    Bench(MovedArgs),
-    /// See `ringcached-bench scale`
-    #[command(hide = true)]
-    Scale(MovedArgs),
 }
 
 pub(crate) fn run(args: &RingArgs) -> Result<Exit, CliError> {
@@ -59,7 +52,5 @@ pub(crate) fn run(args: &RingArgs) -> Result<Exit, CliError> {
         RingCommand::Owner(args) => owner::run(args, output),
         RingCommand::Plan(args) => plan::run(args, output),
         RingCommand::Export(args) => export::run(args, output),
-        RingCommand::Bench(_) => Err(to_bench_program("ring")),
-        RingCommand::Scale(_) => Err(to_bench_program("scale")),
     }
 }
