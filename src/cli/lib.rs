@@ -47,8 +47,6 @@ enum CliCommand {
     /// Show the health of a cluster and its nodes
     #[command(after_help = operator::STATUS_EXIT_CODES)]
     Status(operator::ReportArgs),
-    /// List the nodes; unlike `status`, exit with 0 even if some are down
-    Members(operator::ReportArgs),
     /// Exit with 0 if a node is ready for clients; meant for health checks
     Ready(operator::AdminArgs),
     /// Watch the load and the health of a cluster
@@ -171,7 +169,6 @@ impl CliCommand {
             Self::Namespace(command) => operator::namespace(command),
             Self::Demo(args) => demo::run(args),
             Self::Status(args) => operator::status(args),
-            Self::Members(args) => operator::members(args),
             Self::Ready(args) => operator::ready(args),
             Self::Top(args) => top::run(args),
             Self::Drain(args) => operator::drain(args),

@@ -151,7 +151,7 @@ impl ReadmeCommand {
             ["cargo", "run", "--release", "--", "demo", ref rest @ ..] => {
                 Ok(Self::Demo(owned(["demo"].iter().chain(rest))))
             }
-            ["cargo", "run", "--release", "--", asks @ ("status" | "members"), ref rest @ ..] => {
+            ["cargo", "run", "--release", "--", asks @ "status", ref rest @ ..] => {
                 Ok(Self::Status(owned([asks].iter().chain(rest))))
             }
             ["cargo", "run", "--release", "--", "rebalance", ref rest @ ..] => {

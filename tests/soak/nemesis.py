@@ -1,6 +1,5 @@
 """Injects the soak's faults. The name is Jepsen's."""
 
-import json
 import random
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -232,7 +231,7 @@ class Nemesis:
 
     def _rotation_steps(self, node):
         """The steps at which this node sees the live ones."""
-        members = json.loads(self._command(node, "members -o json"))["members"]
+        members = self._cluster.status(node, SETTLE_TIMEOUT_S)["members"]
         return {
             (member["rotation"] or {}).get("step")
             for member in members

@@ -41,7 +41,7 @@ pub(super) use rebalance::{RebalanceArgs, rebalance};
 pub(super) use reload::{ReloadArgs, reload};
 pub(super) use settings::{SetSettingArgs, cluster_settings, set_setting};
 pub(super) use stats::{StatsArgs, stats};
-pub(super) use status::{STATUS_EXIT_CODES, members, status};
+pub(super) use status::{STATUS_EXIT_CODES, status};
 pub(super) use token::{TokenArgs, admin_token};
 pub(super) use watch::{WatchArgs, watch};
 

@@ -1,4 +1,4 @@
-//! `status` and `members`: the health of a cluster and its nodes.
+//! `status`: the health of a cluster and its nodes.
 
 use super::{Operator, ReportArgs, tables};
 use axum::http::Method;
@@ -15,7 +15,7 @@ arguments, 3 cannot connect, 4 timed out.";
 
 /// Shows the health, the problems and the members of a cluster. The exit code tells the health.
 pub(crate) fn status(args: &ReportArgs) -> Result<Exit, CliError> {
-    let report = show(args, write_status)?;
+    let report = show(args)?;
     Ok(match report.health {
         Health::Healthy => Exit::Ok,
         Health::Rebalancing => Exit::Rebalancing,
@@ -24,23 +24,14 @@ pub(crate) fn status(args: &ReportArgs) -> Result<Exit, CliError> {
     })
 }
 
-/// Lists the members of a cluster.
-pub(crate) fn members(args: &ReportArgs) -> Result<Exit, CliError> {
-    show(args, |out, report, format| tables::members(report).write_aligned(out, format))?;
-    Ok(Exit::Ok)
-}
-
-fn show(
-    args: &ReportArgs,
-    write: impl FnOnce(&mut dyn Write, &ClusterReport, Format) -> io::Result<()>,
-) -> Result<ClusterReport, CliError> {
+fn show(args: &ReportArgs) -> Result<ClusterReport, CliError> {
     let operator = Operator::new(&args.admin)?;
     let json = operator.request(&Method::GET, "/v1/cluster")?;
     let report: ClusterReport = operator.parse(&json)?;
     output::print(|out| match args.output {
         Format::Json => out.write_all(&json),
         Format::Csv => tables::members(&report).write_csv(out),
-        format => write(out, &report, format),
+        format => write_status(out, &report, format),
     })?;
     Ok(report)
 }

@@ -1,4 +1,4 @@
-//! Operator commands such as `status` and `members`, run against real nodes.
+//! Operator commands such as `status` and `rebalance`, run against real nodes.
 
 use crate::support::cluster::{Cluster, listed, wait_until_all_serve};
 use crate::support::node::Node;
@@ -27,17 +27,18 @@ fn is_healthy(node: &Node) -> bool {
 
 #[test]
 #[ignore = "full suite"]
-fn members_lists_the_details_of_every_node() {
+fn status_lists_the_details_of_every_node() {
     let cluster =
         Cluster::builder().nodes(3).copies(2).flags("--zone east --write-ack all").start();
     for node in &cluster {
         // The last node to join is linked a moment after it is listed.
         wait_until("the cluster is healthy", || is_healthy(node));
-        let (code, text) = ask("members", node);
-        assert_eq!((code, text.lines().count()), (0, 4), "{text}");
-        assert!(text.starts_with("NODE  ") && text.contains("node-1"), "{text}");
-        assert_eq!(text.matches("* ").count(), 1, "{text}");
-        let report = json("members", node);
+        let (code, text) = ask("status", node);
+        let table = &text[text.find("NODE  ").unwrap()..];
+        assert_eq!((code, table.lines().count()), (0, 4), "{text}");
+        assert!(table.contains("node-1"), "{text}");
+        assert_eq!(table.matches("* ").count(), 1, "{text}");
+        let report = json("status", node);
         assert_eq!((&report["schema_version"], &report["copies"]), (&2.into(), &2.into()));
         assert_eq!((&report["health"], &report["write_ack"]), (&"healthy".into(), &"all".into()));
         assert_eq!(report["ring"]["slots_with_too_few_copies"], 0);
@@ -77,7 +78,7 @@ fn status_hints_at_too_few_nodes_for_all_copies() {
     assert!(!ask("status", &cluster[0]).1.contains("copies: start another node"));
     cluster.remove(2).stop();
     wait_until("it has left", || has_hint(&cluster[0], 2));
-    let (_, text) = ask("members", &cluster[0]);
+    let (_, text) = ask("status", &cluster[0]);
     assert!(text.lines().any(|line| line.starts_with("node-2   left")), "{text}");
 }
 
@@ -94,7 +95,6 @@ fn a_dead_node_degrades_the_cluster() {
     let ring = &json("status", &cluster[0])["ring"];
     assert!(ring["slots_with_too_few_copies"].as_u64().unwrap() > 0, "{ring}");
     assert_eq!(ring["slots_without_copy"], 0, "{ring}");
-    assert_eq!(ask("members", &cluster[0]).0, 0);
 }
 
 #[test]
@@ -123,7 +123,7 @@ fn a_pause_is_shown_until_it_ends() {
 fn nodes_without_a_cluster_are_asked_at_their_admin_port() {
     let alone = Node::builder().standalone().flags("--admin-listen 127.0.0.1:0").start();
     let admin = alone.ready()["admin"].as_str().unwrap().to_owned();
-    for command in ["status", "members", "top"] {
+    for command in ["status", "top"] {
         let output = program(&format!("{command} --admin {admin}")).output().unwrap();
         let text = String::from_utf8(output.stdout).unwrap();
         assert!(output.status.success() && text.contains("serving"), "{text}");
@@ -133,7 +133,7 @@ fn nodes_without_a_cluster_are_asked_at_their_admin_port() {
     let stderr = String::from_utf8(output.stderr).unwrap();
     assert!(output.status.code() == Some(1) && stderr.contains("port 12211"), "{stderr}");
     alone.stop();
-    let output = program(&format!("members --admin {admin}")).output().unwrap();
+    let output = program(&format!("status --admin {admin}")).output().unwrap();
     assert_eq!(output.status.code(), Some(3));
 }
 
@@ -213,7 +213,7 @@ fn ring_commands_describe_and_predict_the_running_cluster() {
     wait_until_all_serve(&cluster);
     let wait_for_shares = |predicted: &Value, column: &str, node: &Node| {
         wait_until("the nodes have the predicted shares", || {
-            let members = json("members", node)["members"].as_array().unwrap().clone();
+            let members = json("status", node)["members"].as_array().unwrap().clone();
             members.iter().all(|member| {
                 let mut rows = predicted["nodes"].as_array().unwrap().iter();
                 let row = rows.find(|row| row["node"] == member["name"]).unwrap();

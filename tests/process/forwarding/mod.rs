@@ -23,7 +23,7 @@ fn the_forwarding_node_owns_almost_nothing() {
     for number in 0..400 {
         client.ask(&format!("set key-{number} 0 0 1\r\nx\r\n"), "STORED\r\n");
     }
-    let line = format!("members --server {} -o json", thin.address());
+    let line = format!("status --server {} -o json", thin.address());
     let members: Value = serde_json::from_slice(&program(&line).output().unwrap().stdout).unwrap();
     let me = |member: &&Value| member["node_id"] == members["node_id"];
     let me = members["members"].as_array().unwrap().iter().find(me).unwrap();

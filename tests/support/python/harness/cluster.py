@@ -1,6 +1,7 @@
 """Nodes that join each other."""
 
 import itertools
+import json
 import secrets
 import tempfile
 from contextlib import ExitStack
@@ -13,6 +14,7 @@ from .script import TIMEOUT_S, Failed, wait_until
 
 # `stats cluster` costs a node about as much as a thousand requests.
 STATS_INTERVAL_S = 0.2
+VERDICT_EXIT_CODES = (0, 5, 6, 7)
 SETTLED_STATS = {
     "phase": "serving",
     "ring_phase": "settled",
@@ -88,6 +90,11 @@ class Cluster:
     def command(self, *words, at=None, timeout_s=TIMEOUT_S):
         """Runs a command such as `drain` against a node, by default the first. Returns its stdout."""
         return output([self.program, *words, *self.admin_flags(at or self.nodes[0])], timeout_s)
+
+    def status(self, at, timeout_s=TIMEOUT_S):
+        """The report of `status`, whatever its verdict is."""
+        command = [self.program, "status", "-o", "json", *self.admin_flags(at)]
+        return json.loads(output(command, timeout_s, exit_codes=VERDICT_EXIT_CODES))
 
     def unsettled_reason(self):
         """Why some keys may still lack copies, or None if the cluster has settled."""

@@ -134,8 +134,8 @@ class Process:
         return Failed(f"{self.name} exited with code {self.exit_code}\n{tail(self.log_file)}")
 
 
-def output(command, timeout_s=TIMEOUT_S, **options):
-    """Runs a program to its end, and returns its stdout. Fails unless it exits with 0."""
+def output(command, timeout_s=TIMEOUT_S, exit_codes=(0,), **options):
+    """Runs a program to its end, and returns its stdout. Fails if it exits with another code."""
     words = [str(word) for word in command]
     try:
         result = subprocess.run(
@@ -143,7 +143,7 @@ def output(command, timeout_s=TIMEOUT_S, **options):
         )
     except subprocess.TimeoutExpired:
         raise Failed(f"`{shlex.join(words)}` did not finish within {timeout_s} s") from None
-    if result.returncode:
+    if result.returncode not in exit_codes:
         raise Failed(f"`{shlex.join(words)}` failed:\n{result.stdout}{result.stderr}".strip())
     return result.stdout
 
