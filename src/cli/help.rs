@@ -45,8 +45,7 @@ Examples:
 
 /// What `-h` prints.
 pub(crate) fn summary(command: &Command) -> String {
-    let commands = command.get_subcommands().filter(|command| !command.is_hide_set());
-    let names: Vec<&str> = commands.map(Command::get_name).collect();
+    let names: Vec<&str> = command.get_subcommands().map(Command::get_name).collect();
     let names = wrap(&names.join(", "), COLUMNS - 2).join("\n  ");
     format!("{SUMMARY}\nCommands:\n  {names}\n\n{FURTHER_HELP}")
 }

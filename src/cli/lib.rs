@@ -92,12 +92,6 @@ enum CliCommand {
     /// Give a key prefix its own memory, copies or longest TTL
     #[command(subcommand)]
     Namespace(operator::NamespaceCommand),
-    /// Run a command while holding a lock, so that it runs on one machine at a time
-    Lock(operator::LockArgs),
-    /// Keep a command running on one machine, and fail over to another if that one dies
-    Lead(operator::LockArgs),
-    #[command(hide = true)]
-    RunLocked(operator::RunLockedArgs),
     /// Make a secret for a new cluster, or replace that of a running one
     #[command(subcommand)]
     Secret(secret::SecretCommand),
@@ -186,9 +180,6 @@ impl CliCommand {
             Self::Flush(args) => operator::flush(args),
             Self::Import(args) => operator::import(args),
             Self::Stats(args) => operator::stats(args),
-            Self::Lock(args) => operator::lock(args),
-            Self::Lead(args) => operator::lead(args),
-            Self::RunLocked(args) => operator::run_locked(args),
             Self::Secret(command) => secret::run(command),
             Self::AdminToken(args) => operator::admin_token(args),
             Self::HashPassword => hash_password::run(),

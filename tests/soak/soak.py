@@ -7,7 +7,7 @@
     tests/soak/soak.py --minutes 60 --ample-memory
     tests/soak/soak.py --minutes 60 --hot-keys  # replicas and mirrors answer most reads
     tests/soak/soak.py --minutes 60 --namespaces  # namespaces of every kind, and one changes before each fault
-    tests/soak/soak.py --minutes 60 --locks 4   # also run programs under `ringcached lock`
+    tests/soak/soak.py --minutes 60 --locks 4   # programs also compete for a lock
 
 The nodes run as a real cache does: their memory is full, and many items have short TTLs. A read may miss, but it must
 never return an old value or a wrong count. Items that nobody changes, in a namespace with reserved memory, have to
@@ -60,7 +60,6 @@ from testbed import AMPLE_MEMORY_MIB, Testbed
 FULL_MEMORY_MIB = (8, 10, 12)
 # Faults start after this many requests, so that there are items to lose however slow the machine is.
 WARM_UP_REQUESTS = 1000
-LOCK_JOB = 'echo "$RINGCACHED_LOCK_TOKEN" >> "$0"; sleep 0.0$(($$ % 10))'
 LOCK_RETRY_S = 0.2
 # The figures of `stats` which show that items were evicted, and that others expired.
 FORGETTING_STATS = ("evictions", "expired_unfetched")
@@ -110,6 +109,7 @@ class NodeStats:
 @contextlib.contextmanager
 def lock_holders(options, cluster, history):
     """Keeps running programs under one lock, and records their fencing tokens in the order in which they ran."""
+    program = script.built_program(options.ringcached.with_name("hold-lock"))
     token_file = cluster.folder / "tokens"
     stopping = threading.Event()
 
@@ -117,15 +117,8 @@ def lock_holders(options, cluster, history):
         choices = random.Random(f"{options.seed} {number}")
         failures = Counter()
         while not stopping.is_set():
-            lock = [
-                cluster.program,
-                "lock",
-                "soak",
-                "--ttl=3s",
-                f"--server={choices.choice(cluster.addresses())}",
-            ]
             result = subprocess.run(
-                [*lock, "--", "sh", "-c", LOCK_JOB, token_file],
+                [program, choices.choice(cluster.addresses()), token_file],
                 capture_output=True,
                 text=True,
                 check=False,

@@ -15,9 +15,6 @@ use tokio::runtime::Builder;
 /// Maximum time to wait for the cluster.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// Memory for the state of locks.
-const LOCKS_BYTES: u64 = 1 << 20;
-
 /// The options of commands that use a node's client port.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ClientArgs {
@@ -131,12 +128,6 @@ impl ClientArgs {
         let address = self.address()?;
         let builder = self.access.builder()?.nodes([&address]).timeout(PATIENCE);
         Ok(ClientPort { address, builder })
-    }
-
-    /// Connects a client that nodes tell when a lock is released.
-    pub(super) async fn client_for_locks(&self) -> Result<Client, CliError> {
-        let ClientPort { address, builder } = self.node()?;
-        builder.near_cache(LOCKS_BYTES).connect().await.map_err(|why| explained(&address, why))
     }
 
     /// The client port of the first node that answers.

@@ -2,15 +2,11 @@
 
 use crate::support::client::run;
 use crate::support::cluster::{Cluster, wait_until_all_serve};
-use crate::support::folder::Folder;
 use crate::support::node::Node;
-use crate::support::program::{program, program_path};
 use crate::support::wait::{PATIENCE, wait_until};
 use bytes::Bytes;
 use ringcached_client::{Client, ClientError};
 use std::collections::BTreeMap;
-use std::fs;
-use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -409,66 +405,5 @@ fn values_have_types() {
         assert_eq!(cache.get_or_fetch_json("ada", minute, fetch).await?, ada());
         assert_eq!(cache.get_json("ada").await?, Some(ada()));
         Ok(())
-    });
-}
-
-#[test]
-fn commands_run_while_they_hold_a_lock() {
-    let folder = Folder::new();
-    let cluster = Cluster::builder().nodes(2).profile("local").threads(1).start();
-    let run = |command: &str, arguments: &str, script: &str| {
-        let server = if arguments.contains("--server") {
-            String::new()
-        } else {
-            format!("--server {}", cluster[0].address())
-        };
-        let line = format!("{command} job {server} {arguments} -- sh -c");
-        let output = program(&line).arg(script).output().unwrap();
-        let text = |bytes| String::from_utf8(bytes).unwrap();
-        (output.status.code(), text(output.stdout), text(output.stderr))
-    };
-    let (code, first, _) = run("lock", "", "echo $RINGCACHED_LOCK_TOKEN; exit 7");
-    assert_eq!(code, Some(7));
-    // The command releases its own lock, as somebody else might: `lead` takes it again.
-    let release = format!("delete job --server {}", cluster[1].address());
-    let file = folder.join("has-run");
-    let script = format!(
-        "if [ -e {0} ]; then echo $RINGCACHED_LOCK_TOKEN; else touch {0}; {1} {release}; exec sleep 60; fi",
-        file.display(),
-        program_path().display(),
-    );
-    let (code, second, stderr) = run("lead", "--ttl 2s", &script);
-    assert_eq!(code, Some(0), "{stderr}");
-    assert!(stderr.contains("lost the lock `job`"), "{stderr}");
-    let token = |text: String| text.trim().parse::<u64>().unwrap();
-    assert!(token(second) > token(first));
-    let held = "add job 0 0 1\r\nx\r\n";
-    cluster[1].connect().ask(held, "STORED\r\n");
-    let (code, _, stderr) = run("lock", "--no-wait", "echo never");
-    assert_eq!((code, &*stderr), (Some(1), "error: another program has the lock `job`\n"));
-    let several = format!("--server 127.0.0.1:1,{} --no-wait --holders 2", cluster[0].address());
-    let (_, key, stderr) = run("lock", &several, "echo $RINGCACHED_LOCK_KEY");
-    assert_eq!((&*key, &*stderr), ("job/2\n", ""));
-}
-
-/// Nothing renews the lock then, so another machine may run the command soon.
-#[test]
-fn a_command_ends_with_its_lock() {
-    let folder = Folder::new();
-    let cluster = Cluster::builder().nodes(1).profile("local").threads(1).start();
-    let file = folder.join("pid");
-    let mut lock = program(&format!("lock job --server {} -- sh -c", cluster[0].address()))
-        .arg(format!("sleep 600 & echo $! > {0}.new; mv {0}.new {0}; wait", file.display()))
-        .spawn()
-        .unwrap();
-    wait_until("the command runs", || file.exists());
-    let process = format!("/proc/{}", fs::read_to_string(&file).unwrap().trim());
-    assert!(Path::new(&process).exists());
-    lock.kill().unwrap();
-    lock.wait().unwrap();
-    // Nobody may have waited for the process, which then stays as a zombie.
-    let status = || fs::read_to_string(format!("{process}/status")).unwrap_or_default();
-    wait_until("its processes have ended", || {
-        status().is_empty() || status().contains("State:\tZ")
     });
 }

@@ -1,16 +1,12 @@
-//! The client and `ringcached lock` among slow servers, refused writes and commands that linger.
+//! The client among slow servers and refused writes.
 
 use crate::support::client::run;
 use crate::support::cluster::{Cluster, listed};
-use crate::support::folder::Folder;
 use crate::support::node::Node;
-use crate::support::program::{program, program_path};
-use crate::support::reservation::Ports;
 use crate::support::wait::{PATIENCE, wait_until};
 use ringcached::LocalNode;
 use ringcached_client::{Client, ClientError};
 use std::collections::BTreeSet;
-use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Write};
 use std::net::{TcpListener, TcpStream};
 use std::sync::Barrier;
@@ -338,33 +334,4 @@ fn debug_output_shows_no_secrets() {
     let builders =
         (Client::builder().user("shop", "s3cret"), LocalNode::builder().secret("s3cret"));
     assert!(!format!("{builders:?}").contains("s3cret"));
-}
-
-#[test]
-fn a_lock_outlasts_all_its_processes() {
-    let cluster = Cluster::builder().nodes(1).profile("local").threads(1).start();
-    let job = format!("lock job --server {}", cluster[0].address());
-    // The shell ends at once. One orphan is stopped; the other tries to get the lock for some time.
-    let second = format!("{} {job} --no-wait -- echo twice", program_path().display());
-    let script = format!(
-        "sleep 600 & trap '' TERM; (for try in $(seq 10); do {second}; done; echo over) & exit 7"
-    );
-    let output = program(&format!("{job} -- sh -c")).arg(script).output().unwrap();
-    assert_eq!(String::from_utf8_lossy(&output.stdout), "over\n");
-    assert_eq!(output.status.code(), Some(7));
-}
-
-#[test]
-#[ignore = "full suite"]
-fn lead_waits_for_the_first_node() {
-    let folder = Folder::new();
-    let ports = Ports::reserve();
-    let port = ports.nth(0);
-    let log = folder.join("log");
-    let mut lead = program(&format!("lead job --server 127.0.0.1:{port} -- true"));
-    let mut lead = lead.stderr(File::create(&log).unwrap()).spawn().unwrap();
-    wait_until("it finds no node", || fs::metadata(&log).unwrap().len() > 0);
-    let _node = Node::builder().port(port).standalone().flags("--admin-listen off").start();
-    wait_until("the command has run", || lead.try_wait().unwrap().is_some());
-    assert!(lead.wait().unwrap().success());
 }

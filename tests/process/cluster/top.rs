@@ -115,23 +115,3 @@ fn a_typed_password_is_not_shown() {
     assert!(!terminal.screen().contents().contains("secret"));
     assert_eq!(format!("{:?}", tcgetattr(&terminal.program_end).unwrap()), before);
 }
-
-#[test]
-fn a_command_under_a_lock_may_read_the_terminal() {
-    let cluster = Cluster::builder().nodes(1).profile("local").start();
-    let mut terminal = Terminal::open();
-    let server = cluster[0].address().to_string();
-    let script = "echo name?; read name; echo hello $name";
-    let lock = ["lock", "terminal", "--server", &server, "--", "sh", "-c", script];
-    let mut program = terminal.run(&lock);
-    terminal.expect("name?");
-    terminal.press("Ada\r");
-    terminal.expect("hello Ada");
-    assert!(program.wait().unwrap().success());
-    // Ctrl-C reaches the command, and ends the lock.
-    let mut program = terminal.run(&["lock", "terminal", "--server", &server, "--", "cat"]);
-    terminal.press("echo\r");
-    terminal.expect("echo\necho");
-    terminal.press("\x03");
-    assert_eq!(program.wait().unwrap().code(), Some(130));
-}

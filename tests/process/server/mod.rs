@@ -6,7 +6,6 @@ mod connections;
 mod deploy;
 mod descriptors;
 mod flags;
-mod lock;
 mod log;
 mod memory;
 mod notify;
