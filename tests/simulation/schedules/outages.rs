@@ -68,3 +68,9 @@ fn a_death_while_some_links_are_cut_loses_nothing() {
 fn a_node_that_catches_up_during_a_hand_over_serves_soon() {
     assert_eq!(play(&Schedule::random(1500)), [].into());
 }
+
+#[test]
+#[ignore = "full suite"]
+fn a_returning_node_passes_its_items_to_an_owner_that_it_meets_late() {
+    assert_eq!(play(&Schedule::random(2921)), [].into());
+}

@@ -36,6 +36,7 @@ use ringcached_ring::{NodeId, RingError};
 use ringcached_sync::Locked;
 use ringcached_wire::NodeGeneration;
 use ringcached_wire::gossip::Identity;
+use std::collections::BTreeSet;
 use std::fmt;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -473,8 +474,14 @@ impl Reconciler {
             transfers.extend(self.router.view(|view| self.fallback.transfers(view, me)));
             if self.router.view(|view| view.is_returning(me)) {
                 // This node is back after it was removed from the ring, and may have the only copies.
-                let others = self.known.membership().live_others().into_iter();
-                let others = others.filter(|&node| self.known.is_on_ring(node));
+                // The coordinator may know of live nodes that this one has yet to hear from.
+                let participants =
+                    self.known.rings().into_iter().flat_map(|rings| &rings.participants);
+                let mut others: BTreeSet<NodeId> =
+                    participants.map(|participant| participant.node).collect();
+                others.extend(self.known.membership().live_others());
+                let others =
+                    others.into_iter().filter(|&node| node != me && self.known.is_on_ring(node));
                 transfers
                     .extend(others.map(|node| (node, self.router.replica().slots_kept_with(node))));
             }
