@@ -316,7 +316,7 @@ fn dropped_and_hidden_items_are_named() {
         report(cluster, 0).drops = vec![drop(9.0, 3)];
         report(cluster, 1).drops = vec![drop(2.0, 4)];
     });
-    expect(Healthy, &["a dropped an unknown number of items"], |cluster| {
+    expect(Healthy, &["9 s ago, a dropped an unknown number of items"], |cluster| {
         report(cluster, 0).drops = vec![drop(9.0, 0)];
     });
     expect(Degraded, &["older items on b miss"], |cluster| report(cluster, 1).hidden_slots = 1);
