@@ -187,7 +187,7 @@ impl LocalNodeBuilder {
             name: self.cluster,
             keyring: keyring.map_err(|_| NodeOptionError::InvalidSecret)?,
             certificates: None,
-            node_name: self.name.unwrap_or_else(|| node.id.to_string()),
+            node_name: self.name.unwrap_or_default(),
             zone: String::new(),
             listen,
             host,

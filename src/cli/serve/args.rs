@@ -7,7 +7,7 @@ use ringcached_node::{
 };
 use ringcached_terminal::units;
 use ringcached_transport::gossip::Seed;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, SocketAddr};
 use std::num::NonZeroU32;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
@@ -171,8 +171,8 @@ pub(crate) struct ServeArgs {
     #[arg(short = 'o', long, value_name = "OPTIONS", value_delimiter = ',')]
     pub(super) extended: Vec<String>,
 
-    /// Unique name for this node, or an ID of 16 hexadecimal digits [default: the --peer-listen
-    /// address, or a random ID]
+    /// Unique name for this node, or an ID of 16 hexadecimal digits [default: the host name and
+    /// the peer port, such as cache-1:7946]
     #[arg(long, value_name = "ID")]
     pub(super) node_id: Option<String>,
 
@@ -217,14 +217,14 @@ pub(crate) struct ServeArgs {
 pub(crate) struct ClusterArgs {
     /// Address that other nodes connect to. The node uses this UDP port, the ones that follow (one
     /// for each thread, plus two, or any free ones if those are taken), and the next TCP port. Port
-    /// 0 picks free ports, and `off` turns clustering off [default: 127.0.0.1:7946 or the next free
-    /// port; with `-p 0`, any free port]
+    /// 0 picks free ports, and `off` turns clustering off [default: 0.0.0.0:7946 if --join names another
+    /// machine; otherwise 127.0.0.1:7946 or the next free port; with `-p 0`, any free port]
     #[arg(long, value_name = "ADDR:PORT", value_parser = listen_or_off)]
     pub(super) peer_listen: Option<ListenOrOff>,
 
     /// IP address to advertise to other nodes, and to clients if the node listens on 0.0.0.0.
     /// Behind NAT, forward the same port numbers [default: the address of --peer-listen, or, if
-    /// that is 0.0.0.0, the address of the default route]
+    /// that is 0.0.0.0, the address from which it reaches --join]
     #[arg(long, value_name = "IP")]
     pub(super) advertise: Option<IpAddr>,
 
@@ -512,39 +512,6 @@ impl ServeArgs {
     pub(super) fn rate_limits(&self) -> RequestsPerS {
         RequestsPerS { client: self.client_rate_limit, node: self.rate_limit }
     }
-
-    /// The IP address at which other nodes reach this one, if it listens for them at `listen`. None
-    /// if it listens on all addresses, and this machine has no route to others.
-    pub(super) fn host(&self, listen: IpAddr) -> Option<IpAddr> {
-        match self.cluster.advertise {
-            None if listen.is_unspecified() => routed_address(listen),
-            advertised => advertised.or(Some(listen)),
-        }
-    }
-
-    /// The name of the node, if it has one that stays the same over a restart: by default the
-    /// address at which other nodes reach it.
-    pub(super) fn node_name(&self) -> Option<String> {
-        let address = match self.cluster.peer_listen {
-            Some(ListenOrOff::At(listen)) if listen.port() != 0 => {
-                self.host(listen.ip()).map(|host| SocketAddr::new(host, listen.port()).to_string())
-            }
-            _ => None,
-        };
-        self.node_id.clone().or(address)
-    }
-}
-
-/// The address from which this machine reaches others, of the same IP version as `like`.
-fn routed_address(like: IpAddr) -> Option<IpAddr> {
-    // Addresses for documentation: no packet is sent to them.
-    let far = match like {
-        IpAddr::V4(_) => SocketAddr::from((Ipv4Addr::new(192, 0, 2, 1), 9)),
-        IpAddr::V6(_) => SocketAddr::from((Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1), 9)),
-    };
-    let socket = UdpSocket::bind((like, 0)).ok()?;
-    socket.connect(far).ok()?;
-    Some(socket.local_addr().ok()?.ip())
 }
 
 #[cfg(test)]

@@ -3,13 +3,13 @@
 use super::args::{CaModeName, ClusterArgs, ListenOrOff, ProfileName, ServeArgs};
 use crate::secret_source::SECRET_VARIABLE;
 use ringcached_node::ClusterConfig;
-use ringcached_ring::{COPIES_MAX, NODES_MAX, Node};
+use ringcached_ring::{COPIES_MAX, NODES_MAX};
 use ringcached_terminal::CliError;
 use ringcached_transport::Keyring;
 use ringcached_transport::gossip::{GossipConfig, Seed};
 use ringcached_transport::peers::{CaMode, PeerCertificates, PeerFiles};
 use ringcached_wire::CLUSTER_NAME_BYTES_MAX;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::sync::Arc;
 
 const NODES_BEYOND: usize = NODES_MAX + 1;
@@ -32,11 +32,7 @@ pub(super) enum PeerPlan {
 
 /// The cluster configuration for the flags. By default the node starts alone, and others may join
 /// it.
-pub(super) fn config(
-    args: &ServeArgs,
-    node: Node,
-    secret: Option<&Keyring>,
-) -> Result<PeerPlan, CliError> {
+pub(super) fn config(args: &ServeArgs, secret: Option<&Keyring>) -> Result<PeerPlan, CliError> {
     let told = &args.cluster;
     if !(1..=COPIES_MAX).contains(&told.copies) {
         return Err(CliError::usage(format!("--copies: must be from 1 to {COPIES_MAX}")));
@@ -60,6 +56,7 @@ pub(super) fn config(
             )));
         }
         (Some(ListenOrOff::At(listen)), _) => Some(listen),
+        (None, _) if secret.is_some() => told.join.iter().find_map(address_for_far_seed),
         (None, _) => None,
     };
     let asked = listen.map(|_| "--peer-listen").or(asked);
@@ -89,7 +86,7 @@ pub(super) fn config(
         name,
         keyring: secret.cloned().unwrap_or_else(Keyring::of_machine),
         certificates,
-        node_name: args.node_name().unwrap_or_else(|| node.id.to_string()),
+        node_name: args.node_id.clone().unwrap_or_default(),
         zone: args.zone.clone().unwrap_or_default(),
         admin: None,
         listen,
@@ -131,9 +128,14 @@ fn peer_address(
     let is_far = |seed: &&Seed| matches!(seed, Seed::At(at) if !at.ip().is_loopback());
     if let Some(seed) = args.cluster.join.iter().find(is_far).filter(|_| listen.ip().is_loopback())
     {
+        let advice = match args.cluster.peer_listen {
+            Some(_) => "set --peer-listen to an address of this machine",
+            None => {
+                "to open the peer port to other machines, give all nodes a secret with --secret-file"
+            }
+        };
         return Err(CliError::usage(format!(
-            "--join {seed}: a node on another machine cannot reach this one at {listen}; set \
-             --peer-listen to an address of this machine"
+            "--join {seed}: a node on another machine cannot reach this one at {listen}; {advice}"
         )));
     }
     if !has_secret && !listen.ip().is_loopback() {
@@ -147,11 +149,43 @@ fn peer_address(
 
 /// The IP address at which other nodes reach this one.
 fn host(args: &ServeArgs, listen: SocketAddr) -> Result<IpAddr, CliError> {
-    args.host(listen.ip()).ok_or_else(|| {
+    let host = match args.cluster.advertise {
+        None if listen.ip().is_unspecified() => routed_address(listen.ip(), &args.cluster.join),
+        advertised => advertised.or(Some(listen.ip())),
+    };
+    host.ok_or_else(|| {
         CliError::usage(format!(
             "--peer-listen {listen}: this machine has no default route; use --advertise to say \
              which address other nodes should connect to"
         ))
+    })
+}
+
+/// Where to listen so that a seed can answer, if it may be on another machine.
+fn address_for_far_seed(seed: &Seed) -> Option<SocketAddr> {
+    match seed {
+        Seed::At(at) if at.ip().is_loopback() => None,
+        Seed::At(SocketAddr::V6(_)) => Some((Ipv6Addr::UNSPECIFIED, PEER_PORT).into()),
+        _ => Some((Ipv4Addr::UNSPECIFIED, PEER_PORT).into()),
+    }
+}
+
+/// The address from which this machine reaches its seeds, or else other networks, of the same IP version
+/// as `like`.
+fn routed_address(like: IpAddr, seeds: &[Seed]) -> Option<IpAddr> {
+    // Addresses for documentation. No packet is sent, because connecting only looks up the route.
+    let anywhere = match like {
+        IpAddr::V4(_) => SocketAddr::from((Ipv4Addr::new(192, 0, 2, 1), 9)),
+        IpAddr::V6(_) => SocketAddr::from((Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1), 9)),
+    };
+    let seeds = seeds.iter().filter_map(|seed| match *seed {
+        Seed::At(at) if !at.ip().is_loopback() && at.is_ipv4() == like.is_ipv4() => Some(at),
+        _ => None,
+    });
+    seeds.chain([anywhere]).find_map(|far| {
+        let socket = UdpSocket::bind((like, 0)).ok()?;
+        socket.connect(far).ok()?;
+        Some(socket.local_addr().ok()?.ip())
     })
 }
 

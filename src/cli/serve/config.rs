@@ -75,7 +75,7 @@ impl ServePlan {
         let node = node(args)?;
         // The secret is read only once, because its file may be a pipe.
         let secret = secret_source::keyring(args.cluster.secret_file.as_deref())?;
-        let (cluster, no_peers) = match super::cluster::config(args, node, secret.as_ref())? {
+        let (cluster, no_peers) = match super::cluster::config(args, secret.as_ref())? {
             PeerPlan::Some(cluster) => (Some(*cluster), None),
             PeerPlan::Off => (None, None),
             PeerPlan::None(why) => (None, Some(why)),
@@ -105,7 +105,9 @@ impl ServePlan {
             warm_file: warm_file(args, node),
             log: None,
         };
-        if config.cluster.is_some() && args.warm_file.is_some() && args.node_name().is_none() {
+        let has_random_port =
+            config.cluster.as_ref().is_some_and(|cluster| cluster.listen.port() == 0);
+        if has_random_port && args.warm_file.is_some() && args.node_id.is_none() {
             return Err(CliError::usage(
                 "--warm-file: a node in a cluster must keep its name across restarts; add --node-id",
             ));
@@ -168,7 +170,7 @@ fn node(args: &ServeArgs) -> Result<Node, CliError> {
             )));
         }
     }
-    let id = args.node_name().map_or_else(random_id, |name| node_id(&name));
+    let id = args.node_id.as_deref().map_or_else(random_id, node_id);
     let zone = args.zone.as_deref().map(ZoneId::from_name).unwrap_or_default();
     Ok(Node { id, zone, weight: args.weight })
 }
@@ -176,7 +178,7 @@ fn node(args: &ServeArgs) -> Result<Node, CliError> {
 /// A node without a lasting name reads only a warm file that was also written by one.
 fn warm_file(args: &ServeArgs, node: Node) -> Option<WarmFile> {
     let path = args.warm_file.clone()?;
-    Some(WarmFile { path, node: args.node_name().map(|_| node.id) })
+    Some(WarmFile { path, node: args.node_id.as_ref().map(|_| node.id) })
 }
 
 fn settings(

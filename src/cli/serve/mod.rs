@@ -241,7 +241,7 @@ fn banner(
         .collect();
     let mut lines = vec![
         format!("ringcached {}, compatible with memcached {VERSION}", env!("CARGO_PKG_VERSION")),
-        match &args.node_id {
+        match running.name().or(args.node_id.as_deref()) {
             Some(name) => format!("node     {name} (ID {id})"),
             None => format!("node     {id}"),
         },

@@ -19,7 +19,8 @@ pub struct ClusterConfig {
     pub keyring: Keyring,
     /// Certificates for the links between nodes, if they are not derived from the secret.
     pub certificates: Option<Arc<PeerCertificates>>,
-    /// This node's name. Its ID is the hash of the name.
+    /// This node's name. Its ID is the hash of the name. If it is empty, the node is named after its
+    /// host and the peer port that it gets.
     pub node_name: String,
     /// The name of the node's zone.
     pub zone: String,

@@ -15,9 +15,11 @@ use crate::control::thread::PeerSocket;
 use crate::users::Rights;
 use ringcached_net::Listener;
 use ringcached_transport::Tls;
-use std::net::{IpAddr, SocketAddr, UdpSocket};
+use ringcached_transport::gossip::Seed;
+use std::net::{IpAddr, SocketAddr, TcpStream, UdpSocket};
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 use std::{fs, io};
 
 /// Number of ports that are tried when the default one is taken.
@@ -26,6 +28,12 @@ pub const PORTS_TRIED: u16 = 100;
 /// Distance between two peer ports that are tried. A node with the usual four threads also uses the
 /// six ports after its own.
 const PEER_PORTS_APART: u16 = 10;
+
+/// People who try a cluster on one machine start a handful of nodes.
+const NEIGHBOURS_PROBED: usize = 8;
+
+/// The kernel answers at once on a loopback address, unless a firewall drops the packet.
+const NEIGHBOUR_TIMEOUT: Duration = Duration::from_millis(10);
 
 /// The addresses that a node listens at.
 #[derive(Debug)]
@@ -60,7 +68,7 @@ impl BoundListeners {
     }
 }
 
-fn host_name() -> Option<String> {
+pub(super) fn host_name() -> Option<String> {
     let name = fs::read_to_string("/proc/sys/kernel/hostname").ok()?;
     Some(name.trim_end().to_owned())
 }
@@ -96,20 +104,41 @@ fn bind_path(path: &Path, config: &ServerConfig) -> Result<Listener, StartError>
 pub(crate) fn peers(config: &ServerConfig) -> Result<Option<PeerSocket>, StartError> {
     let Some(cluster) = &config.cluster else { return Ok(None) };
     let wanted = cluster.listen;
-    match UdpSocket::bind(wanted) {
-        Ok(socket) => Ok(Some(PeerSocket { socket, taken: None })),
-        Err(error) if error.kind() != io::ErrorKind::AddrInUse => {
-            Err(StartError::PeerAddress(wanted, error))
-        }
-        Err(_) if !cluster.takes_next_port => Err(StartError::PeerPortTaken(wanted)),
-        Err(_) => {
-            let next = |number| wanted.port().checked_add(number * PEER_PORTS_APART);
-            let ports = (1..=PORTS_TRIED).filter_map(next).chain([0]);
-            let mut sockets = ports.map(|port| UdpSocket::bind((wanted.ip(), port)));
-            let socket = sockets.find_map(Result::ok).ok_or(StartError::PeerPortTaken(wanted))?;
-            Ok(Some(PeerSocket { socket, taken: Some(wanted) }))
+    let candidates: Vec<SocketAddr> = if cluster.takes_next_port {
+        // A seed that is down needs its port back, because its name and the others' `--join` depend on it.
+        let is_no_seed = |address: &SocketAddr| !cluster.join.contains(&Seed::At(*address));
+        peer_addresses_from(wanted).filter(is_no_seed).collect()
+    } else {
+        vec![wanted]
+    };
+    for address in candidates {
+        match UdpSocket::bind(address) {
+            Ok(socket) => {
+                return Ok(Some(PeerSocket {
+                    socket,
+                    taken: (address != wanted).then_some(wanted),
+                }));
+            }
+            Err(error) if error.kind() == io::ErrorKind::AddrInUse => {}
+            Err(error) => return Err(StartError::PeerAddress(address, error)),
         }
     }
+    Err(StartError::PeerPortTaken(wanted))
+}
+
+/// The peer addresses that the nodes of one machine take in turn.
+fn peer_addresses_from(first: SocketAddr) -> impl Iterator<Item = SocketAddr> {
+    let ports = (first.port()..u16::MAX).step_by(PEER_PORTS_APART.into()).take(PORTS_TRIED.into());
+    ports.map(move |port| SocketAddr::new(first.ip(), port))
+}
+
+/// Whether a member of a cluster runs at one of the next peer addresses of this machine. Unlike a node that
+/// is alone, it also listens at the TCP port after its own.
+pub(super) fn has_cluster_beside(own: SocketAddr) -> bool {
+    peer_addresses_from(own).skip(1).take(NEIGHBOURS_PROBED).any(|peer| {
+        let address = SocketAddr::new(peer.ip(), peer.port() + 1);
+        TcpStream::connect_timeout(&address, NEIGHBOUR_TIMEOUT).is_ok()
+    })
 }
 
 /// Lets all listeners accept clients.

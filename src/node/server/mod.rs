@@ -4,13 +4,14 @@ pub(crate) mod bind;
 pub(crate) mod cluster_report;
 pub(crate) mod crawler;
 pub(crate) mod hand_over;
+mod name;
 pub(crate) mod namespaces;
 pub(crate) mod panel;
 pub(crate) mod sessions;
 
 use crate::clock::now;
 use crate::control::config::ClusterConfig;
-use crate::control::thread::ControlThread;
+use crate::control::thread::{ControlThread, PeerSocket};
 use crate::local_reads::LocalReads;
 use crate::observe::log::Log;
 use crate::peers::draining::DrainHandle;
@@ -142,6 +143,31 @@ pub enum TakenPort {
     TryNext,
 }
 
+impl ServerConfig {
+    /// Fills in what depends on the peer port that the node has got.
+    fn settle_at(&mut self, peers: &PeerSocket) -> Result<(), StartError> {
+        let Some(cluster) = &mut self.cluster else { return Ok(()) };
+        let address = cluster.address(&peers.socket);
+        let address = address.map_err(|error| StartError::PeerAddress(cluster.listen, error))?;
+        // This may be the first node of that cluster, so it accepts no writes until they could find it.
+        if cluster.starts_alone && address == cluster.listen && bind::has_cluster_beside(address) {
+            cluster.starts_alone = false;
+        }
+        if cluster.node_name.is_empty() {
+            let host = bind::host_name().unwrap_or_default();
+            cluster.node_name = match cluster.listen.port() {
+                0 => name::temporary(&host, random_id()),
+                _ => name::lasting(&host, address),
+            };
+            self.node.id = NodeId::from_name(&cluster.node_name);
+            if let Some(file) = &mut self.warm_file {
+                file.node = Some(self.node.id);
+            }
+        }
+        Ok(())
+    }
+}
+
 impl Default for ServerConfig {
     /// A node without a cluster, at any free port of the loopback address.
     fn default() -> Self {
@@ -246,6 +272,7 @@ const STOP_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// A running node, which serves or joins a cluster.
 #[derive(Debug)]
 pub struct Running {
+    name: Option<String>,
     bound: BoundListeners,
     server: ServerHandle,
     tls: Option<Arc<Tls>>,
@@ -263,20 +290,24 @@ impl Running {
     ///
     /// # Errors
     /// See [`StartError`].
-    pub fn start(config: ServerConfig) -> Result<Self, StartError> {
+    pub fn start(mut config: ServerConfig) -> Result<Self, StartError> {
         let tls = config.tls.clone().map(Tls::open).transpose().map_err(StartError::Tls)?;
         let tls = tls.map(Arc::new);
         // The seed is random, so that no client can choose keys that all fall into one slot.
         let alone = || Layout { seed: random_id().0, ..Layout::default() };
         let layout = config.cluster.as_ref().map_or_else(alone, ClusterConfig::layout);
-        let ring = Ring::new(&layout, &[config.node]).map_err(StartError::Ring)?;
         let (listeners, bound) = bind::all(&config, tls.as_ref())?;
         let peers = bind::peers(&config)?;
+        if let Some(peers) = &peers {
+            config.settle_at(peers)?;
+        }
+        let ring = Ring::new(&layout, &[config.node]).map_err(StartError::Ring)?;
         let clients = clients_config(&config);
         let server = ServerHandle::new(&clients);
         let LoadedMemory { store, outbox, epochs, read, .. } = memory(&config, &layout)?;
         bind::open(&listeners)?;
         let cluster_config = config.cluster.as_ref();
+        let name = cluster_config.map(|cluster| cluster.node_name.clone());
         let settings = Settings {
             cluster_name: cluster_config.map(|cluster| cluster.name.clone()).unwrap_or_default(),
             layout,
@@ -337,13 +368,19 @@ impl Running {
         let warm = read.map(|read| discard_warm_file(read, &server.stopper)).transpose()?;
         control.iter_mut().for_each(ControlThread::start_search);
         drop(start_guard);
-        Ok(Self { bound, server, tls, clients, crawler, relay, control, shared, warm })
+        Ok(Self { name, bound, server, tls, clients, crawler, relay, control, shared, warm })
     }
 
     /// The node's ID.
     #[must_use]
     pub fn id(&self) -> NodeId {
         self.shared.cluster.me
+    }
+
+    /// The name by which other nodes know this one. None if it cannot be part of a cluster.
+    #[must_use]
+    pub fn name(&self) -> Option<&str> {
+        self.name.as_deref()
     }
 
     /// The client addresses, with the ports in use.

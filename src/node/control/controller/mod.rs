@@ -379,7 +379,10 @@ impl Controller {
         let must_end = self.info().state == NodeState::Joining || other.has_replaced_this;
         if must_end {
             let name = &self.info().name;
-            let reason = format!("node ID \"{name}\" is already in use by {}", other.by);
+            let reason = format!(
+                "node ID \"{name}\" is already in use by {}: give each node a host name or a --node-id of its own",
+                other.by
+            );
             self.reconciler.set_end_reason(Some(reason.into()));
         }
         must_end

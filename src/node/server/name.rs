@@ -1,0 +1,65 @@
+//! The name of a node that was not given one.
+
+use ringcached_cluster::NODE_NAME_BYTES_MAX;
+use ringcached_ring::NodeId;
+use std::net::{Ipv4Addr, SocketAddr};
+
+/// Leaves room for the port, or for the digits that replace it.
+const HOST_BYTES_MAX: usize = NODE_NAME_BYTES_MAX - ":00000000".len();
+
+/// The name of the node that others reach at `peer`. It doesn't depend on the IP address, which changes
+/// when a container is restarted, unless the host name says too little.
+pub(super) fn lasting(host: &str, peer: SocketAddr) -> String {
+    let is_unnamed = matches!(host.split('.').next(), Some("" | "localhost" | "(none)"));
+    // Nodes on 127.0.0.2, 127.0.0.3 and so on share their host, and usually their port.
+    let shares_host = peer.ip().is_loopback() && peer.ip() != Ipv4Addr::LOCALHOST;
+    if is_unnamed || shares_host {
+        return peer.to_string();
+    }
+    format!("{}:{}", shortened(host), peer.port())
+}
+
+/// The name of a node at a random port. Whoever gets that port next must not be taken for this node.
+pub(super) fn temporary(host: &str, random: NodeId) -> String {
+    format!("{}-{:08x}", shortened(host), random.0 as u32)
+}
+
+/// Long names often differ only at their end, so a hash stands for what is cut off.
+fn shortened(host: &str) -> String {
+    if host.len() <= HOST_BYTES_MAX {
+        return host.to_owned();
+    }
+    let hash = format!("-{:08x}", NodeId::from_name(host).0 as u32);
+    let start = host.chars().filter(char::is_ascii).take(HOST_BYTES_MAX - hash.len());
+    start.chain(hash.chars()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn name(host: &str, peer: &str) -> String {
+        lasting(host, peer.parse().unwrap())
+    }
+
+    #[test]
+    fn a_node_keeps_its_name_at_another_address() {
+        for peer in ["127.0.0.1:7946", "10.0.0.1:7946", "[fd00::1]:7946"] {
+            assert_eq!(name("cache-1", peer), "cache-1:7946");
+        }
+    }
+
+    #[test]
+    fn the_address_stands_in_for_a_host_name_that_others_share() {
+        assert_eq!(name("localhost.localdomain", "10.0.0.1:7946"), "10.0.0.1:7946");
+        assert_eq!(name("laptop", "127.0.0.2:7946"), "127.0.0.2:7946");
+    }
+
+    #[test]
+    fn long_host_names_fit_and_stay_apart() {
+        let hosts = ["-0", "-1"].map(|end| "n".repeat(61) + end);
+        let [one, other] = hosts.each_ref().map(|host| name(host, "10.0.0.1:65535"));
+        assert!(one != other && one.len() <= NODE_NAME_BYTES_MAX, "{one}");
+        assert!(temporary(&hosts[0], NodeId(u64::MAX)).len() <= NODE_NAME_BYTES_MAX);
+    }
+}
