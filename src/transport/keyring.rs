@@ -33,8 +33,9 @@ const TEXT_BYTES_MAX: usize = 4 * SECRET_BYTES_MAX;
 /// The names that a line may have.
 const NAMES: [&str; 4] = ["seed", "secret", "next", "previous"];
 
-/// An id that all processes of this machine can read, also in containers, and no other machine.
-const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
+/// IDs that all processes of this machine can read, and no other machine. The first outlasts a reboot, as a
+/// warm file does, but most containers have only the second.
+const MACHINE_IDS: [&str; 2] = ["/etc/machine-id", "/proc/sys/kernel/random/boot_id"];
 
 /// The seed and the secrets as they are written. Its `Display` gives the whole text.
 #[derive(Clone, PartialEq, Eq)]
@@ -180,11 +181,12 @@ impl Keyring {
     }
 
     /// The keyring of nodes without a configured secret, which can only talk to nodes on the same
-    /// machine: every process there may join. The seed is a number that the system draws at boot, so
+    /// machine: every process there may join. The seed comes from the random ID of the machine, so
     /// clients on other machines cannot tell which keys share a slot.
     #[must_use]
     pub fn of_machine() -> Self {
-        let seed = fs::read_to_string(BOOT_ID).ok().as_deref().map(Secret::of_text);
+        let mut ids = MACHINE_IDS.iter().filter_map(|path| fs::read_to_string(path).ok());
+        let seed = ids.find(|id| id.len() >= SECRET_BYTES_MIN).as_deref().map(Secret::of_text);
         Self { seed, secrets: watch::Sender::new(HeldSecrets::One(Secret::of_machine())) }
     }
 

@@ -109,7 +109,8 @@ impl fmt::Display for ReadError {
             Self::Damaged => f.write_str("it is damaged: wrong checksum"),
             Self::Format(format) => write!(f, "unknown format {format}"),
             Self::OtherCluster => f.write_str(
-                "it belongs to another cluster, or the seed in the secret file has changed",
+                "it belongs to another cluster, or the seed has changed, which comes from the secret \
+                 file or, without one, from /etc/machine-id",
             ),
             Self::RanAlone => f.write_str(
                 "the node ran alone: to bring its items into a cluster, start it first, without \
