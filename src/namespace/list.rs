@@ -1,19 +1,19 @@
 //! All namespaces of a cluster, and the rules that hold between them.
 
 use crate::error::NamespaceError;
-use crate::namespace::{DEFAULT_NAMESPACE, LOCKS_NAMESPACE, Namespace};
+use crate::namespace::{DEFAULT_NAMESPACE, Namespace};
 use std::fmt;
 use std::str::FromStr;
 
-/// The most namespaces beside the built-in ones. Each has its own segments in every stripe of a store,
+/// The most namespaces beside the default one. Each has its own segments in every stripe of a store,
 /// and its own series in the metrics.
 pub const NAMESPACES_MAX: usize = 64;
 
-/// The part of a node's memory that namespaces can reserve. The rest covers dead records, tombstones
+/// The part of a node's memory that namespaces can reserve. The rest covers locks, dead records, tombstones
 /// and mirrors, and leaves other keys some room.
 pub const RESERVED_PERCENT_MAX: u64 = 70;
 
-/// Namespaces whose prefixes do not overlap: the two built-in ones, and then the others by name.
+/// Namespaces whose prefixes do not overlap: the default one, and then the others by name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NamespaceList(Vec<Namespace>);
 
@@ -128,7 +128,7 @@ impl NamespaceList {
 
 impl Default for NamespaceList {
     fn default() -> Self {
-        Self([DEFAULT_NAMESPACE, LOCKS_NAMESPACE].map(Namespace::named).into())
+        Self(vec![Namespace::named(DEFAULT_NAMESPACE)])
     }
 }
 

@@ -2,14 +2,11 @@
 //! and messages between nodes all use that form.
 
 use crate::error::NamespaceError;
-use crate::policy::{MemoryAmount, Policy, WhenFull};
+use crate::policy::{Policy, WhenFull};
 use std::fmt;
 
 /// The namespace of all keys that are in no other.
 pub const DEFAULT_NAMESPACE: &str = "default";
-
-/// The namespace of all locks, whatever their keys.
-pub const LOCKS_NAMESPACE: &str = "locks";
 
 /// Names are labels of metrics and columns of tables.
 const NAME_BYTES_MAX: usize = 32;
@@ -28,13 +25,7 @@ pub struct Namespace {
 impl Namespace {
     /// A namespace for which nothing has been set yet.
     pub(crate) fn named(name: &str) -> Self {
-        let mut policy = Policy::default();
-        if name == LOCKS_NAMESPACE {
-            // That is room for about 7,000 locks on a node of 64 MiB.
-            policy.max = Some(MemoryAmount::Permille(10));
-            policy.when_full = WhenFull::Refuse;
-        }
-        Self { name: name.to_owned(), prefix: None, policy }
+        Self { name: name.to_owned(), prefix: None, policy: Policy::default() }
     }
 
     /// The name by which operators know it.
@@ -43,7 +34,7 @@ impl Namespace {
         &self.name
     }
 
-    /// What its keys begin with. The two built-in namespaces have no prefix.
+    /// What its keys begin with. The default namespace has no prefix.
     #[must_use]
     pub fn prefix(&self) -> Option<&str> {
         self.prefix.as_deref()
@@ -56,7 +47,7 @@ impl Namespace {
     }
 
     pub(crate) fn is_built_in(&self) -> bool {
-        [DEFAULT_NAMESPACE, LOCKS_NAMESPACE].contains(&self.name())
+        self.name == DEFAULT_NAMESPACE
     }
 
     /// Changes settings, each given as `name=value`.
@@ -104,10 +95,6 @@ impl Namespace {
             Some("is built in, and cannot have a prefix")
         } else if !self.is_built_in() && self.prefix.is_none() {
             Some("is new, so it needs a prefix, as in prefix=shop:")
-        } else if self.name == LOCKS_NAMESPACE
-            && policy != (Policy { max: policy.max, ..Self::named(LOCKS_NAMESPACE).policy })
-        {
-            Some("must keep every lock, so only its max can be changed")
         } else if policy.when_full == WhenFull::Refuse && policy.max.is_none() {
             Some("never evicts, so it needs a max")
         } else {

@@ -7,18 +7,40 @@ use crate::prefix_trie::PrefixTrie;
 use ringcached_protocol::item::LOCK_FLAGS;
 
 /// The length of an array that is indexed by [`NamespaceId`].
-pub const NAMESPACE_IDS: usize = NAMESPACES_MAX + 2;
+pub const NAMESPACE_IDS: usize = 2 * (NAMESPACES_MAX + 1);
+
+/// The part of a node's memory for the locks of one namespace: about 7,000 of them in 64 MiB.
+const LOCKS_PERCENT: u64 = 1;
+
+/// Locks are never evicted, so many namespaces have to share this much in equal parts.
+const ALL_LOCKS_PERCENT: u64 = 4;
 
 /// The number of a namespace on one node. It stays the same as long as the namespace exists, and may
-/// then go to another one.
+/// then go to another one. It is even, and the next number stands for the locks of the namespace.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct NamespaceId(u8);
 
 impl NamespaceId {
     /// The namespace of all keys that are in no other.
     pub const DEFAULT: Self = Self(0);
-    /// The namespace of all locks.
-    pub const LOCKS: Self = Self(1);
+
+    /// The number under which the locks of this namespace are kept. Whatever its policy, they have all their
+    /// copies and are never evicted.
+    #[inline]
+    #[must_use]
+    pub fn locks(self) -> Self {
+        Self(self.0 | 1)
+    }
+
+    /// The namespace itself, also if this number is that of its locks.
+    #[must_use]
+    pub fn namespace(self) -> Self {
+        Self(self.0 & !1)
+    }
+
+    fn of_namespaces() -> impl Iterator<Item = Self> {
+        Self::all().step_by(2)
+    }
 
     /// A number below [`NAMESPACE_IDS`].
     #[inline]
@@ -67,7 +89,8 @@ impl NamespaceTable {
         };
         let kept: Vec<_> = list.iter().map(number).collect();
         let mut last_given = self.last_given;
-        let in_turn = NamespaceId::all().chain(NamespaceId::all()).skip(last_given.index() + 1);
+        let in_turn = NamespaceId::of_namespaces().filter(|&id| id > self.last_given);
+        let in_turn = in_turn.chain(NamespaceId::of_namespaces());
         let mut free =
             in_turn.filter(|&id| !kept.contains(&Some(id))).inspect(|&id| last_given = id);
         let ids = kept.iter().filter_map(|id| id.or_else(|| free.next())).collect();
@@ -80,6 +103,7 @@ impl NamespaceTable {
         let mut has_copies = [false; 3];
         for (namespace, &id) in list.iter().zip(&ids) {
             policies[id.index()] = *namespace.policy();
+            policies[id.locks().index()].when_full = WhenFull::Refuse;
             prefixes.extend(namespace.prefix().map(|prefix| (prefix.as_bytes().into(), id)));
             has_copies[namespace.policy().copies as usize] = true;
         }
@@ -104,7 +128,7 @@ impl NamespaceTable {
         self.iter().find(|(_, namespace)| namespace.name() == name).map(|(id, _)| id)
     }
 
-    /// Whether there are other namespaces than the built-in ones.
+    /// Whether there are other namespaces than the default one.
     #[inline]
     #[must_use]
     pub fn has_prefixes(&self) -> bool {
@@ -142,11 +166,12 @@ impl NamespaceTable {
         self.prefixes.find(key).unwrap_or_default()
     }
 
-    /// The namespace of an item with these client flags: that of its key, unless it is a lock.
+    /// The number under which an item with these client flags is kept.
     #[inline]
     #[must_use]
     pub fn of_item(&self, key: &[u8], flags: u32) -> NamespaceId {
-        if flags == LOCK_FLAGS { NamespaceId::LOCKS } else { self.of_key(key) }
+        let id = self.of_key(key);
+        if flags == LOCK_FLAGS { id.locks() } else { id }
     }
 
     /// The policy of a namespace. A number that is not in use has the default one.
@@ -160,6 +185,12 @@ impl NamespaceTable {
     /// reserved, each namespace gets the same fraction of its part.
     #[must_use]
     pub fn bounds(&self, id: NamespaceId, memory_bytes: u64) -> MemoryBounds {
+        if id == id.locks() {
+            let share = memory_bytes * ALL_LOCKS_PERCENT / 100 / self.ids.len() as u64;
+            let max = self.bounds(id.namespace(), memory_bytes).max.unwrap_or(u64::MAX);
+            let room = (memory_bytes * LOCKS_PERCENT / 100).min(share).min(max);
+            return MemoryBounds { min: room, max: Some(room) };
+        }
         let policy = self.policy(id);
         let wanted = self.list.reserved_bytes(memory_bytes).max(1);
         let granted = wanted.min(reservable_bytes(memory_bytes));
@@ -175,7 +206,7 @@ impl NamespaceTable {
 
 impl From<NamespaceList> for NamespaceTable {
     fn from(list: NamespaceList) -> Self {
-        let ids = NamespaceId::all().take(list.iter().count()).collect();
+        let ids = NamespaceId::of_namespaces().take(list.iter().count()).collect();
         Self::numbered(list, ids)
     }
 }

@@ -8,7 +8,7 @@ fn list(text: &str) -> NamespaceList {
 
 #[test]
 fn a_list_reads_back_as_it_is_written() {
-    let text = "default,copies=hot locks,max=2.5%,when-full=refuse a,prefix=a=b:,min=1536k,max=2g \
+    let text = "default,copies=hot a,prefix=a=b:,min=1536k,max=2g \
                 b,prefix=ü,max=10%,when-full=refuse,max-ttl=90m,copies=1";
     assert_eq!(list(text).to_string(), text);
     assert_eq!(list(&text.replace(' ', ",")), list(text), "as in an environment variable");
@@ -38,14 +38,12 @@ fn a_refused_change_says_why_and_changes_nothing() {
         ("shop,size=1m", "the settings are"),
         ("shop,when-full=refuse", "needs a max"),
         ("default,prefix=d", "cannot have a prefix"),
-        ("locks,copies=1", "only its max"),
     ] {
         let mut after = before.clone();
         let error = after.set(definition).unwrap_err().to_string();
         assert!(error.contains(reason), "{definition}: {error}");
         assert_eq!(after, before);
     }
-    assert!(before.clone().remove("locks").is_err());
     assert_eq!(before.clone().remove("x"), Err(NamespaceError::Unknown("x".into())));
 }
 
@@ -63,7 +61,7 @@ fn the_number_of_namespaces_is_limited() {
 fn minimums_must_fit_and_shrink_on_a_node_that_is_too_small() {
     let wanted = list("a,prefix=a,min=46m b,prefix=b,max=23m,when-full=refuse");
     assert_eq!(wanted.check_fit(100 << 20), Ok(()));
-    assert!(matches!(wanted.check_fit(99 << 20), Err(NamespaceError::BeyondMemory { .. })));
+    assert!(matches!(wanted.check_fit(98 << 20), Err(NamespaceError::BeyondMemory { .. })));
     assert!(list("a,prefix=a,min=10%,max=1m").check_fit(100 << 20).is_err());
 
     let table = NamespaceTable::from(wanted);
@@ -77,8 +75,8 @@ fn namespaces_keep_their_numbers_while_others_come_and_go() {
     let before = NamespaceTable::from(list("b,prefix=b c,prefix=c"));
     let after = before.changed_to(list("c,prefix=c d,prefix=d e,prefix=e"));
     assert_eq!(after.id_of("c"), before.id_of("c"));
-    assert_eq!(after.iter().map(|(id, _)| id.index()).collect::<Vec<_>>(), [0, 1, 3, 4, 5]);
-    assert_eq!(after.of_item(b"c", LOCK_FLAGS), NamespaceId::LOCKS);
+    assert_eq!(after.iter().map(|(id, _)| id.index()).collect::<Vec<_>>(), [0, 4, 6, 8]);
+    assert_eq!(after.of_item(b"c", LOCK_FLAGS), after.of_key(b"c").locks());
 }
 
 #[test]

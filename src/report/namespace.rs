@@ -7,11 +7,11 @@ use serde::{Deserialize, Serialize};
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(default)]
 pub struct NamespaceReport {
-    /// Its name. `default` and `locks` are built in.
+    /// Its name. `default` has the keys that are in no other.
     pub name: String,
     /// Its name and settings, as `--namespace` takes them.
     pub definition: String,
-    /// What its keys begin with. Null for the built-in namespaces.
+    /// What its keys begin with. Null for the default namespace.
     pub prefix: Option<String>,
     /// Which owners keep an item: `all`, `hot` or `1`.
     pub copies: String,

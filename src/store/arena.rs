@@ -9,7 +9,7 @@ use prefetch_index::prefetch_index;
 use ringcached_protocol::item::Expiry;
 use ringcached_sync::Locked;
 use std::ops::Deref;
-use std::sync::atomic::{AtomicU8, AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU8, AtomicU16, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, RwLockReadGuard};
 
 /// Words of the largest segment. That is 256 KiB, so the position of a record fits into 16 bits.
@@ -104,7 +104,7 @@ pub(super) struct Segment {
     /// be longer.
     pub(super) value_len_max: AtomicU32,
     /// The [`QueueId`] of the queue that the segment belongs to.
-    group: AtomicU8,
+    group: AtomicU16,
     kind: AtomicU8,
     /// When its first and its last record were appended, by the clock of its stripe's groups.
     first_at: AtomicU64,
@@ -123,7 +123,7 @@ impl Segment {
             live: AtomicU32::new(0),
             expires_from_s: AtomicU32::new(u32::MAX),
             value_len_max: AtomicU32::new(0),
-            group: AtomicU8::new(0),
+            group: AtomicU16::new(0),
             kind: AtomicU8::new(0),
             first_at: AtomicU64::new(0),
             last_at: AtomicU64::new(0),
@@ -195,7 +195,7 @@ impl Segment {
 
     /// Begins a use of the empty segment.
     pub(super) fn open(&self, queue: QueueId, clock: u64) {
-        self.group.store(queue.group.index() as u8, Ordering::Relaxed);
+        self.group.store(queue.group.index() as u16, Ordering::Relaxed);
         self.kind.store(queue.kind as u8, Ordering::Relaxed);
         self.first_at.store(clock, Ordering::Relaxed);
         self.last_at.store(clock, Ordering::Relaxed);

@@ -5,7 +5,7 @@ use super::queue_id::GroupId;
 use super::retention::Retention;
 use super::state::{Store, lock};
 use super::trim::Trim;
-use ringcached_namespace::{Copies, NAMESPACE_IDS, NamespaceTable};
+use ringcached_namespace::{Copies, NAMESPACE_IDS, NamespaceId, NamespaceTable};
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::KeyHash;
 use ringcached_sync::Locked;
@@ -55,13 +55,15 @@ impl Store {
         }
     }
 
-    /// The statistics of each namespace, by the index of its number.
+    /// The statistics of each namespace with its locks, by the index of its number.
     #[must_use]
     pub fn namespace_stats(&self) -> [NamespaceStats; NAMESPACE_IDS] {
         let mut all = [NamespaceStats::default(); NAMESPACE_IDS];
         for stripe in &self.stripes {
-            for (id, group) in lock(stripe).log_mut().groups().iter() {
-                all[id.namespace()].add(group.stats());
+            // Each number has two groups.
+            let ids = NamespaceId::all().flat_map(|id| [id.namespace(); 2]);
+            for (id, (_, group)) in ids.zip(lock(stripe).log_mut().groups().iter()) {
+                all[id.index()].add(group.stats());
             }
         }
         all

@@ -34,7 +34,7 @@ impl QueueKind {
 /// One of the two groups of a namespace. The spare one has the replicas, if the namespace does not ask
 /// for all copies. Its own group has everything else.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct GroupId(u8);
+pub(super) struct GroupId(u16);
 
 impl GroupId {
     /// The only group of a store without namespaces.
@@ -47,7 +47,7 @@ impl GroupId {
 
     #[inline]
     pub(super) fn at(index: usize) -> Self {
-        Self(index as u8)
+        Self(index as u16)
     }
 
     #[inline]

@@ -53,9 +53,9 @@ impl Retention {
         memory_bytes: u64,
     ) -> Self {
         let mut quotas = [Quota::default(); NAMESPACE_IDS];
-        for (id, namespace) in table.iter() {
+        for id in table.iter().flat_map(|(id, _)| [id, id.locks()]) {
             let bounds = table.bounds(id, memory_bytes);
-            let policy = namespace.policy();
+            let policy = table.policy(id);
             let min = bounds.min as usize;
             let max = bounds.max.map(|max| max as usize);
             quotas[id.index()] = Quota {

@@ -19,7 +19,7 @@ const COLUMNS = [
 ];
 
 /** Whether a namespace says anything that the totals of the cluster do not. */
-const isInUse = ({ name, definition, items }) => (name === "locks" ? items > 0 : definition !== "default");
+const isInUse = ({ definition }) => definition !== "default";
 
 export class Namespaces {
     #table = new Table(byId("namespaces"), COLUMNS, { keyOf: ({ name }) => name });

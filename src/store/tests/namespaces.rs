@@ -266,6 +266,18 @@ fn locks_are_never_evicted_and_can_be_renewed_when_their_room_is_full() {
 }
 
 #[test]
+fn a_namespace_cannot_use_up_the_locks_of_another() {
+    let tenants = Tenants::new("a,prefix=a b,prefix=b");
+    let locks = ["a", "b", "c"].map(|prefix| {
+        let take = |number| tenants.cache.apply(key(prefix, number).as_bytes(), &lock());
+        (0..10_000).find(|&number| take(number) == Outcome::NoRoom).unwrap()
+    });
+    assert!(locks[0] > 1000 && locks == [locks[0]; 3], "{locks:?}");
+    let id = tenants.cache.store.namespaces().id_of("a").unwrap();
+    assert_eq!(tenants.cache.store.namespace_stats()[id.index()].items, locks[0]);
+}
+
+#[test]
 fn a_key_with_the_same_index_entry_does_not_replace_a_protected_item() {
     let tenants = Tenants::new("kept,prefix=k:,min=1m");
     tenants.cache.store.keep_tombstones();
