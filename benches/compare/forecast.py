@@ -32,8 +32,8 @@ SCENARIOS = {
     "twice_the_memory": Shape(memory_factor=2),
     "one_more_node": Shape(nodes=4),
     "one_fewer_node": Shape(nodes=2),
-    "replicate_hot": Shape(flags="--replicate hot"),
-    "replicate_one": Shape(flags="--replicate 1"),
+    "replicate_hot": Shape(flags="--copies hot"),
+    "replicate_one": Shape(flags="--copies 1"),
 }
 
 

@@ -20,6 +20,26 @@ spec:
       app.kubernetes.io/instance: ringcached
 
 ---
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: ringcached
+  labels:
+    app.kubernetes.io/name: ringcached
+    app.kubernetes.io/instance: ringcached
+data:
+  ringcached.toml: |
+    admin-listen = "0.0.0.0:12211"
+    cluster = "ringcached.default"
+    grace = "1m"
+    join = "dns://ringcached-peers:7946"
+    listen = "0.0.0.0"
+    memory = 1024
+    peer-listen = "0.0.0.0:7946"
+    port = 11211
+    secret-file = "/etc/ringcached/secret"
+
+---
 # Clients connect here. Each connection goes to one of the pods that are ready, in the client's zone if there is one.
 apiVersion: v1
 kind: Service
@@ -81,6 +101,9 @@ spec:
       labels:
         app.kubernetes.io/name: ringcached
         app.kubernetes.io/instance: ringcached
+      annotations:
+        # A new config file restarts the pods one at a time.
+        checksum/config: 5f98e960aa68696dd38e54d1a4dc8adcdee5d041cb6b3005ce78f83b3adfc56f
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
@@ -88,7 +111,6 @@ spec:
         runAsNonRoot: true
         seccompProfile:
           type: RuntimeDefault
-      # `--drain-timeout` plus 20 s, plus 1 s for every 5 MiB of memory.
       terminationGracePeriodSeconds: 284
       topologySpreadConstraints:
       - labelSelector:
@@ -108,8 +130,7 @@ spec:
       containers:
         - name: ringcached
           image: ringcached:0.1.0
-          args:
-            - --grace=1m
+          args: [--config=/etc/ringcached/ringcached.toml]
           env:
             - name: RINGCACHED_ADVERTISE
               valueFrom:
@@ -125,23 +146,6 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.labels['topology.kubernetes.io/zone']
-            - name: RINGCACHED_MEMORY
-              value: "1024"
-            - name: RINGCACHED_PORT
-              value: "11211"
-            - name: RINGCACHED_LISTEN
-              value: 0.0.0.0
-            - name: RINGCACHED_PEER_LISTEN
-              value: 0.0.0.0:7946
-            - name: RINGCACHED_ADMIN_LISTEN
-              value: 0.0.0.0:12211
-            # Keeps out pods of other releases, which may inherit our old IP addresses and share our secret.
-            - name: RINGCACHED_CLUSTER
-              value: "ringcached.default"
-            - name: RINGCACHED_JOIN
-              value: dns://ringcached-peers:7946
-            - name: RINGCACHED_SECRET_FILE
-              value: /etc/ringcached/secret
           ports:
             - name: memcache
               containerPort: 11211
@@ -187,10 +191,14 @@ spec:
             capabilities:
               drop: [ALL]
           volumeMounts:
-            - name: secret
+            - name: config
               mountPath: /etc/ringcached
               readOnly: true
       volumes:
-        - name: secret
-          secret:
-            secretName: ringcached
+        - name: config
+          projected:
+            sources:
+              - configMap:
+                  name: ringcached
+              - secret:
+                  name: ringcached

@@ -45,7 +45,6 @@ pub(super) async fn method_not_allowed() -> Response {
     refusal(
         StatusCode::METHOD_NOT_ALLOWED,
         "method not allowed: use POST for /v1/drain, /v1/reload, /v1/members/NAME/dismiss, \
-         /v1/settings/NAME/VALUE, /v1/namespaces/NAME/set/SETTINGS, /v1/namespaces/NAME/remove, \
          /v1/rebalance/pause and /v1/rebalance/resume, and GET to read",
     )
 }

@@ -16,10 +16,7 @@ pub(super) async fn openapi() -> Response {
 #[cfg(test)]
 mod tests {
     use super::OPENAPI;
-    use crate::{
-        cluster, dismiss, drain, events, health, history, metrics, namespaces, rebalance, reload,
-        settings,
-    };
+    use crate::{cluster, config, dismiss, drain, events, health, history, metrics, rebalance};
     use utoipa::OpenApi;
 
     /// All endpoints, as their own code describes them.
@@ -43,10 +40,8 @@ mod tests {
             drain::begin,
             drain::state,
             dismiss::dismiss,
-            reload::reload,
-            settings::change,
-            namespaces::set,
-            namespaces::remove,
+            config::options,
+            config::reload,
         )
     )]
     struct AdminApi;

@@ -54,7 +54,7 @@ const NOT_LOCAL: &str =
 
 const NO_TOKEN: &str = "this request needs the header `Authorization: Bearer TOKEN`, because it \
     changes something, comes from another machine, or asks for keys on a node with users; \
-    `ringcached admin-token` prints the token";
+    `ringcached secret admin-token` prints the token";
 
 const NO_BODY: &str = "the request must not have a body";
 

@@ -6,6 +6,7 @@
 mod answer;
 mod caller;
 mod cluster;
+mod config;
 mod console;
 mod description;
 mod dismiss;
@@ -16,17 +17,14 @@ mod health;
 mod history;
 mod listener;
 mod metrics;
-mod namespaces;
 mod rebalance;
-mod reload;
 mod serve;
-mod settings;
 mod spare;
 mod token;
 
+pub use config::Configuration;
 pub use guard::{AdminAccess, LocalAccess};
 pub use listener::{ADMIN_PORT, AdminListener};
-pub use reload::Reload;
 pub use serve::{ADMIN_CONNECTIONS_MAX, ADMIN_HEAD_BYTES_MAX, ADMIN_REQUEST_MS, ADMIN_WAIT_MS};
 pub use token::{AdminTokens, CHALLENGE_HEADER, Token, TokenScope, USER_HEADER};
 
@@ -57,7 +55,7 @@ struct AdminState {
     drain_report: watch::Sender<DrainReport>,
     last_report: Arc<LastReport>,
     history: Arc<Mutex<History>>,
-    reload: Reload,
+    config: Arc<dyn Configuration>,
 }
 
 /// Whether the outcome of a drain that an operator requested is still to be reported.
@@ -87,7 +85,7 @@ impl Admin {
         listener: AdminListener,
         status: NodeStatus,
         access: AdminAccess,
-        reload: Reload,
+        config: Arc<dyn Configuration>,
     ) -> io::Result<Self> {
         let AdminListener { listener, address, moved_from } = listener;
         let (stop, stopped) = watch::channel(false);
@@ -102,7 +100,7 @@ impl Admin {
         let access = Arc::new(access);
         let last_report = Arc::default();
         let history = Arc::default();
-        let state = AdminState { status, access, drain_report, last_report, history, reload };
+        let state = AdminState { status, access, drain_report, last_report, history, config };
         runtime.spawn(history::keep_recording(state.clone()));
         let site = serve::Site { routes: routes(state), tls };
         let run = move || runtime.block_on(serve::serve(listener, site, stopped, drain_reports));
@@ -150,13 +148,11 @@ fn routes(state: AdminState) -> Router {
         .route("/v1/history/day", get(history::day))
         .route("/v1/openapi.json", get(description::openapi))
         .route("/v1/rebalance", get(rebalance::state))
-        .route("/v1/reload", post(reload::reload))
+        .route("/v1/reload", post(config::reload))
+        .route("/v1/config", get(config::options))
         .route("/v1/rebalance/pause", post(rebalance::pause))
         .route("/v1/rebalance/resume", post(rebalance::resume))
         .route("/v1/members/{name}/dismiss", post(dismiss::dismiss))
-        .route("/v1/settings/{name}/{value}", post(settings::change))
-        .route("/v1/namespaces/{name}/set/{settings}", post(namespaces::set))
-        .route("/v1/namespaces/{name}/remove", post(namespaces::remove))
         .route("/v1/drain", post(drain::begin).get(drain::state))
         .merge(console::routes())
         .fallback(answer::not_found)

@@ -1,11 +1,11 @@
-//! `config`: shows and checks the options of a node, and changes the settings of a cluster.
+//! `config`: shows and checks the options of a node.
 
 use super::getopt::CommandLine;
 use super::operator::{self, AdminArgs};
-use super::options::{self, NodeOption, OptionOrigin};
+use super::options;
 use super::{Arguments, help, node_options, serve};
 use clap::{Arg, ArgAction, Command, CommandFactory, Subcommand};
-use ringcached_namespace::DEFAULT_NAMESPACE;
+use ringcached_report::OptionReport;
 use ringcached_terminal::output::{self, Format, TableBuilder};
 use ringcached_terminal::{CliError, Exit};
 use std::ffi::OsString;
@@ -20,19 +20,23 @@ const COMMENT_WIDTH: usize = 97;
 pub(super) enum ConfigCommand {
     /// List the options that a node would start with, and where each one is set
     Show {
-        /// Ask the running node for the settings that belong to its cluster, such as --copies
-        #[arg(long)]
+        /// Ask a running node for the options that are in force instead
+        #[arg(long, conflicts_with = "node")]
         running: bool,
+        #[command(flatten)]
+        admin: AdminArgs,
         /// The node's command line
         #[arg(trailing_var_arg = true, allow_hyphen_values = true, value_name = "OPTIONS")]
         node: Vec<OsString>,
     },
-    /// Change the number of copies, or strict-quorum, for a whole cluster while it serves
-    Set(operator::SetSettingArgs),
-    /// Check a config file, and the files that it refers to
+    /// Check a config file and the files that it refers to, and show what it would change in the
+    /// running cluster
     Check {
-        /// File to check
-        file: PathBuf,
+        /// File to check [default: as for --config]
+        #[arg(conflicts_with = "config")]
+        file: Option<PathBuf>,
+        #[command(flatten)]
+        admin: AdminArgs,
     },
     /// Print a config file with every option and its default
     Example,
@@ -40,14 +44,11 @@ pub(super) enum ConfigCommand {
 
 pub(super) fn run(command: &ConfigCommand) -> Result<Exit, CliError> {
     match command {
-        ConfigCommand::Show { running, node } => show(node, *running)?,
-        ConfigCommand::Set(args) => return operator::set_setting(args),
-        ConfigCommand::Check { file } => {
-            let command_line = ["ringcached".into(), "--config".into(), file.into()];
-            serve::check(&node_options(&command_line)?.0)
-                .map_err(|error| options::locate(&command_line, error))?;
-            output::note(format_args!("{} is valid", file.display()));
+        ConfigCommand::Show { running: true, admin, .. } => {
+            print(&operator::running_options(admin)?)?
         }
+        ConfigCommand::Show { admin, node, .. } => show(admin, node)?,
+        ConfigCommand::Check { file, admin } => check(&admin.clone().or_config(file.clone()))?,
         ConfigCommand::Example => {
             let text = example(&Arguments::command());
             output::print(|out| out.write_all(text.as_bytes()))?;
@@ -56,54 +57,41 @@ pub(super) fn run(command: &ConfigCommand) -> Result<Exit, CliError> {
     Ok(Exit::Ok)
 }
 
-fn show(node: &[OsString], is_running: bool) -> Result<(), CliError> {
-    let command = Arguments::command();
-    let arguments = std::iter::once("ringcached".into()).chain(node.iter().cloned());
-    let CommandLine { arguments, warnings } = CommandLine::read(&command, arguments.collect());
+fn show(admin: &AdminArgs, node: &[OsString]) -> Result<(), CliError> {
+    let arguments = [&admin.node_command_line()?, node].concat();
+    let CommandLine { arguments, warnings } = CommandLine::read(&Arguments::command(), arguments);
     warnings.iter().for_each(output::note);
-    let refused = |error| CliError::usage(options::in_short(&error));
-    let matches = command.clone().try_get_matches_from(arguments).map_err(refused)?;
-    let mut options = options::all(&command, &matches)?;
-    if is_running {
-        take_cluster_settings(&mut options)?;
-    }
-    let mut table = TableBuilder::new(&options);
-    table.words("option", |it| it.arg.get_long().map(str::to_owned));
-    table.words("value", |it: &NodeOption<'_>| match &it.values[..] {
+    let sources = node_options(&arguments)?.sources;
+    print(&[sources.options, sources.file.table_settings()].concat())
+}
+
+fn print(options: &[OptionReport]) -> Result<(), CliError> {
+    let mut table = TableBuilder::new(options);
+    table.words("option", |option| option.name.clone());
+    table.words("value", |option: &OptionReport| match &option.values[..] {
         [] => "-".to_owned(),
-        values if values.iter().any(|value| value.contains(',')) => values.join(" "),
         values => values.join(","),
     });
-    table.words("from", |it| it.origin.to_string());
+    table.words("from", |option| option.origin.clone());
     let table = table.finish();
     output::print(|out| table.write_aligned(out, Format::Table))
 }
 
-/// Asks the node with these options for its cluster's settings, and puts them in place of its own.
-fn take_cluster_settings(options: &mut [NodeOption<'_>]) -> Result<(), CliError> {
-    let value = |name| options.iter().find(|it| it.arg.get_long() == Some(name))?.values.first();
-    // A node that listens on all addresses is asked at the local one, which needs no TLS.
-    let local =
-        |address: &String| address.replace("0.0.0.0:", "127.0.0.1:").replace("[::]:", "[::1]:");
-    let node = AdminArgs::of_node(
-        value("admin-listen").map(local),
-        value("secret-file").map(PathBuf::from),
-    );
-    let settings = operator::cluster_settings(&node)?;
-    let namespaces = operator::cluster_namespaces(&node)?;
-    let replicate =
-        namespaces.find(DEFAULT_NAMESPACE).map(|it| it.policy().copies).unwrap_or_default();
-    for option in options {
-        option.values = match option.arg.get_long() {
-            Some("copies") => vec![settings.copies.to_string()],
-            Some("strict-quorum") => vec![settings.strict_quorum.to_string()],
-            Some("replicate") => vec![replicate.to_string()],
-            Some("namespace") => namespaces.definitions().collect(),
-            _ => continue,
-        };
-        option.origin = OptionOrigin::Cluster;
+fn check(admin: &AdminArgs) -> Result<(), CliError> {
+    let file = admin.config_path()?.ok_or_else(|| CliError::usage("name the file to check"))?;
+    let command_line = admin.node_command_line()?;
+    let args = node_options(&command_line)?;
+    serve::check(&args).map_err(|error| options::locate(&command_line, error))?;
+    output::note(format_args!("{} is valid", file.display()));
+    match operator::plan_change(admin, &serve::cluster_options(&args)?) {
+        Ok(plan) => output::print(|out| writeln!(out, "{plan}")),
+        Err(error) if admin.names_a_node() => Err(error),
+        // Files are also checked before a node first starts, and on other machines.
+        Err(_) => {
+            output::note("To see what it would change in a running cluster, add --server.");
+            Ok(())
+        }
     }
-    Ok(())
 }
 
 /// A file in which every option has its description and its default.
@@ -120,7 +108,7 @@ fn example(command: &Command) -> String {
         }
         let _ = writeln!(text, "#{name} = {}", value(arg));
     }
-    text
+    text + include_str!("config_file/tables.toml")
 }
 
 fn is_inert(arg: &Arg) -> bool {

@@ -1,4 +1,4 @@
-//! `hash-password`: hashes a password for the users file.
+//! `secret hash-password`: hashes a password for the config file.
 //!
 //! The password comes from stdin, because other users of the machine can see arguments.
 

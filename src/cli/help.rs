@@ -1,10 +1,8 @@
 //! The parts of the help that aren't generated from the options: the summary that `-h` prints, and
 //! the examples.
 
-use clap::Command;
-
-/// The start of the summary. It names only what most people need, so that it fits on one screen.
-const SUMMARY: &str = "\
+/// What `-h` prints. It names only what most people need, so that it fits on one screen.
+pub(crate) const SUMMARY: &str = "\
 A memcached you scale by starting another node.
 
 Usage: ringcached [OPTIONS]    run a node; memcached's flags work too
@@ -14,21 +12,20 @@ Examples:
   ringcached demo                     try a cluster, kill a node and watch
   ringcached -m 1024                  run a node with 1 GiB of memory
   ringcached --join 127.0.0.1:7946    run another node in the same cluster
-  ringcached status                   check the health of the cluster
 
 Common options:
   -m MB     memory for items [64]    -l ADDR           listen on [127.0.0.1]
   -p PORT   client port [11211]      -c COUNT          connection limit [1024]
   -t COUNT  worker threads [4]       --join ADDR:PORT  a node to join
   -I SIZE   largest item [1m]        --copies COUNT    copies of each key [2]
-";
 
-/// The end of the summary.
-const FURTHER_HELP: &str =
-    "See `ringcached --help` for all options, or `ringcached <COMMAND> --help`.";
+Commands:
+  Observe  status, top, watch, hotkeys, slowlog, namespaces, stats, ready
+  Operate  reload, drain, dismiss, rebalance, advise, ring
+  Items    get, set, delete, keys, flush, import
+  Set up   demo, config, secret, generate
 
-/// The width of a small terminal.
-const COLUMNS: usize = 80;
+See `ringcached --help` for all options, or `ringcached <COMMAND> --help`.";
 
 /// The examples at the end of `--help`.
 pub(crate) const EXAMPLES: &str = "\
@@ -38,17 +35,10 @@ Examples:
   Replace a memcached that listens on all addresses:
     ringcached -m 1024 -c 4096 -l 0.0.0.0
   Run a node on 10.0.0.2 that joins the one on 10.0.0.1:
-    ringcached -m 1024 -l 10.0.0.2 --peer-listen 10.0.0.2:7946 \\
-      --join 10.0.0.1:7946 --secret-file /etc/ringcached/secret
+    ringcached -m 1024 -l 10.0.0.2 --join 10.0.0.1:7946 \\
+      --secret-file /etc/ringcached/secret
   See what one more node would move:
     ringcached ring plan --add name=cache-4";
-
-/// What `-h` prints.
-pub(crate) fn summary(command: &Command) -> String {
-    let names: Vec<&str> = command.get_subcommands().map(Command::get_name).collect();
-    let names = wrap(&names.join(", "), COLUMNS - 2).join("\n  ");
-    format!("{SUMMARY}\nCommands:\n  {names}\n\n{FURTHER_HELP}")
-}
 
 /// Breaks a text into lines of at most `width` bytes, unless a word is longer.
 pub(crate) fn wrap(text: &str, width: usize) -> Vec<String> {
@@ -70,9 +60,22 @@ mod tests {
 
     #[test]
     fn the_summary_fits_on_a_small_screen() {
-        let summary = summary(&Arguments::command());
-        assert!(summary.lines().count() < 25, "{summary}");
-        assert!(summary.lines().all(|line| line.len() <= COLUMNS), "{summary}");
+        assert!(SUMMARY.lines().count() < 25 && SUMMARY.lines().all(|line| line.len() <= 80));
+    }
+
+    #[test]
+    fn each_command_is_in_one_group() {
+        let groups = SUMMARY
+            .lines()
+            .skip_while(|&line| line != "Commands:")
+            .filter(|line| line.starts_with(' '));
+        let mut listed: Vec<&str> =
+            groups.flat_map(|line| line.rsplit("  ").next().unwrap().split(", ")).collect();
+        let command = Arguments::command();
+        let mut known: Vec<&str> = command.get_subcommands().map(clap::Command::get_name).collect();
+        listed.sort_unstable();
+        known.sort_unstable();
+        assert_eq!(listed, known);
     }
 
     #[test]

@@ -4,6 +4,7 @@
 //! Logic that belongs to another module stays there.
 
 mod config;
+mod config_file;
 mod demo;
 mod getopt;
 mod hash_password;
@@ -19,9 +20,9 @@ mod serve;
 mod terminal_mode;
 mod top;
 
+use clap::error::{ContextKind, ContextValue};
 use clap::{CommandFactory, Parser, Subcommand};
 use getopt::CommandLine;
-use options::OptionValues;
 use ringcached_terminal::{CliError, EXIT_CODES, Exit, output};
 use std::ffi::OsString;
 
@@ -58,7 +59,7 @@ enum CliCommand {
     Drain(operator::DrainArgs),
     /// Stop listing a dead node that will not return
     Dismiss(operator::DismissArgs),
-    /// Make a node reload its options, secret, users and certificates, like SIGHUP
+    /// Make a node reload its config file, secret and certificates, like SIGHUP
     Reload(operator::ReloadArgs),
     /// Show, pause or resume rebalancing
     Rebalance(operator::RebalanceArgs),
@@ -86,19 +87,21 @@ enum CliCommand {
     Stats(operator::StatsArgs),
     /// See how keys are spread over the nodes, and what a change would move
     Ring(Box<ring::RingArgs>),
-    /// Show or check a node's options, or change a setting of the whole cluster
+    /// Show a node's options, or check a config file and what it would change
     #[command(subcommand)]
     Config(config::ConfigCommand),
-    /// Give a key prefix its own memory, copies or longest TTL
-    #[command(subcommand)]
-    Namespace(operator::NamespaceCommand),
-    /// Make a secret for a new cluster, or replace that of a running one
+    /// Show each namespace, with its memory and traffic summed over all nodes
+    Namespaces(operator::ReportArgs),
+    /// Make or rotate a cluster's secret, print its admin token, or hash a password
     #[command(subcommand)]
     Secret(secret::SecretCommand),
-    /// Print the token for the admin port, for use with curl
-    AdminToken(operator::TokenArgs),
-    /// Hash a password from stdin, for use in --auth-file
-    HashPassword,
+    /// Print shell completions or a manual page
+    #[command(subcommand)]
+    Generate(GenerateCommand),
+}
+
+#[derive(Debug, Subcommand)]
+enum GenerateCommand {
     /// Print shell completions
     Completions {
         /// Shell to complete for
@@ -117,9 +120,9 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>) -> Exit {
     let parser = Arguments::command();
     let command_line = CommandLine::read(&parser, arguments.into_iter().collect());
     if command_line.asks_for_summary() {
-        return print(&help::summary(&parser));
+        return print(help::SUMMARY);
     }
-    let (arguments, options) = match options::complete(&parser, command_line.arguments.clone()) {
+    let (arguments, sources) = match options::complete(&parser, command_line.arguments.clone()) {
         Ok(completed) => completed,
         Err(error) => return node_failed(&error),
     };
@@ -130,10 +133,25 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>) -> Exit {
         Ok(Arguments { license: true, .. }) => {
             print(concat!("ringcached is licensed under ", env!("CARGO_PKG_LICENSE"), "."))
         }
-        Ok(Arguments { node, .. }) => serve::run(&node, &command_line, options)
-            .unwrap_or_else(|error| node_failed(&options::locate(&command_line.arguments, error))),
-        Err(error) => output::usage(&error),
+        Ok(Arguments { mut node, .. }) => {
+            node.sources = sources;
+            serve::run(&node, &command_line).unwrap_or_else(|error| {
+                node_failed(&options::locate(&command_line.arguments, error))
+            })
+        }
+        Err(error) => output::usage(&suggest_copies(error)),
     }
+}
+
+/// Other systems call copies replicas, which the parser cannot guess.
+fn suggest_copies(mut error: clap::Error) -> clap::Error {
+    if error
+        .get(ContextKind::InvalidArg)
+        .is_some_and(|flag| flag.to_string().starts_with("--replica"))
+    {
+        error.insert(ContextKind::SuggestedArg, ContextValue::String("--copies".to_owned()));
+    }
+    error
 }
 
 fn print(text: &str) -> Exit {
@@ -146,13 +164,13 @@ fn node_failed(error: &CliError) -> Exit {
     error.report()
 }
 
-/// The options of a node with this command line, and their values as they are written there, in the
-/// environment or in a file.
-fn node_options(command_line: &[OsString]) -> Result<(serve::ServeArgs, OptionValues), CliError> {
-    let (arguments, options) = options::complete(&Arguments::command(), command_line.to_vec())?;
+/// The options of a node with this command line, with those from the environment and the config file.
+fn node_options(command_line: &[OsString]) -> Result<serve::ServeArgs, CliError> {
+    let (arguments, sources) = options::complete(&Arguments::command(), command_line.to_vec())?;
     let refused = |error: clap::Error| CliError::usage(options::in_short(&error));
-    let Arguments { node, .. } = Arguments::try_parse_from(arguments).map_err(refused)?;
-    Ok((node, options))
+    let Arguments { mut node, .. } = Arguments::try_parse_from(arguments).map_err(refused)?;
+    node.sources = sources;
+    Ok(node)
 }
 
 impl CliCommand {
@@ -160,7 +178,7 @@ impl CliCommand {
         match self {
             Self::Ring(args) => ring::run(args),
             Self::Config(command) => config::run(command),
-            Self::Namespace(command) => operator::namespace(command),
+            Self::Namespaces(args) => operator::namespaces(args),
             Self::Demo(args) => demo::run(args),
             Self::Status(args) => operator::status(args),
             Self::Ready(args) => operator::ready(args),
@@ -181,10 +199,8 @@ impl CliCommand {
             Self::Import(args) => operator::import(args),
             Self::Stats(args) => operator::stats(args),
             Self::Secret(command) => secret::run(command),
-            Self::AdminToken(args) => operator::admin_token(args),
-            Self::HashPassword => hash_password::run(),
-            Self::Completions { shell } => completions(*shell),
-            Self::Man { command } => man(command),
+            Self::Generate(GenerateCommand::Completions { shell }) => completions(*shell),
+            Self::Generate(GenerateCommand::Man { command }) => man(command),
         }
     }
 }

@@ -4,46 +4,35 @@
 //! one is parsed and checked as if the user had typed it.
 
 use super::Arguments;
+use crate::config_file::{ConfigEntry, ConfigFile, Mistake, TABLES, nearest};
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Command, CommandFactory};
+use ringcached_report::OptionReport;
 use ringcached_terminal::CliError;
-use std::collections::BTreeMap;
 use std::ffi::OsString;
-use std::ops::Range;
-use std::path::{Path, PathBuf};
-use std::{env, fmt, fs};
-use toml::{Spanned, Value};
+use std::path::PathBuf;
+use std::{env, fmt};
 
 /// `RINGCACHED_MEMORY` sets `--memory`, and so on.
 pub(super) const VARIABLE_PREFIX: &str = "RINGCACHED_";
 
 /// Variables with this prefix that are no options: those of other commands, and the secret itself.
-const OTHER_VARIABLES: [&str; 5] = ["ADMIN", "LOCK_KEY", "LOCK_TOKEN", "PASSWORD", "SECRET"];
+const OTHER_VARIABLES: [&str; 3] = ["PASSWORD", "SECRET", "SERVER"];
 
 /// Parts of the variables that Kubernetes sets for each service, such as `RINGCACHED_SERVICE_HOST` and
 /// `RINGCACHED_PORT_11211_TCP_ADDR`.
 const SERVICE_VARIABLES: [&str; 5] = ["SERVICE_HOST", "SERVICE_PORT", "_TCP", "_UDP", "_SCTP"];
 
-/// How much an unknown name is like the one that is meant, from 0 to 1.
-const LIKENESS_MIN: f64 = 0.8;
-
 /// The option that names the file.
 pub(super) const FILE_OPTION: &str = "config";
 
-/// The parser's error for an IP address without quotes.
-const BARE_ADDRESS: &str = "invalid float, expected nothing";
-
 /// Where an option was set.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum OptionOrigin {
+enum OptionOrigin {
     CommandLine,
     Variable(String),
-    File {
-        path: String,
-        line: usize,
-    },
-    /// The running cluster, which overrides the options of its nodes.
-    Cluster,
+    /// The path and the line.
+    File(String),
     Default,
 }
 
@@ -51,9 +40,7 @@ impl fmt::Display for OptionOrigin {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::CommandLine => f.write_str("command line"),
-            Self::Variable(name) => f.write_str(name),
-            Self::File { path, line } => write!(f, "{path}:{line}"),
-            Self::Cluster => f.write_str("cluster"),
+            Self::Variable(place) | Self::File(place) => f.write_str(place),
             Self::Default => f.write_str("default"),
         }
     }
@@ -61,22 +48,23 @@ impl fmt::Display for OptionOrigin {
 
 /// An option with its values as they are written. A switch has one, such as `true`.
 #[derive(Clone, Debug)]
-pub(super) struct NodeOption<'a> {
-    pub(super) arg: &'a Arg,
-    pub(super) values: Vec<String>,
-    pub(super) origin: OptionOrigin,
+struct NodeOption<'a> {
+    arg: &'a Arg,
+    values: Vec<String>,
+    origin: OptionOrigin,
 }
 
-/// All options of a node by their long names, with their values as they are written.
-pub(super) type OptionValues = BTreeMap<String, Vec<String>>;
+/// What a node's arguments were made from.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct OptionSources {
+    /// All options, with their values as they are written.
+    pub(crate) options: Vec<OptionReport>,
+    pub(crate) file: ConfigFile,
+}
 
-/// The names and new values of all options that differ.
-pub(super) fn changes<'a>(
-    old: &OptionValues,
-    new: &'a OptionValues,
-) -> impl Iterator<Item = (&'a str, &'a [String])> {
-    let changed = new.iter().filter(|&(name, values)| old.get(name) != Some(values));
-    changed.map(|(name, values)| (&**name, &**values))
+/// Whether a node has an option with this long name.
+pub(super) fn exists(name: &str) -> bool {
+    configurable(&Arguments::command()).any(|(_, option)| option == name)
 }
 
 /// The options that a file can set.
@@ -86,43 +74,55 @@ pub(super) fn configurable(command: &Command) -> impl Iterator<Item = (&Arg, &st
 }
 
 /// Adds the options that the environment and the file set to the command line of a node, and returns
-/// the values of all its options too. Other command lines stay as they are.
+/// where each option comes from. Other command lines stay as they are.
 pub(super) fn complete(
     command: &Command,
     mut arguments: Vec<OsString>,
-) -> Result<(Vec<OsString>, OptionValues), CliError> {
+) -> Result<(Vec<OsString>, OptionSources), CliError> {
     let matches = command.clone().try_get_matches_from(&arguments);
     // If the command line is wrong, the parser reports it later.
     let Some(matches) = matches.ok().filter(|matches| matches.subcommand().is_none()) else {
-        return Ok((arguments, OptionValues::new()));
+        return Ok((arguments, OptionSources::default()));
     };
-    let options = all(command, &matches)?;
+    let file = open_file(&matches)?;
+    let options = all(command, &matches, &file)?;
     let added = options.iter().filter(|option| option.is_added());
     arguments.splice(1..1, added.flat_map(NodeOption::to_arguments).map(OsString::from));
-    let name = |option: &NodeOption<'_>| option.arg.get_long().unwrap_or_default().to_owned();
-    let values = options.into_iter().map(|option| (name(&option), option.values));
-    Ok((arguments, values.collect()))
+    let options = options.into_iter().map(NodeOption::into_report).collect();
+    Ok((arguments, OptionSources { options, file }))
+}
+
+fn open_file(matches: &ArgMatches) -> Result<ConfigFile, CliError> {
+    let named = matches.get_one::<PathBuf>(FILE_OPTION).cloned();
+    let path = named.or(variable(FILE_OPTION)?.map(|(_, path)| path.into()));
+    Ok(path.map(|path| ConfigFile::open(&path)).transpose()?.unwrap_or_default())
+}
+
+fn refuse_unknown(command: &Command, root: &ConfigEntry) -> Result<(), Mistake> {
+    let names: Vec<&str> = configurable(command).map(|(_, name)| name).chain(TABLES).collect();
+    let Some(unknown) = root.table()?.iter().find(|entry| !names.contains(&entry.name())) else {
+        return Ok(());
+    };
+    let advice = match nearest(unknown.name(), names) {
+        Some(name) => format!("did you mean `{name}`?"),
+        None => "`ringcached config example` lists all options".to_owned(),
+    };
+    Err(unknown.mistake(format_args!("unknown option `{}`; {advice}", unknown.name())))
 }
 
 /// All options of a node with this command line.
-pub(super) fn all<'a>(
+fn all<'a>(
     command: &'a Command,
     matches: &ArgMatches,
+    file: &ConfigFile,
 ) -> Result<Vec<NodeOption<'a>>, CliError> {
-    let told = matches.get_one::<PathBuf>(FILE_OPTION).cloned();
-    let path = told.or(variable(FILE_OPTION)?.map(|(_, path)| path.into()));
-    let file = path.map(|path| OptionsFile::read(&path)).transpose()?;
-    if let Some(file) = &file {
-        file.refuse_unknown(command)?;
-    }
+    file.read(|root| refuse_unknown(command, root))?;
     let option = |(arg, name): (&'a Arg, &str)| {
         if matches.value_source(arg.get_id().as_str()) == Some(ValueSource::CommandLine) {
             return Ok(NodeOption::parsed(arg, matches, OptionOrigin::CommandLine));
         }
-        let in_file = file.as_ref().and_then(|file| file.option(arg, name));
-        if let Some(option) = &in_file {
-            option.check(command, file.as_ref())?;
-        }
+        let in_file = file.get(name).map(|entry| NodeOption::in_file(command, arg, file, entry));
+        let in_file = in_file.transpose().map_err(|mistake| file.explain(&mistake))?;
         let Some((variable, value)) = variable(name)? else {
             let default = || NodeOption::parsed(arg, matches, OptionOrigin::Default);
             return Ok(in_file.unwrap_or_else(default));
@@ -132,7 +132,9 @@ pub(super) fn all<'a>(
             _ => vec![value],
         };
         let option = NodeOption { arg, values, origin: OptionOrigin::Variable(variable) };
-        option.check(command, None)?;
+        option
+            .check(command)
+            .map_err(|why| CliError::usage(format!("{}: {why}", option.origin)))?;
         Ok(option)
     };
     configurable(command).map(option).collect()
@@ -153,7 +155,9 @@ pub(super) fn locate(command_line: &[OsString], error: CliError) -> CliError {
     let end = text.find([':', ' ']).unwrap_or(text.len());
     let (flag, why) = text.split_at(end);
     let matches = command.clone().try_get_matches_from(command_line).ok();
-    let options = matches.and_then(|matches| all(&command, &matches).ok()).unwrap_or_default();
+    let options = matches
+        .and_then(|matches| all(&command, &matches, &open_file(&matches).ok()?).ok())
+        .unwrap_or_default();
     let names = |option: &&NodeOption<'_>| {
         let short = option.arg.get_short().map(|short| format!("-{short}"));
         short.as_deref() == Some(flag) || flag.strip_prefix("--") == option.arg.get_long()
@@ -167,23 +171,8 @@ pub(super) fn locate(command_line: &[OsString], error: CliError) -> CliError {
     }
 }
 
-/// The known name that an unknown one most resembles, if any is like it.
-pub(super) fn nearest<'a>(
-    unknown: &str,
-    known: impl IntoIterator<Item = &'a str>,
-) -> Option<&'a str> {
-    let likeness = |name: &str| strsim::jaro_winkler(name, unknown);
-    let alike = known.into_iter().filter(|name| likeness(name) > LIKENESS_MIN);
-    alike.max_by(|one, other| likeness(one).total_cmp(&likeness(other)))
-}
-
-/// The number of the line that contains a byte of a text, counted from one.
-pub(super) fn line_number(text: &str, byte: usize) -> usize {
-    text[..byte].matches('\n').count() + 1
-}
-
 /// The environment variable of an option, and its value. An empty one counts as not set.
-fn variable(option: &str) -> Result<Option<(String, String)>, CliError> {
+pub(super) fn variable(option: &str) -> Result<Option<(String, String)>, CliError> {
     let name = format!("{VARIABLE_PREFIX}{}", variable_name(option));
     match env::var(&name) {
         Ok(value) if value.trim().is_empty() || is_of_kubernetes(&value) => Ok(None),
@@ -239,9 +228,35 @@ impl<'a> NodeOption<'a> {
         Self { arg, values, origin }
     }
 
+    fn in_file(
+        command: &Command,
+        arg: &'a Arg,
+        file: &ConfigFile,
+        entry: &ConfigEntry,
+    ) -> Result<Self, Mistake> {
+        if let (Ok(_), Some(table)) = (entry.table(), nearest(entry.name(), TABLES)) {
+            return Err(
+                entry.mistake(format_args!("there is no such table; did you mean `{table}`?"))
+            );
+        }
+        let values = match arg.get_action() {
+            ArgAction::Append => entry.texts()?,
+            _ => vec![entry.text()?],
+        };
+        let values = values.into_iter().map(str::to_owned).collect();
+        let option = Self { arg, values, origin: OptionOrigin::File(file.locate(entry)) };
+        option.check(command).map_err(|why| entry.mistake(why))?;
+        Ok(option)
+    }
+
+    fn into_report(self) -> OptionReport {
+        let name = self.arg.get_long().unwrap_or_default().to_owned();
+        OptionReport { name, values: self.values, origin: self.origin.to_string() }
+    }
+
     /// Whether the environment or the file sets the option.
     fn is_added(&self) -> bool {
-        matches!(self.origin, OptionOrigin::Variable(_) | OptionOrigin::File { .. })
+        matches!(self.origin, OptionOrigin::Variable(_) | OptionOrigin::File(_))
     }
 
     /// The option as on a command line.
@@ -259,89 +274,15 @@ impl<'a> NodeOption<'a> {
         self.values.iter().flat_map(one).collect()
     }
 
-    /// Refuses values that the parser refuses, and says where they are: in this file, if any.
-    fn check(&self, command: &Command, file: Option<&OptionsFile>) -> Result<(), CliError> {
+    /// Refuses values that the parser refuses.
+    fn check(&self, command: &Command) -> Result<(), String> {
         let name = command.get_name().to_owned();
         let arguments = std::iter::once(name).chain(self.to_arguments());
         let Err(error) = command.clone().try_get_matches_from(arguments) else { return Ok(()) };
-        let why = match self.arg.get_action() {
+        Err(match self.arg.get_action() {
             ArgAction::SetTrue => "expected true or false".to_owned(),
             ArgAction::Count => "expected a number, such as 1".to_owned(),
             _ => in_short(&error),
-        };
-        Err(match file {
-            Some(file) => file.fault(self.arg.get_long().unwrap_or_default(), &why),
-            None => CliError::usage(format!("{}: {why}", self.origin)),
         })
-    }
-}
-
-/// A TOML file with options, by their long names.
-struct OptionsFile {
-    path: String,
-    text: String,
-    options: BTreeMap<Spanned<String>, Spanned<Value>>,
-}
-
-impl OptionsFile {
-    fn read(path: &Path) -> Result<Self, CliError> {
-        let name = path.display().to_string();
-        let text = fs::read_to_string(path)
-            .map_err(|why| CliError::usage(format!("cannot read {name}: {why}")))?;
-        let options = toml::from_str(&text).map_err(|why| {
-            // An IP address begins like a number, so the parser does not see a text.
-            let why = why.to_string().replace(BARE_ADDRESS, "string values must be quoted");
-            CliError::usage(format!("{name}: {}", why.trim_end()))
-        })?;
-        Ok(Self { path: name, text, options })
-    }
-
-    fn refuse_unknown(&self, command: &Command) -> Result<(), CliError> {
-        let names: Vec<&str> = configurable(command).map(|(_, name)| name).collect();
-        let unknown = self.options.keys().find(|key| !names.contains(&key.get_ref().as_str()));
-        let Some(unknown) = unknown.map(Spanned::get_ref) else { return Ok(()) };
-        let advice = match nearest(unknown, names) {
-            Some(name) => format!("did you mean `{name}`?"),
-            None => "`ringcached config example` lists all options".to_owned(),
-        };
-        Err(self.fault(unknown, &format!("unknown option `{unknown}`; {advice}")))
-    }
-
-    fn option<'a>(&self, arg: &'a Arg, name: &str) -> Option<NodeOption<'a>> {
-        let (key, value) = self.options.get_key_value(name)?;
-        let text = |value: &Value| match value {
-            Value::String(text) => text.clone(),
-            other => other.to_string(),
-        };
-        let values = match value.get_ref() {
-            Value::Array(values) if matches!(arg.get_action(), ArgAction::Append) => {
-                values.iter().map(text).collect()
-            }
-            // As it is written, because file modes are octal.
-            Value::Integer(_) => vec![self.text[value.span()].trim_start_matches("0o").to_owned()],
-            value => vec![text(value)],
-        };
-        let origin = OptionOrigin::File { path: self.path.clone(), line: self.line(&key.span()) };
-        Some(NodeOption { arg, values, origin })
-    }
-
-    fn line(&self, place: &Range<usize>) -> usize {
-        line_number(&self.text, place.start)
-    }
-
-    /// An error that shows the line of this option.
-    fn fault(&self, option: &str, why: &str) -> CliError {
-        let place = self.options.get_key_value(option).map_or(0..0, |(key, _)| key.span());
-        let number = self.line(&place);
-        let start = self.text[..place.start].rfind('\n');
-        let start = start.map_or(0, |end| end + 1);
-        let line = self.text[start..].lines().next().unwrap_or_default();
-        let margin = " ".repeat(number.to_string().len());
-        let before = " ".repeat(self.text[start..place.start].chars().count());
-        let marks = "^".repeat(self.text[place].chars().count().max(1));
-        CliError::usage(format!(
-            "{}:{number}: {why}\n{margin} |\n{number} | {line}\n{margin} | {before}{marks}",
-            self.path
-        ))
     }
 }

@@ -1,5 +1,6 @@
 //! `secret`: makes the secret of a new cluster, and takes a file through the steps of a rotation.
 
+use crate::{hash_password, operator};
 use clap::Subcommand;
 use ringcached_cluster::HeldSecrets;
 use ringcached_terminal::{CliError, Exit, output};
@@ -21,6 +22,10 @@ pub(super) enum SecretCommand {
         /// File with the cluster's secret
         file: PathBuf,
     },
+    /// Print the token for the admin port, for use with curl
+    AdminToken(operator::TokenArgs),
+    /// Hash a password from stdin, for a user in the config file
+    HashPassword,
 }
 
 pub(super) fn run(command: &SecretCommand) -> Result<Exit, CliError> {
@@ -30,6 +35,8 @@ pub(super) fn run(command: &SecretCommand) -> Result<Exit, CliError> {
             output::print(|out| write!(out, "{text}"))?;
         }
         SecretCommand::Rotate { file } => rotate(file)?,
+        SecretCommand::AdminToken(args) => return operator::admin_token(args),
+        SecretCommand::HashPassword => return hash_password::run(),
     }
     Ok(Exit::Ok)
 }

@@ -1,8 +1,11 @@
-//! Finds the cluster's secret, for a node and for the commands that talk to one.
+//! Finds the cluster's secret and passwords, for a node and for the commands that talk to one.
 
+use ringcached_node::CREDENTIALS_BYTES_MAX;
 use ringcached_terminal::CliError;
 use ringcached_transport::{Keyring, KeyringText};
 use std::env;
+use std::fs::File;
+use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 /// Environment variable for the secret, as an alternative to a file.
@@ -27,4 +30,21 @@ pub(crate) fn keyring(file: Option<&Path>) -> Result<Option<Keyring>, CliError> 
         (None, Err(why)) => return Err(CliError::usage(format!("{SECRET_VARIABLE}: {why}"))),
     };
     Ok(Some(Keyring::new(&text.map_err(CliError::usage)?)))
+}
+
+/// Reads the first line of a password file. Files that every user can read are refused.
+pub(crate) fn password(path: &Path) -> Result<String, String> {
+    let read = || {
+        let file = File::open(path)?;
+        if ringcached_transport::is_public(path, &file.metadata()?) {
+            return Err(io::Error::other(
+                "everyone on this machine can read it; run `chmod o-r` on it",
+            ));
+        }
+        match io::read_to_string(file.take(CREDENTIALS_BYTES_MAX as u64))?.lines().next() {
+            Some(line) if !line.is_empty() => Ok(line.to_owned()),
+            _ => Err(io::Error::other("the file is empty")),
+        }
+    };
+    read().map_err(|why| format!("{}: {why}", path.display()))
 }

@@ -202,7 +202,7 @@ mod tests {
         let next = before.next(&CoordinatorInput {
             me: coordinator,
             wanted: settled(&[A, B, C]).new.into(),
-            requested_settings: None,
+            agreed_settings: None,
             live,
             is_acknowledged: true,
             is_established: true,

@@ -55,8 +55,8 @@ pub struct NodeInfo {
     pub fitness: Fitness,
     /// The secrets that the node uses and accepts.
     pub secrets: HeldSecrets<SecretId>,
-    /// The last settings that an operator has asked this node for. The coordinator acts on them.
-    pub requested_settings: Option<ClusterSettings>,
+    /// What the node's configuration says about the settings of the cluster.
+    pub configured: ClusterSettings,
     /// Encoded fields of a newer version, which this node passes on.
     pub newer_fields: Box<[u8]>,
 }

@@ -366,7 +366,7 @@ pub(super) mod tests {
             build: "".into(),
             fitness: Fitness::Fit,
             secrets: crate::HeldSecrets::default(),
-            requested_settings: None,
+            configured: crate::ClusterSettings::with_copies(2),
             newer_fields: Box::default(),
         }
     }

@@ -154,8 +154,8 @@ pub struct CoordinatorInput {
     pub me: NodeId,
     /// The nodes that should own slots.
     pub wanted: Vec<Node>,
-    /// The latest settings that a live node has been asked for.
-    pub requested_settings: Option<ClusterSettings>,
+    /// The settings that the members agree on. None while some of them do not serve.
+    pub agreed_settings: Option<ClusterSettings>,
     /// Live nodes, each with its generation and whether it has all data that it owns.
     pub live: BTreeMap<NodeId, (u64, bool)>,
     /// All live nodes of both rings have finished the current phase.
@@ -432,8 +432,7 @@ impl RingState {
 
     /// The settings for a ring of these nodes.
     fn wanted_settings(&self, input: &CoordinatorInput, nodes: &[Node]) -> ClusterSettings {
-        let latest =
-            input.requested_settings.map_or(self.new_settings, |it| it.max(self.new_settings));
+        let latest = input.agreed_settings.unwrap_or(self.new_settings);
         let are_all_live = nodes.iter().all(|node| input.live.contains_key(&node.id));
         if are_all_live || !latest.drops_holders_of(self.old_settings) {
             latest
@@ -528,7 +527,7 @@ mod tests {
         CoordinatorInput {
             me: A,
             wanted: nodes(wanted),
-            requested_settings: None,
+            agreed_settings: None,
             live: live.collect(),
             is_acknowledged: true,
             is_established: true,
@@ -760,20 +759,17 @@ mod tests {
         assert_eq!(majority.compare_epoch(&rings), EpochOrder::Older);
     }
 
-    /// All nodes are live, and an operator has asked for these settings.
+    /// All nodes are live, and have these settings in their configuration.
     fn asking_for(settings: ClusterSettings) -> CoordinatorInput {
         let input = known(&[A, B, C], &[(A, 1, true), (B, 1, true), (C, 1, true)]);
-        CoordinatorInput {
-            requested_settings: Some(ClusterSettings { version: 1, ..settings }),
-            ..input
-        }
+        CoordinatorInput { agreed_settings: Some(settings), ..input }
     }
 
     #[test]
-    fn copies_change_through_all_phases_even_if_the_request_is_forgotten() {
+    fn copies_change_through_all_phases_even_if_the_agreement_ends() {
         let asked = asking_for(ClusterSettings::with_copies(3));
         let mut rings = settled(&[A, B, C]).next(&asked).unwrap();
-        let forgotten = CoordinatorInput { requested_settings: None, ..asked.clone() };
+        let forgotten = CoordinatorInput { agreed_settings: None, ..asked.clone() };
         let mut copies = vec![rings.settings().copies];
         while let Some(next) = rings.next(&forgotten) {
             assert_eq!(rings.compare_epoch(&next), EpochOrder::Next);

@@ -1,13 +1,11 @@
 //! The settings that belong to a cluster rather than to its nodes.
 
-/// What all nodes of a cluster have to agree on. The first node's options decide at first. After that,
-/// the settings travel with the ring, and change by a ring change.
-///
-/// Of two requests for a change, the greater one wins.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+/// What all nodes of a cluster have to agree on. Each node announces those in its configuration. The ones in
+/// force travel with the ring, and change by a ring change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClusterSettings {
-    /// When an operator asked for these settings, in milliseconds since 1970. Zero for a node's options.
-    pub version: u64,
+    /// The fingerprint of the namespaces, or zero without any. Their definitions are too long for gossip.
+    pub namespaces: u64,
     /// How many nodes keep each key.
     pub copies: u8,
     /// Whether only the owners of a key serve it, even if all of them are down.
@@ -15,21 +13,64 @@ pub struct ClusterSettings {
 }
 
 impl ClusterSettings {
-    /// The settings of a new cluster with this many copies, and otherwise the defaults.
+    /// This many copies, and otherwise the defaults.
     #[must_use]
     pub const fn with_copies(copies: u8) -> Self {
-        Self { version: 0, copies, strict_quorum: false }
+        Self { namespaces: 0, copies, strict_quorum: false }
     }
 
-    /// Whether both say the same, whenever they were asked for.
+    /// These settings, with each value replaced that all members have in their configuration.
     #[must_use]
-    pub fn is_like(self, other: Self) -> bool {
-        self == Self { version: self.version, ..other }
+    pub fn agreed_by(self, members: &[Self]) -> Self {
+        Self {
+            namespaces: unanimous(members, |member| member.namespaces).unwrap_or(self.namespaces),
+            copies: unanimous(members, |member| member.copies).unwrap_or(self.copies),
+            strict_quorum: unanimous(members, |member| member.strict_quorum)
+                .unwrap_or(self.strict_quorum),
+        }
+    }
+
+    /// The settings that most founders of a cluster have, so that one outdated file doesn't decide.
+    #[must_use]
+    pub fn most_common(founders: &[Self]) -> Option<Self> {
+        let count = |settings: &Self| founders.iter().filter(|&other| other == settings).count();
+        founders.iter().copied().max_by_key(count)
     }
 
     /// Whether some nodes that hold keys by the earlier settings, as owners or as fallback nodes, would
     /// stop doing so. That has to wait while a node is down, because theirs may be the only live copies.
     pub(super) fn drops_holders_of(self, earlier: Self) -> bool {
         self.copies < earlier.copies || self.strict_quorum && !earlier.strict_quorum
+    }
+}
+
+fn unanimous<T: PartialEq>(
+    members: &[ClusterSettings],
+    setting: fn(&ClusterSettings) -> T,
+) -> Option<T> {
+    let first = setting(members.first()?);
+    members.iter().all(|member| setting(member) == first).then_some(first)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const OLD: ClusterSettings = ClusterSettings::with_copies(2);
+    const NEW: ClusterSettings = ClusterSettings { namespaces: 7, copies: 3, strict_quorum: true };
+
+    #[test]
+    fn each_value_changes_once_all_members_have_it() {
+        assert_eq!(OLD.agreed_by(&[NEW, NEW, OLD]), OLD);
+        assert_eq!(OLD.agreed_by(&[NEW, NEW, NEW]), NEW);
+        let only_copies = ClusterSettings::with_copies(3);
+        assert_eq!(OLD.agreed_by(&[NEW, only_copies]), only_copies);
+    }
+
+    #[test]
+    fn one_outdated_founder_is_outvoted() {
+        for founders in [[OLD, NEW, NEW], [NEW, NEW, OLD]] {
+            assert_eq!(ClusterSettings::most_common(&founders), Some(NEW));
+        }
     }
 }

@@ -1,8 +1,8 @@
-//! The reasons for which a change of namespaces is refused.
+//! The reasons for which a namespace is refused.
 
 use std::fmt;
 
-/// Why a change of namespaces was refused. Nothing has changed.
+/// Why a namespace was refused. Nothing has changed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[expect(missing_docs, reason = "the names of the fields say it all")]
 pub enum NamespaceError {
@@ -18,8 +18,6 @@ pub enum NamespaceError {
     BeyondMemory { reserved_bytes: u64, memory_bytes: u64, percent_max: u64 },
     /// There would be more namespaces than this.
     TooMany(usize),
-    /// No namespace has this name.
-    Unknown(String),
 }
 
 impl fmt::Display for NamespaceError {
@@ -49,9 +47,6 @@ impl fmt::Display for NamespaceError {
                 mib(memory_bytes * percent_max / 100),
             ),
             Self::TooMany(max) => write!(f, "a cluster can have at most {max} namespaces"),
-            Self::Unknown(name) => {
-                write!(f, "there is no namespace named `{}`", name.escape_debug())
-            }
         }
     }
 }

@@ -36,12 +36,24 @@ impl NamespaceList {
     pub fn set(&mut self, definition: &str) -> Result<(), NamespaceError> {
         let mut parts = definition.split(',').map(str::trim);
         let name = parts.next().unwrap_or_default();
+        self.define(name, parts.map(|part| part.split_once('=').unwrap_or((part, ""))))
+    }
+
+    /// Adds or changes a namespace, given the name and the value of each setting.
+    ///
+    /// # Errors
+    /// As [`NamespaceList::set`].
+    pub fn define<'a>(
+        &mut self,
+        name: &str,
+        settings: impl Iterator<Item = (&'a str, &'a str)>,
+    ) -> Result<(), NamespaceError> {
         let before = self.find(name).cloned();
         if before.is_none() && self.iter().filter(|it| !it.is_built_in()).count() == NAMESPACES_MAX
         {
             return Err(NamespaceError::TooMany(NAMESPACES_MAX));
         }
-        let new = before.unwrap_or_else(|| Namespace::named(name)).with(parts)?;
+        let new = before.unwrap_or_else(|| Namespace::named(name)).with(settings)?;
         if let Some(error) =
             self.iter().filter(|it| it.name() != name).find_map(|it| overlap(&new, it))
         {
@@ -55,31 +67,12 @@ impl NamespaceList {
         Ok(())
     }
 
-    /// Sets several namespaces. Spaces and commas both separate words, and each word that is no setting
-    /// begins a definition.
+    /// Sets several namespaces. Spaces separate their definitions.
     ///
     /// # Errors
     /// That of the first definition that is refused. Those before it are set.
     pub fn set_all(&mut self, text: &str) -> Result<(), NamespaceError> {
-        let words = text.split(|it: char| it == ',' || it.is_whitespace());
-        let words: Vec<&str> = words.filter(|word| !word.is_empty()).collect();
-        for definition in words.chunk_by(|_, next| next.contains('=')) {
-            self.set(&definition.join(","))?;
-        }
-        Ok(())
-    }
-
-    /// Removes a namespace, so that its keys are in the default one again.
-    ///
-    /// # Errors
-    /// If there is no such namespace, or it is built in.
-    pub fn remove(&mut self, name: &str) -> Result<(), NamespaceError> {
-        if self.find(name).ok_or_else(|| NamespaceError::Unknown(name.to_owned()))?.is_built_in() {
-            let why = "is built in, and cannot be removed";
-            return Err(NamespaceError::Inconsistent { name: name.to_owned(), why });
-        }
-        self.0.retain(|other| other.name() != name);
-        Ok(())
+        text.split_whitespace().try_for_each(|definition| self.set(definition))
     }
 
     /// Checks that a node of this size can keep all promises.
@@ -108,16 +101,12 @@ impl NamespaceList {
         self.iter().map(|namespace| namespace.policy().reserved_bytes(memory_bytes)).sum()
     }
 
-    /// Says what differs from an earlier list, for a log.
+    /// One phrase for each namespace that differs from an earlier list.
     #[must_use]
-    pub fn changes_since(&self, earlier: &Self) -> String {
-        let set = self.iter().filter(|&it| earlier.find(it.name()) != Some(it));
-        let removed = earlier.iter().filter(|it| self.find(it.name()).is_none());
-        let changes: Vec<String> = set
-            .map(|it| format!("set {it}"))
-            .chain(removed.map(|it| format!("removed {}", it.name())))
-            .collect();
-        if changes.is_empty() { "all as before".to_owned() } else { changes.join("; ") }
+    pub fn changes_since(&self, earlier: &Self) -> Vec<String> {
+        let changed = self.iter().filter_map(|new| new.changes_since(earlier.find(new.name())));
+        let removed = earlier.iter().filter(|old| self.find(old.name()).is_none());
+        changed.chain(removed.map(|old| format!("remove namespace {}", old.name()))).collect()
     }
 
     /// The definitions that lead to this list.

@@ -1,5 +1,5 @@
-//! One namespace, and its definition as text: `sessions,prefix=sess:,min=20%`. Options, the admin API
-//! and messages between nodes all use that form.
+//! One namespace, and its definition as text: `sessions,prefix=sess:,min=20%`. Warm files
+//! and messages between nodes use that form.
 
 use crate::error::NamespaceError;
 use crate::policy::{Policy, WhenFull};
@@ -46,22 +46,53 @@ impl Namespace {
         &self.policy
     }
 
+    /// The name of each setting, and its value unless that is the default.
+    #[must_use]
+    pub fn settings(&self) -> [(&'static str, Option<String>); 6] {
+        let Policy { min, max, when_full, ttl_s_max, copies } = self.policy;
+        let usual = Policy::default();
+        [
+            ("prefix", self.prefix.clone()),
+            ("min", min.map(|min| min.to_string())),
+            ("max", max.map(|max| max.to_string())),
+            ("when-full", (when_full != usual.when_full).then(|| when_full.to_string())),
+            ("max-ttl", ttl_s_max.map(|ttl_s| ringcached_units::exact_seconds(ttl_s.into()))),
+            ("copies", (copies != usual.copies).then(|| copies.to_string())),
+        ]
+    }
+
+    /// Says what differs from the namespace that had this name before, if anything does.
+    pub(crate) fn changes_since(&self, earlier: Option<&Self>) -> Option<String> {
+        let before = earlier.map(Self::settings).unwrap_or_default();
+        let changed =
+            self.settings().into_iter().zip(before).filter(|((_, new), (_, old))| new != old);
+        let phrase = |((name, new), (_, old)): ((_, Option<String>), (_, Option<String>))| match new
+        {
+            Some(new) => format!("{name} = {new}"),
+            None => format!("no more {name} = {}", old.unwrap_or_default()),
+        };
+        let phrases: Vec<String> = changed.map(phrase).collect();
+        let verb = if earlier.is_some() { "change" } else { "add" };
+        (!phrases.is_empty())
+            .then(|| format!("{verb} namespace {} ({})", self.name, phrases.join(", ")))
+    }
+
     pub(crate) fn is_built_in(&self) -> bool {
         self.name == DEFAULT_NAMESPACE
     }
 
-    /// Changes settings, each given as `name=value`.
+    /// Changes settings, given the name and the value of each.
     pub(crate) fn with<'a>(
         mut self,
-        settings: impl Iterator<Item = &'a str>,
+        settings: impl Iterator<Item = (&'a str, &'a str)>,
     ) -> Result<Self, NamespaceError> {
         let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
         if !(1..=NAME_BYTES_MAX).contains(&self.name.len()) || !self.name.bytes().all(is_allowed) {
             return Err(NamespaceError::InvalidName(self.name));
         }
-        for setting in settings {
+        for (setting, value) in settings {
             let invalid = |why| NamespaceError::InvalidSetting { setting: setting.to_owned(), why };
-            self.set(setting).map_err(invalid)?;
+            self.set(setting, value).map_err(invalid)?;
         }
         match self.inconsistency() {
             Some(why) => Err(NamespaceError::Inconsistent { name: self.name, why }),
@@ -69,8 +100,7 @@ impl Namespace {
         }
     }
 
-    fn set(&mut self, setting: &str) -> Result<(), String> {
-        let (name, value) = setting.split_once('=').unwrap_or_default();
+    fn set(&mut self, name: &str, value: &str) -> Result<(), String> {
         let limit = Some(value).filter(|&value| value != "none");
         let policy = &mut self.policy;
         match name {
@@ -80,11 +110,7 @@ impl Namespace {
             "max-ttl" => policy.ttl_s_max = limit.map(parse_ttl_s).transpose()?,
             "when-full" => policy.when_full = value.parse()?,
             "copies" => policy.copies = value.parse()?,
-            _ => {
-                return Err(
-                    "the settings are prefix=, min=, max=, when-full=, max-ttl= and copies=".into(),
-                );
-            }
+            _ => return Err("there is no such setting".to_owned()),
         }
         Ok(())
     }
@@ -94,7 +120,7 @@ impl Namespace {
         if self.is_built_in() && self.prefix.is_some() {
             Some("is built in, and cannot have a prefix")
         } else if !self.is_built_in() && self.prefix.is_none() {
-            Some("is new, so it needs a prefix, as in prefix=shop:")
+            Some("needs a prefix, as in prefix = \"shop:\"")
         } else if policy.when_full == WhenFull::Refuse && policy.max.is_none() {
             Some("never evicts, so it needs a max")
         } else {
@@ -106,29 +132,36 @@ impl Namespace {
 /// The definition, without the settings that have their default.
 impl fmt::Display for Namespace {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Policy { min, max, when_full, ttl_s_max, copies } = self.policy;
-        let usual = Policy::default();
-        let settings = [
-            ("prefix", self.prefix.clone()),
-            ("min", min.map(|min| min.to_string())),
-            ("max", max.map(|max| max.to_string())),
-            ("when-full", (when_full != usual.when_full).then(|| when_full.to_string())),
-            ("max-ttl", ttl_s_max.map(|ttl_s| ringcached_units::exact_seconds(ttl_s.into()))),
-            ("copies", (copies != usual.copies).then(|| copies.to_string())),
-        ];
         f.write_str(&self.name)?;
-        let mut given = settings.into_iter().filter_map(|(name, value)| Some((name, value?)));
+        let mut given =
+            self.settings().into_iter().filter_map(|(name, value)| Some((name, value?)));
         given.try_for_each(|(name, value)| write!(f, ",{name}={value}"))
     }
 }
 
+/// Refuses a pattern such as `shop:*`, which as a prefix would match none of the keys that are meant.
+///
+/// # Errors
+/// Returns a sentence that says what to write instead.
+pub fn refuse_wildcard(prefix: &str) -> Result<(), String> {
+    match prefix.split_once('*') {
+        None => Ok(()),
+        Some((start, "")) if !start.is_empty() => Err(format!(
+            "a prefix has no wildcards; write `{start}` for all keys that begin with that"
+        )),
+        Some(_) => Err("a prefix has no wildcards; write only what the keys begin with".to_owned()),
+    }
+}
+
 fn parse_prefix(text: &str) -> Result<String, String> {
-    let has_valid_len = (1..=PREFIX_BYTES_MAX).contains(&text.len());
-    if has_valid_len && !text.contains(|it: char| it.is_control() || it.is_whitespace()) {
+    refuse_wildcard(text)?;
+    let is_separator =
+        |letter: char| letter.is_control() || letter.is_whitespace() || letter == ',';
+    if (1..=PREFIX_BYTES_MAX).contains(&text.len()) && !text.contains(is_separator) {
         Ok(text.to_owned())
     } else {
         Err(format!(
-            "it must have 1 to {PREFIX_BYTES_MAX} bytes, without spaces or control characters"
+            "it must have 1 to {PREFIX_BYTES_MAX} bytes, without spaces, commas or control characters"
         ))
     }
 }

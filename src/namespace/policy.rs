@@ -124,6 +124,14 @@ pub enum Copies {
     All,
 }
 
+impl Copies {
+    /// The value that a configuration has for this, in a cluster where each key has so many owners.
+    #[must_use]
+    pub fn among(self, owners: u8) -> String {
+        if self == Self::All { owners.to_string() } else { self.to_string() }
+    }
+}
+
 impl FromStr for Copies {
     type Err = String;
 
@@ -132,7 +140,7 @@ impl FromStr for Copies {
             "1" => Ok(Self::One),
             "hot" => Ok(Self::Hot),
             "all" => Ok(Self::All),
-            _ => Err("it must be 1, hot, or all for as many as --copies says".to_owned()),
+            _ => Err("it must be 1, hot, or all".to_owned()),
         }
     }
 }

@@ -11,7 +11,6 @@ fn a_list_reads_back_as_it_is_written() {
     let text = "default,copies=hot a,prefix=a=b:,min=1536k,max=2g \
                 b,prefix=ü,max=10%,when-full=refuse,max-ttl=90m,copies=1";
     assert_eq!(list(text).to_string(), text);
-    assert_eq!(list(&text.replace(' ', ",")), list(text), "as in an environment variable");
     assert_eq!(NamespaceList::default().to_string(), "");
 }
 
@@ -31,11 +30,12 @@ fn a_refused_change_says_why_and_changes_nothing() {
         ("new,min=1m", "needs a prefix"),
         ("prefix=a:", "not a valid name"),
         ("shop,prefix=a b", "without spaces"),
-        ("shop,copies=hot,min=64", "`min=64`: it needs a unit"),
+        ("shop,copies=hot,min=64", "`min`: it needs a unit"),
         ("shop,max=101%", "0.1% to 100%"),
         ("shop,copies=2", "1, hot, or all"),
         ("shop,max-ttl=0", "whole seconds"),
-        ("shop,size=1m", "the settings are"),
+        ("shop,size=1m", "no such setting"),
+        ("t,prefix=t:*", "write `t:`"),
         ("shop,when-full=refuse", "needs a max"),
         ("default,prefix=d", "cannot have a prefix"),
     ] {
@@ -44,7 +44,19 @@ fn a_refused_change_says_why_and_changes_nothing() {
         assert!(error.contains(reason), "{definition}: {error}");
         assert_eq!(after, before);
     }
-    assert_eq!(before.clone().remove("x"), Err(NamespaceError::Unknown("x".into())));
+}
+
+#[test]
+fn only_what_differs_is_named() {
+    let before = list("a,prefix=a,min=1m b,prefix=b c,prefix=c");
+    assert_eq!(
+        list("a,prefix=a,max=2m b,prefix=b d,prefix=d").changes_since(&before),
+        [
+            "change namespace a (no more min = 1m, max = 2m)",
+            "add namespace d (prefix = d)",
+            "remove namespace c"
+        ]
+    );
 }
 
 #[test]

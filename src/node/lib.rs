@@ -48,13 +48,13 @@ pub use crate::relay::Relay;
 pub use crate::remotes::config::{InvalidateOn, QUEUE_BYTES, Remote, RemoteKind, RemotesConfig};
 pub use crate::server::bind::PORTS_TRIED;
 pub use crate::server::hand_over::RunningHandOver;
-pub use crate::server::namespaces::{NamespaceChange, NamespacesUnchanged};
-pub use crate::server::panel::{NodeStatus, NotReady, SettingsChange};
+pub use crate::server::panel::{NodeStatus, NotReady};
 pub use crate::server::{
     GRACE, ListenAt, ListenerTls, PrefixAddress, PrefixListener, Running, ServerConfig, Serving,
     StartError, TakenPort,
 };
 pub use crate::session::CREDENTIALS_BYTES_MAX;
+pub use crate::settings::cluster_options::ClusterOptions;
 pub use crate::settings::discovery::DiscoveryScope;
 pub use crate::settings::transfer_limit::TransferLimit;
 pub use crate::settings::write_ack::WriteAck;

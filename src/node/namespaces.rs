@@ -1,19 +1,17 @@
 //! The namespaces that this node follows, and their figures.
 //!
 //! A namespace only decides what a node keeps, never which value is current. So the nodes need not
-//! switch at the same moment: each follows the list with the greatest version that it has heard of.
+//! switch at the same moment: each follows the list that its ring names, as soon as it has that.
 
 use crate::observe::namespace_counters::{Counted, NamespaceCounters, NamespaceTotals};
-use ringcached_namespace::{
-    NAMESPACE_IDS, NamespaceError, NamespaceId, NamespaceList, NamespaceTable,
-};
-use ringcached_protocol::item::{Timestamp, Version};
-use ringcached_ring::NodeId;
+use crate::settings::cluster_options::fingerprint;
+use ringcached_namespace::{NAMESPACE_IDS, NamespaceId, NamespaceList, NamespaceTable};
+use ringcached_protocol::item::Version;
 use ringcached_store::Store;
 use ringcached_sync::{Locked, Published, Subscriber};
-use ringcached_wire::NamespacesVersion;
 use std::cell::{Cell, RefCell};
 use std::sync::{Arc, Mutex};
+use tracing::info;
 
 /// The namespaces of this node.
 #[derive(Debug)]
@@ -28,7 +26,11 @@ pub(crate) struct Namespaces {
 
 #[derive(Debug)]
 struct NamespacesState {
-    version: NamespacesVersion,
+    /// Those in this node's configuration.
+    configured: NamespaceList,
+    /// The fingerprints of the list in the table, and of the one that should be there.
+    followed: u64,
+    wanted: u64,
     /// What had been counted under each number when its present namespace got it.
     inherited: Vec<NamespaceTotals>,
     copies_added_at: Version,
@@ -36,13 +38,16 @@ struct NamespacesState {
 
 impl Namespaces {
     /// Starts with the namespaces of the store: those of its warm file, or else those in the options.
-    pub(crate) fn new(store: &Store, workers: usize) -> Self {
+    pub(crate) fn new(store: &Store, configured: NamespaceList, workers: usize) -> Self {
         let table = store.namespaces();
+        let followed = fingerprint(table.list());
         let inherited = vec![NamespaceTotals::default(); NAMESPACE_IDS];
         Self {
             table: Published::new(table),
             state: Mutex::new(NamespacesState {
-                version: NamespacesVersion::default(),
+                configured,
+                followed,
+                wanted: followed,
                 inherited,
                 copies_added_at: Version::ZERO,
             }),
@@ -55,79 +60,51 @@ impl Namespaces {
         Arc::clone(&self.table.load())
     }
 
-    pub(crate) fn version(&self) -> NamespacesVersion {
-        self.state.locked().version
-    }
-
-    /// The table together with its version.
-    pub(crate) fn versioned(&self) -> (NamespacesVersion, Arc<NamespaceTable>) {
-        let state = self.state.locked();
-        (state.version, self.table())
-    }
-
     /// The version up to which this node may lack replicas because their namespace did without them then.
     pub(crate) fn copies_added_at(&self) -> Version {
         self.state.locked().copies_added_at
     }
 
-    /// Makes this node's options those of its cluster, unless it has heard of any others.
-    pub(crate) fn found(
-        &self,
-        store: &Store,
-        options: &NamespaceList,
-        me: NodeId,
-        time: Timestamp,
-    ) {
+    pub(crate) fn configured(&self) -> NamespaceList {
+        self.state.locked().configured.clone()
+    }
+
+    pub(crate) fn configure(&self, list: NamespaceList) {
+        self.state.locked().configured = list;
+    }
+
+    /// The list with this fingerprint, if this node follows it or has it in its configuration.
+    pub(crate) fn find(&self, wanted: u64) -> Option<NamespaceList> {
+        let known = [self.table().list().clone(), self.configured()];
+        known.into_iter().find(|list| fingerprint(list) == wanted)
+    }
+
+    /// Follows the list with this fingerprint. Returns false if another node has to offer it first.
+    pub(crate) fn follow(&self, store: &Store, wanted: u64) -> bool {
         let mut state = self.state.locked();
-        if state.version == NamespacesVersion::default() {
-            self.switch(
-                &mut state,
-                store,
-                NamespacesVersion::of_founder(me, time),
-                options.clone(),
-            );
+        state.wanted = wanted;
+        if state.followed != wanted && fingerprint(&state.configured) == wanted {
+            let list = state.configured.clone();
+            self.switch(&mut state, store, list);
+        }
+        state.followed == wanted
+    }
+
+    /// Follows another node's list, if it is the one that this node lacks.
+    pub(crate) fn offer(&self, store: &Store, list: NamespaceList) {
+        let mut state = self.state.locked();
+        if state.followed != state.wanted && fingerprint(&list) == state.wanted {
+            self.switch(&mut state, store, list);
         }
     }
 
-    /// Follows another node's list, if that is newer. Returns whether this changes anything.
-    pub(crate) fn adopt(
-        &self,
-        store: &Store,
-        version: NamespacesVersion,
-        list: NamespaceList,
-    ) -> bool {
-        let mut state = self.state.locked();
-        version > state.version && self.switch(&mut state, store, version, list)
-    }
-
-    /// Makes an operator's change, and returns the new list.
-    pub(crate) fn change(
-        &self,
-        store: &Store,
-        me: NodeId,
-        time: Timestamp,
-        change: impl FnOnce(&mut NamespaceList) -> Result<(), NamespaceError>,
-    ) -> Result<NamespaceList, NamespaceError> {
-        let mut state = self.state.locked();
-        let mut list = self.table().list().clone();
-        change(&mut list)?;
-        let version = state.version.changed_by(me, time);
-        self.switch(&mut state, store, version, list.clone());
-        Ok(list)
-    }
-
-    fn switch(
-        &self,
-        state: &mut NamespacesState,
-        store: &Store,
-        version: NamespacesVersion,
-        list: NamespaceList,
-    ) -> bool {
-        state.version = version;
+    fn switch(&self, state: &mut NamespacesState, store: &Store, list: NamespaceList) {
+        state.followed = state.wanted;
         let before = self.table();
-        if *before.list() == list {
-            return false;
-        }
+        info!(
+            "following the cluster's namespaces: {}",
+            list.changes_since(before.list()).join("; ")
+        );
         let table = before.changed_to(list);
         let totals = self.totals_by_number(store);
         for (id, _) in table.iter().filter(|&(id, it)| before.id_of(it.name()) != Some(id)) {
@@ -138,7 +115,6 @@ impl Namespaces {
         }
         store.set_namespaces(&table);
         self.table.publish(table);
-        true
     }
 
     /// The table, and the figures of each namespace since it was made, by the index of its number.

@@ -23,12 +23,12 @@ use crate::peers::transfers::Transfers;
 use crate::rate_limit::RateLimits;
 use crate::remotes::Remotes;
 use crate::settings::Settings;
+use crate::settings::cluster_options::ClusterOptions;
 use crate::settings::write_ack::WriteAck;
 use crate::shared_view::SharedView;
 use crate::users::{KeyPrefixes, Rights};
 use ringcached_cluster::epochs::EpochReport;
 use ringcached_cluster::{ClusterSettings, Member, NodeState, ReadFrom};
-use ringcached_namespace::{NamespaceError, NamespaceList};
 use ringcached_net::Budget;
 use ringcached_protocol::item::{Timestamp, VERSION_UNIX_MS_MAX, Version};
 use ringcached_report::LargeKey;
@@ -102,6 +102,8 @@ pub struct Shared {
     is_joinable: bool,
     /// The settings that the node was started with.
     pub settings: Settings,
+    /// What its configuration says about the cluster's settings, as of the last reload.
+    configured: Mutex<ClusterSettings>,
     /// Request counts by key prefix.
     pub prefixes: Prefixes,
     pub(crate) rates: RateLimits,
@@ -188,7 +190,8 @@ impl Shared {
         let me = view.reader().view().nodes().first().copied().unwrap_or(NodeId(0));
         let cluster = Arc::new(ClusterPeers::new(me, WriteAck::default(), threads, store.slots()));
         Self {
-            namespaces: Namespaces::new(&store, threads),
+            namespaces: Namespaces::new(&store, settings.namespaces.clone(), threads),
+            configured: Mutex::new(settings.cluster_options().settings()),
             store,
             mirrors: Mirrors::default(),
             remotes: Remotes::new(ticks()),
@@ -427,35 +430,38 @@ impl Shared {
         }
     }
 
-    /// Asks the cluster for other settings, and returns them. None if this node has no ring that it
-    /// shares with others.
-    pub fn change_settings(
-        &self,
-        change: impl FnOnce(&mut ClusterSettings),
-    ) -> Option<ClusterSettings> {
-        let mut requested = self.cluster.requested_settings.locked();
-        let mut settings = self.cluster.overview().latest_settings.max(*requested)?;
-        settings.version = self.cluster_time().unix_ms().max(settings.version.saturating_add(1));
-        change(&mut settings);
-        *requested = Some(settings);
-        *requested
+    /// Takes a new configuration, which the cluster adopts once all members have it.
+    pub fn configure(&self, options: ClusterOptions) {
+        let settings = options.settings();
+        self.namespaces.configure(options.namespaces);
+        *self.configured.locked() = settings;
+        // Without a ring, there is nobody to agree with.
+        if self.cluster.overview().settings.is_none() {
+            self.namespaces.follow(&self.store, settings.namespaces);
+        }
     }
 
-    /// The namespaces that this node follows.
+    pub(crate) fn configured_settings(&self) -> ClusterSettings {
+        *self.configured.locked()
+    }
+
+    pub(crate) fn settings_in_force(&self) -> ClusterSettings {
+        self.cluster.overview().settings.unwrap_or_else(|| self.configured_settings())
+    }
+
+    /// The options that this node follows, whatever its own configuration says.
     #[must_use]
-    pub fn namespace_list(&self) -> NamespaceList {
-        self.namespaces.table().list().clone()
+    pub fn options_in_force(&self) -> ClusterOptions {
+        let ClusterSettings { copies, strict_quorum, .. } = self.settings_in_force();
+        ClusterOptions { copies, strict_quorum, namespaces: self.namespaces.table().list().clone() }
     }
 
-    /// Changes the namespaces of the cluster, and returns the new ones.
-    ///
-    /// # Errors
-    /// That of `change`, in which case they stay as they were.
-    pub fn change_namespaces(
-        &self,
-        change: impl FnOnce(&mut NamespaceList) -> Result<(), NamespaceError>,
-    ) -> Result<NamespaceList, NamespaceError> {
-        self.namespaces.change(&self.store, self.cluster.me, self.cluster_time(), change)
+    /// What this node's configuration would change in the cluster.
+    pub(crate) fn pending_changes(&self) -> Vec<String> {
+        let ClusterSettings { copies, strict_quorum, .. } = self.configured_settings();
+        let configured =
+            ClusterOptions { copies, strict_quorum, namespaces: self.namespaces.configured() };
+        configured.changes_since(&self.options_in_force())
     }
 
     /// Changes the memory limit.

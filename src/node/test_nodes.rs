@@ -55,7 +55,7 @@ pub(crate) fn info(node: NodeId) -> NodeInfo {
         build: "".into(),
         fitness: Fitness::Fit,
         secrets: HeldSecrets::default(),
-        requested_settings: None,
+        configured: ringcached_cluster::ClusterSettings::with_copies(2),
         newer_fields: Box::default(),
     }
 }

@@ -25,8 +25,6 @@ pub struct ClusterReport {
     pub copies: u64,
     /// The cluster's settings. None if the node cannot be part of a cluster.
     pub settings: Option<SettingsReport>,
-    /// The settings that an operator has asked for, until they are in force.
-    pub pending_settings: Option<SettingsReport>,
     /// How many owners acknowledge a write: `one` or `all`.
     pub write_ack: String,
     /// The ring. None as long as the node has none.

@@ -76,11 +76,11 @@ pub enum SizingScenario {
     TwiceTheMemory,
     /// Half the memory on every node.
     HalfTheMemory,
-    /// `--replicate all`.
+    /// Full copies.
     ReplicateAll,
-    /// `--replicate hot`.
+    /// `--copies hot`.
     ReplicateHot,
-    /// `--replicate 1`.
+    /// `--copies 1`.
     ReplicateOne,
 }
 

@@ -30,7 +30,7 @@ pub use diagnosis::CLOCK_OFF_MS;
 pub use forecast::{Forecast, ForecastInput, ForecastState, Outlook, Prediction, SizingScenario};
 pub use key::{CopyReport, ItemReport, KeyReport, RingMap};
 pub use latency::{LATENCY_BOUNDS_US, latency_quantile};
-pub use namespace::{ChangedNamespaces, NamespaceReport};
+pub use namespace::NamespaceReport;
 pub use node::{
     ActivityLists, DropReport, Event, EventLevel, Failures, FlushReport, HotKey, KeyPrefix,
     LargeKey, Latency, MemoryReport, Misses, NodeAnswer, NodeReport, RejectedPeer, SlowRequest,
@@ -40,5 +40,5 @@ pub use problem::{Health, Problem, Severity};
 pub use reload::ReloadReport;
 pub use remote::RemoteReport;
 pub use seen::SeenEvents;
-pub use settings::SettingsReport;
+pub use settings::{OptionReport, SettingsReport};
 pub use versioned::Versioned;

@@ -9,11 +9,11 @@ use serde::{Deserialize, Serialize};
 pub struct NamespaceReport {
     /// Its name. `default` has the keys that are in no other.
     pub name: String,
-    /// Its name and settings, as `--namespace` takes them.
+    /// Its name and settings, in one line.
     pub definition: String,
     /// What its keys begin with. Null for the default namespace.
     pub prefix: Option<String>,
-    /// Which owners keep an item: `all`, `hot` or `1`.
+    /// The number of copies, or `hot`.
     pub copies: String,
     /// What a write does at the maximum: `evict` or `refuse`.
     pub when_full: String,
@@ -66,13 +66,4 @@ impl NamespaceReport {
         self.evictions_per_s += other.evictions_per_s;
         self.refusals_per_s += other.refusals_per_s;
     }
-}
-
-/// The namespaces after a change.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[serde(default)]
-pub struct ChangedNamespaces {
-    /// The definition of each namespace.
-    pub definitions: Vec<String>,
 }

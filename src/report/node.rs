@@ -1,15 +1,12 @@
 //! The report of one node.
 
-use super::{
-    Delay, Departure, ForecastInput, NamespaceReport, RemoteReport, SettingsReport, TransferReport,
-};
+use super::{Delay, Departure, ForecastInput, NamespaceReport, RemoteReport, TransferReport};
 use serde::{Deserialize, Serialize};
 
 /// The report of one node. Rates and latencies are those of the last ten seconds.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(default)]
-#[expect(clippy::struct_excessive_bools, reason = "they are independent facts, and JSON fields")]
 pub struct NodeReport {
     /// Seconds since the start.
     pub uptime_s: u64,
@@ -57,10 +54,8 @@ pub struct NodeReport {
     pub hidden_slots: u64,
     /// The namespaces that the node follows.
     pub namespaces: Vec<NamespaceReport>,
-    /// When an operator last changed them, in milliseconds since 1970. Zero if none has.
-    pub namespaces_changed_ms: u64,
-    /// Whether the node's options name other namespaces. Those only count for a new cluster.
-    pub started_with_other_namespaces: bool,
+    /// What the node's configuration would change in the cluster, one phrase each.
+    pub pending_changes: Vec<String>,
     /// How far the node has got with passing changes on.
     pub remotes: Vec<RemoteReport>,
     /// Machines that keep trying to talk to this node as a peer, and are turned away.
@@ -69,8 +64,6 @@ pub struct NodeReport {
     pub certificate_expires_s: Option<i64>,
     /// When the certificate for other nodes expires, in seconds since 1970.
     pub peer_certificate_expires_s: Option<i64>,
-    /// What the node's options say about the cluster's settings. That only counts for a new cluster.
-    pub started_with: Option<SettingsReport>,
 }
 
 /// Everything that a node tells another one about itself.

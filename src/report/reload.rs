@@ -11,6 +11,8 @@ pub struct ReloadReport {
     pub changed: Vec<String>,
     /// The changed options that take effect only after a restart.
     pub needs_restart: Vec<String>,
+    /// What the cluster is going to change once all nodes have it.
+    pub pending: Vec<String>,
     /// The secrets that were read again: the cluster's secret, users and certificates.
     pub renewed: Vec<String>,
 }
@@ -19,7 +21,9 @@ impl fmt::Display for ReloadReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let restart = self.needs_restart.join(", ");
         let restart = (!restart.is_empty()).then(|| format!("needs a restart: {restart}"));
-        let done = self.changed.iter().chain(&self.renewed).cloned().chain(restart);
+        let pending = self.pending.join("; ");
+        let pending = (!pending.is_empty()).then(|| format!("once all nodes have it: {pending}"));
+        let done = self.changed.iter().chain(&self.renewed).cloned().chain(restart).chain(pending);
         let done: Vec<String> = done.collect();
         if done.is_empty() {
             f.write_str("nothing has changed")

@@ -8,21 +8,10 @@ use std::fmt;
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(default)]
 pub struct SettingsReport {
-    /// When an operator asked for them, in milliseconds since 1970. Zero if they come from a node's
-    /// options.
-    pub version: u64,
     /// Copies of each key.
     pub copies: u8,
     /// Whether requests for a key fail while all of its owners are down.
     pub strict_quorum: bool,
-}
-
-impl SettingsReport {
-    /// Whether both say the same, whenever they were asked for.
-    #[must_use]
-    pub fn is_like(self, other: Self) -> bool {
-        self == Self { version: self.version, ..other }
-    }
 }
 
 /// The options that give these settings.
@@ -31,4 +20,17 @@ impl fmt::Display for SettingsReport {
         let strict = if self.strict_quorum { " --strict-quorum" } else { "" };
         write!(f, "--copies {}{strict}", self.copies)
     }
+}
+
+/// One option of a node.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(default)]
+pub struct OptionReport {
+    /// Its name in a config file, such as `memory` or `namespaces.shop.prefix`.
+    pub name: String,
+    /// Its values as they are written. Passwords are left out.
+    pub values: Vec<String>,
+    /// Where it was set.
+    pub origin: String,
 }

@@ -28,9 +28,9 @@ impl ClusterReport {
     }
 }
 
-/// The latest namespaces that any node follows, with the figures of all.
+/// The namespaces that the oldest node follows, with the figures of all.
 fn namespaces(mut nodes: Vec<&NodeReport>) -> Vec<NamespaceReport> {
-    nodes.sort_by_key(|node| (node.namespaces_changed_ms, node.uptime_s));
+    nodes.sort_by_key(|node| node.uptime_s);
     let mut sums = nodes.pop().map(|node| node.namespaces.clone()).unwrap_or_default();
     for namespace in nodes.iter().flat_map(|node| &node.namespaces) {
         if let Some(sum) = sums.iter_mut().find(|sum| sum.name == namespace.name) {

@@ -12,7 +12,7 @@ use ringcached_ring::{NodeId, WEIGHT_MAX};
 use std::net::SocketAddr;
 
 /// The format of the bytes after the first.
-const FORMAT: u8 = 3;
+const FORMAT: u8 = 4;
 
 /// Maximum bytes of an encoded node info: its four texts, two addresses, the numbers, the lengths
 /// and tags between them, and the fields of newer versions.
@@ -53,7 +53,7 @@ struct EncodedNodeInfo<'a> {
     build: &'a str,
     fitness: EncodedFitness,
     secrets: EncodedSecrets,
-    requested_settings: Option<EncodedSettings>,
+    configured: EncodedSettings,
 }
 
 /// Where there are two secrets, the old one comes first.
@@ -124,7 +124,7 @@ pub fn decode_info(bytes: &[u8]) -> Result<NodeInfo, NodeInfoError> {
 
 fn is_in_bounds(info: &NodeInfo) -> bool {
     info.is_short()
-        && info.requested_settings.is_none_or(are_in_bounds)
+        && are_in_bounds(info.configured)
         && info.weight <= WEIGHT_MAX
         && info.newer_fields.len() <= NEWER_BYTES_MAX
 }
@@ -163,7 +163,7 @@ impl<'a> From<&'a NodeInfo> for EncodedNodeInfo<'a> {
                 HeldSecrets::AcceptsNew { old, new } => EncodedSecrets::AcceptsNew(old.0, new.0),
                 HeldSecrets::AcceptsOld { old, new } => EncodedSecrets::AcceptsOld(old.0, new.0),
             },
-            requested_settings: info.requested_settings.map(Into::into),
+            configured: info.configured.into(),
         }
     }
 }
@@ -203,7 +203,7 @@ impl From<EncodedNodeInfo<'_>> for NodeInfo {
                 EncodedSecrets::AcceptsOld(old, new) => HeldSecrets::AcceptsOld { old, new },
             }
             .map(|&id| SecretId(id)),
-            requested_settings: encoded.requested_settings.map(Into::into),
+            configured: encoded.configured.into(),
             newer_fields: Box::default(),
         }
     }
@@ -253,11 +253,7 @@ mod tests {
             build: "b".into(),
             fitness: Fitness::Withdrawn(Impairment::HungThread),
             secrets: HeldSecrets::AcceptsOld { old: SecretId(5), new: SecretId(6) },
-            requested_settings: Some(ClusterSettings {
-                version: 8,
-                copies: 3,
-                strict_quorum: true,
-            }),
+            configured: ClusterSettings { namespaces: 8, copies: 3, strict_quorum: true },
             newer_fields: Box::default(),
         }
     }
@@ -265,7 +261,7 @@ mod tests {
     #[test]
     fn bytes_stay_as_they_are() {
         let golden = [
-            &[3][..],                            // format
+            &[4][..],                            // format
             &[253, 8, 7, 6, 5, 4, 3, 2, 1],      // node
             &[1, b'a', 7, 251, 44, 1],           // name, generation, sequence
             &[3, b'h', b':', b'1'],              // client
@@ -276,7 +272,7 @@ mod tests {
             &[1, b'z', 2, 2, 4, 1, 9, 1, b'b'], // zone, weight, state, serves since, warm, floor, build
             &[2, 1],                            // fitness
             &[2, 5, 6],                         // secrets
-            &[1, 8, 3, 1],                      // requested settings
+            &[8, 3, 1],                         // configured settings
         ]
         .concat();
         assert_eq!(encode_info(&sample()).unwrap(), golden);
@@ -303,10 +299,7 @@ mod tests {
             build: "b".repeat(NODE_NAME_BYTES_MAX).into(),
             fitness: Fitness::Impaired(Impairment::BlockedLinks),
             secrets: HeldSecrets::AcceptsNew { old: SecretId(u32::MAX), new: SecretId(u32::MAX) },
-            requested_settings: Some(ClusterSettings {
-                version: u64::MAX,
-                ..ClusterSettings::with_copies(4)
-            }),
+            configured: ClusterSettings { namespaces: u64::MAX, ..ClusterSettings::with_copies(4) },
             newer_fields: [255; NEWER_BYTES_MAX].into(),
         };
         let bytes = encode_info(&longest).unwrap();

@@ -37,7 +37,7 @@ pub use message::{
     ReadLease, RecentReads, ReplicaBody, ReplicaItem, Replicate, Role, SampledAccesses, SyncAnswer,
     SyncDone,
 };
-pub use namespaces::{NamespacesNotice, NamespacesVersion};
+pub use namespaces::NamespacesNotice;
 pub use outbox::{
     HandOverOutbox, KeyChange, OUTBOX_ENTRIES_MAX, OUTBOX_TARGETS_MAX, OutboxEntries, OutboxEntry,
     OutboxReport, OutboxState, QueuedChange, SavedOutbox, TargetProgress,

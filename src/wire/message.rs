@@ -57,7 +57,7 @@ pub enum Message<'a> {
     Invalidate(Invalidate<'a>),
     /// How far the sender has got with passing changes on to remote caches.
     OutboxReport(OutboxReport),
-    /// The namespaces that the sender follows.
+    /// Asks for the cluster's namespaces, or brings them.
     Namespaces(NamespacesNotice<'a>),
     /// Asks a primary for the hot items that the sender, a replica, lacks. They come in a [`Replicate`].
     Refill(RecentReads<'a>),

@@ -186,7 +186,7 @@ mod tests {
             old: [node(1, 1), node(2, 5)].into(),
             new: [node(1, 1), node(2, 5), node(3, 1)].into(),
             old_settings: ClusterSettings::with_copies(2),
-            new_settings: ClusterSettings { version: 5, copies: 3, strict_quorum: true },
+            new_settings: ClusterSettings { namespaces: 5, copies: 3, strict_quorum: true },
             participants: [Participant { node: NodeId(1), generation: 4, is_complete: true }]
                 .into(),
         }

@@ -6,7 +6,7 @@ use ringcached_ring::COPIES_MAX;
 
 #[derive(Clone, Copy, Encode, Decode)]
 pub(crate) struct EncodedSettings {
-    version: u64,
+    namespaces: u64,
     copies: u8,
     strict_quorum: bool,
 }
@@ -17,13 +17,13 @@ pub(crate) fn are_in_bounds(settings: ClusterSettings) -> bool {
 }
 
 impl From<ClusterSettings> for EncodedSettings {
-    fn from(ClusterSettings { version, copies, strict_quorum }: ClusterSettings) -> Self {
-        Self { version, copies, strict_quorum }
+    fn from(ClusterSettings { namespaces, copies, strict_quorum }: ClusterSettings) -> Self {
+        Self { namespaces, copies, strict_quorum }
     }
 }
 
 impl From<EncodedSettings> for ClusterSettings {
-    fn from(EncodedSettings { version, copies, strict_quorum }: EncodedSettings) -> Self {
-        Self { version, copies, strict_quorum }
+    fn from(EncodedSettings { namespaces, copies, strict_quorum }: EncodedSettings) -> Self {
+        Self { namespaces, copies, strict_quorum }
     }
 }

@@ -73,8 +73,8 @@ assert_old_secret_is_refused() {
     intruder=$!
     eventually grep "has a different secret" /tmp/intruder.log
     kill "$intruder"
-    if RINGCACHED_SECRET=$1 ringcached status --admin "$pod:12211" 2>/dev/null; then fail "the old token works"; fi
-    RINGCACHED_SECRET=$(present_secret) eventually ringcached status --admin "$pod:12211"
+    if RINGCACHED_SECRET=$1 ringcached status --server "$pod:12211" 2>/dev/null; then fail "the old token works"; fi
+    RINGCACHED_SECRET=$(present_secret) eventually ringcached status --server "$pod:12211"
 }
 
 present_secret() {
@@ -123,13 +123,23 @@ finds_its_name_in_use() {
     kubectl logs "$1" | grep -E "still using this node's ID|is already in use"
 }
 
-add_a_copy() {
-    helm upgrade ringcached bin/deploy/helm --reuse-values --set options.copies=3 >/dev/null
-    kubectl rollout status statefulset/ringcached >/dev/null
-    kubectl exec ringcached-0 -- /ringcached config set copies 3
+add_a_copy_and_a_namespace() {
+    helm upgrade ringcached bin/deploy/helm --reuse-values --set options.copies=3,namespaces.shop.prefix=shop:,namespaces.shop.min=20% >/dev/null
     settle 4
+    eventually is_in_force 'copies +3'
+    eventually is_in_force 'namespaces.shop.min +20%'
     eventually status
-    if status | grep "other options"; then fail "the cluster and its pods disagree"; fi
+}
+
+give_up_the_copy() {
+    helm upgrade ringcached bin/deploy/helm --reuse-values --set options.copies=2 >/dev/null
+    settle 4
+    eventually is_in_force 'copies +2'
+    eventually status
+}
+
+is_in_force() {
+    kubectl exec ringcached-0 -- /ringcached config show --running | grep -E "^$1 +cluster"
 }
 
 shrink() {
@@ -182,9 +192,20 @@ under_load "$service" force_delete
 scenario "a pod is deleted by force, and its replacement starts before it has stopped"
 under_load "$service" force_delete_with_overlap
 
-scenario "the cluster gets a third copy, and gives it up again"
-under_load "$service" add_a_copy
-under_load "$service" kubectl exec ringcached-0 -- /ringcached config set copies 2
+scenario "the cluster gets a third copy and a namespace"
+under_load "$service" add_a_copy_and_a_namespace
+
+scenario "both are still in force after a restart of all pods"
+helm upgrade ringcached bin/deploy/helm --reuse-values --set replicas=0 >/dev/null
+eventually has_ready_pods 0
+helm upgrade ringcached bin/deploy/helm --reuse-values --set replicas=4 >/dev/null
+settle 4
+is_in_force 'copies +3'
+is_in_force 'namespaces.shop.min +20%'
+eventually keys fill "$service"
+
+scenario "the cluster gives up the third copy"
+under_load "$service" give_up_the_copy
 
 scenario "the cluster shrinks from four pods to two"
 under_load "$service" shrink

@@ -22,10 +22,9 @@ start_other_machines() {
         ip -n "cache-$n" addr add "10.0.0.$n/24" dev eth0
         ip -n "cache-$n" link set eth0 up
         ip -n "cache-$n" link set lo up
-        sed -E "/^warm-file/d; s/cache-1/cache-$n/; /listen/s/10.0.0.1/10.0.0.$n/; /^join/s/10.0.0.$n/10.0.0.1/" \
-            "$CONFIG" >"/run/cache-$n.toml"
+        sed -E "/^warm-file/d; /^listen/s/10.0.0.1/10.0.0.$n/" "$CONFIG" >"/run/cache-$n.toml"
         systemd-run --quiet --unit "cache-$n" --uid ringcached --property "NetworkNamespacePath=/run/netns/cache-$n" \
-            ringcached --config "/run/cache-$n.toml"
+            ringcached --config "/run/cache-$n.toml" --node-id "cache-$n"
     done
 }
 
@@ -50,8 +49,8 @@ rotate_secret() {
     local step n
     for step in 1 2 3; do
         sudo ringcached secret rotate /etc/ringcached/secret
-        sudo ringcached reload --secret-file /etc/ringcached/secret
-        for n in 2 3; do ip netns exec "cache-$n" ringcached reload --secret-file /etc/ringcached/secret; done
+        sudo ringcached reload
+        for n in 2 3; do ip netns exec "cache-$n" ringcached reload; done
         for n in 1 2 3; do eventually has_finished_step "10.0.0.$n" "$step"; done
     done
 }
@@ -59,7 +58,7 @@ rotate_secret() {
 # has_finished_step ADDRESS STEP: whether that node knows that all nodes have taken the step.
 has_finished_step() {
     local status
-    status=$(ringcached status --admin "$1:12211" --secret-file /etc/ringcached/secret) || return
+    status=$(ringcached status --server "$1:12211" --secret-file /etc/ringcached/secret) || return
     if (($2 < 3)); then [[ $status == *"step $2 of 3 of the secret rotation is done"* ]]; else [[ $status != *rotation* ]]; fi
 }
 
@@ -87,7 +86,7 @@ scenario "three machines form a cluster"
 (umask 077; ringcached secret new > secret)
 sudo install -m 640 -g ringcached secret /etc/ringcached/secret
 # HAProxy is about to take 127.0.0.1:11211.
-sed -i -E 's/^#([a-z])/\1/; s/, "127.0.0.1"//' "$CONFIG"
+sed -i -E 's/^#([a-z])/\1/; /^listen/s/0.0.0.0/10.0.0.1/' "$CONFIG"
 start_other_machines
 sudo systemctl restart --no-block ringcached
 eventually keys fill 10.0.0.{1,2,3}:11211
@@ -95,7 +94,7 @@ eventually ringcached status
 
 scenario "the secret is rotated, and the old one is refused"
 under_load "$(echo 10.0.0.{1,2,3}:11211)" rotate_secret
-if ringcached status --admin 10.0.0.2:12211 --secret-file secret 2>/dev/null; then fail "the old token works"; fi
+if ringcached status --server 10.0.0.2:12211 --secret-file secret 2>/dev/null; then fail "the old token works"; fi
 keys fill 10.0.0.1:11211
 
 scenario "HAProxy hides a restart"
@@ -109,7 +108,7 @@ scenario "HAProxy hides a crash, and systemd starts the node again"
 under_load "$LOCAL" crash_and_recover
 
 scenario "a drained node stays stopped, and purging the package removes its files"
-under_load "$LOCAL" ringcached drain --wait --secret-file /etc/ringcached/secret
+under_load "$LOCAL" ringcached drain --wait
 eventually test ! -e "/proc/$(main_pid)"
 [[ $(systemctl is-active ringcached) == inactive ]] || fail "systemd has restarted the drained node"
 systemctl stop haproxy cache-2 cache-3

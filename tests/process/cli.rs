@@ -148,7 +148,7 @@ mod program {
             "rong",
             "ring",
             "ring show --copies 3",
-            "ring show --nodes 3 --admin 127.0.0.1:1",
+            "ring show --nodes 3 --server 127.0.0.1:1",
             "ring show --nodes 0",
             "ring show --nodes 65536",
             "ring show --nodes 3 --nods 4",
@@ -185,44 +185,52 @@ mod program {
             "[::1]",
         ] {
             for command in ["drain", "rebalance status", "rebalance pause"] {
-                let stderr = run(&format!("{command} --admin {wrong}")).error_message(2);
+                let stderr = run(&format!("{command} --server {wrong}")).error_message(2);
                 assert!(
                     stderr.contains("127.0.0.1:12211") && stderr.contains("[::1]:"),
                     "{stderr}"
                 );
             }
             let mut asked = program();
-            let asked = asked.args(["rebalance", "status"]).env("RINGCACHED_ADMIN", wrong);
+            let asked = asked.args(["rebalance", "status"]).env("RINGCACHED_SERVER", wrong);
             let stderr = Run::from(asked.output().unwrap()).error_message(2);
-            assert!(stderr.contains("RINGCACHED_ADMIN"), "{stderr}");
+            assert!(stderr.contains("RINGCACHED_SERVER"), "{stderr}");
         }
         for nobody in ["localhost:1", "[::1]:1", "127.0.0.1:1"] {
-            run(&format!("drain --admin {nobody}")).error_message(3);
+            run(&format!("drain --server {nobody}")).error_message(3);
         }
     }
 
     #[test]
     fn a_missing_cluster_suggests_both_flags() {
-        let error_message = run("ring show --admin 127.0.0.1:1").error_message(3);
+        let error_message = run("ring show --server 127.0.0.1:1").error_message(3);
         assert!(error_message.contains("--nodes") && error_message.contains("--cluster-file"));
     }
 
     #[test]
     fn shells_get_their_completions() {
         for shell in ["bash", "zsh", "fish", "elvish", "powershell"] {
-            assert!(run(&format!("completions {shell}")).answer().contains("cluster-file"));
+            assert!(
+                run(&format!("generate completions {shell}")).answer().contains("cluster-file")
+            );
         }
-        run("completions tcsh").error_message(2);
+        run("generate completions tcsh").error_message(2);
     }
 
     #[test]
     fn man_pages_are_roff() {
-        assert!(run("man").answer().contains(".TH ringcached 1"));
-        let page = run("man ring plan").answer();
+        assert!(run("generate man").answer().contains(".TH ringcached 1"));
+        let page = run("generate man ring plan").answer();
         assert!(page.contains(".TH ringcached-ring-plan 1"), "{page}");
         assert!(page.contains("\\-\\-to\\-copies"), "{page}");
-        assert!(run("man ring rong").error_message(2).contains("show, owner, plan, export"));
-        assert!(run("man completions bash").error_message(2).contains("no subcommands"));
+        assert!(
+            run("generate man ring rong").error_message(2).contains("show, owner, plan, export")
+        );
+        assert!(
+            run("generate man generate completions bash")
+                .error_message(2)
+                .contains("no subcommands")
+        );
     }
 }
 
@@ -1033,11 +1041,14 @@ fn flags_override_variables_which_override_the_file() {
 }
 
 #[test]
-fn config_show_keeps_namespaces_apart() {
-    let mut command = program();
-    command.args(["config", "show", "--namespace", "a,prefix=a:", "--namespace", "b,prefix=b:"]);
-    let text = Run::from(command.output().unwrap()).answer();
-    assert!(text.contains("a,prefix=a: b,prefix=b:"), "{text}");
+fn config_show_lists_the_tables_without_passwords() {
+    let folder = Folder::new();
+    let file = folder.write("options.toml", "[fleets.old]\nuser = 'ann'\npassword = 'hunter2'");
+    let text = run(&format!("config show --config {}", file.display())).answer();
+    assert!(
+        text.contains("fleets.old.user") && text.contains("ann") && !text.contains("hunter2"),
+        "{text}"
+    );
 }
 
 #[test]
@@ -1051,15 +1062,15 @@ fn config_file_errors_are_shown() {
         ("xyz = 1\n", ":1: unknown option `xyz`; `ringcached config example` lists all options\n"),
         ("copies = \"x\"\n", ":1: invalid value 'x' for '--copies <COUNT>'"),
         ("tls = 5\n", ":1: expected true or false\n"),
-        ("unix-mask = 0o888\n", "TOML parse error"),
+        ("unix-mask = 0o888\n", "1 | unix-mask"),
         ("unix-mask = 0o7777\n", ":1: invalid value '7777' for '--unix-mask <MODE>'"),
-        ("copies = \n", "TOML parse error at line 1, column 10"),
-        ("port = 1\nlisten = 127.0.0.1\n", "\nstring values must be quoted\n"),
+        ("copies = \n", "1 | copies"),
+        ("port = 1\nlisten = 127.0.0.1\n", ":2: string values must be quoted\n"),
         ("verbose = true\n", ":1: expected a number, such as 1\n"),
         ("log-format = \"JSON\"\n", "[possible values: text, json]\n"),
         // The parser accepts these values.
         ("port = 1\nthreads = 0\n", ":2: threads: must be from 1 to 1024\n"),
-        ("copies = 9\n", ":1: copies: must be from 1 to 4\n"),
+        ("copies = 9\n", "must be from 1 to 4, or hot\n"),
         ("auth-file = \"/no/such/file\"\n", ":1: auth-file /no/such/file: "),
         // The start would fail. These addresses are for documentation, so no machine has them.
         ("port = 1\nlisten = [\"192.0.2.1\"]\n", ":2: listen 192.0.2.1: cannot listen"),
@@ -1074,9 +1085,9 @@ fn config_file_errors_are_shown() {
         assert_eq!(run.code, 2, "{run:?}");
         assert!(run.stderr.contains(fault), "{}", run.stderr);
     }
-    for (value, fault) in [("x", "invalid value"), ("9", "copies: must be from 1 to 4")] {
-        let run = Run::from(program().env("RINGCACHED_COPIES", value).output().unwrap());
-        let fault = format!("error: RINGCACHED_COPIES: {fault}");
+    for (value, fault) in [("x", "invalid value"), ("0", "threads: must be from 1")] {
+        let run = Run::from(program().env("RINGCACHED_THREADS", value).output().unwrap());
+        let fault = format!("error: RINGCACHED_THREADS: {fault}");
         assert!(run.code == 2 && run.stderr.starts_with(&fault), "{run:?}");
     }
 }
@@ -1089,7 +1100,7 @@ fn misspelt_variables_are_named() {
     command.args(["config", "check"]).arg(&file);
     command.env("RINGCACHED_MEMROY", "5").env("RINGCACHED_XYZ", "5");
     // Other commands read these, and Kubernetes sets the rest for services.
-    let known = ["ADMIN", "LOCK_KEY", "PASSWORD", "PORT_11211_TCP_ADDR", "WEB_SERVICE_HOST"];
+    let known = ["SERVER", "PASSWORD", "PORT_11211_TCP_ADDR", "WEB_SERVICE_HOST"];
     command.envs(known.map(|name| (format!("RINGCACHED_{name}"), "x")));
     let run = Run::from(command.output().unwrap());
     assert_eq!(run.code, 0, "{run:?}");
@@ -1126,29 +1137,30 @@ fn the_example_config_file_is_up_to_date() {
 
 #[test]
 fn passwords_are_hashed_from_stdin() {
-    let hash = |password| run_with_stdin("hash-password", password).answer();
+    let hash = |password| run_with_stdin("secret hash-password", password).answer();
     let one = hash("secret word\n");
     let other = hash("secret word");
     assert!(one.starts_with("$argon2id$v=19$") && one.lines().count() == 1, "{one}");
     assert_ne!(one, other, "each hash has its own salt");
-    assert!(run_with_stdin("hash-password", "\n").error_message(2).contains("empty"));
+    assert!(run_with_stdin("secret hash-password", "\n").error_message(2).contains("empty"));
     assert!(
-        run_with_stdin("hash-password", &"x".repeat(3000)).error_message(2).contains("too long")
+        run_with_stdin("secret hash-password", &"x".repeat(3000))
+            .error_message(2)
+            .contains("too long")
     );
-    assert_eq!(run("hash-password secret").code, 2, "other users can read arguments");
+    assert_eq!(run("secret hash-password secret").code, 2, "other users can read arguments");
 }
 
 #[test]
-fn the_documented_auth_file_is_valid() {
+fn the_documented_users_are_valid() {
     let folder = Folder::new();
     let page = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/memcached.md");
     let page = fs::read_to_string(page).unwrap();
     let example = page.split("```toml\n").nth(1).and_then(|rest| rest.split("```").next()).unwrap();
-    let hash = run_with_stdin("hash-password", "secret").answer();
+    let hash = run_with_stdin("secret hash-password", "secret").answer();
     let placeholder = "$argon2id$v=19$m=19456,t=2,p=1$HASH";
     assert!(example.contains(placeholder), "{example}");
-    let users = file(&folder, "users.toml", &example.replace(placeholder, hash.trim_end()));
-    let options = folder.write("options.toml", format!("auth-file = \"{users}\"\n"));
+    let options = folder.write("options.toml", example.replace(placeholder, hash.trim_end()));
     let run = run_words(&["config", "check", options.to_str().unwrap()]);
     assert_eq!(run.code, 0, "{run:?}");
     // Without --tls-ca, this user is useless.

@@ -234,7 +234,7 @@ impl Reader {
             ReadmeCommand::Operator(mut arguments) => {
                 let members = self.members.borrow();
                 let last = members.last().ok_or("there is no cluster to ask")?;
-                arguments.extend(["--admin".to_owned(), address(&last.node).to_string()]);
+                arguments.extend(["--server".to_owned(), address(&last.node).to_string()]);
                 require_output(&run(&arguments)?)
             }
             ReadmeCommand::Demo(arguments) => demo(&arguments),

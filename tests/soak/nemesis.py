@@ -32,25 +32,14 @@ OUTAGES_S = (0.1, 0.6, 2, 5, 12)
 QUIET_S = 2
 COPIES_MAX = 4
 CLOCK_STEPS_S = (1, 15, 70, 3600)
-NAMESPACE_PREFIXES = (*(f"register-{client}-" for client in range(7)), "counter-", "swap-")
-# A namespace that refuses writes can fill up, so some of them fail with "out of memory".
-POLICIES = (
-    "copies=1",
-    "copies=hot",
-    "max=256k",
-    "min=5%",
-    "max=7%,when-full=refuse",
-    "max-ttl=2",
-    "copies=1,min=5%",
-    "copies=hot,max=256k",
-)
 
 
 class Nemesis:
     """Has a method for each of `FAULTS`, which returns a description of what it did."""
 
-    def __init__(self, options, cluster, clients, history):
+    def __init__(self, options, config, cluster, clients, history):
         self._options = options
+        self._config = config
         self._cluster = cluster
         self._clients = clients
         self._history = history
@@ -118,7 +107,8 @@ class Nemesis:
         node = self._any_node()
         # The data is so small that the change would otherwise be over before the kill.
         self._command(node, "rebalance pause")
-        self._command(node, f"config set copies {self._options.copies + 1} --no-wait")
+        self._config.set_copies(self._options.copies + 1)
+        self._reload()
         self._wait_for_all(
             "are making copies", lambda other: other.stats("cluster")["ring_phase"] == "fill"
         )
@@ -186,12 +176,12 @@ class Nemesis:
         return f"{' | '.join(map(names, sides))} for {outage_s} s"
 
     def _change_namespace(self):
-        name = self._random.choice((*NAMESPACE_PREFIXES, "default"))
-        policy = self._random.choice(
-            ("copies=1", "copies=hot", "copies=all") if name == "default" else POLICIES
-        )
-        plain = "min=none,max=none,max-ttl=none,when-full=evict,copies=all"
-        self._command(self._any_node(), f"namespace set {name} {plain} {policy}")
+        self._config.change_a_namespace(self._random)
+        self._reload()
+
+    def _reload(self):
+        for node in self._cluster.nodes:
+            self._command(node, "reload")
 
     def _any_node(self):
         return self._random.choice(self._cluster.nodes)
@@ -224,10 +214,12 @@ class Nemesis:
         return f"{node.name} for {outage_s} s"
 
     def _set_copies(self, count):
-        self._command(self._any_node(), f"config set copies {count}")
+        self._config.set_copies(count)
+        self._reload()
         self._wait_for_all(
             f"have {count} copies", lambda node: node.stats("cluster")["copies"] == str(count)
         )
+        self._cluster.settle()
 
     def _rotation_steps(self, node):
         """The steps at which this node sees the live ones."""

@@ -39,7 +39,6 @@ Needs root, `unshare`, `iptables` and libfaketime. Linux only.
 """
 
 import contextlib
-import itertools
 import random
 import shutil
 import subprocess
@@ -51,9 +50,10 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from clients import Clients
+from config import Config
 from harness import Failed, network, note, script, table, wait_until
 from history import History
-from nemesis import FAULTS, LOSSY, NAMESPACE_PREFIXES, POLICIES, Nemesis
+from nemesis import FAULTS, LOSSY, Nemesis
 from testbed import AMPLE_MEMORY_MIB, Testbed
 
 # Full nodes differ in size, so that one owner often has an item that another has evicted.
@@ -157,14 +157,14 @@ def require_untouched_items(cluster):
         raise Failed(f"{len(lost)} untouched items miss through {node.name}, such as {min(lost)}")
 
 
-def soak(options, cluster, history):
+def soak(options, config, cluster, history):
     stats = NodeStats()
     injected = Counter()
     write_untouched_items(cluster.nodes[0])
     with Clients(options, history) as clients:
         clients.use(cluster.nodes)
         wait_until("the clients have warmed up", lambda: clients.requests() >= WARM_UP_REQUESTS)
-        nemesis = Nemesis(options, cluster, clients, history)
+        nemesis = Nemesis(options, config, cluster, clients, history)
         deadline = time.monotonic() + options.minutes * 60
         with lock_holders(options, cluster, history) if options.locks else contextlib.nullcontext():
             while not injected or time.monotonic() < deadline:
@@ -193,20 +193,10 @@ def note_most_common(errors):
         note(f"{count} of {error}")
 
 
-def create_cluster(options, folder):
-    flags = [
-        f"--copies={options.copies}",
-        f"--profile={options.profile}",
-        "--namespace=untouched,prefix=untouched-,min=5%,copies=all",
-    ]
+def create_cluster(options, config, folder):
+    flags = [f"--config={config.path}", f"--profile={options.profile}"]
     if options.locks:
         flags.append(f"--min-nodes-for-writes={options.nodes // 2 + 1}")
-    if options.namespaces:
-        policies = zip(NAMESPACE_PREFIXES, itertools.cycle(POLICIES))
-        flags += [
-            "--replicate=hot",
-            *(f"--namespace={prefix},prefix={prefix},{policy}" for prefix, policy in policies),
-        ]
     memory_mib = AMPLE_MEMORY_MIB if options.ample_memory else FULL_MEMORY_MIB
     return Testbed(
         options.ringcached,
@@ -275,11 +265,12 @@ def main():
     folder = Path(tempfile.mkdtemp(prefix="soak-"))
     log = folder / "history"
     note(f"seed {options.seed}; the history and the logs are in {folder}")
-    with create_cluster(options, folder) as cluster:
+    config = Config(folder / "nodes.toml", options.copies, options.namespaces)
+    with create_cluster(options, config, folder) as cluster:
         cluster.start(options.nodes)
         try:
             with log.open("w") as file:
-                soak(options, cluster, History(file))
+                soak(options, config, cluster, History(file))
         finally:
             # A run that broke off may have broken a guarantee first.
             verdict = subprocess.run([checker, log], check=False)

@@ -55,6 +55,21 @@ impl Cluster {
         node
     }
 
+    /// Sets the config file of the nodes that start from now on.
+    pub(crate) fn set_config(&mut self, text: &str) {
+        self.template = self.template.clone().config(text);
+    }
+
+    /// Gives all nodes this config file, and reloads them.
+    #[track_caller]
+    pub(crate) fn reload(&mut self, text: &str) {
+        self.set_config(text);
+        for node in &self.nodes {
+            let printed = node.reload(text);
+            assert!(!printed.starts_with("error"), "{printed}");
+        }
+    }
+
     pub(crate) fn push(&mut self, node: Node) {
         self.nodes.push(node);
     }
@@ -146,6 +161,10 @@ impl ClusterBuilder {
     /// Gives each node a warm file of its own.
     pub(crate) fn warm_file(self) -> Self {
         Self { has_warm_files: true, ..self }
+    }
+
+    pub(crate) fn config(self, text: &str) -> Self {
+        Self { template: self.template.config(text), ..self }
     }
 
     pub(crate) fn profile(self, name: &str) -> Self {

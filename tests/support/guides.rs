@@ -1,7 +1,8 @@
-//! The guides as a test reads them: `sh` blocks, and two kinds of comment that readers don't see.
+//! The guides as a test reads them: `sh` blocks, and three kinds of comment that readers don't see.
 //!
 //! - `<!-- test: COMMAND -->` does what the prose asks the reader to do, or checks the result.
 //! - `<!-- tested by FILE -->`, right before a block, leaves that block to another test.
+//! - `<!-- input of COMMAND -->`, right before a block, passes that block to the command.
 //!
 //! Everything else is part of the page's script, so no command goes untested by accident.
 
@@ -54,6 +55,7 @@ impl Guide {
         let mut script = String::new();
         let mut delegated = Vec::new();
         let mut tested_by = None;
+        let mut input_of = None;
         let mut lines = markdown.lines();
         while let Some(line) = lines.next() {
             if let Some((indent, language)) = fence(line) {
@@ -61,6 +63,9 @@ impl Guide {
                 let block =
                     block.flat_map(|line| [line.strip_prefix(indent).unwrap_or(line), "\n"]);
                 let commands: String = block.collect();
+                if let Some(command) = input_of.take() {
+                    script.extend([command, " <<'BLOCK'\n", &commands, "BLOCK\n"]);
+                }
                 let is_shell = ["sh", "bash", "shell", "console"].contains(&language);
                 match tested_by.take() {
                     _ if !is_shell => {}
@@ -71,6 +76,7 @@ impl Guide {
                 script.extend([step, "\n"]);
             } else if !line.trim().is_empty() {
                 tested_by = comment(line, "tested by").map(str::to_owned);
+                input_of = comment(line, "input of");
             }
         }
         Self { name: name.to_owned(), script, delegated }

@@ -63,7 +63,7 @@ impl Drop for Repeating {
 
 /// The output of a command such as `status` that asks this node.
 pub(crate) fn output_of(command: &str, node: &Node) -> String {
-    let output = program(&format!("{command} --admin {}", address(node))).output().unwrap();
+    let output = program(&format!("{command} --server {}", address(node))).output().unwrap();
     String::from_utf8(output.stdout).unwrap()
 }
 

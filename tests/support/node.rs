@@ -2,7 +2,7 @@
 
 use crate::support::connection::Connection;
 use crate::support::folder::Folder;
-use crate::support::program::{program_path, send_signal};
+use crate::support::program::{program, program_path, send_signal};
 use crate::support::wait::{holds_in_time, wait_until};
 use serde_json::Value;
 use std::ffi::OsString;
@@ -11,6 +11,8 @@ use std::fs::{self, File};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
+
+const CONFIG_FILE: &str = "config.toml";
 
 /// A node that runs in a temporary folder. Dropping it kills the process.
 #[derive(Debug)]
@@ -30,6 +32,7 @@ impl Node {
             network_namespace: None,
             port: Some(0),
             args: Vec::new(),
+            config: None,
             variables: Vec::new(),
             ready_file: "ready".into(),
             log_file: "log".into(),
@@ -113,6 +116,14 @@ impl Node {
         line.split_whitespace().nth(1).unwrap().parse().unwrap()
     }
 
+    /// Replaces the text of [`NodeBuilder::config`], and returns what `reload` prints.
+    pub(crate) fn reload(&self, text: &str) -> String {
+        self.folder.write(CONFIG_FILE, text);
+        let admin = self.ready["admin"].as_str().unwrap();
+        String::from_utf8(program(&format!("reload --server {admin}")).output().unwrap().stderr)
+            .unwrap()
+    }
+
     pub(crate) fn signal(&self, name: &str) {
         assert!(send_signal(name, self.pid()), "cannot send SIG{name}");
     }
@@ -180,6 +191,8 @@ pub(crate) struct NodeBuilder {
     network_namespace: Option<String>,
     port: Option<u16>,
     args: Vec<String>,
+    /// The text of a config file in the node's folder.
+    config: Option<String>,
     variables: Vec<(String, OsString)>,
     /// This and the log file are in the node's folder, unless their paths are absolute.
     ready_file: PathBuf,
@@ -204,6 +217,9 @@ impl NodeBuilder {
         let log = File::create(&log_file).unwrap();
         let stderr = if self.is_stderr_blocked { Stdio::piped() } else { log.into() };
         let mut command = self.command();
+        if let Some(text) = &self.config {
+            command.arg("--config").arg(folder.write(CONFIG_FILE, text));
+        }
         command.arg("--ready-file").arg(&ready_file).current_dir(folder.path());
         let child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(stderr).spawn();
         Node { child: child.unwrap(), ready: Value::Null, ready_file, log_file, folder }
@@ -235,6 +251,11 @@ impl NodeBuilder {
 
     pub(crate) fn auth_file(self, file: impl AsRef<Path>) -> Self {
         self.option("-Y", file.as_ref().display())
+    }
+
+    /// Gives each node a config file of its own with this text.
+    pub(crate) fn config(self, text: &str) -> Self {
+        Self { config: Some(text.to_owned()), ..self }
     }
 
     pub(crate) fn config_file(self, file: impl AsRef<Path>) -> Self {

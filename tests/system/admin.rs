@@ -23,14 +23,18 @@ fn a_node_is_drained_as_the_docs_say_with_curl() {
     let mut lines =
         page.lines().filter(|line| line.contains("admin-token") && line.contains(" | curl "));
     let line = lines.next().expect("the docs show it");
-    for expected in ["/etc/ringcached/secret", "127.0.0.1:12211"] {
-        assert!(line.contains(expected), "{line}");
-    }
-    let line = line.replace("/etc/ringcached/secret", file.to_str().unwrap());
+    assert!(line.contains("127.0.0.1:12211"), "{line}");
+    let config = folder.write("config", format!("secret-file = '{}'", file.display()));
     let line = line.replace("127.0.0.1:12211", &address(&node).to_string());
     let programs = program_path().with_file_name("");
     let paths = format!("{}:{}", programs.display(), env::var("PATH").unwrap());
-    let output = Command::new("sh").arg("-c").arg(&line).env("PATH", paths).output().unwrap();
+    let output = Command::new("sh")
+        .arg("-c")
+        .arg(&line)
+        .env("PATH", paths)
+        .env("RINGCACHED_CONFIG", config)
+        .output()
+        .unwrap();
     let text = |bytes| String::from_utf8(bytes).unwrap();
     let answer = text(output.stdout);
     let log = text(output.stderr);
@@ -94,7 +98,7 @@ fn with_a_certificate_other_machines_get_only_probes_by_plain_http() {
     for path in ["/", "/v1/cluster"] {
         assert_eq!(ask(outside, "GET", path, &bearer(&token_of_file(&file))).status, 403, "{path}");
     }
-    let status = format!("status --admin {outside}");
+    let status = format!("status --server {outside}");
     assert_prints(&format!("{status} {secret}"), 1, "needs HTTPS");
     assert_prints(&format!("{status} --admin-ca {cert}"), 1, "secret is missing");
     assert_prints(&format!("{status} --admin-ca {cert} {secret}"), 0, "HEALTHY");

@@ -1,12 +1,12 @@
 # shellcheck shell=bash
-# The sandbox for a guide: four machines, 10.0.0.1 to 10.0.0.4, that share a file system.
+# The sandbox for a guide: four machines, cache-1 to cache-4 at 10.0.0.1 to 10.0.0.4, that share a file system.
 #
 # guides.rs appends the guide's commands and runs the result in new network, mount and PID
 # namespaces, so nothing outlives the script. $1 is the directory of the programs.
 set -Eeuo pipefail
 exec 2>&1
 PATH=$1:$PATH
-readonly STATE=/run/guide PATIENCE_S=60 SAMPLE_KEYS=200
+readonly STATE=/run/guide CONFIG=/etc/ringcached/ringcached.toml PATIENCE_S=60 SAMPLE_KEYS=200
 
 # Commands of the guides
 
@@ -39,14 +39,19 @@ expect_status() { expected_status=$1; }
 
 # start_node NUMBER [FLAG...]: one of the three nodes of Getting started.
 start_node() {
-    local current_machine=10.0.0.$1 other joins=()
-    for other in 1 2 3; do
-        ((other == $1)) || joins+=(--join "10.0.0.$other:7946")
-    done
+    local current_machine=10.0.0.$1
     [[ -e /etc/ringcached/secret ]] || (umask 077 && command ringcached secret new >/etc/ringcached/secret)
-    ringcached --node-id "cache-$1" -p 11211 -l "$current_machine,127.0.0.1" --peer-listen "$current_machine:7946" \
-        "${joins[@]}" --secret-file /etc/ringcached/secret --admin-listen 0.0.0.0:12211 "${@:2}"
+    [[ -e $CONFIG ]] || add_to_config <<'END'
+listen = "0.0.0.0"
+join = ["10.0.0.1:7946", "10.0.0.2:7946", "10.0.0.3:7946"]
+secret-file = "/etc/ringcached/secret"
+admin-listen = "0.0.0.0:12211"
+END
+    ringcached --config $CONFIG "${@:2}"
 }
+
+# add_to_config: appends its input to the config file of all machines.
+add_to_config() { cat >>$CONFIG; }
 
 # start_cluster [FLAG...]
 start_cluster() {
@@ -59,7 +64,13 @@ start_cluster() {
 # reload_cluster PATTERN: reloads the three nodes, and waits until the status of each one matches.
 reload_cluster() {
     local current_machine
-    for current_machine in 10.0.0.{1..3}; do ringcached reload --secret-file /etc/ringcached/secret; done
+    for current_machine in 10.0.0.{1..3}; do ringcached reload; done
+    all_say "$1"
+}
+
+# all_say PATTERN: waits until the status of each of the three nodes matches.
+all_say() {
+    local current_machine
     for current_machine in 10.0.0.{1..3}; do eventually prints "$1" ringcached status; done
 }
 
@@ -115,7 +126,8 @@ start_in_background() {
     # Nodes on one machine take the next free port, so they must start in order.
     wait_for_nodes "$current_machine"
     local name=$STATE/$current_machine-$BASHPID-$((++processes_started))
-    local command=(ip netns exec "$current_machine" ringcached "${@:2}") sign=$name.log
+    local command=(nsenter "--uts=$STATE/$current_machine.uts" ip netns exec "$current_machine" ringcached "${@:2}")
+    local sign=$name.log
     if [[ $1 == node ]]; then
         sign=$name.ready
         command=(env "RINGCACHED_READY_FILE=$sign" "${command[@]}")
@@ -177,6 +189,8 @@ build_machines() {
     done
     ip link add switch up type bridge
     for number in 1 2 3 4; do
+        touch "$STATE/10.0.0.$number.uts"
+        unshare "--uts=$STATE/10.0.0.$number.uts" hostname "cache-$number"
         ip netns add "10.0.0.$number"
         ip link add "port$number" up master switch type veth peer name eth0 netns "10.0.0.$number"
         ip -n "10.0.0.$number" address add "10.0.0.$number/24" dev eth0

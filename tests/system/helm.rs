@@ -1,8 +1,9 @@
 //! The Helm chart in `bin/deploy/helm`.
 
 use crate::support::folder::Folder;
-use crate::support::program::program;
+use crate::support::program::{assert_prints, program};
 use crate::tools::{ROOT, output, require};
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 use std::process::Command;
@@ -19,10 +20,54 @@ fn the_chart_renders_the_manifest() {
     let objects = |text: &str| YamlLoader::load_from_str(text).unwrap();
     assert!(objects(&made) == objects(&manifest), "regenerate it: helm {command}");
     output("helm", &["lint", "--strict", "bin/deploy/helm"]);
-    let mut command = Command::new("helm");
-    command.args(arguments).args(["--set", "options.memory=2048"]).current_dir(ROOT);
-    let refused = String::from_utf8(command.output().unwrap().stderr).unwrap();
-    assert!(refused.contains("/options/memory"), "the container's limit ignores it: {refused}");
+    // The container's limit would ignore the first one.
+    for option in ["memory", "memroy"] {
+        let mut command = Command::new("helm");
+        command.args(&arguments).args(["--set", &format!("options.{option}=2048")]);
+        let refused =
+            String::from_utf8(command.current_dir(ROOT).output().unwrap().stderr).unwrap();
+        assert!(refused.contains(&format!("'{option}'")), "{refused}");
+    }
+}
+
+#[test]
+fn the_schema_knows_every_option() {
+    let read = |file| fs::read_to_string(Path::new(ROOT).join(file)).unwrap();
+    let schema: serde_json::Value =
+        serde_json::from_str(&read("bin/deploy/helm/values.schema.json")).unwrap();
+    let example = read("docs/ringcached.toml");
+    let lines = example
+        .lines()
+        .take_while(|line| !line.starts_with("#["))
+        .filter(|line| !line.starts_with("# "));
+    let mut options: Vec<&str> =
+        lines.filter_map(|line| line.strip_prefix('#')?.split(' ').next()).collect();
+    options.retain(|option| !["memory", "node-id", "advertise"].contains(option));
+    options.sort_unstable();
+    assert_eq!(
+        schema["properties"]["options"]["propertyNames"]["enum"],
+        serde_json::json!(options)
+    );
+}
+
+/// The options that the program reads from the config file in a rendered chart.
+fn options(rendered: &str) -> BTreeMap<String, String> {
+    let objects = YamlLoader::load_from_str(rendered).unwrap();
+    let text =
+        objects.iter().find_map(|object| object["data"]["ringcached.toml"].as_str()).unwrap();
+    let folder = Folder::new();
+    let files = format!(
+        "--config {} --secret-file {}",
+        folder.write("config", text).display(),
+        folder.secret_file().display()
+    );
+    let mut check = program(&format!("config check {files}"));
+    check.env("RINGCACHED_ADVERTISE", "127.0.0.1").env("RINGCACHED_WARM_FILE", folder.join("warm"));
+    let checked = check.output().unwrap();
+    assert!(checked.status.success(), "{checked:?}");
+    let shown = assert_prints(&format!("config show {files}"), 0, "");
+    let rows = shown.lines().map(|row| row.split_whitespace().map(str::to_owned));
+    rows.filter_map(|mut row| row.next().zip(row.next())).collect()
 }
 
 #[test]
@@ -36,16 +81,7 @@ fn the_values_of_the_loki_guide_are_valid() {
     let secret = "secret=correct horse battery staple";
     let chart = ["template", "ringcached", "bin/deploy/helm", "--set", secret, "--values"];
     let made = output("helm", &[&chart[..], &[values.to_str().unwrap()]].concat());
-    let objects = YamlLoader::load_from_str(&made).unwrap();
-    let set = objects.iter().find(|it| it["kind"].as_str() == Some("StatefulSet")).unwrap();
-    let arguments = set["spec"]["template"]["spec"]["containers"][0]["args"].as_vec().unwrap();
-    let arguments = arguments.iter().map(|argument| argument.as_str().unwrap());
-    let shown = program("config show").args(arguments).output().unwrap();
-    let shown = String::from_utf8(shown.stdout).unwrap();
-    assert!(
-        shown.lines().any(|it| it.starts_with("connections") && it.contains("16384")),
-        "{shown}"
-    );
+    assert_eq!(options(&made)["connections"], "16384");
 }
 
 /// The loader refuses a chart that writes a key twice.
@@ -79,18 +115,17 @@ pod:
         let names = list.as_vec().unwrap().iter().map(|it| it["name"].as_str().unwrap().to_owned());
         names.collect::<Vec<_>>()
     };
-    assert_eq!(names(&pod["volumes"]), ["secret", "data"]);
+    assert_eq!(names(&pod["volumes"]), ["config", "data"]);
     assert_eq!(names(&pod["containers"]), ["ringcached", "exporter"]);
     assert_eq!(pod["securityContext"]["fsGroup"].as_i64(), Some(5));
     assert_eq!(pod["securityContext"]["runAsNonRoot"].as_bool(), Some(true));
     assert_eq!(pod["automountServiceAccountToken"].as_bool(), Some(true));
     assert_eq!(pod["topologySpreadConstraints"].as_vec().unwrap().len(), 0);
-    let arguments = pod["containers"][0]["args"].as_vec().unwrap().iter();
-    let arguments = arguments.map(|argument| argument.as_str().unwrap());
-    let shown = program("config show").args(arguments).output().unwrap();
-    let shown = String::from_utf8(shown.stdout).unwrap();
-    let options: Vec<&str> = shown.lines().filter(|line| line.ends_with("command line")).collect();
-    assert_eq!(options.len(), 4, "the program accepts them: {shown}");
+    let options = options(&output("helm", &[&chart[..], &[values.to_str().unwrap()]].concat()));
+    assert_eq!(
+        ["verbose", "strict-quorum", "disable-cas"].map(|name| &options[name]),
+        ["2", "true", "false"]
+    );
 
     for (timeout, seconds) in [("90s", 314), ("600", 824), ("1_000", 1224), ("0", 284)] {
         let pod = render(&["--set", &format!("options.drain-timeout={timeout}")]);
@@ -119,8 +154,7 @@ fn each_release_has_its_own_cluster_name() {
     let name = |release: &str, namespace: &str| {
         let chart = ["template", release, "bin/deploy/helm", "--set", "existingSecret=shared"];
         let made = output("helm", &[&chart[..], &["--namespace", namespace]].concat());
-        let mut lines = made.lines().skip_while(|line| !line.ends_with("RINGCACHED_CLUSTER"));
-        lines.nth(1).unwrap().split('"').nth(1).unwrap().to_owned()
+        options(&made)["cluster"].clone()
     };
     assert_eq!(name("cache", "staging"), "cache.staging");
     let long = ["a", "b"].map(|end| name("cache", &("n".repeat(62) + end)));
@@ -128,24 +162,43 @@ fn each_release_has_its_own_cluster_name() {
 }
 
 #[test]
-fn an_application_gets_a_port_of_the_service() {
+fn the_chart_writes_every_table_and_gives_the_warm_file_a_volume() {
     require("helm");
-    let values =
-        "existingSecret=shared,prefixPorts.shop.port=11311,prefixPorts.shop.prefixes={a:,b:}";
-    let made = output("helm", &["template", "ringcached", "bin/deploy/helm", "--set", values]);
-    let arguments = ["- \"--prefix-listen=11311=a:\"", "- \"--prefix-listen=11311=b:\""];
-    let ports = ["containerPort: 11311", "port: 11311", "targetPort: shop"];
-    for expected in arguments.into_iter().chain(ports) {
-        assert!(made.lines().any(|line| line.trim() == expected), "{expected}: {made}");
+    let folder = Folder::new();
+    let text = "\
+existingSecret: shared
+warmFile: { enabled: true }
+namespaces: { a: { prefix: 'a:', port: 11311, min: 20% }, b: { prefix: 'b:', port: 11311 } }
+users: { a.example.com: { commands: [read], namespaces: [a, b], rate-limit: 5000000 } }
+remotes: { name: us }
+regions: { eu: { servers: ['eu:11211'], insecure: true, namespaces: [a] } }
+fleets: { old: { servers: ['old:11211'] } }
+";
+    let values = folder.write("values.yaml", text);
+    let made = output(
+        "helm",
+        &["template", "ringcached", "bin/deploy/helm", "--values", values.to_str().unwrap()],
+    );
+    let options = options(&made);
+    for (name, value) in [
+        ("namespaces.a.min", "20%"),
+        ("users.a.example.com.rate-limit", "5000000"),
+        ("regions.eu.namespaces", "a"),
+        ("fleets.old.servers", "old:11211"),
+    ] {
+        assert_eq!(options[name], value);
     }
-}
-
-#[test]
-fn each_namespace_becomes_an_option() {
-    require("helm");
-    let values = r"existingSecret=shared,options.namespace={a\,prefix=a:,default\,copies=hot}";
-    let made = output("helm", &["template", "ringcached", "bin/deploy/helm", "--set", values]);
-    for expected in ["- \"--namespace=a,prefix=a:\"", "- \"--namespace=default,copies=hot\""] {
-        assert!(made.lines().any(|line| line.trim() == expected), "{expected}: {made}");
+    assert_eq!(options["warm-file"], "/var/lib/ringcached/memory");
+    for expected in [
+        "containerPort: 11311",
+        "targetPort: memcache-11311",
+        "mountPath: /var/lib/ringcached",
+        "storage: 2Gi",
+    ] {
+        assert_eq!(
+            made.lines().filter(|line| line.trim() == expected).count(),
+            1,
+            "{expected}: {made}"
+        );
     }
 }

@@ -118,7 +118,7 @@ fn a_wrong_secret_is_reported_on_both_sides() {
     let stranger = on_call.cluster.node_builder(3).secret_file(&wrong);
     let _stranger = stranger.flags(&format!("--admin-listen 127.0.0.1:{admin}")).spawn();
     on_call.expect_named("secret", "HEALTHY", "keeps rejecting a node at 127.0.0.1");
-    let status = program(&format!("status --admin 127.0.0.1:{admin}")).output().unwrap();
+    let status = program(&format!("status --server 127.0.0.1:{admin}")).output().unwrap();
     let stdout = String::from_utf8(status.stdout).unwrap();
     assert!(stdout.contains("cannot join") && stdout.contains("secret"), "{stdout}");
     assert_eq!(status.status.code(), Some(7));

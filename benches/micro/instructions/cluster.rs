@@ -290,7 +290,7 @@ fn info(number: usize) -> NodeInfo {
         build: "".into(),
         fitness: Fitness::Fit,
         secrets: HeldSecrets::default(),
-        requested_settings: None,
+        configured: ringcached_cluster::ClusterSettings::with_copies(2),
         newer_fields: Box::default(),
     }
 }

@@ -12,13 +12,12 @@ cpu: 500m
 
 # The secret that the pods share, as `ringcached secret new` prints it. Either name a Secret that has the key
 # `secret`, or give the text itself. To replace it, follow "Rotating the secret" in docs/deploy.md. Any other keys
-# of the Secret appear as files in /etc/ringcached, where options such as `auth-file`, `tls-cert` and `remotes`
+# of the Secret appear as files in /etc/ringcached, where settings such as `tls-cert` and `password-file`
 # can use them.
 existingSecret: ""
 secret: ""
 
-# Options for the nodes, named as in `ringcached --help`, for example `connections: 4096`. A running cluster
-# keeps its `copies` and `strict-quorum` until you also run `ringcached config set` in one of the pods.
+# Options for the nodes, named as in `ringcached --help`, for example `connections: 4096` or `copies: 3`.
 # Set `memory` above, because the container's limit depends on it.
 options:
   # How long the cluster waits for a pod to come back before it moves that pod's keys to the others.
@@ -27,9 +26,20 @@ options:
   # The price is that updates take longer, and evict many items if memory is full.
   # on-sigterm: drain
 
-# Extra ports of the client Service, one for each application. Its clients need no login, can only use keys with
-# these prefixes, and `flush_all` empties only those. For example, `shop: { port: 11311, prefixes: ["shop:"] }`.
-prefixPorts: {}
+# The tables of the config file, as in docs/ringcached.toml. The `port` of a namespace is added to the client
+# Service. For example, `namespaces: { shop: { prefix: "shop:", min: 20%, port: 11311 } }`.
+namespaces: {}
+users: {}
+remotes: {}
+regions: {}
+fleets: {}
+
+# A volume for each pod, on which it keeps its items over a restart. Kubernetes allows no change of these values
+# after the installation, so leave room for the largest `memory` that you expect.
+warmFile:
+  enabled: false
+  size: 2Gi
+  storageClass: ""
 
 # A ServiceMonitor for the Prometheus Operator. Add the labels that your Prometheus selects on.
 serviceMonitor:

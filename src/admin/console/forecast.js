@@ -9,9 +9,9 @@ const SCENARIOS = {
     one_fewer_node: "One fewer node",
     twice_the_memory: "Twice the memory",
     half_the_memory: "Half the memory",
-    replicate_all: "--replicate all",
-    replicate_hot: "--replicate hot",
-    replicate_one: "--replicate 1",
+    replicate_all: "Full copies",
+    replicate_hot: "--copies hot",
+    replicate_one: "--copies 1",
 };
 
 const REASONS = {

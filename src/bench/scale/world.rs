@@ -397,7 +397,7 @@ fn info(node: usize, starts: u64) -> NodeInfo {
         build: concat!("ringcached ", env!("CARGO_PKG_VERSION")).into(),
         fitness: Fitness::Fit,
         secrets: HeldSecrets::default(),
-        requested_settings: None,
+        configured: ringcached_cluster::ClusterSettings::with_copies(2),
         newer_fields: Box::default(),
     }
 }

@@ -206,7 +206,7 @@ fn introduction(admin: &str, copies: u8) -> String {
         "Each key has only one copy, so reads will miss when you kill a node.".to_owned()
     };
     format!(
-        "\nConsole:  http://{admin}\nTerminal: ringcached top --admin {admin}\n\n\
+        "\nConsole:  http://{admin}\nTerminal: ringcached top --server {admin}\n\n\
          A client is sending {rate} requests a second for {keys} keys.\n{promise}\n\n{KEY_HELP}\n"
     )
 }

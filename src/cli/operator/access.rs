@@ -1,14 +1,13 @@
 //! Options for TLS and a login, for the commands that connect to a node as a client.
 
+use crate::secret_source;
 use clap::Args;
 use ringcached_client::{Client, ClientBuilder};
 use ringcached_node::CREDENTIALS_BYTES_MAX;
 use ringcached_terminal::CliError;
 use ringcached_transport::ClientFiles;
 use std::env;
-use std::fs::File;
-use std::io::Read;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 /// Environment variable for the password, as an alternative to a file.
@@ -108,7 +107,7 @@ impl Access {
     fn user_and_password(&self) -> Result<Option<(&str, String)>, CliError> {
         let Some(user) = &self.user else { return Ok(None) };
         let password = match &self.password_file {
-            Some(path) => password_of(path)?,
+            Some(path) => secret_source::password(path).map_err(|why| CliError::usage(format!("--password-file {why}")))?,
             None => env::var(PASSWORD_VARIABLE).map_err(|_| {
                 CliError::usage(format!(
                     "--user {user} needs a password; set {PASSWORD_VARIABLE}, or pass --password-file"
@@ -133,26 +132,5 @@ impl Access {
         let none = || CliError::usage("--tls: this system has no trusted certificates; add --ca");
         let ca = self.ca.clone().or_else(of_system).ok_or_else(none)?;
         Ok(Some(ClientFiles { ca, own: self.cert.clone().zip(self.key.clone()) }))
-    }
-}
-
-/// Reads the first line of a password file. Files that every user can read are refused.
-fn password_of(path: &Path) -> Result<String, CliError> {
-    let wrong = |why: String| CliError::usage(format!("--password-file {}: {why}", path.display()));
-    let file = File::open(path).map_err(|why| wrong(why.to_string()))?;
-    if ringcached_transport::is_public(
-        path,
-        &file.metadata().map_err(|why| wrong(why.to_string()))?,
-    ) {
-        return Err(wrong(
-            "everyone on this machine can read it; run `chmod o-r` on it".to_owned(),
-        ));
-    }
-    let mut text = String::new();
-    let read = file.take(CREDENTIALS_BYTES_MAX as u64).read_to_string(&mut text);
-    read.map_err(|why| wrong(why.to_string()))?;
-    match text.lines().next() {
-        Some(line) if !line.is_empty() => Ok(line.to_owned()),
-        _ => Err(wrong("the file is empty".to_owned())),
     }
 }

@@ -30,7 +30,7 @@ fn write(out: &mut dyn Write, forecast: &Forecast) -> io::Result<()> {
         writeln!(
             out,
             "\nFewer copies have a price: when a node dies, its rarely read items are lost with\n\
-             --replicate hot, and all its items with --replicate 1."
+             --copies hot, and all its items with --copies 1."
         )?;
     }
     Ok(())
@@ -81,8 +81,8 @@ fn label(scenario: SizingScenario) -> &'static str {
         SizingScenario::OneFewerNode => "one fewer node",
         SizingScenario::TwiceTheMemory => "twice the memory",
         SizingScenario::HalfTheMemory => "half the memory",
-        SizingScenario::ReplicateAll => "--replicate all",
-        SizingScenario::ReplicateHot => "--replicate hot",
-        SizingScenario::ReplicateOne => "--replicate 1",
+        SizingScenario::ReplicateAll => "full copies",
+        SizingScenario::ReplicateHot => "--copies hot",
+        SizingScenario::ReplicateOne => "--copies 1",
     }
 }

@@ -46,7 +46,7 @@ pub(super) fn is_admin_port(address: &str) -> Result<bool, CliError> {
         let is_down = is_default && error.exit() == Exit::CannotConnect;
         match is_down.then(|| neighbour(ADMIN_PORT)).flatten() {
             Some(other) => error.reworded(format_args!(
-                "{error}. Another node is running on this machine; to ask it, add --admin {other}"
+                "{error}. Another node is running on this machine; to ask it, add --server {other}"
             )),
             None => error,
         }

@@ -11,7 +11,7 @@ use serde::Deserialize;
 #[derive(Clone, Debug, Args)]
 pub(crate) struct DismissArgs {
     /// Names of the dead nodes, as `status` shows them
-    #[arg(value_name = "NAME", required = true)]
+    #[arg(value_name = "NODE", required = true)]
     nodes: Vec<String>,
 
     #[command(flatten)]
@@ -48,7 +48,7 @@ fn check_is_dead(report: &ClusterReport, node: &str) -> Result<(), CliError> {
             format!("there is no need to dismiss {node}: it leaves the list when --grace runs out")
         }
         Some(_) => {
-            format!("{node} is not down. To remove it, run `ringcached drain --node {node}`")
+            format!("{node} is not down. To remove it, run `ringcached drain {node}`")
         }
         None if dead.is_empty() => format!("there is no node called `{node}`, and no node is dead"),
         None => format!("there is no node called `{node}`. Dead nodes: {}", dead.join(", ")),

@@ -1,9 +1,8 @@
 //! `drain`: makes a node hand over its slots and stop.
 
 use super::rebalance::paused_nodes;
-use super::{AdminArgs, Operator, name};
+use super::{AdminArgs, Operator};
 use clap::Args;
-use ringcached_report::ClusterReport;
 use ringcached_terminal::progress::ProgressDisplay;
 use ringcached_terminal::{CliError, Exit, output, units};
 use serde::Deserialize;
@@ -18,8 +17,7 @@ pub(crate) struct DrainArgs {
     #[command(flatten)]
     admin: AdminArgs,
 
-    /// Name of the node to drain [default: the node at --admin]
-    #[arg(long, value_name = "NAME")]
+    /// Name of the node, as `status` shows it [default: the node at --server]
     node: Option<String>,
 
     /// Wait until the node has handed over all keys and stopped
@@ -54,13 +52,7 @@ struct DrainProgress {
 /// Makes a node leave, and waits for the end of the handover with `--wait`.
 pub(crate) fn drain(args: &DrainArgs) -> Result<Exit, CliError> {
     let until = args.timeout.map(|timeout| Instant::now() + timeout);
-    let operator = Operator::new(&args.admin)?;
-    let report = operator.report()?;
-    let operator = operator.with_token_for(&report);
-    let operator = match &args.node {
-        Some(node) => find(&operator, &report, node)?,
-        None => operator,
-    };
+    let operator = Operator::for_node(&args.admin, args.node.as_deref())?;
     let progress = operator.post("/v1/drain")?;
     let address = &operator.address;
     if !args.wait {
@@ -90,21 +82,6 @@ pub(crate) fn drain(args: &DrainArgs) -> Result<Exit, CliError> {
     }
     output::note(format_args!("Drain complete: {address} has stopped"));
     Ok(Exit::Ok)
-}
-
-/// Finds the admin port of the member with this name.
-fn find(operator: &Operator, report: &ClusterReport, node: &str) -> Result<Operator, CliError> {
-    let Some(member) = report.members.iter().find(|member| member.name.as_deref() == Some(node))
-    else {
-        let known: Vec<String> = report.members.iter().map(name).collect();
-        let known = known.join(", ");
-        return Err(CliError::usage(format!("unknown node `{node}`; choose from {known}")));
-    };
-    operator.for_member(member, &report.node_id).map_err(|why| {
-        CliError::failed(format!(
-            "cannot drain {node} from here: {why}; run this command on its machine"
-        ))
-    })
 }
 
 /// Waits for the outcome of the handover. `None` if there is none in time.

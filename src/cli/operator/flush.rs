@@ -1,7 +1,10 @@
 //! `flush`: empties the cache, or one key prefix, on every node.
 
 use super::items::ClientArgs;
+use super::{AdminArgs, Operator, settings};
+use crate::config_file::namespaces::prefix_of;
 use clap::Args;
+use ringcached_namespace::refuse_wildcard;
 use ringcached_protocol::item::{KEY_BYTES_MAX, UriEncoded};
 use ringcached_terminal::{CliError, Exit, output};
 use std::io::{self, BufRead, IsTerminal, Read, Write};
@@ -9,9 +12,8 @@ use std::io::{self, BufRead, IsTerminal, Read, Write};
 /// The options of `flush`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct FlushArgs {
-    /// Delete only the items whose keys begin with this, such as `shop:`
-    #[arg(long, value_parser = key_prefix)]
-    prefix: Option<String>,
+    #[command(flatten)]
+    keys: KeySelection,
 
     /// Don't ask for confirmation; required in scripts
     #[arg(short, long)]
@@ -21,12 +23,33 @@ pub(crate) struct FlushArgs {
     client: ClientArgs,
 }
 
+/// The keys that a command is limited to.
+#[derive(Clone, Debug, Args)]
+pub(super) struct KeySelection {
+    /// Only the keys of this namespace
+    #[arg(long, value_name = "NAME", conflicts_with = "prefix")]
+    namespace: Option<String>,
+
+    /// Only the keys that begin with this, such as `shop:cart:`
+    #[arg(long, value_parser = key_prefix)]
+    prefix: Option<String>,
+}
+
+impl KeySelection {
+    /// None for all keys.
+    pub(super) fn prefix(&self, admin: &AdminArgs) -> Result<Option<String>, CliError> {
+        let Some(name) = &self.namespace else { return Ok(self.prefix.clone()) };
+        let list = settings::namespace_list(&Operator::new(admin)?.report()?)?;
+        Ok(Some(prefix_of(name, &list).map_err(CliError::usage)?.to_owned()))
+    }
+}
+
 /// More than any answer to a yes-or-no question needs.
 const ANSWER_BYTES_MAX: u64 = 256;
 
 /// Flushes through the client port, so `-F` and the permissions of users apply.
 pub(crate) fn flush(args: &FlushArgs) -> Result<Exit, CliError> {
-    let (command, items) = match &args.prefix {
+    let (command, items) = match args.keys.prefix(args.client.admin())? {
         Some(prefix) => (
             format!("flush_prefix {}", UriEncoded(prefix.as_bytes())),
             format!("every item whose key begins with `{prefix}`"),
@@ -50,7 +73,8 @@ pub(crate) fn flush(args: &FlushArgs) -> Result<Exit, CliError> {
 }
 
 /// Refuses the empty prefix, so that a variable that is not set does not stand for all keys.
-pub(crate) fn key_prefix(text: &str) -> Result<String, String> {
+fn key_prefix(text: &str) -> Result<String, String> {
+    refuse_wildcard(text)?;
     if (1..=KEY_BYTES_MAX).contains(&text.len()) {
         Ok(text.to_owned())
     } else {

@@ -125,17 +125,9 @@ impl ClientArgs {
 
     /// Finds the client port of the node that the user named.
     pub(crate) fn node(&self) -> Result<ClientPort, CliError> {
-        let address = self.address()?;
+        let address = self.client_port(self.admin.address()?)?;
         let builder = self.access.builder()?.nodes([&address]).timeout(PATIENCE);
         Ok(ClientPort { address, builder })
-    }
-
-    /// The client port of the first node that answers.
-    fn address(&self) -> Result<String, CliError> {
-        let named = self.admin.addresses()?;
-        let mut answers = named.into_iter().map(|named| self.client_port(named));
-        let first = answers.next().unwrap_or_else(|| Err(CliError::usage("no node was given")));
-        first.or_else(|why| answers.find_map(Result::ok).ok_or(why))
     }
 
     /// The client port of a node that the user named by that port or the admin port.

@@ -3,7 +3,7 @@
 //! All nodes list their keys in the same order, so the lists can be merged with one page of each in
 //! memory. It does not matter which of a key's owners have it.
 
-use super::flush::key_prefix;
+use super::flush::KeySelection;
 use super::items::{ClientArgs, ClientPort, explained};
 use clap::Args;
 use ringcached_client::internal::{RemoteServer, RingStatistics};
@@ -17,9 +17,8 @@ use tokio::runtime::{Builder, Runtime};
 /// The options of `keys`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct KeysArgs {
-    /// List only the keys that begin with this, such as `shop:`
-    #[arg(long, value_parser = key_prefix)]
-    prefix: Option<String>,
+    #[command(flatten)]
+    keys: KeySelection,
 
     #[command(flatten)]
     client: ClientArgs,
@@ -27,12 +26,13 @@ pub(crate) struct KeysArgs {
 
 /// Prints one key on each line. Fails after the last one if clients may find keys that it has not listed.
 pub(crate) fn keys(args: &KeysArgs) -> Result<Exit, CliError> {
+    let prefix = args.keys.prefix(args.client.admin())?.unwrap_or_default();
     let first = args.client.node()?;
     let ring = read_ring(&first)?;
     let mut listing = KeyListing {
         runtime: Builder::new_current_thread().enable_all().build().map_err(CliError::failed)?,
         first: &first,
-        prefix: UriEncoded(args.prefix.as_deref().unwrap_or_default().as_bytes()),
+        prefix: UriEncoded(prefix.as_bytes()),
         cursors: serving_nodes(&first, ring.as_ref())?.into_iter().map(KeyCursor::new).collect(),
         waiting: BTreeSet::new(),
         has_gaps: false,

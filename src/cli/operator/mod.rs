@@ -12,7 +12,6 @@ mod import;
 mod items;
 mod key_copies;
 mod keys;
-mod namespace;
 mod progress;
 mod ready;
 mod rebalance;
@@ -21,6 +20,7 @@ mod settings;
 mod stats;
 pub(super) mod status;
 pub(super) mod tables;
+mod target;
 mod token;
 mod watch;
 
@@ -28,64 +28,32 @@ pub(super) use activity::{HotKeysArgs, SlowLogArgs, hotkeys, slowlog};
 pub(super) use advise::advise;
 pub(super) use dismiss::{DismissArgs, dismiss};
 pub(super) use drain::{DrainArgs, drain};
-pub(super) use flush::{FlushArgs, flush, key_prefix};
+pub(super) use flush::{FlushArgs, flush};
 pub(super) use import::{ImportArgs, import};
 pub(super) use items::{ClientArgs, DeleteArgs, GetArgs, SetArgs, delete, get, set};
 pub(super) use key_copies::show_copies;
 pub(super) use keys::{KeysArgs, keys};
-pub(super) use namespace::{NamespaceCommand, cluster_namespaces, namespace};
 pub(super) use ready::ready;
 pub(super) use rebalance::{RebalanceArgs, rebalance};
 pub(super) use reload::{ReloadArgs, reload};
-pub(super) use settings::{SetSettingArgs, cluster_settings, set_setting};
+pub(super) use settings::{namespaces, plan_change, running_options};
 pub(super) use stats::{StatsArgs, stats};
 pub(super) use status::{STATUS_EXIT_CODES, status};
+pub(super) use target::AdminArgs;
 pub(super) use token::{TokenArgs, admin_token};
 pub(super) use watch::{WatchArgs, watch};
 
-use super::secret_source;
 use axum::http::Method;
 use clap::Args;
 use http::{AdminCredentials, AdminResponse};
-use ringcached_admin::{ADMIN_PORT, AdminTokens, TokenScope};
+use ringcached_admin::{AdminTokens, TokenScope};
 use ringcached_report::{ClusterReport, MemberReport};
 use ringcached_terminal::CliError;
 use ringcached_terminal::output::{self, Format};
-use ringcached_transport::ClientFiles;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
-use std::env;
 use std::net::Ipv6Addr;
 use std::num::NonZeroU16;
-use std::path::PathBuf;
-use std::sync::Arc;
-
-/// Environment variable for the address, as an alternative to the flag.
-const ADMIN_VARIABLE: &str = "RINGCACHED_ADMIN";
-
-/// The node to ask, and the secret that authorizes it.
-#[derive(Clone, Debug, Default, Args)]
-pub(crate) struct AdminArgs {
-    /// Admin or client address of any node; or set `RINGCACHED_ADMIN` [default: 127.0.0.1:12211]
-    #[arg(long, value_name = "ADDR:PORT", visible_alias = "server")]
-    admin: Option<String>,
-
-    /// File with the cluster's secret, if it has one; or set `RINGCACHED_SECRET`
-    #[arg(long, value_name = "PATH")]
-    secret_file: Option<PathBuf>,
-
-    /// Use HTTPS for the admin port, and trust these CA certificates, in PEM
-    #[arg(long, value_name = "FILE")]
-    admin_ca: Option<PathBuf>,
-
-    /// Client certificate for the admin port, if changes need one
-    #[arg(long, value_name = "FILE", requires_all = ["admin_ca", "admin_key"])]
-    admin_cert: Option<PathBuf>,
-
-    /// Private key for --admin-cert
-    #[arg(long, value_name = "FILE", requires = "admin_cert")]
-    admin_key: Option<PathBuf>,
-}
 
 /// The options of commands that show what a node answers.
 #[derive(Clone, Debug, Args)]
@@ -96,44 +64,6 @@ pub(crate) struct ReportArgs {
     /// Output format
     #[arg(short, long, value_name = "FORMAT", default_value = "table")]
     output: Format,
-}
-
-impl AdminArgs {
-    /// The node at this address, or else the usual one, with the secret in this file.
-    pub(crate) fn of_node(admin: Option<String>, secret_file: Option<PathBuf>) -> Self {
-        Self { admin, secret_file, ..Self::default() }
-    }
-
-    /// The address that the user named, or the default.
-    fn address(&self) -> Result<String, CliError> {
-        let (source, named) = self.named();
-        address(source, &named)
-    }
-
-    /// The addresses that the user named, separated by commas, or the default.
-    fn addresses(&self) -> Result<Vec<String>, CliError> {
-        let (source, named) = self.named();
-        named.split(',').map(|one| address(source, one)).collect()
-    }
-
-    fn credentials(&self) -> Result<AdminCredentials, CliError> {
-        let keyring = secret_source::keyring(self.secret_file.as_deref())?;
-        let is_rotating = keyring.as_ref().is_some_and(|it| it.secrets().accepted().count() > 1);
-        let token =
-            keyring.map(|keyring| AdminTokens::of_keyring(&keyring).token(TokenScope::Full));
-        let own = self.admin_cert.clone().zip(self.admin_key.clone());
-        let tls = self.admin_ca.clone().map(|ca| ClientFiles { ca, own }.open()).transpose();
-        let tls = tls.map_err(|why| CliError::usage(format!("TLS for the admin port: {why}")))?;
-        Ok(AdminCredentials { token, is_rotating, tls: tls.map(Arc::new) })
-    }
-
-    fn named(&self) -> (&'static str, String) {
-        match (&self.admin, env::var(ADMIN_VARIABLE)) {
-            (Some(named), _) => ("--admin", named.clone()),
-            (None, Ok(named)) => (ADMIN_VARIABLE, named),
-            (None, Err(_)) => ("the default", format!("127.0.0.1:{ADMIN_PORT}")),
-        }
-    }
 }
 
 /// Whether a text can be an address: a host name or IP address, and a port.
@@ -152,17 +82,6 @@ fn is_address(text: &str) -> bool {
 pub(super) fn server_address(text: &str) -> Result<String, String> {
     let wrong = || format!("`{text}`: expected HOST:PORT, such as cache-1:11211");
     is_address(text).then(|| text.to_owned()).ok_or_else(wrong)
-}
-
-/// Checks the address of a node.
-fn address(source: &str, text: &str) -> Result<String, CliError> {
-    if is_address(text) {
-        return Ok(text.to_owned());
-    }
-    Err(CliError::usage(format!(
-        "{source} `{text}`: expected HOST:PORT without http://, such as 127.0.0.1:{ADMIN_PORT}, \
-         cache-1:{ADMIN_PORT} or [::1]:{ADMIN_PORT}"
-    )))
 }
 
 /// A client of a node's admin port.
@@ -190,6 +109,24 @@ impl Operator {
     /// Finds the admin port of the node that the user named.
     pub(super) fn new(args: &AdminArgs) -> Result<Self, CliError> {
         Self::at(discovery::admin_port(args.address()?)?, args)
+    }
+
+    /// A client that may change the member with this name, or else the node that the user points to.
+    fn for_node(args: &AdminArgs, node: Option<&str>) -> Result<Self, CliError> {
+        let operator = Self::new(args)?;
+        let report = operator.report()?;
+        let operator = operator.with_token_for(&report);
+        let Some(node) = node else { return Ok(operator) };
+        let Some(member) = report.members.iter().find(|member| member.display_name() == node)
+        else {
+            let known = report.members.iter().map(name).collect::<Vec<_>>().join(", ");
+            return Err(CliError::usage(format!("unknown node `{node}`; choose from {known}")));
+        };
+        operator.for_member(member, &report.node_id).map_err(|why| {
+            CliError::failed(format!(
+                "cannot reach {node} from here: {why}; run this command on its machine"
+            ))
+        })
     }
 
     /// A client of the admin port of a node on this machine that has no secret.
@@ -264,7 +201,7 @@ impl Operator {
                 if self.credentials.is_rotating {
                     "the node may have missed the first step of the rotation"
                 } else {
-                    "pass --secret-file, or set RINGCACHED_SECRET"
+                    "run this as a user who can read it, pass --secret-file, or set RINGCACHED_SECRET"
                 }
             ))),
             _ => {

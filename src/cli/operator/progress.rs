@@ -4,7 +4,7 @@ use super::Operator;
 use super::rebalance::{
     SilentMember, note_silent, paused_nodes, phase, request_progress, silent_members, state,
 };
-use ringcached_report::{ClusterReport, RingReport, TransferReport};
+use ringcached_report::{RingReport, TransferReport};
 use ringcached_terminal::progress::ProgressDisplay;
 use ringcached_terminal::{CliError, Exit, numbers, output};
 use std::collections::BTreeMap;
@@ -16,30 +16,17 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Shows the progress until there is neither a transfer nor a ring change.
 pub(super) fn watch_progress(operator: &Operator) -> Result<Exit, CliError> {
-    let (report, ring) = watch_until(operator, |_| true)?;
-    output::note(state(&ring));
-    Ok(note_silent(&silent_members(&report)))
-}
-
-/// Shows the progress until the cluster is at rest, and `is_done` holds. Returns the last report.
-pub(super) fn watch_until(
-    operator: &Operator,
-    is_done: impl Fn(&ClusterReport) -> bool,
-) -> Result<(ClusterReport, RingReport), CliError> {
     let mut progress = ProgressDisplay::new(None);
     let mut share = Share::default();
     loop {
         let (report, ring) = request_progress(operator)?;
         let silent = silent_members(&report);
-        let is_at_rest = ring.transfers.is_empty() && phase(&ring).is_none();
-        if is_at_rest && is_done(&report) {
-            return Ok((report, ring));
+        if ring.transfers.is_empty() && phase(&ring).is_none() {
+            drop(progress);
+            output::note(state(&ring));
+            return Ok(note_silent(&silent));
         }
-        progress.start_step(if is_at_rest {
-            "Waiting for the change to begin".to_owned()
-        } else {
-            progress_text(&ring, paused_nodes(&report).len())
-        });
+        progress.start_step(progress_text(&ring, paused_nodes(&report).len()));
         progress.set_done(share.of(&ring, &silent));
         thread::sleep(POLL_INTERVAL);
     }

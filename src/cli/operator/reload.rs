@@ -8,14 +8,15 @@ use ringcached_terminal::{CliError, Exit, output};
 /// The options of `reload`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ReloadArgs {
+    /// Name of the node, as `status` shows it [default: the node at --server]
+    node: Option<String>,
+
     #[command(flatten)]
     admin: AdminArgs,
 }
 
 pub(crate) fn reload(args: &ReloadArgs) -> Result<Exit, CliError> {
-    let operator = Operator::new(&args.admin)?;
-    let cluster = operator.report()?;
-    let operator = operator.with_token_for(&cluster);
+    let operator = Operator::for_node(&args.admin, args.node.as_deref())?;
     let report: ReloadReport = operator.post("/v1/reload")?;
     output::note(format_args!("{}: {report}", operator.address));
     Ok(Exit::Ok)

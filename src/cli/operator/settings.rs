@@ -1,169 +1,171 @@
-//! `config set`: changes a setting of a running cluster, with a plan before and the progress during it.
+//! Asks a running cluster for its settings and namespaces, and says what others would change.
 
-use super::progress::watch_until;
-use super::rebalance::request_progress;
-use super::{AdminArgs, Operator};
-use clap::Args;
-use ringcached_node::SettingsChange;
-use ringcached_report::{ClusterReport, SettingsReport};
-use ringcached_terminal::numbers::{binary_bytes, counted};
+use super::{AdminArgs, Operator, ReportArgs, tables};
+use ringcached_namespace::{Copies, HOT_REPLICA_PERCENT, NamespaceList, NamespaceTable};
+use ringcached_node::ClusterOptions;
+use ringcached_report::{ClusterReport, OptionReport};
+use ringcached_terminal::numbers::binary_bytes;
 use ringcached_terminal::{CliError, Exit, output};
+use serde_json::json;
 
-/// The options of `config set`.
-#[derive(Clone, Debug, Args)]
-pub(crate) struct SetSettingArgs {
-    /// `copies` or `strict-quorum`
-    name: String,
-
-    /// The new value
-    value: String,
-
-    /// Only show what the change would do
-    #[arg(long)]
-    dry_run: bool,
-
-    /// Return once the change has begun
-    #[arg(long, conflicts_with = "dry_run")]
-    no_wait: bool,
-
-    #[command(flatten)]
-    admin: AdminArgs,
-}
-
-pub(crate) fn set_setting(args: &SetSettingArgs) -> Result<Exit, CliError> {
-    let change = SettingsChange::parse(&args.name, &args.value).map_err(CliError::usage)?;
-    let operator = Operator::new(&args.admin)?;
-    let (report, _) = request_progress(&operator)?;
-    let plan = match change {
-        SettingsChange::Copies(copies) => CopiesPlan::new(&report, copies).lines().join("\n"),
-        SettingsChange::StrictQuorum(after) => {
-            let before = report.settings.is_some_and(|settings| settings.strict_quorum);
-            format!("plan  strict-quorum {before} -> {after}")
-        }
-    };
-    output::print(|out| writeln!(out, "{plan}"))?;
-    if args.dry_run {
-        output::note("This is a dry run, so nothing has changed.");
-        return Ok(Exit::Ok);
-    }
-    let operator = operator.with_token_for(&report);
-    let wanted: SettingsReport =
-        operator.post(&format!("/v1/settings/{}/{}", args.name, args.value))?;
-    if args.no_wait {
-        output::note(format_args!(
-            "The cluster is changing to {wanted}; `ringcached status` shows when it is done."
-        ));
-        return Ok(Exit::Ok);
-    }
-    let (report, _) = watch_until(&operator, |report| report.pending_settings.is_none())?;
-    let in_force = report.settings.unwrap_or_default();
-    if !in_force.is_like(wanted) {
-        return Err(CliError::failed(format!(
-            "the cluster has {in_force}: somebody else has changed it, or the node has restarted"
-        )));
-    }
-    output::note(format_args!(
-        "The cluster now has {wanted}. Put that into the nodes' options too, so that it survives a stop \
-         of all nodes."
-    ));
+pub(crate) fn namespaces(args: &ReportArgs) -> Result<Exit, CliError> {
+    let namespaces = Operator::new(&args.admin)?.report()?.namespaces;
+    output::print_table(
+        &tables::namespaces(&namespaces),
+        &json!({ "namespaces": namespaces }),
+        args.output,
+    )?;
     Ok(Exit::Ok)
 }
 
-/// The settings of the cluster that the user named.
-pub(crate) fn cluster_settings(args: &AdminArgs) -> Result<SettingsReport, CliError> {
-    Ok(request_progress(&Operator::new(args)?)?.0.settings.unwrap_or_default())
+/// The options that are in force on the node that the user named.
+pub(crate) fn running_options(args: &AdminArgs) -> Result<Vec<OptionReport>, CliError> {
+    Operator::new(args)?.get("/v1/config")
 }
 
-/// What another number of copies means for a cluster's memory.
+/// Says what would happen if all nodes of a cluster had these options.
+pub(crate) fn plan_change(args: &AdminArgs, wanted: &ClusterOptions) -> Result<String, CliError> {
+    let operator = Operator::new(args)?;
+    let report = operator.report()?;
+    let mut in_force = ClusterOptions { namespaces: namespace_list(&report)?, ..*wanted };
+    if let Some(settings) = report.settings {
+        in_force.copies = settings.copies;
+        in_force.strict_quorum = settings.strict_quorum;
+    }
+    let changes = wanted.changes_since(&in_force);
+    let address = &operator.address;
+    if changes.is_empty() {
+        return Ok(format!("The cluster at {address} already has these copies and namespaces."));
+    }
+    let mut lines =
+        vec![format!("Once all nodes have this file, the cluster at {address} will change:")];
+    lines.extend(changes.iter().map(|change| format!("  {change}")));
+    lines.extend(CopiesPlan::new(&report, &in_force, wanted).lines());
+    Ok(lines.join("\n"))
+}
+
+pub(super) fn namespace_list(report: &ClusterReport) -> Result<NamespaceList, CliError> {
+    let definitions: Vec<&str> =
+        report.namespaces.iter().map(|namespace| &*namespace.definition).collect();
+    definitions.join(" ").parse().map_err(|why| {
+        CliError::failed(format!("the node has namespaces that this release cannot read: {why}"))
+    })
+}
+
+/// What other copies mean for a cluster's memory.
+#[derive(Default)]
 struct CopiesPlan {
-    before: u64,
-    after: u64,
+    owners: u64,
     nodes: u64,
-    /// The names of the owners that are down.
-    down: Vec<String>,
     used_bytes: u64,
+    added_bytes: u64,
+    freed_bytes: u64,
     limit_bytes: u64,
+    /// Whether some items will no longer have a replica.
+    gives_up_replicas: bool,
 }
 
 impl CopiesPlan {
-    fn new(report: &ClusterReport, copies: u8) -> Self {
-        let owners = || report.members.iter().filter(|member| !member.is_removed());
-        let memory = || owners().filter_map(|member| Some(&member.report.as_ref()?.memory));
-        Self {
-            before: report.copies,
-            after: copies.into(),
-            nodes: owners().count() as u64,
-            down: owners().filter(|member| member.health == "down").map(super::name).collect(),
-            used_bytes: memory().map(|memory| memory.used_bytes).sum(),
-            limit_bytes: memory().map(|memory| memory.limit_bytes).sum(),
+    fn new(report: &ClusterReport, before: &ClusterOptions, after: &ClusterOptions) -> Self {
+        let members = || report.members.iter().filter(|member| !member.is_removed());
+        let nodes = members().count() as u64;
+        let limits =
+            members().filter_map(|member| Some(member.report.as_ref()?.memory.limit_bytes));
+        let mut plan = Self {
+            owners: after.copies.into(),
+            nodes,
+            limit_bytes: limits.sum(),
+            ..Self::default()
+        };
+        for namespace in &report.namespaces {
+            let key = namespace.prefix.as_deref().unwrap_or_default();
+            let [old, new] = [before, after].map(|options| size_percent(options, key, nodes));
+            let needed_bytes = namespace.used_bytes * new / old;
+            plan.used_bytes += namespace.used_bytes;
+            plan.added_bytes += needed_bytes.saturating_sub(namespace.used_bytes);
+            plan.freed_bytes += namespace.used_bytes.saturating_sub(needed_bytes);
+            plan.gives_up_replicas |= new < old.min(200);
         }
+        plan
     }
 
     fn lines(&self) -> Vec<String> {
-        let Self { before, after, nodes, used_bytes, limit_bytes, .. } = *self;
-        // No node keeps two copies of a key.
-        let kept = |copies: u64| copies.min(nodes).max(1);
-        let needed_bytes = used_bytes / kept(before) * kept(after);
-        let [used, needed, limit] = [used_bytes, needed_bytes, limit_bytes].map(binary_bytes);
-        let remarks = [
+        let Self { owners, nodes, used_bytes, added_bytes, limit_bytes, .. } = *self;
+        let needed_bytes = used_bytes + added_bytes - self.freed_bytes;
+        let [used, added, needed, limit] =
+            [used_bytes, added_bytes, needed_bytes, limit_bytes].map(binary_bytes);
+        let lines = [
             (
-                kept(after) > kept(before),
-                format!(
-                    "At least {} will be copied between the nodes.",
-                    binary_bytes(needed_bytes.saturating_sub(used_bytes))
-                ),
+                needed_bytes != used_bytes,
+                format!("The items take {used} now, and will take about {needed} of {limit}."),
             ),
+            (added_bytes > 0, format!("About {added} will be copied between the nodes.")),
             (
                 needed_bytes > limit_bytes.max(used_bytes),
                 "That doesn't fit, so items will be evicted, and the hit ratio will fall."
                     .to_owned(),
             ),
             (
-                after > nodes,
-                format!("Keys will have only {nodes} of their {after} copies until you add nodes."),
-            ),
-            (
-                after == 1 && before > 1,
-                "From then on, a node that crashes takes its keys with it.".to_owned(),
-            ),
-            (
-                after < before && !self.down.is_empty(),
+                owners > nodes,
                 format!(
-                    "The change waits until {} is back, or --grace is over.",
-                    self.down.join(", ")
+                    "Keys will have only {nodes} of their {owners} copies until you add nodes."
                 ),
             ),
+            (
+                self.gives_up_replicas,
+                "From then on, a node that crashes takes items with it.".to_owned(),
+            ),
         ];
-        let plan = [
-            format!("plan  copies {before} -> {after} on {}", counted(nodes as usize, "node")),
-            format!("The items take {used} now, and will take about {needed} of {limit}."),
-        ];
-        plan.into_iter()
-            .chain(remarks.into_iter().filter_map(|(applies, line)| applies.then_some(line)))
-            .collect()
+        lines.into_iter().filter_map(|(applies, line)| applies.then_some(line)).collect()
+    }
+}
+
+/// The memory that all copies of a key take in a full cluster, in percent of one copy.
+fn size_percent(options: &ClusterOptions, key: &str, nodes: u64) -> u64 {
+    let table = NamespaceTable::from(options.namespaces.clone());
+    // No node keeps two copies of a key.
+    let all = 100 * nodes.min(options.copies.into()).max(1);
+    match table.policy(table.of_key(key.as_bytes())).copies {
+        Copies::One => 100,
+        Copies::Hot => all.min(100 + HOT_REPLICA_PERCENT),
+        Copies::All => all,
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use ringcached_report::{MemberReport, NamespaceReport};
 
-    fn plan(after: u64, used_mib: u64) -> String {
-        let used_bytes = used_mib << 20;
-        let down = Vec::new();
-        CopiesPlan { before: 2, after, nodes: 3, down, used_bytes, limit_bytes: 900 << 20 }
+    /// The plan for three nodes with two copies and 900 MiB.
+    fn plan(copies: u8, namespaces: &str, used_mib: u64) -> String {
+        let report = ClusterReport {
+            members: vec![MemberReport { copies_share: Some(0.5), ..MemberReport::default() }; 3],
+            namespaces: vec![NamespaceReport { used_bytes: used_mib << 20, ..Default::default() }],
+            ..ClusterReport::default()
+        };
+        let before = ClusterOptions {
+            copies: 2,
+            strict_quorum: false,
+            namespaces: NamespaceList::default(),
+        };
+        let after = ClusterOptions { copies, namespaces: namespaces.parse().unwrap(), ..before };
+        CopiesPlan { limit_bytes: 900 << 20, ..CopiesPlan::new(&report, &before, &after) }
             .lines()
             .join("\n")
     }
 
     #[test]
     fn a_plan_says_whether_the_items_will_fit() {
-        let fits = plan(3, 400);
-        assert!(fits.contains("about 600") && fits.contains("At least 200"), "{fits}");
-        assert!(!fits.contains("evicted") && plan(3, 800).contains("evicted"));
-        let too_many = plan(4, 400);
+        let fits = plan(3, "", 400);
+        assert!(fits.contains("about 600") && fits.contains("About 200"), "{fits}");
+        assert!(!fits.contains("evicted") && plan(3, "", 800).contains("evicted"));
+        let too_many = plan(4, "", 400);
         assert!(too_many.contains("about 600") && too_many.contains("only 3 of their 4"));
-        let one = plan(1, 400);
-        assert!(one.contains("about 200") && one.contains("crashes") && !one.contains("copied"));
+        for one in [plan(1, "", 400), plan(2, "default,copies=1", 400)] {
+            assert!(
+                one.contains("about 200") && one.contains("crashes") && !one.contains("copied")
+            );
+        }
     }
 }

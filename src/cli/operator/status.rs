@@ -52,7 +52,7 @@ pub(crate) fn write_status(
         let names = output::escape_invisible(
             &namespaces.map(|it| &*it.name).collect::<Vec<_>>().join(", "),
         );
-        if !names.is_empty() {
+        if !names.is_empty() && report.copies > 1 {
             writeln!(
                 out,
                 "copies={copies} in {names}: {items} are lost if their primary fails or stops"

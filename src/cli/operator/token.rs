@@ -1,18 +1,16 @@
-//! `admin-token`: prints the token that other HTTP clients, such as `curl`, need for the admin
+//! `secret admin-token`: prints the token that other HTTP clients, such as `curl`, need for the admin
 //! port.
 
-use crate::secret_source;
+use super::target::NodeFiles;
 use clap::Args;
 use ringcached_admin::{AdminTokens, TokenScope};
 use ringcached_terminal::{CliError, Exit, output};
-use std::path::PathBuf;
 
 /// The cluster whose token to print. This works without a running node.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct TokenArgs {
-    /// File with the cluster's secret; or set `RINGCACHED_SECRET`
-    #[arg(long, value_name = "PATH")]
-    secret_file: Option<PathBuf>,
+    #[command(flatten)]
+    files: NodeFiles,
 
     /// Name of the cluster, if it has no secret; anyone who knows it can compute the token
     #[arg(long, value_name = "NAME")]
@@ -26,7 +24,7 @@ pub(crate) struct TokenArgs {
 /// Prints the token and nothing else.
 pub(crate) fn admin_token(args: &TokenArgs) -> Result<Exit, CliError> {
     // The secret takes precedence over the cluster's name, as in a node that has both.
-    let tokens = match (secret_source::keyring(args.secret_file.as_deref())?, &args.cluster) {
+    let tokens = match (args.files.keyring()?, &args.cluster) {
         (Some(secret), _) => AdminTokens::of_keyring(&secret),
         (None, Some(name)) => AdminTokens::of_name(name),
         // An error here is clearer than a token that every node refuses.

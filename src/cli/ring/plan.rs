@@ -60,7 +60,7 @@ pub(crate) fn run(args: &PlanArgs, format: Format) -> Result<Exit, CliError> {
     if args.cluster.running().is_some() && after.layout().copies != before.layout().copies {
         let copies = after.layout().copies;
         output::note(format_args!(
-            "\n`ringcached config set copies {copies}` changes the number of copies."
+            "\nTo make this change, give all nodes `copies = {copies}`, and reload them."
         ));
     }
     if format.is_for_people() && args.keys.is_none() {

@@ -38,7 +38,7 @@ impl AdminPlan {
         let name = config.cluster.as_ref().map_or("", |cluster| &cluster.name);
         let tokens = secret.map_or_else(|| AdminTokens::of_name(name), AdminTokens::of_keyring);
         // Without a secret, everybody can make the token.
-        let is_protected = args.auth_file.is_some() && secret.is_some();
+        let is_protected = args.has_users() && secret.is_some();
         let local_access = if is_protected { LocalAccess::WithoutKeys } else { LocalAccess::Open };
         let tls = tls(&args.cluster)?;
         let changes_need_certificate = args.cluster.admin_tls_ca.is_some();

@@ -1,7 +1,8 @@
 //! The command line options of a node: memcached's flags, each with a long name too.
 
+use crate::config_file::namespaces::WantedCopies;
+use crate::options::OptionSources;
 use clap::{ArgAction, Args, ValueEnum};
-use ringcached_namespace::Copies;
 use ringcached_node::{
     Binding, DiscoveryScope, HandOverScope, LogFormat, RequestsPerS, TransferLimit, WriteAck,
 };
@@ -17,13 +18,17 @@ use std::time::Duration;
 /// nanoseconds per request.
 const RATE_PER_S_MAX: u32 = 10_000_000;
 
+/// The heading of the options that most users never need.
+const ADVANCED: &str = "Advanced options";
+
 /// The options of a node. All flags of memcached are accepted: unsupported ones are refused or
 /// reported, see `config.rs`.
 #[derive(Clone, Debug, Args)]
 #[command(next_help_heading = "Node options")]
 #[allow(clippy::struct_excessive_bools, reason = "each is a switch that memcached has")]
 pub(crate) struct ServeArgs {
-    /// TOML file with options, such as `memory = "1g"`. Flags, and environment variables such as
+    /// TOML file with options such as `memory = "1g"`, and with namespaces, users and remotes. Flags,
+    /// and environment variables such as
     /// `RINGCACHED_MEMORY`, override it. See `ringcached config`
     #[arg(long, value_name = "FILE")]
     pub(super) config: Option<PathBuf>,
@@ -41,16 +46,6 @@ pub(crate) struct ServeArgs {
     /// Unix socket to listen on; turns off TCP unless you also pass --listen
     #[arg(short = 's', long, value_name = "PATH")]
     pub(super) unix_socket: Option<PathBuf>,
-
-    /// Permissions of the Unix socket, in octal
-    #[arg(short = 'a', long, value_name = "MODE", default_value = "700", value_parser = octal)]
-    pub(super) unix_mask: u32,
-
-    /// Extra port for one application, such as `11311=shop:`. Its clients need no login, can only use
-    /// keys with this prefix, and `flush_all` empties only those. Repeat it for more ports or prefixes.
-    /// In place of the port, you can give ADDR:PORT or the path of a Unix socket
-    #[arg(long, value_name = "PORT=PREFIX")]
-    pub(super) prefix_listen: Vec<String>,
 
     /// Memory for items, in megabytes or with a unit, such as 64m or 1GiB
     #[arg(short, long, alias = "memory-limit", value_name = "MB", default_value = "64",
@@ -70,10 +65,6 @@ pub(crate) struct ServeArgs {
           value_parser = units::bytes)]
     pub(super) max_item_size: u64,
 
-    /// Maximum number of connections waiting to be accepted
-    #[arg(short = 'b', long, value_name = "COUNT", default_value_t = 1024)]
-    pub(super) listen_backlog: u32,
-
     /// Log more details, including refused clients; -vv also logs every connection. `RUST_LOG`
     /// overrides this
     #[arg(short, long, action = ArgAction::Count)]
@@ -83,46 +74,10 @@ pub(crate) struct ServeArgs {
     #[arg(long, value_name = "FORMAT", default_value = "text")]
     pub(super) log_format: LogFormat,
 
-    /// Protocols to accept
-    #[arg(short = 'B', long, value_name = "NAME", default_value = "auto")]
-    pub(super) protocol: Binding,
-
-    /// Reject writes when memory is full, instead of evicting items
-    #[arg(short = 'M', long)]
-    pub(super) disable_evictions: bool,
-
-    /// Do not return CAS values
-    #[arg(short = 'C', long)]
-    pub(super) disable_cas: bool,
-
-    /// Allow clients to stop the node with `shutdown`
-    #[arg(short = 'A', long)]
-    pub(super) enable_shutdown: bool,
-
-    /// Refuse `flush_all`
-    #[arg(short = 'F', long)]
-    pub(super) disable_flush_all: bool,
-
-    /// Refuse `lru_crawler metadump`, `stats cachedump` and `ringcached keys`
-    #[arg(short = 'X', long)]
-    pub(super) disable_dumping: bool,
-
-    /// Refuse `watch`
-    #[arg(short = 'W', long)]
-    pub(super) disable_watch: bool,
-
-    /// Keep statistics for each key prefix, which ends at this character
-    #[arg(short = 'D', long, value_name = "CHAR", value_parser = delimiter)]
-    pub(super) prefix_delimiter: Option<u8>,
-
-    /// Require clients to log in as one of the users in this file: either `name:password` lines, or
-    /// TOML with permissions for each user
+    /// Require clients to log in as one of the users in this file, which has `name:password` lines.
+    /// For hashes and permissions, put the users into --config
     #[arg(short = 'Y', long, value_name = "FILE")]
     pub(super) auth_file: Option<PathBuf>,
-
-    /// Require binary protocol clients to log in with SASL; needs --auth-file
-    #[arg(short = 'S', long)]
-    pub(super) enable_sasl: bool,
 
     /// Enable TLS for clients
     #[arg(short = 'Z', long, alias = "enable-ssl")]
@@ -141,36 +96,6 @@ pub(crate) struct ServeArgs {
     #[arg(long, value_name = "FILE")]
     pub(super) tls_ca: Option<PathBuf>,
 
-    /// Close connections that have been idle for this long; 0 keeps them open [default: 0] [or `-o
-    /// idle_timeout=SECONDS`]
-    #[arg(long, value_name = "SECONDS")]
-    pub(super) idle_timeout: Option<u32>,
-
-    /// How long a client may take to send a whole request; 0 means no limit
-    #[arg(long, value_name = "SECONDS", default_value_t = 60)]
-    pub(super) request_timeout: u32,
-
-    /// How long a client may take to read its replies; 0 means no limit
-    #[arg(long, value_name = "SECONDS", default_value_t = 60)]
-    pub(super) send_timeout: u32,
-
-    /// Maximum requests per second from each client address; every key in a multiget counts
-    /// [default: no limit]
-    #[arg(long, value_name = "OPS", value_parser = rate)]
-    pub(super) client_rate_limit: Option<NonZeroU32>,
-
-    /// Maximum requests per second from all clients together [default: no limit]
-    #[arg(long, value_name = "OPS", value_parser = rate)]
-    pub(super) rate_limit: Option<NonZeroU32>,
-
-    /// Add requests that take at least this long to the slow log; 0s adds all of them
-    #[arg(long, value_name = "TIME", default_value = "10ms", value_parser = units::time)]
-    pub(super) slow_request: Duration,
-
-    /// memcached's extended options, separated by commas
-    #[arg(short = 'o', long, value_name = "OPTIONS", value_delimiter = ',')]
-    pub(super) extended: Vec<String>,
-
     /// Unique name for this node, or an ID of 16 hexadecimal digits [default: the host name and
     /// the peer port, such as cache-1:7946]
     #[arg(long, value_name = "ID")]
@@ -184,31 +109,95 @@ pub(crate) struct ServeArgs {
     #[arg(long, value_name = "COUNT", default_value_t = 1)]
     pub(super) weight: u32,
 
-    #[command(flatten)]
-    pub(super) cluster: ClusterArgs,
-
-    /// Write the node's addresses to this file, as JSON, once it is ready for clients
-    #[arg(long, value_name = "PATH")]
-    pub(super) ready_file: Option<PathBuf>,
-
     /// Save the items to this file at shutdown, and load them at the next start
     #[arg(long, value_name = "PATH")]
     pub(super) warm_file: Option<PathBuf>,
 
+    #[command(flatten)]
+    pub(super) cluster: ClusterArgs,
+
+    /// Maximum requests per second from each client address; every key in a multiget counts
+    /// [default: no limit]
+    #[arg(long, value_name = "OPS", value_parser = rate, help_heading = ADVANCED)]
+    pub(super) client_rate_limit: Option<NonZeroU32>,
+
+    /// Maximum requests per second from all clients together [default: no limit]
+    #[arg(long, value_name = "OPS", value_parser = rate, help_heading = ADVANCED)]
+    pub(super) rate_limit: Option<NonZeroU32>,
+
+    /// Add requests that take at least this long to the slow log; 0s adds all of them
+    #[arg(long, value_name = "TIME", default_value = "10ms", value_parser = units::time, help_heading = ADVANCED)]
+    pub(super) slow_request: Duration,
+
+    /// Write the node's addresses to this file, as JSON, once it is ready for clients
+    #[arg(long, value_name = "PATH", help_heading = ADVANCED)]
+    pub(super) ready_file: Option<PathBuf>,
+
+    /// Permissions of the Unix socket, in octal
+    #[arg(short = 'a', long, value_name = "MODE", default_value = "700", value_parser = octal, help_heading = ADVANCED)]
+    pub(super) unix_mask: u32,
+
+    /// Maximum number of connections waiting to be accepted
+    #[arg(short = 'b', long, value_name = "COUNT", default_value_t = 1024, help_heading = ADVANCED)]
+    pub(super) listen_backlog: u32,
+
+    /// Protocols to accept
+    #[arg(short = 'B', long, value_name = "NAME", default_value = "auto", help_heading = ADVANCED)]
+    pub(super) protocol: Binding,
+
+    /// Reject writes when memory is full, instead of evicting items
+    #[arg(short = 'M', long, help_heading = ADVANCED)]
+    pub(super) disable_evictions: bool,
+
+    /// Do not return CAS values
+    #[arg(short = 'C', long, help_heading = ADVANCED)]
+    pub(super) disable_cas: bool,
+
+    /// Allow clients to stop the node with `shutdown`
+    #[arg(short = 'A', long, help_heading = ADVANCED)]
+    pub(super) enable_shutdown: bool,
+
+    /// Refuse `flush_all`
+    #[arg(short = 'F', long, help_heading = ADVANCED)]
+    pub(super) disable_flush_all: bool,
+
+    /// Refuse `lru_crawler metadump`, `stats cachedump` and `ringcached keys`
+    #[arg(short = 'X', long, help_heading = ADVANCED)]
+    pub(super) disable_dumping: bool,
+
+    /// Refuse `watch`
+    #[arg(short = 'W', long, help_heading = ADVANCED)]
+    pub(super) disable_watch: bool,
+
+    /// Keep statistics for each key prefix, which ends at this character
+    #[arg(short = 'D', long, value_name = "CHAR", value_parser = delimiter, help_heading = ADVANCED)]
+    pub(super) prefix_delimiter: Option<u8>,
+
+    /// Require binary protocol clients to log in with SASL; needs users
+    #[arg(short = 'S', long, help_heading = ADVANCED)]
+    pub(super) enable_sasl: bool,
+
+    /// memcached's extended options, separated by commas
+    #[arg(short = 'o', long, value_name = "OPTIONS", value_delimiter = ',', help_heading = ADVANCED)]
+    pub(super) extended: Vec<String>,
+
     /// File to write the process ID to
-    #[arg(short = 'P', long, value_name = "PATH")]
+    #[arg(short = 'P', long, value_name = "PATH", help_heading = ADVANCED)]
     pub(super) pidfile: Option<PathBuf>,
 
     /// Switch to this user if started as root
-    #[arg(short, long, value_name = "NAME")]
+    #[arg(short, long, value_name = "NAME", help_heading = ADVANCED)]
     pub(super) user: Option<String>,
 
     /// Raise the core dump size limit as far as the system allows
-    #[arg(short = 'r', long)]
+    #[arg(short = 'r', long, help_heading = ADVANCED)]
     pub(super) enable_coredumps: bool,
 
     #[command(flatten)]
     pub(super) inert: InertArgs,
+
+    #[arg(skip)]
+    pub(crate) sources: OptionSources,
 }
 
 /// The cluster options of a node.
@@ -234,30 +223,10 @@ pub(crate) struct ClusterArgs {
     #[arg(long, value_name = "ADDR:PORT", value_parser = listen_or_off)]
     pub(super) admin_listen: Option<ListenOrOff>,
 
-    /// Certificate chain for HTTPS on the admin port, in PEM. Other machines can then use plain HTTP
-    /// only for health checks and metrics
-    #[arg(long, value_name = "FILE")]
-    pub(super) admin_tls_cert: Option<PathBuf>,
-
-    /// Private key for --admin-tls-cert [default: in the same file]
-    #[arg(long, value_name = "FILE")]
-    pub(super) admin_tls_key: Option<PathBuf>,
-
-    /// Allow changes through the admin port only with a client certificate from one of these CAs, and
-    /// log its name with each change
-    #[arg(long, value_name = "FILE")]
-    pub(super) admin_tls_ca: Option<PathBuf>,
-
     /// The --peer-listen address of a node to join; you can repeat this. `dns://NAME:PORT` and
     /// `srv://SERVICE` find nodes through DNS. The node starts serving once it has joined
     #[arg(long, value_name = "ADDR:PORT", value_parser = seed)]
     pub(super) join: Vec<Seed>,
-
-    /// Start a new cluster if none of the --join nodes answers. Use this once, on one node, and
-    /// never in a unit file, because the others may already have a cluster that this node can't
-    /// reach
-    #[arg(long)]
-    pub(super) bootstrap: bool,
 
     /// Cluster name; nodes with a different name can't join [default: ringcached]
     #[arg(long, value_name = "NAME")]
@@ -267,95 +236,99 @@ pub(crate) struct ClusterArgs {
     #[arg(long, value_name = "PATH")]
     pub(super) secret_file: Option<PathBuf>,
 
-    /// CA certificates that nodes trust, in PEM, instead of a CA derived from the secret; needs
-    /// --peer-cert and --peer-key
-    #[arg(long, value_name = "FILE")]
-    pub(super) peer_ca: Option<PathBuf>,
-
-    /// Certificate chain to present to other nodes, in PEM, with this node's certificate first
-    #[arg(long, value_name = "FILE")]
-    pub(super) peer_cert: Option<PathBuf>,
-
-    /// Private key for --peer-cert
-    #[arg(long, value_name = "FILE")]
-    pub(super) peer_key: Option<PathBuf>,
-
-    /// The steps by which a running cluster moves to --peer-ca, or away from it; take each one on all
-    /// nodes before the next
-    #[arg(long, value_name = "MODE", default_value = "require")]
-    pub(super) peer_ca_mode: CaModeName,
-
-    /// TOML file with the other caches to pass invalidations on to: the clusters of other regions, and
-    /// the memcached servers that this cluster replaces. Should be the same on all nodes
-    #[arg(long, value_name = "FILE")]
-    pub(super) remotes: Option<PathBuf>,
-
-    /// Number of copies of each key, from 1 to 4, in a new cluster; change it in a running one with
-    /// `ringcached config set`
-    #[arg(long, value_name = "COUNT", default_value_t = 2)]
-    pub(super) copies: u8,
-
-    /// How many copies a write waits for before it is acknowledged; should be the same on all nodes
-    #[arg(long, value_name = "HOW", default_value = "all")]
-    pub(super) write_ack: WriteAck,
-
-    /// Reject writes while this node sees fewer serving nodes than this, counting itself, such as
-    /// on the minority side of a network partition. Reads still work, and 0 turns the check off.
-    /// Should be the same on all nodes
-    #[arg(long, value_name = "COUNT", default_value_t = 0)]
-    pub(super) min_nodes_for_writes: usize,
-
-    /// Fail reads and writes of a key while all its owners are down. By default, other nodes stand
-    /// in and reads miss. Like --copies, this belongs to the cluster
-    #[arg(long)]
-    pub(super) strict_quorum: bool,
-
-    /// What the replicas keep of keys that are in no namespace: all; hot, which fits more items, but
-    /// loses cold ones with their primary; or 1 for no replicas. Like --copies, this belongs to the
-    /// cluster
-    #[arg(long, value_name = "WHAT", default_value = "all")]
-    pub(super) replicate: Copies,
-
-    /// A key prefix with a policy, such as `sessions,prefix=sess:,min=20%`; you can repeat this. A
-    /// running cluster keeps its own: see `ringcached namespace set --help`
-    #[arg(long, value_name = "NAME,SETTING=VALUE,...")]
-    pub(super) namespace: Vec<String>,
-
-    /// How long a request may wait for other nodes, from 50ms to 1m. After that, a read misses and a
-    /// write fails. Set it below your clients' timeout
-    #[arg(long, value_name = "TIME", default_value = "5s", value_parser = deadline)]
-    pub(super) deadline: Duration,
-
-    /// Which copy of an item answers reads; both return the last acknowledged write or a newer one
-    #[arg(long, value_name = "COPY", default_value = "nearest")]
-    pub(super) read_from: ReadFromName,
-
-    /// Which nodes are listed for clients that discover them with `config get cluster`
-    #[arg(long, value_name = "SCOPE", default_value = "cluster")]
-    pub(super) discovery: DiscoveryScope,
+    /// Copies of each key, from 1 to 4; or `hot`, which keeps replicas only of new and often read items.
+    /// The cluster adopts a new value once all nodes have it
+    #[arg(long, value_name = "COUNT", default_value = "2")]
+    pub(super) copies: WantedCopies,
 
     /// How long a node may be down before its keys get new owners, such as 30s or 5m; a plain
     /// number means seconds. Should be the same on all nodes
     #[arg(long, value_name = "TIME", default_value = "30s", value_parser = units::time)]
     pub(super) grace: Duration,
 
+    /// How long a request may wait for other nodes, from 50ms to 1m. After that, a read misses and a
+    /// write fails. Set it below your clients' timeout
+    #[arg(long, value_name = "TIME", default_value = "5s", value_parser = deadline, help_heading = ADVANCED)]
+    pub(super) deadline: Duration,
+
+    /// The kind of network, which sets how quickly failures are detected; should be the same on all
+    /// nodes
+    #[arg(long, value_name = "NAME", default_value = "lan", help_heading = ADVANCED)]
+    pub(super) profile: ProfileName,
+
     /// What a node hands over to the others when it gets SIGTERM
-    #[arg(long, value_name = "ACTION", default_value = "stop")]
+    #[arg(long, value_name = "ACTION", default_value = "stop", help_heading = ADVANCED)]
     pub(super) on_sigterm: HandOverScope,
 
     /// Give up handing over keys after this long without progress; 0 skips the handover
-    #[arg(long, value_name = "TIME", default_value = "60s", value_parser = units::time)]
+    #[arg(long, value_name = "TIME", default_value = "60s", value_parser = units::time, help_heading = ADVANCED)]
     pub(super) drain_timeout: Duration,
 
     /// Maximum bytes per second that a node sends while rebalancing, such as 64m; `auto` adapts to
     /// client traffic, and `none` removes the limit
-    #[arg(long, value_name = "BYTES", default_value = "auto", value_parser = move_limit)]
+    #[arg(long, value_name = "BYTES", default_value = "auto", value_parser = move_limit, help_heading = ADVANCED)]
     pub(super) move_limit: TransferLimit,
 
-    /// The kind of network, which sets how quickly failures are detected; should be the same on all
-    /// nodes
-    #[arg(long, value_name = "NAME", default_value = "lan")]
-    pub(super) profile: ProfileName,
+    /// Start a new cluster if none of the --join nodes answers. Use this once, on one node, and
+    /// never in a unit file, because the others may already have a cluster that this node can't
+    /// reach
+    #[arg(long, help_heading = ADVANCED)]
+    pub(super) bootstrap: bool,
+
+    /// Which nodes are listed for clients that discover them with `config get cluster`
+    #[arg(long, value_name = "SCOPE", default_value = "cluster", help_heading = ADVANCED)]
+    pub(super) discovery: DiscoveryScope,
+
+    /// How many copies a write waits for before it is acknowledged; should be the same on all nodes
+    #[arg(long, value_name = "HOW", default_value = "all", help_heading = ADVANCED)]
+    pub(super) write_ack: WriteAck,
+
+    /// Which copy of an item answers reads; both return the last acknowledged write or a newer one
+    #[arg(long, value_name = "COPY", default_value = "nearest", help_heading = ADVANCED)]
+    pub(super) read_from: ReadFromName,
+
+    /// Fail reads and writes of a key while all its owners are down. By default, other nodes stand
+    /// in and reads miss. The cluster adopts this once all nodes have it
+    #[arg(long, help_heading = ADVANCED)]
+    pub(super) strict_quorum: bool,
+
+    /// Reject writes while this node sees fewer serving nodes than this, counting itself, such as
+    /// on the minority side of a network partition. Reads still work, and 0 turns the check off.
+    /// Should be the same on all nodes
+    #[arg(long, value_name = "COUNT", default_value_t = 0, help_heading = ADVANCED)]
+    pub(super) min_nodes_for_writes: usize,
+
+    /// Certificate chain for HTTPS on the admin port, in PEM. Other machines can then use plain HTTP
+    /// only for health checks and metrics
+    #[arg(long, value_name = "FILE", help_heading = ADVANCED)]
+    pub(super) admin_tls_cert: Option<PathBuf>,
+
+    /// Private key for --admin-tls-cert [default: in the same file]
+    #[arg(long, value_name = "FILE", help_heading = ADVANCED)]
+    pub(super) admin_tls_key: Option<PathBuf>,
+
+    /// Allow changes through the admin port only with a client certificate from one of these CAs, and
+    /// log its name with each change
+    #[arg(long, value_name = "FILE", help_heading = ADVANCED)]
+    pub(super) admin_tls_ca: Option<PathBuf>,
+
+    /// CA certificates that nodes trust, in PEM, instead of a CA derived from the secret; needs
+    /// --peer-cert and --peer-key
+    #[arg(long, value_name = "FILE", help_heading = ADVANCED)]
+    pub(super) peer_ca: Option<PathBuf>,
+
+    /// Certificate chain to present to other nodes, in PEM, with this node's certificate first
+    #[arg(long, value_name = "FILE", help_heading = ADVANCED)]
+    pub(super) peer_cert: Option<PathBuf>,
+
+    /// Private key for --peer-cert
+    #[arg(long, value_name = "FILE", help_heading = ADVANCED)]
+    pub(super) peer_key: Option<PathBuf>,
+
+    /// The steps by which a running cluster moves to --peer-ca, or away from it; take each one on all
+    /// nodes before the next
+    #[arg(long, value_name = "MODE", default_value = "require", help_heading = ADVANCED)]
+    pub(super) peer_ca_mode: CaModeName,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -454,7 +427,7 @@ fn megabytes(text: &str) -> Result<u64, String> {
     if is_plain { units::bytes(&format!("{text}m")) } else { units::bytes(text) }
 }
 
-pub(super) fn rate(text: &str) -> Result<NonZeroU32, String> {
+pub(crate) fn rate(text: &str) -> Result<NonZeroU32, String> {
     let wrong = || format!("expected a number of requests from 1 to {RATE_PER_S_MAX}");
     let requests = units::count(text).map_err(|_| wrong())?;
     let requests = u32::try_from(requests).ok().filter(|&requests| requests <= RATE_PER_S_MAX);
@@ -504,6 +477,12 @@ fn deadline(text: &str) -> Result<Duration, String> {
 }
 
 impl ServeArgs {
+    /// Whether clients have to log in.
+    pub(super) fn has_users(&self) -> bool {
+        let tables = self.sources.file.read(|root| root.sections("users"));
+        self.auth_file.is_some() || tables.is_ok_and(|users| !users.is_empty())
+    }
+
     /// The threshold of the slow log.
     pub(super) fn slow_request_ms(&self) -> u64 {
         self.slow_request.as_nanos().div_ceil(1_000_000) as u64

@@ -3,7 +3,7 @@
 use super::args::{CaModeName, ClusterArgs, ListenOrOff, ProfileName, ServeArgs};
 use crate::secret_source::SECRET_VARIABLE;
 use ringcached_node::ClusterConfig;
-use ringcached_ring::{COPIES_MAX, NODES_MAX};
+use ringcached_ring::NODES_MAX;
 use ringcached_terminal::CliError;
 use ringcached_transport::Keyring;
 use ringcached_transport::gossip::{GossipConfig, Seed};
@@ -32,11 +32,14 @@ pub(super) enum PeerPlan {
 
 /// The cluster configuration for the flags. By default the node starts alone, and others may join
 /// it.
-pub(super) fn config(args: &ServeArgs, secret: Option<&Keyring>) -> Result<PeerPlan, CliError> {
+pub(super) fn config(
+    args: &ServeArgs,
+
+    copies: u8,
+    secret: Option<&Keyring>,
+) -> Result<PeerPlan, CliError> {
     let told = &args.cluster;
-    if !(1..=COPIES_MAX).contains(&told.copies) {
-        return Err(CliError::usage(format!("--copies: must be from 1 to {COPIES_MAX}")));
-    }
+
     // The parser checks options from variables and files one by one, so it cannot require another.
     if told.advertise.is_some() && told.peer_listen.is_none() {
         return Err(CliError::usage("--advertise: needs --peer-listen"));
@@ -95,7 +98,7 @@ pub(super) fn config(args: &ServeArgs, secret: Option<&Keyring>) -> Result<PeerP
         starts_alone: is_alone,
         join: told.join.clone(),
         bootstrap: told.bootstrap,
-        copies: told.copies,
+        copies,
         write_ack: told.write_ack,
         grace: told.grace,
         gossip: match told.profile {
@@ -193,7 +196,7 @@ fn routed_address(like: IpAddr, seeds: &[Seed]) -> Option<IpAddr> {
 fn access_protection(args: &ServeArgs) -> Option<&'static str> {
     let has_socket_only = args.unix_socket.is_some() && args.listen.is_empty();
     let guards = [
-        (args.auth_file.is_some(), "clients need a password (-Y)"),
+        (args.has_users(), "clients need a password"),
         (args.tls || args.tls_cert.is_some(), "clients must use TLS (-Z)"),
         (
             has_socket_only && args.unix_mask & 0o006 != 0o006,

@@ -7,17 +7,18 @@ use super::cluster::PeerPlan;
 use super::extended::Extended;
 use super::process::memory_available;
 use super::secret_file::SecretFile;
-use super::secrets::UsersFile;
+use super::users;
+use crate::config_file::{namespaces, remotes};
 use crate::options::unknown_variables;
 use crate::ring::cluster::NAME_BYTES_MAX;
 use crate::ring::node_id;
 use crate::secret_source;
 use ringcached_cluster::ReadFrom;
-use ringcached_namespace::{DEFAULT_NAMESPACE, NamespaceList};
+use ringcached_namespace::NamespaceList;
 use ringcached_net::ClientTimeouts;
 use ringcached_node::{
-    GRACE, ListenerTls, MEMORY_BYTES_MAX, ServerConfig, Settings, TakenPort, Users, WarmFile,
-    random_id,
+    ClusterOptions, GRACE, ListenAt, ListenerTls, MEMORY_BYTES_MAX, PrefixListener, ServerConfig,
+    Settings, TakenPort, Users, WarmFile, random_id,
 };
 use ringcached_ring::{Node, WEIGHT_MAX, ZoneId};
 use ringcached_terminal::CliError;
@@ -46,8 +47,6 @@ pub(super) struct ServePlan {
     pub(super) admin: Option<AdminPlan>,
     /// Why no other node can join, if the user did not ask for that.
     pub(super) no_peers: Option<String>,
-    /// The users file, if there is one.
-    pub(super) users: Option<UsersFile>,
     /// The file with the secret, if it can be read again.
     pub(super) secret_file: Option<SecretFile>,
     /// Messages that are always shown.
@@ -61,47 +60,39 @@ impl ServePlan {
         check(args)?;
         let extended = Extended::parse(&args.extended)?;
         let tls = tls_files(args, &extended)?;
-        let speech = if tls.is_some() { ListenerTls::Tls } else { ListenerTls::Plain };
-        let has_certificates = tls.as_ref().is_some_and(|tls| tls.client_ca.is_some());
-        let users = args.auth_file.as_deref();
-        let users = users.map(|path| UsersFile::open(path, has_certificates)).transpose()?;
-        // As in memcached, a Unix socket replaces the addresses.
-        let listen = if args.unix_socket.is_some() && args.listen.is_empty() {
-            Vec::new()
-        } else {
-            addresses::all(&args.listen, args.port.unwrap_or(PORT), speech)?
-        };
+        let file = &args.sources.file;
+        let ClusterOptions { copies, namespaces, .. } = cluster_options(args)?;
+        let users = users::read(args, &namespaces)?;
+        let users = (!users.is_empty()).then(|| Users::new(users));
+        let remotes = remotes::read(file, &namespaces)?;
+        let (listen, prefix_listeners) = listeners(args)?;
         let asked = args.port.is_some() || addresses::names_a_port(&args.listen);
         let node = node(args)?;
         // The secret is read only once, because its file may be a pipe.
         let secret = secret_source::keyring(args.cluster.secret_file.as_deref())?;
-        let (cluster, no_peers) = match super::cluster::config(args, secret.as_ref())? {
+        let (cluster, no_peers) = match super::cluster::config(args, copies, secret.as_ref())? {
             PeerPlan::Some(cluster) => (Some(*cluster), None),
             PeerPlan::Off => (None, None),
             PeerPlan::None(why) => (None, Some(why)),
         };
         let has_others = cluster.as_ref().is_some_and(|cluster| !cluster.starts_alone);
-        let mut settings = settings(args, &extended, users.as_ref().map(UsersFile::users))?;
+        let mut settings = settings(args, &extended, users, namespaces);
         settings.min_nodes_for_writes =
             super::cluster::min_nodes_for_writes(&args.cluster, has_others)?;
         let config = ServerConfig {
             node,
             settings,
-            prefix_listeners: super::prefix_listeners::all(&args.prefix_listen, &listen, speech)?,
+            prefix_listeners,
             listen,
             taken: if asked { TakenPort::Refuse } else { TakenPort::TryNext },
             unix_socket: args.unix_socket.clone(),
             tls,
             over_limit: extended.over_limit,
-            timeouts: ClientTimeouts {
-                idle_s: 0, // In the settings, where clients see it.
-                request_s: args.request_timeout,
-                send_s: args.send_timeout,
-            },
+            timeouts: ClientTimeouts::default(),
             buffers_bytes: extended.buffers_mb.filter(|&mb| mb > 0).map(|mb| mb << 20),
             grace: GRACE,
             cluster,
-            remotes: super::remotes_file::read(args.cluster.remotes.as_deref())?,
+            remotes,
             warm_file: warm_file(args, node),
             log: None,
         };
@@ -117,14 +108,32 @@ impl ServePlan {
         let mut warnings = warnings(args, &config);
         warnings.extend(extended.warnings);
         warnings.extend(addresses::warnings(&args.listen));
-        warnings.extend(users.iter().flat_map(UsersFile::warnings));
+        warnings
+            .extend(config.settings.users.iter().flat_map(|users| users::warnings(args, users)));
         if config.cluster.is_some() && secret.as_ref().is_some_and(|secret| !secret.has_seed()) {
             warnings.push(NO_SEED.to_owned());
         }
         let secret_file = secret_source::secret_file(args.cluster.secret_file.as_deref());
         let secret_file = secret_file.zip(secret).and_then(|(path, it)| SecretFile::new(path, it));
-        Ok(Self { config, admin, no_peers, users, secret_file, warnings, remarks })
+        Ok(Self { config, admin, no_peers, secret_file, warnings, remarks })
     }
+}
+
+/// The addresses for all keys, and the listeners of namespaces.
+pub(super) fn listeners(
+    args: &ServeArgs,
+) -> Result<(Vec<ListenAt>, Vec<PrefixListener>), CliError> {
+    let tls =
+        if args.tls || args.tls_cert.is_some() { ListenerTls::Tls } else { ListenerTls::Plain };
+    // As in memcached, a Unix socket replaces the addresses.
+    let main = if args.unix_socket.is_some() && args.listen.is_empty() {
+        Vec::new()
+    } else {
+        addresses::all(&args.listen, args.port.unwrap_or(PORT), tls)?
+    };
+    let of_namespaces =
+        args.sources.file.read(|root| super::prefix_listeners::all(root, &main, tls))?;
+    Ok((main, of_namespaces))
 }
 
 /// Refuses invalid values and combinations.
@@ -151,10 +160,7 @@ pub(super) fn check(args: &ServeArgs) -> Result<(), CliError> {
             "-I: must be at most half of the memory; raise --memory",
         ),
         (!(1..=WEIGHT_MAX).contains(&args.weight), "--weight: must be from 1 to 1000"),
-        (
-            args.enable_sasl && args.auth_file.is_none(),
-            "-S: SASL needs a list of users; add --auth-file",
-        ),
+        (args.enable_sasl && !args.has_users(), "-S: SASL needs a list of users; add --auth-file"),
     ];
     match wrongs.into_iter().find(|(is_wrong, _)| *is_wrong) {
         Some((_, why)) => Err(CliError::usage(why)),
@@ -185,9 +191,10 @@ fn settings(
     args: &ServeArgs,
     extended: &Extended,
     users: Option<Users>,
-) -> Result<Settings, CliError> {
+    namespaces: NamespaceList,
+) -> Settings {
     let shown = |path: &Path| path.display().to_string();
-    Ok(Settings {
+    Settings {
         port: args.port.unwrap_or(PORT),
         listen: args.listen.clone(),
         unix_socket: args.unix_socket.as_deref().map(shown),
@@ -219,19 +226,17 @@ fn settings(
         users,
         rate_limits: args.rate_limits(),
         slow_request_ms: args.slow_request_ms(),
-        idle_timeout_s: args.idle_timeout.or(extended.idle_timeout_s).unwrap_or(0),
-        namespaces: namespaces(args)?,
+        idle_timeout_s: extended.idle_timeout_s.unwrap_or(0),
+        namespaces,
         ..Settings::default()
-    })
+    }
 }
 
-fn namespaces(args: &ServeArgs) -> Result<NamespaceList, CliError> {
-    let refused = |why| CliError::usage(format!("--namespace: {why}"));
-    let mut list = NamespaceList::default();
-    list.set(&format!("{DEFAULT_NAMESPACE},copies={}", args.cluster.replicate)).map_err(refused)?;
-    list.set_all(&args.cluster.namespace.join(" ")).map_err(refused)?;
-    list.check_fit(args.memory).map_err(refused)?;
-    Ok(list)
+/// What a node with these arguments asks of its cluster.
+pub(crate) fn cluster_options(args: &ServeArgs) -> Result<ClusterOptions, CliError> {
+    let (namespaces, copies) =
+        namespaces::read(&args.sources.file, args.cluster.copies, args.memory)?;
+    Ok(ClusterOptions { copies, strict_quorum: args.cluster.strict_quorum, namespaces })
 }
 
 fn tls_files(args: &ServeArgs, extended: &Extended) -> Result<Option<TlsFiles>, CliError> {
@@ -258,7 +263,7 @@ fn tls_files(args: &ServeArgs, extended: &Extended) -> Result<Option<TlsFiles>, 
 
 fn warnings(args: &ServeArgs, config: &ServerConfig) -> Vec<String> {
     let open = config.listen.iter().find(|at| {
-        !at.address.ip().is_loopback() && at.tls == ListenerTls::Plain && args.auth_file.is_none()
+        !at.address.ip().is_loopback() && at.tls == ListenerTls::Plain && !args.has_users()
     });
     let open = open.map(|at| {
         let ip = at.address.ip();

@@ -11,23 +11,22 @@ mod notify;
 mod prefix_listeners;
 mod process;
 mod reload;
-mod remotes_file;
 mod secret_file;
 mod secrets;
 mod signals;
-mod users_file;
+mod users;
 
-pub(crate) use args::ServeArgs;
+pub(crate) use args::{ServeArgs, rate};
+pub(crate) use config::cluster_options;
 pub(crate) use notify::report_failure;
 
 use crate::getopt::CommandLine;
-use crate::options::OptionValues;
 use args::{ClusterArgs, ListenOrOff};
 use config::ServePlan;
 use notify::ServiceManager;
 use process::{AnnounceFile, AnnounceFileDraft};
 use reload::Reloader;
-use ringcached_admin::{Admin, Reload};
+use ringcached_admin::Admin;
 use ringcached_net::Stop;
 use ringcached_node::{Log, PrefixListener, Running, Serving, StartError, VERSION};
 use ringcached_terminal::{CliError, Exit, numbers, output};
@@ -55,7 +54,7 @@ pub(crate) fn check(args: &ServeArgs) -> Result<(), CliError> {
     warnings.into_iter().for_each(output::note);
     let listen = config.listen.iter().map(|at| ("-l", at.address));
     let for_prefixes = config.prefix_listeners.iter().filter_map(PrefixListener::tcp);
-    let listen = listen.chain(for_prefixes.map(|at| ("--prefix-listen", at.address)));
+    let listen = listen.chain(for_prefixes.map(|at| ("the port of a namespace at", at.address)));
     let ClusterArgs { peer_listen, admin_listen, .. } = args.cluster;
     let others = [("--peer-listen", peer_listen), ("--admin-listen", admin_listen)];
     let others = others.into_iter().filter_map(|(flag, listen)| match listen {
@@ -66,14 +65,10 @@ pub(crate) fn check(args: &ServeArgs) -> Result<(), CliError> {
     args.warm_file.as_deref().map_or(Ok(()), process::check_warm_folder)
 }
 
-/// Runs a node until it is stopped. Its command line, with these options, is read again for a reload.
-pub(crate) fn run(
-    args: &ServeArgs,
-    command_line: &CommandLine,
-    options: OptionValues,
-) -> Result<Exit, CliError> {
+/// Runs a node until it is stopped. Its command line is read again for a reload.
+pub(crate) fn run(args: &ServeArgs, command_line: &CommandLine) -> Result<Exit, CliError> {
     allocator::map_large_blocks();
-    let ServePlan { mut config, admin, no_peers, users, secret_file, warnings, remarks } =
+    let ServePlan { mut config, admin, no_peers, secret_file, warnings, remarks } =
         ServePlan::new(args)?;
     let unlimited = process::allow_connections(args.connections);
     if let Some(user) = &args.user {
@@ -100,9 +95,9 @@ pub(crate) fn run(
     config.log = Some(Arc::clone(&log));
     let manager = Arc::new(ServiceManager::new(args));
     manager.starting("starting");
-    let running = Running::start(config).map_err(|why| refused(&why))?;
+    let running = Running::start(config.clone()).map_err(|why| refused(&why))?;
     let admin_tls = door.as_ref().and_then(|(_, access)| access.tls.clone());
-    let secrets = Secrets { secret_file, tls: running.tls(), admin_tls, users, peers };
+    let secrets = Secrets { secret_file, tls: running.tls(), admin_tls, peers };
     let draining = running.draining().filter(|_| !args.cluster.drain_timeout.is_zero());
     let panel = running.panel(draining.clone());
     let handing_over = draining.map(|draining| HandingOver {
@@ -113,12 +108,11 @@ pub(crate) fn run(
         grace: args.cluster.grace,
         keeps_memory: args.warm_file.is_some(),
     });
-    let reloader = Arc::new(Reloader::new(command_line, options, secrets, &running));
-    let reload = Arc::clone(&reloader);
-    let admin = door.map(|(door, access)| {
-        let reload = move || reload.reload().map_err(|why| why.to_string());
-        Admin::start(door, panel, access, Reload::new(reload))
-    });
+    let admin_address = door.as_ref().map(|(door, _)| door.address());
+    let reloader =
+        Arc::new(Reloader::new(command_line, args, config, secrets, &running, admin_address));
+    let admin =
+        door.map(|(door, access)| Admin::start(door, panel, access, Arc::clone(&reloader) as _));
     // The admin port stays open until the node has ended, so that `drain --wait` learns the
     // outcome.
     let admin = admin.transpose().map_err(CliError::failed)?;

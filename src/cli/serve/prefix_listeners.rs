@@ -1,33 +1,22 @@
-//! Parses `--prefix-listen`.
+//! Turns the `port` of each namespace into listeners.
 
 use super::addresses;
-use crate::operator::key_prefix;
+use crate::config_file::{ConfigEntry, Mistake};
 use ringcached_node::{KeyPrefixes, ListenAt, ListenerTls, PrefixAddress, PrefixListener};
-use ringcached_terminal::CliError;
 use std::net::SocketAddr;
 
-/// The most values of the option. Each may take a floor in the store, and a file descriptor.
-const ENTRIES_MAX: usize = 256;
-
-/// One listener for each address in the entries. A bare port is opened on every host of `main`.
+/// One listener for each address in a config file. A bare port is opened on every host of `main`.
 pub(super) fn all(
-    entries: &[String],
+    root: &ConfigEntry,
     main: &[ListenAt],
     tls: ListenerTls,
-) -> Result<Vec<PrefixListener>, CliError> {
-    if entries.len() > ENTRIES_MAX {
-        return Err(CliError::usage(format!(
-            "--prefix-listen: the limit is {ENTRIES_MAX} prefixes"
-        )));
-    }
+) -> Result<Vec<PrefixListener>, Mistake> {
     let mut listeners: Vec<(PrefixAddress, Vec<&[u8]>)> = Vec::new();
-    for entry in entries {
-        let refused = |why: &str| CliError::usage(format!("--prefix-listen {entry}: {why}"));
-        let (place, prefix) = entry
-            .split_once('=')
-            .ok_or_else(|| refused("expected PORT=PREFIX, such as 11311=shop:"))?;
-        key_prefix(prefix).map_err(|why| refused(&why))?;
-        for at in resolve(place, main, tls).map_err(refused)? {
+    for namespace in root.sections("namespaces")? {
+        let Some(port) = namespace.get("port") else { continue };
+        let no_prefix = || port.mistake("only a namespace with a prefix can have a port");
+        let prefix = namespace.get("prefix").ok_or_else(no_prefix)?.text()?;
+        for at in port.parse(|place| resolve(place, main, tls))? {
             match listeners.iter_mut().find(|(other, _)| *other == at) {
                 Some((_, prefixes)) => prefixes.push(prefix.as_bytes()),
                 None => listeners.push((at, vec![prefix.as_bytes()])),
@@ -81,12 +70,18 @@ pub(super) fn warning(listener: &PrefixListener) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::config_file::ConfigFile;
+    use ringcached_terminal::CliError;
 
     fn parsed(entries: &[&str]) -> Result<Vec<PrefixListener>, CliError> {
         let main = ["10.0.0.1", "notls:10.0.0.1:7", "notls:127.0.0.1"].map(str::to_owned);
         let main = addresses::all(&main, 11_211, ListenerTls::Tls).unwrap();
-        let entries: Vec<String> = entries.iter().map(ToString::to_string).collect();
-        all(&entries, &main, ListenerTls::Tls)
+        let tables = entries.iter().map(|entry| {
+            let (port, prefix) = entry.split_once('=').unwrap();
+            format!("[namespaces.'{prefix}']\nport = '{port}'\nprefix = '{prefix}'\n")
+        });
+        let file = ConfigFile::of_text(&tables.collect::<Vec<_>>().concat())?;
+        file.read(|root| all(root, &main, ListenerTls::Tls))
     }
 
     #[test]
@@ -109,11 +104,9 @@ mod tests {
 
     #[test]
     fn wrong_entries_are_named() {
-        for entry in ["5", "5=", "=a", "10.0.0.1=a", "70000=a", "11211=a"] {
+        for entry in ["=a", "10.0.0.1=a", "70000=a", "11211=a"] {
             let why = parsed(&[entry]).unwrap_err().to_string();
-            assert!(why.starts_with(&format!("--prefix-listen {entry}: ")), "{why}");
+            assert!(why.starts_with("file:2: port: "), "{why}");
         }
-        parsed(&["5=a"; ENTRIES_MAX]).unwrap();
-        parsed(&["5=a"; ENTRIES_MAX + 1]).unwrap_err();
     }
 }

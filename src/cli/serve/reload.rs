@@ -1,44 +1,76 @@
-//! Reads the options and secrets of a running node again, on SIGHUP or for `ringcached reload`.
+//! Knows the options of a running node, and reads them again on SIGHUP or for `ringcached reload`.
 
 use super::args::ServeArgs;
 use super::secrets::Secrets;
-use super::{config, remotes_file};
+use super::{config, users};
+use crate::config_file::remotes;
 use crate::getopt::CommandLine;
-use crate::node_options;
-use crate::options::{self, OptionValues};
-use ringcached_node::{NodeStatus, Relay, Running};
-use ringcached_report::ReloadReport;
+use crate::{node_options, options};
+use ringcached_admin::Configuration;
+use ringcached_namespace::DEFAULT_NAMESPACE;
+use ringcached_node::{
+    ClusterOptions, NodeStatus, PrefixListener, Relay, Running, ServerConfig, Users,
+};
+use ringcached_report::{OptionReport, ReloadReport};
 use ringcached_sync::Locked;
 use ringcached_terminal::{CliError, numbers};
 use std::ffi::OsString;
+use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
-
-/// The options that can change while a node runs. The others need a restart.
-const CHANGEABLE: [&str; 6] =
-    ["client-rate-limit", "memory", "rate-limit", "remotes", "slow-request", "verbose"];
 
 /// Applies changed options to a node, and reads its secrets again.
 #[derive(Debug)]
 pub(super) struct Reloader {
     /// The one that the node was started with.
     command_line: Vec<OsString>,
-    /// The options when they were last read.
-    options: Mutex<OptionValues>,
+    applied: Mutex<AppliedOptions>,
+    /// The values that the node has picked for itself, such as a free port.
+    picked: Vec<(&'static str, Option<String>)>,
+    prefix_listeners: Vec<PrefixListener>,
+    users: Option<Users>,
     secrets: Secrets,
     node: NodeStatus,
     relay: Arc<Relay>,
 }
 
+/// The configuration as far as the node has applied it. What needs a restart stays as it was at the start.
+#[derive(Debug)]
+struct AppliedOptions {
+    options: Vec<OptionReport>,
+    tables: Vec<OptionReport>,
+    memory_bytes: u64,
+    verbosity: u8,
+}
+
 impl Reloader {
     pub(super) fn new(
         command_line: &CommandLine,
-        options: OptionValues,
+        args: &ServeArgs,
+        config: ServerConfig,
         secrets: Secrets,
         running: &Running,
+        admin: Option<SocketAddr>,
     ) -> Self {
+        let applied = AppliedOptions {
+            options: args.sources.options.clone(),
+            tables: args.sources.file.table_settings(),
+            memory_bytes: args.memory,
+            verbosity: args.verbose,
+        };
+        let picked = vec![
+            ("node-id", running.name().map(str::to_owned)),
+            ("port", running.addresses().first().map(|address| address.port().to_string())),
+            ("listen", running.addresses().first().map(|address| address.ip().to_string())),
+            ("peer-listen", running.peer_address().map(|address| address.to_string())),
+            ("admin-listen", admin.map(|address| address.to_string())),
+            ("cluster", config.cluster.map(|cluster| cluster.name)),
+        ];
         Self {
             command_line: command_line.arguments.clone(),
-            options: Mutex::new(options),
+            applied: Mutex::new(applied),
+            picked,
+            prefix_listeners: config.prefix_listeners,
+            users: config.settings.users,
             secrets,
             node: running.panel(None),
             relay: running.relay(),
@@ -47,44 +79,163 @@ impl Reloader {
 
     /// Reads everything again. If anything is wrong, nothing changes.
     pub(super) fn reload(&self) -> Result<ReloadReport, CliError> {
-        let mut options = self.options.locked();
-        let (args, mut new_options) = node_options(&self.command_line)?;
-        let locate = |error| options::locate(&self.command_line, error);
-        config::check(&args).map_err(locate)?;
+        let mut applied = self.applied.locked();
+        let args = node_options(&self.command_line)?;
+        self.apply(&args, &mut applied).map_err(|error| options::locate(&self.command_line, error))
+    }
+
+    fn apply(
+        &self,
+        args: &ServeArgs,
+        applied: &mut AppliedOptions,
+    ) -> Result<ReloadReport, CliError> {
+        config::check(args)?;
         if args.memory < self.node.memory_min() {
-            return Err(locate(CliError::usage(
-                "-m: too small to hold the largest items that -I allows",
-            )));
+            return Err(CliError::usage("-m: too small to hold the largest items that -I allows"));
         }
-        let renew = self.secrets.renewal(&self.node).map_err(locate)?;
-        let remotes = remotes_file::read(args.cluster.remotes.as_deref()).map_err(locate)?;
+        let cluster = config::cluster_options(args)?;
+        let (_, prefix_listeners) = config::listeners(args)?;
+        let new_users = users::read(args, &cluster.namespaces)?;
+        if self.users.is_some() && new_users.is_empty() {
+            return Err(CliError::usage("no user is left; to let everyone in, restart the node"));
+        }
+        let remotes = remotes::read(&args.sources.file, &cluster.namespaces)?;
+        let renew = self.secrets.renewal(&self.node)?;
         self.relay.configure(&remotes).map_err(CliError::failed)?;
+
         let mut report = ReloadReport { renewed: renew(), ..ReloadReport::default() };
-        if args.cluster.remotes.is_some() {
+        self.apply_options(args, applied, &mut report);
+        self.apply_cluster_options(cluster, &mut report);
+        if let Some(users) = &self.users {
+            report.renewed.push(numbers::counted(new_users.len(), "user"));
+            users.replace(new_users);
+            report.renewed.extend(users::warnings(args, users));
+        } else if !new_users.is_empty() {
+            report.needs_restart.push("the first users".to_owned());
+        }
+        if prefix_listeners != self.prefix_listeners {
+            report.needs_restart.push("the ports of namespaces".to_owned());
+        }
+        if !remotes.remotes.is_empty()
+            || applied.tables.iter().any(|setting| last_word(setting) == "servers")
+        {
             report.renewed.push(numbers::counted(remotes.remotes.len(), "remote"));
         }
-        for (name, values) in options::changes(&options, &new_options) {
-            if CHANGEABLE.contains(&name) {
-                self.change(name, &args);
-                let value = if values.is_empty() { "none" } else { &values.join(",") };
-                report.changed.push(format!("{name} = {value}"));
-            } else {
-                report.needs_restart.push(name.to_owned());
-            }
-        }
-        // What needs a restart is named again at the next reload.
-        options.extend(CHANGEABLE.iter().filter_map(|&name| new_options.remove_entry(name)));
+        let needs_restart = |setting: &OptionReport| {
+            last_word(setting) == "port"
+                || self.users.is_none() && setting.name.starts_with("users.")
+        };
+        applied.tables.retain(needs_restart);
+        let tables = args.sources.file.table_settings();
+        applied.tables.extend(tables.into_iter().filter(|setting| !needs_restart(setting)));
         Ok(report)
     }
 
-    fn change(&self, option: &str, args: &ServeArgs) {
-        match option {
-            "memory" => self.node.limit_memory(args.memory),
-            "client-rate-limit" | "rate-limit" => self.node.set_rate_limits(args.rate_limits()),
-            "slow-request" => self.node.set_slow_request_ms(args.slow_request_ms()),
-            // The file is read at every reload.
-            "remotes" => {}
-            _ => self.node.set_verbosity(args.verbose),
+    fn apply_options(
+        &self,
+        args: &ServeArgs,
+        applied: &mut AppliedOptions,
+        report: &mut ReloadReport,
+    ) {
+        for (old, new) in applied.options.iter_mut().zip(&args.sources.options) {
+            let OptionReport { name, values, .. } = new;
+            if old.values != *values {
+                match &**name {
+                    "copies" | "strict-quorum" => continue,
+                    "auth-file" if self.users.is_some() => {}
+                    "memory" => self.node.limit_memory(args.memory),
+                    "client-rate-limit" | "rate-limit" => {
+                        self.node.set_rate_limits(args.rate_limits())
+                    }
+                    "slow-request" => self.node.set_slow_request_ms(args.slow_request_ms()),
+                    "verbose" => self.node.set_verbosity(args.verbose),
+                    _ => {
+                        report.needs_restart.push(name.clone());
+                        continue;
+                    }
+                }
+                let value = if values.is_empty() { "none" } else { &values.join(",") };
+                report.changed.push(format!("{name} = {value}"));
+            }
+            old.clone_from(new);
+        }
+        applied.memory_bytes = args.memory;
+        applied.verbosity = args.verbose;
+    }
+
+    fn apply_cluster_options(&self, options: ClusterOptions, report: &mut ReloadReport) {
+        let changes = options.changes_since(&self.node.options_in_force());
+        let was_pending = !self.node.pending_changes().is_empty();
+        self.node.configure(options);
+        report.pending = self.node.pending_changes();
+        if report.pending.is_empty() {
+            if was_pending && changes.is_empty() {
+                report.changed.push("this node agrees with its cluster again".to_owned());
+            }
+            report.changed.extend(changes);
         }
     }
+}
+
+impl Configuration for Reloader {
+    fn options(&self) -> Vec<OptionReport> {
+        let applied = self.applied.locked();
+        let is_local = |setting: &&OptionReport| {
+            !setting.name.starts_with("namespaces.") || last_word(setting) == "port"
+        };
+        let mut all: Vec<_> =
+            applied.options.iter().chain(applied.tables.iter().filter(is_local)).cloned().collect();
+        for option in all.iter_mut().filter(|option| option.values.is_empty()) {
+            let picked = self.picked.iter().find(|(name, _)| *name == option.name);
+            option.values.extend(picked.and_then(|(_, value)| value.clone()));
+        }
+        let mut overrule = |name: &str, value: String, origin: &str| {
+            let new = OptionReport {
+                name: name.to_owned(),
+                values: vec![value],
+                origin: origin.to_owned(),
+            };
+            match all.iter_mut().find(|option| option.name == name) {
+                Some(option) => *option = new,
+                None => all.push(new),
+            }
+        };
+        if self.node.memory_bytes() != applied.memory_bytes {
+            overrule("memory", (self.node.memory_bytes() >> 20).to_string(), "a client");
+        }
+        if self.node.verbosity() != applied.verbosity {
+            overrule("verbose", self.node.verbosity().to_string(), "a client");
+        }
+        for (name, value) in as_written(&self.node.options_in_force()) {
+            overrule(&name, value, "cluster");
+        }
+        all[applied.options.len()..].sort_by(|one, other| one.name.cmp(&other.name));
+        all
+    }
+
+    fn reload(&self) -> Result<ReloadReport, String> {
+        Self::reload(self).map_err(|why| why.to_string())
+    }
+}
+
+/// The names and the values that a config file would have for these options.
+fn as_written(options: &ClusterOptions) -> Vec<(String, String)> {
+    let mut settings = vec![("strict-quorum".to_owned(), options.strict_quorum.to_string())];
+    for namespace in options.namespaces.iter() {
+        let table = format!("namespaces.{}", namespace.name());
+        let given = namespace.settings().into_iter().filter(|&(name, _)| name != "copies");
+        settings
+            .extend(given.filter_map(|(name, value)| Some((format!("{table}.{name}"), value?))));
+        let name = match namespace.name() {
+            DEFAULT_NAMESPACE => "copies".to_owned(),
+            _ => format!("{table}.copies"),
+        };
+        settings.push((name, namespace.policy().copies.among(options.copies)));
+    }
+    settings
+}
+
+/// The name of a setting within its table.
+fn last_word(setting: &OptionReport) -> &str {
+    setting.name.rsplit('.').next().unwrap_or_default()
 }

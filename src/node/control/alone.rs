@@ -36,7 +36,7 @@ impl Standalone {
         ready_tx: &mpsc::Sender<io::Result<Option<SocketAddr>>>,
         search_rx: &mpsc::Receiver<()>,
     ) {
-        let Self { config, start, socket, taken, shared } = self;
+        let Self { config, mut start, socket, taken, shared } = self;
         let ready = async {
             let address = config.address(&socket)?;
             let me = Identity::new(start.node.id, start.generation, address);
@@ -67,6 +67,8 @@ impl Standalone {
         let joined = async {
             let first_peer = listener.wait_for_hello().await?;
             let (socket, seal) = listener.into_parts()?;
+            // The node may have been reloaded since its start.
+            start.configured = shared.configured_settings();
             let control_loop = ControlLoop::open(config, start, socket, seal, &shared)?;
             control_loop.greet(first_peer);
             io::Result::Ok(control_loop)

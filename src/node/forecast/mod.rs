@@ -138,10 +138,10 @@ fn live_owners(view: &ClusterView) -> Vec<NodeId> {
 
 fn shape(shared: &Shared, view: &ClusterView) -> ClusterShape {
     // The view of a node that is alone does not say how many copies a second one would bring.
-    let copies = shared.cluster.overview().latest_settings.as_ref().map(|settings| settings.copies);
+    let copies = shared.settings_in_force().copies;
     ClusterShape {
         nodes: live_owners(view).len().max(1) as u64,
-        copies: copies.unwrap_or_else(|| shared.settings.for_new_cluster().copies).into(),
+        copies: copies.into(),
         memory_bytes: shared.store.memory_limit(),
         evicts: shared.settings.evict,
         namespaces: shared.namespaces.table(),

@@ -267,7 +267,7 @@ impl PeerExecutor {
                 Some(ControlMessage::RevokeReadLease(call))
             }
             Message::Namespaces(theirs) => {
-                namespaces::compare(self.router.shared(), theirs, |ours| {
+                namespaces::exchange(self.router.shared(), theirs, |ours| {
                     respond(link, &Message::Namespaces(ours));
                 })
                 .map_err(|_| InvalidMessage)?;

@@ -1,30 +1,23 @@
-//! Compares namespaces with another node, until both follow the newer ones.
+//! Passes the definitions of namespaces to a node that lacks them, and takes them from others.
 
 use crate::shared::Shared;
-use ringcached_namespace::{NamespaceError, NamespaceList};
+use ringcached_namespace::NamespaceError;
 use ringcached_wire::NamespacesNotice;
-use std::cmp::Ordering;
-use tracing::info;
 
-/// Handles another node's notice, and calls `respond` if that node has to hear back.
-pub(super) fn compare(
+/// Handles another node's notice, and calls `respond` if there is an answer.
+pub(super) fn exchange(
     shared: &Shared,
     theirs: NamespacesNotice<'_>,
     respond: impl FnOnce(NamespacesNotice<'_>),
 ) -> Result<(), NamespaceError> {
-    let (version, table) = shared.namespaces.versioned();
-    match (theirs.version.cmp(&version), theirs.definitions) {
-        (Ordering::Equal, _) => {}
-        (Ordering::Less, _) => {
-            respond(NamespacesNotice { version, definitions: Some(&table.list().to_string()) });
-        }
-        (Ordering::Greater, None) => respond(NamespacesNotice { version, definitions: None }),
-        (Ordering::Greater, Some(definitions)) => {
-            let list: NamespaceList = definitions.parse()?;
-            let changes = list.changes_since(table.list());
-            if shared.namespaces.adopt(&shared.store, theirs.version, list) {
-                info!("this node now follows the cluster's namespaces: {changes}");
+    match theirs {
+        NamespacesNotice::Wanted(fingerprint) => {
+            if let Some(list) = shared.namespaces.find(fingerprint) {
+                respond(NamespacesNotice::Definitions(&list.to_string()));
             }
+        }
+        NamespacesNotice::Definitions(text) => {
+            shared.namespaces.offer(&shared.store, text.parse()?);
         }
     }
     Ok(())

@@ -28,7 +28,7 @@ use super::wall_clocks::WallClocks;
 use crate::peers::breaker::BREAKER_FAILURES;
 use crate::settings::write_ack::WriteAck;
 use ringcached_cluster::epochs::EpochReport;
-use ringcached_cluster::{ClusterSettings, ClusterView, NodeInfo};
+use ringcached_cluster::{ClusterView, NodeInfo};
 use ringcached_namespace::Copies;
 use ringcached_protocol::item::{HashedKey, Timestamp, Version};
 use ringcached_ring::{KeyHash, NodeId};
@@ -65,8 +65,6 @@ pub(crate) struct ClusterPeers {
     stepped_down: AtomicBool,
     /// The handover before this node stops or leaves.
     pub(crate) drain: DrainHandle,
-    /// The last settings that an operator has asked this node for.
-    pub(crate) requested_settings: Mutex<Option<ClusterSettings>>,
     pub(crate) purges: Purges,
     pub(crate) unreachable_nodes: UnreachableNodes,
     /// This node sees too few serving nodes, and refuses writes.

@@ -17,8 +17,8 @@ pub(crate) struct ClusterOverview {
     pub(crate) phase: Option<RingPhase>,
     /// The ring epoch of that phase.
     pub(crate) epoch: Option<u64>,
-    /// The settings that the cluster has, or is going to have; `None` before the first ring is known.
-    pub(crate) latest_settings: Option<ClusterSettings>,
+    /// The settings in force; `None` before the first ring is known.
+    pub(crate) settings: Option<ClusterSettings>,
     /// While this node joins: the names of the nodes that it waits for.
     pub(crate) waits_for: Vec<Box<str>>,
     /// While this node joins: one sentence for each configured seed that cannot be found.

@@ -74,7 +74,7 @@ impl OutboxReporter {
         let reason = match reason {
             StaleReason::Lag(lag) => format!(
                 "the invalidations of {name} are {} s behind (if that region is gone for good, remove \
-                 it from --remotes)",
+                 it from the config file)",
                 lag.as_secs()
             ),
             StaleReason::Restart => {

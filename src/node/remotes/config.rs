@@ -56,8 +56,7 @@ pub enum RemoteKind {
 
 /// The changes that invalidate a key in another region. Refills must not, or two regions would take
 /// the key from each other for ever.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Deserialize)]
-#[serde(rename_all = "lowercase")]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum InvalidateOn {
     /// Only deletes.
     #[default]

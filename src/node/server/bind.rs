@@ -11,6 +11,7 @@
 use super::{
     ListenAt, ListenerTls, PrefixAddress, PrefixListener, ServerConfig, StartError, TakenPort,
 };
+use crate::control::config::ClusterConfig;
 use crate::control::thread::PeerSocket;
 use crate::users::Rights;
 use ringcached_net::Listener;
@@ -101,8 +102,7 @@ fn bind_path(path: &Path, config: &ServerConfig) -> Result<Listener, StartError>
 }
 
 /// Binds the gossip address of a cluster node. The node answers no packets at it yet.
-pub(crate) fn peers(config: &ServerConfig) -> Result<Option<PeerSocket>, StartError> {
-    let Some(cluster) = &config.cluster else { return Ok(None) };
+pub(crate) fn peers(cluster: &ClusterConfig) -> Result<PeerSocket, StartError> {
     let wanted = cluster.listen;
     let candidates: Vec<SocketAddr> = if cluster.takes_next_port {
         // A seed that is down needs its port back, because its name and the others' `--join` depend on it.
@@ -114,10 +114,7 @@ pub(crate) fn peers(config: &ServerConfig) -> Result<Option<PeerSocket>, StartEr
     for address in candidates {
         match UdpSocket::bind(address) {
             Ok(socket) => {
-                return Ok(Some(PeerSocket {
-                    socket,
-                    taken: (address != wanted).then_some(wanted),
-                }));
+                return Ok(PeerSocket { socket, taken: (address != wanted).then_some(wanted) });
             }
             Err(error) if error.kind() == io::ErrorKind::AddrInUse => {}
             Err(error) => return Err(StartError::PeerAddress(address, error)),

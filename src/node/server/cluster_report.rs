@@ -80,11 +80,7 @@ impl NodeStatus {
         let view = reader.view();
         let mut members = known_members(cluster, &overview, view);
         add_departures(&mut members, cluster, view, self.shared.unix_ms());
-        // A node that is alone has made its view without a ring change.
-        let own = self.shared.settings.for_new_cluster();
-        let settings = overview.latest_settings.map_or(own, |_| view.settings());
-        let latest = overview.latest_settings.max(*cluster.requested_settings.locked());
-        let pending = latest.filter(|&latest| latest != settings);
+        let settings = self.shared.settings_in_force();
         let slots = SlotSummary::of(view);
         let clocks = cluster.wall_clocks.ahead_ms(cluster.me);
         let mut lists = Vec::new();
@@ -116,7 +112,6 @@ impl NodeStatus {
             cluster: Some(self.shared.settings.cluster_name.clone()),
             copies: settings.copies.into(),
             settings: Some(node_report::settings(settings)),
-            pending_settings: pending.map(node_report::settings),
             write_ack: cluster.write_ack.to_string(),
             ring: ring.map(|ring| RingReport { transfers, ..ring }),
             members,

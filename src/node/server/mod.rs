@@ -5,7 +5,6 @@ pub(crate) mod cluster_report;
 pub(crate) mod crawler;
 pub(crate) mod hand_over;
 mod name;
-pub(crate) mod namespaces;
 pub(crate) mod panel;
 pub(crate) mod sessions;
 
@@ -144,9 +143,10 @@ pub enum TakenPort {
 }
 
 impl ServerConfig {
-    /// Fills in what depends on the peer port that the node has got.
-    fn settle_at(&mut self, peers: &PeerSocket) -> Result<(), StartError> {
-        let Some(cluster) = &mut self.cluster else { return Ok(()) };
+    /// Binds the peer port, and fills in what depends on which one the node gets.
+    fn bind_peer_port(&mut self) -> Result<Option<PeerSocket>, StartError> {
+        let Some(cluster) = &mut self.cluster else { return Ok(None) };
+        let peers = bind::peers(cluster)?;
         let address = cluster.address(&peers.socket);
         let address = address.map_err(|error| StartError::PeerAddress(cluster.listen, error))?;
         // This may be the first node of that cluster, so it accepts no writes until they could find it.
@@ -164,7 +164,7 @@ impl ServerConfig {
                 file.node = Some(self.node.id);
             }
         }
-        Ok(())
+        Ok(Some(peers))
     }
 }
 
@@ -272,7 +272,6 @@ const STOP_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// A running node, which serves or joins a cluster.
 #[derive(Debug)]
 pub struct Running {
-    name: Option<String>,
     bound: BoundListeners,
     server: ServerHandle,
     tls: Option<Arc<Tls>>,
@@ -297,17 +296,13 @@ impl Running {
         let alone = || Layout { seed: random_id().0, ..Layout::default() };
         let layout = config.cluster.as_ref().map_or_else(alone, ClusterConfig::layout);
         let (listeners, bound) = bind::all(&config, tls.as_ref())?;
-        let peers = bind::peers(&config)?;
-        if let Some(peers) = &peers {
-            config.settle_at(peers)?;
-        }
+        let peers = config.bind_peer_port()?;
         let ring = Ring::new(&layout, &[config.node]).map_err(StartError::Ring)?;
         let clients = clients_config(&config);
         let server = ServerHandle::new(&clients);
         let LoadedMemory { store, outbox, epochs, read, .. } = memory(&config, &layout)?;
         bind::open(&listeners)?;
         let cluster_config = config.cluster.as_ref();
-        let name = cluster_config.map(|cluster| cluster.node_name.clone());
         let settings = Settings {
             cluster_name: cluster_config.map(|cluster| cluster.name.clone()).unwrap_or_default(),
             layout,
@@ -368,7 +363,7 @@ impl Running {
         let warm = read.map(|read| discard_warm_file(read, &server.stopper)).transpose()?;
         control.iter_mut().for_each(ControlThread::start_search);
         drop(start_guard);
-        Ok(Self { name, bound, server, tls, clients, crawler, relay, control, shared, warm })
+        Ok(Self { bound, server, tls, clients, crawler, relay, control, shared, warm })
     }
 
     /// The node's ID.
@@ -380,7 +375,7 @@ impl Running {
     /// The name by which other nodes know this one. None if it cannot be part of a cluster.
     #[must_use]
     pub fn name(&self) -> Option<&str> {
-        self.name.as_deref()
+        self.control.as_ref().map(ControlThread::name)
     }
 
     /// The client addresses, with the ports in use.

@@ -5,16 +5,19 @@ use crate::control::stop_risk::StopRisk;
 use crate::peers::draining::{DrainHandle, DrainOutcome, HandOverScope};
 use crate::peers::transfers::Transfers;
 use crate::rate_limit::RequestsPerS;
+use crate::settings::cluster_options::ClusterOptions;
 use crate::shared::Shared;
 use crate::statistics::{metrics, node_report};
 use ringcached_cluster::{HeldSecrets, NodeInfo, NodeState, SecretId};
+use ringcached_namespace::Copies;
 use ringcached_net::Stopper;
-use ringcached_report::{SettingsReport, TransferReport};
-use ringcached_ring::{COPIES_MAX, NodeId};
+use ringcached_report::TransferReport;
+use ringcached_ring::NodeId;
 use ringcached_sync::Locked;
 use ringcached_transport::gossip::ClusterTime;
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tracing::info;
 
@@ -45,39 +48,6 @@ pub enum NotReady {
     Stopping,
     /// A worker or the control thread hangs.
     Hung,
-}
-
-/// A new value for one of the settings that belong to the cluster.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SettingsChange {
-    /// As `--copies`.
-    Copies(u8),
-    /// As `--strict-quorum`.
-    StrictQuorum(bool),
-}
-
-impl SettingsChange {
-    /// Parses the name of an option and its value.
-    ///
-    /// # Errors
-    /// Returns a sentence that says what is wrong.
-    pub fn parse(name: &str, value: &str) -> Result<Self, String> {
-        match name {
-            "copies" => match value.parse() {
-                Ok(copies @ 1..=COPIES_MAX) => Ok(Self::Copies(copies)),
-                _ => Err(format!("copies must be from 1 to {COPIES_MAX}")),
-            },
-            "strict-quorum" => value
-                .parse()
-                .map(Self::StrictQuorum)
-                .map_err(|_| "strict-quorum must be true or false".to_owned()),
-            _ => {
-                Err("only copies and strict-quorum belong to the cluster; change other options on \
-                each node, and then reload or restart it"
-                    .to_owned())
-            }
-        }
-    }
 }
 
 /// The node cannot hand over its slots.
@@ -179,21 +149,51 @@ impl NodeStatus {
         overview.infos().filter(is_cut_off).map(|info| info.name.to_string()).collect()
     }
 
-    /// Asks the cluster for other settings, and logs who wanted them. Returns at once, with the
-    /// settings that the cluster is going to have. None if this node shares no ring with others.
+    /// One sentence for each namespace that does without copies, and so would lose items with this node.
     #[must_use]
-    pub fn change_settings(
-        &self,
-        change: SettingsChange,
-        by: &dyn fmt::Display,
-    ) -> Option<SettingsReport> {
-        let settings = self.shared.change_settings(|settings| match change {
-            SettingsChange::Copies(copies) => settings.copies = copies,
-            SettingsChange::StrictQuorum(is_strict) => settings.strict_quorum = is_strict,
-        })?;
-        let settings = node_report::settings(settings);
-        info!("a change to {settings} was requested by {by}");
-        Some(settings)
+    pub fn accepted_losses(&self) -> Vec<String> {
+        let (table, totals) = self.shared.namespaces.totals(&self.shared.store);
+        let used = table.iter().filter(|(id, _)| totals[id.index()].stored.items > 0);
+        let losses = used.filter_map(|(_, namespace)| {
+            let copies = namespace.policy().copies;
+            let items = match copies {
+                Copies::All => return None,
+                Copies::Hot => "cold items",
+                Copies::One => "items",
+            };
+            let name = namespace.name();
+            Some(format!("namespace {name} has copies={copies}, so its {items} on this node are lost unless you drain it"))
+        });
+        losses.collect()
+    }
+
+    /// Takes a new configuration, which the cluster adopts once all members have it.
+    pub fn configure(&self, options: ClusterOptions) {
+        self.shared.configure(options);
+    }
+
+    /// The options of the cluster, whatever this node's configuration says.
+    #[must_use]
+    pub fn options_in_force(&self) -> ClusterOptions {
+        self.shared.options_in_force()
+    }
+
+    /// What this node's configuration would change in the cluster, one phrase each.
+    #[must_use]
+    pub fn pending_changes(&self) -> Vec<String> {
+        self.shared.pending_changes()
+    }
+
+    /// The memory limit in bytes, which clients may have changed.
+    #[must_use]
+    pub fn memory_bytes(&self) -> u64 {
+        self.shared.memory_bytes.load(Ordering::Relaxed)
+    }
+
+    /// The log level, which clients may have changed.
+    #[must_use]
+    pub fn verbosity(&self) -> u8 {
+        self.shared.verbosity.load(Ordering::Relaxed)
     }
 
     /// The lowest memory limit, in bytes.

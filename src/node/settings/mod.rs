@@ -1,13 +1,15 @@
 //! The settings that a node was started with, as far as clients can see them.
 
+pub(crate) mod cluster_options;
 pub(crate) mod discovery;
 pub(crate) mod transfer_limit;
 pub(crate) mod write_ack;
 
 use crate::rate_limit::RequestsPerS;
 use crate::users::Users;
+use cluster_options::ClusterOptions;
 use discovery::DiscoveryScope;
-use ringcached_cluster::{ClusterSettings, ReadFrom};
+use ringcached_cluster::ReadFrom;
 use ringcached_namespace::NamespaceList;
 use ringcached_net::OverLimit;
 use ringcached_ring::{Layout, NodeId};
@@ -101,7 +103,7 @@ pub struct Settings {
     /// Whether only the owners of a key serve it. If all of them are down, its requests are
     /// refused.
     pub strict_quorum: bool,
-    /// The namespaces that a cluster gets if this node starts it. Any other cluster has its own.
+    /// The namespaces in the configuration at the start.
     pub namespaces: NamespaceList,
     /// Whether the `flush_all` command is allowed.
     pub flush_enabled: bool,
@@ -136,11 +138,11 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// The settings that a cluster gets if this node starts it. Any other cluster has its own.
-    pub(crate) fn for_new_cluster(&self) -> ClusterSettings {
-        ClusterSettings {
+    pub(crate) fn cluster_options(&self) -> ClusterOptions {
+        ClusterOptions {
+            copies: self.layout.copies,
             strict_quorum: self.strict_quorum,
-            ..ClusterSettings::with_copies(self.layout.copies)
+            namespaces: self.namespaces.clone(),
         }
     }
 }

@@ -283,7 +283,7 @@ mod tests {
             build: "0.1.0".into(),
             fitness: Fitness::Fit,
             secrets: HeldSecrets::default(),
-            requested_settings: None,
+            configured: ringcached_cluster::ClusterSettings::with_copies(2),
             newer_fields: Box::default(),
         }
     }

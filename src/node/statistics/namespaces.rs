@@ -13,6 +13,7 @@ pub(super) fn reports(
     seconds: f64,
 ) -> Vec<NamespaceReport> {
     let table = shared.namespaces.table();
+    let owners = shared.settings_in_force().copies;
     let memory_bytes = shared.store.memory_limit();
     let rate = |count: u64| count as f64 / seconds;
     let report = |(id, namespace): (NamespaceId, &Namespace)| {
@@ -23,7 +24,7 @@ pub(super) fn reports(
             name: namespace.name().to_owned(),
             definition: namespace.to_string(),
             prefix: namespace.prefix().map(str::to_owned),
-            copies: policy.copies.to_string(),
+            copies: policy.copies.among(owners),
             when_full: policy.when_full.to_string(),
             max_ttl_s: policy.ttl_s_max,
             min_bytes: bounds.min,

@@ -86,9 +86,7 @@ pub(crate) fn of_node(shared: &Shared, now: Timestamp) -> NodeAnswer {
         hidden_slots: shared.cluster.purges.hidden_slots(),
         remotes: shared.remotes.reports(shared.store.version_time(now)),
         namespaces: namespaces::reports(shared, &recent.namespaces, recent.seconds),
-        namespaces_changed_ms: shared.namespaces.version().changed_ms(),
-        started_with_other_namespaces: *shared.namespaces.table().list()
-            != shared.settings.namespaces,
+        pending_changes: shared.pending_changes(),
         rejected_peers: shared.refusals.rejected_peers(now),
         certificate_expires_s: connections.tls.and_then(|tls| tls.certificate_expires_s),
         peer_certificate_expires_s: connections.peer_certificate_expires_s,
@@ -108,10 +106,7 @@ pub(crate) fn of_node(shared: &Shared, now: Timestamp) -> NodeAnswer {
     let overview = cluster.overview();
     let departures = cluster.departures.locked().all();
     NodeAnswer {
-        report: NodeReport {
-            started_with: Some(settings(shared.settings.for_new_cluster())),
-            ..in_cluster(report, cluster)
-        },
+        report: in_cluster(report, cluster),
         lists,
         transfers: transfers(cluster),
         delays: shared.delays.latest(now, (shared.wall_ms)(), |node| overview.name(node)),
@@ -121,8 +116,8 @@ pub(crate) fn of_node(shared: &Shared, now: Timestamp) -> NodeAnswer {
 }
 
 pub(crate) fn settings(settings: ClusterSettings) -> SettingsReport {
-    let ClusterSettings { version, copies, strict_quorum } = settings;
-    SettingsReport { version, copies, strict_quorum }
+    let ClusterSettings { copies, strict_quorum, .. } = settings;
+    SettingsReport { copies, strict_quorum }
 }
 
 fn in_cluster(report: NodeReport, cluster: &ClusterPeers) -> NodeReport {

@@ -8,6 +8,7 @@ mod namespaces;
 mod phrases;
 mod remotes;
 mod rotation;
+mod settings;
 #[cfg(test)]
 mod tests;
 mod traffic;
@@ -51,7 +52,7 @@ impl ClusterReport {
         problems.extend(self.expiring_certificates(now_ms));
         problems.extend(self.mixed_versions());
         problems.extend(self.unfinished_rotation());
-        problems.extend(self.other_settings());
+        problems.extend(self.pending_changes());
         problems.sort_by_key(|problem| std::cmp::Reverse(problem.severity));
         self.health = match problems.first().map(|problem| problem.severity) {
             Some(Severity::Critical) => Health::Critical,
@@ -89,7 +90,7 @@ impl ClusterReport {
             }
         };
         self.ring.as_ref().is_some_and(|ring| ring.phase != "settled")
-            || self.pending_settings.is_some()
+            || self.adopts_settings()
             || self.members.iter().any(is_changing)
     }
 
@@ -280,29 +281,6 @@ impl ClusterReport {
             _ => return None,
         };
         Some(problem.about(&names))
-    }
-
-    /// Settings that are not in force: those that are on their way, or the options of some nodes.
-    fn other_settings(&self) -> Option<Problem> {
-        let in_force = self.settings?;
-        if let Some(pending) = self.pending_settings {
-            let is_down = |member: &MemberReport| member.is_down() && !member.is_removed();
-            let needs_all = pending.copies < in_force.copies
-                || pending.strict_quorum && !in_force.strict_quorum;
-            let waits = needs_all && self.members.iter().any(is_down);
-            let when = if waits { ", once all nodes are back or have lost their keys" } else { "" };
-            let message = format!("the cluster is changing from {in_force} to {pending}{when}");
-            return Some(Problem::notice(message));
-        }
-        let names =
-            self.names_reporting(|it| it.started_with.is_some_and(|own| !own.is_like(in_force)));
-        let message = format!(
-            "the cluster has {in_force}, but {} {} started with other options, which would apply after \
-             a stop of all nodes: correct them, or change the cluster with `ringcached config set`",
-            listed(&names),
-            agreeing(&names, "was", "were")
-        );
-        (!names.is_empty()).then(|| Problem::notice(message).about(&names))
     }
 
     fn mixed_versions(&self) -> Option<Problem> {

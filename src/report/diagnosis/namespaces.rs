@@ -9,11 +9,11 @@ impl ClusterReport {
         let full = full.map(|namespace| {
             let name = &namespace.name;
             Problem::warning(format!(
-                "namespace {name} is refusing writes that exceed its maximum: delete some of its items, or \
-                 run `ringcached namespace set {name} max=SIZE`"
+                "namespace {name} is refusing writes that exceed its maximum or its room for locks: delete some of its items, or \
+                 raise its `max`"
             ))
         });
-        full.chain(self.too_small_for_minimums()).chain(self.other_namespaces()).collect()
+        full.chain(self.too_small_for_minimums()).collect()
     }
 
     fn too_small_for_minimums(&self) -> Option<Problem> {
@@ -26,17 +26,5 @@ impl ClusterReport {
             agreeing(&names, "has", "have")
         );
         (!names.is_empty()).then(|| Problem::warning(message).about(&names))
-    }
-
-    fn other_namespaces(&self) -> Option<Problem> {
-        let names = self.names_reporting(|node| node.started_with_other_namespaces);
-        let message = format!(
-            "{} {} started with other namespaces, which would apply after a stop of all nodes: copy the \
-             output of `ringcached namespace export` into the config file, or change the cluster with \
-             `ringcached namespace set`",
-            listed(&names),
-            agreeing(&names, "was", "were")
-        );
-        (!names.is_empty()).then(|| Problem::notice(message).about(&names))
     }
 }

@@ -22,7 +22,7 @@ impl ClusterReport {
         let lacking =
             self.names_reporting(|report| !report.remotes.iter().any(|it| it.is_about(remote)));
         let message = format!(
-            "{} {} not pass changes on to {}: give all nodes the same --remotes, and reload them",
+            "{} {} not pass changes on to {}: give all nodes the same config file, and reload them",
             listed(&lacking),
             agreeing(&lacking, "does", "do"),
             remote.name
@@ -53,7 +53,7 @@ fn unheard(remote: &RemoteReport) -> Option<Problem> {
     let lag_s = remote.inbound_lag_s.filter(|&lag_s| lag_s >= LAG_S_HIGH)?;
     Some(Problem::warning(format!(
         "invalidations from {} are {} behind, so values here may be stale: check its status, or remove \
-         it from --remotes if it is gone",
+         it from the config file if it is gone",
         remote.name,
         span(lag_s)
     )))

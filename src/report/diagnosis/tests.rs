@@ -1,6 +1,6 @@
 use crate::{
     ClusterReport, Event, EventLevel, FlushReport, Health, HotKey, MemberReport, MemberState,
-    NodeReport, RejectedPeer, RingReport, RotationReport, RotationStep, SettingsReport, Traffic,
+    NodeReport, RejectedPeer, RingReport, RotationReport, RotationStep, Traffic,
 };
 use Health::{Critical, Degraded, Healthy, Rebalancing};
 
@@ -414,19 +414,19 @@ fn a_rotation_names_the_nodes_that_are_a_step_behind() {
 }
 
 #[test]
-fn settings_that_are_not_in_force_are_pointed_out() {
-    let with = |copies| Some(SettingsReport { copies, ..SettingsReport::default() });
-    let diagnosis = |pending| {
+fn a_pending_change_names_the_nodes_that_lack_it() {
+    let diagnosis = |reloaded: usize| {
         let mut cluster = diagnosed(|cluster| {
-            cluster.settings = with(2);
-            cluster.pending_settings = pending;
-            report(cluster, 0).started_with = with(2);
-            report(cluster, 1).started_with = with(3);
+            for node in 0..reloaded {
+                report(cluster, node).pending_changes = vec!["copies 2 -> 3".to_owned()];
+            }
         });
         (cluster.health, cluster.problems.remove(0).message)
     };
-    let changing = "the cluster is changing from --copies 2 to --copies 3";
-    assert_eq!(diagnosis(with(3)), (Rebalancing, changing.to_owned()));
-    let (health, message) = diagnosis(None);
-    assert!(health == Healthy && message.contains("but b was started with other"), "{message}");
+    let (health, message) = diagnosis(2);
+    let pending =
+        "a and b have a configuration that c lacks, so this change is pending: copies 2 -> 3";
+    assert!(health == Healthy && message.starts_with(pending), "{message}");
+    let adopting = "the cluster is adopting its new configuration: copies 2 -> 3";
+    assert_eq!(diagnosis(3), (Rebalancing, adopting.to_owned()));
 }

@@ -34,7 +34,7 @@ pub(super) fn info(node: u64) -> NodeInfo {
         build: "ringcached 0.1.0".into(),
         fitness: Fitness::Fit,
         secrets: HeldSecrets::default(),
-        requested_settings: None,
+        configured: ringcached_cluster::ClusterSettings::with_copies(2),
         newer_fields: Box::default(),
     }
 }

@@ -31,7 +31,7 @@ fn sample(node: u64, generation: u64, sequence: u64) -> NodeInfo {
         build: "b".into(),
         fitness: Fitness::Fit,
         secrets: HeldSecrets::default(),
-        requested_settings: None,
+        configured: ringcached_cluster::ClusterSettings::with_copies(2),
         newer_fields: Box::default(),
     }
 }

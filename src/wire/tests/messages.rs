@@ -4,19 +4,17 @@ use crate::{
     Ack, Announce, ApplyPhase, Clocks, CompareDigests, CompareItems, DecodeError,
     EXECUTE_REQUESTS_MAX, Execute, Executed, FRAME_BYTES_MAX, Flush, FlushProposal,
     ForwardedRequest, Frames, HandOverOutbox, Hello, Inspect, Inspected, Invalidate, KeepJournal,
-    KeyChange, LeaseRequest, Message, MirrorRequest, MirrorTerms, NamespacesNotice,
-    NamespacesVersion, OutboxEntries, OutboxEntry, OutboxReport, OutboxState, PathProbe,
-    PhaseApplied, QueuedChange, REPLICATE_ITEMS_MAX, ReadLease, RecentReads, ReplicaBody,
-    ReplicaItem, Replicate, Reply, Role, SampledAccesses, SyncAnswer, SyncDone, TargetProgress,
-    append_frame,
+    KeyChange, LeaseRequest, Message, MirrorRequest, MirrorTerms, NamespacesNotice, OutboxEntries,
+    OutboxEntry, OutboxReport, OutboxState, PathProbe, PhaseApplied, QueuedChange,
+    REPLICATE_ITEMS_MAX, ReadLease, RecentReads, ReplicaBody, ReplicaItem, Replicate, Reply, Role,
+    SampledAccesses, SyncAnswer, SyncDone, TargetProgress, append_frame,
 };
 use bytes::Bytes;
 use proptest::prelude::*;
 use ringcached_protocol::item::{
     Count, CountKind, Delete, Expiry, Failure, Get, ItemFacts, KEY_BYTES_MAX, Key, Op, Outcome,
-    RecacheTerms, Response, StoreMode, StoreOp, Timestamp, Ttl, Wanted, WantedValue,
+    RecacheTerms, Response, StoreMode, StoreOp, Ttl, Wanted, WantedValue,
 };
-use ringcached_ring::NodeId;
 use std::time::{Duration, Instant};
 
 fn encoded(message: &Message<'_>) -> Vec<u8> {
@@ -257,12 +255,8 @@ fn golden_sync_and_reports() -> Vec<(Message<'static>, &'static str)> {
             r"\x06\x00\x00\x00\x12\x07\x03pad",
         ),
         (
-            Message::Namespaces(NamespacesNotice {
-                version: NamespacesVersion::default()
-                    .changed_by(NodeId(2), Timestamp::from_unix_ms(7)),
-                definitions: Some("ns"),
-            }),
-            r"\x08\x00\x00\x00\x18\x07\x00\x02\x01\x02ns",
+            Message::Namespaces(NamespacesNotice::Definitions("ns")),
+            r"\x05\x00\x00\x00\x18\x01\x02ns",
         ),
         (Message::Refill(RecentReads { hashes: b"hash" }), r"\x06\x00\x00\x00\x19\x04hash"),
         (

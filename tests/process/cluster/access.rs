@@ -48,9 +48,9 @@ fn the_cli_logs_in_over_tls() {
     assert_output(&ask(&node, &by_file, None), 1, "not found");
     // The admin port leads to the client port, and needs none of this for itself.
     let admin = node.ready()["admin"].as_str().unwrap();
-    let set = program(&format!("set k v --admin {admin} {by_file}")).output().unwrap();
+    let set = program(&format!("set k v --server {admin} {by_file}")).output().unwrap();
     assert!(set.status.success(), "{set:?}");
-    let status = program(&format!("status --admin {admin}")).output().unwrap();
+    let status = program(&format!("status --server {admin}")).output().unwrap();
     assert!(status.status.success(), "{status:?}");
 
     assert_output(&ask(&node, &ann, Some("another word")), 1, "authentication failure");

@@ -170,14 +170,14 @@ fn a_drain_is_refused_if_draining_is_disabled() {
 
 /// The exit code, and the output on both streams.
 fn run(command: &str, node: &Node) -> (i32, String, String) {
-    let output = program(&format!("{command} --admin {}", address(node))).output().unwrap();
+    let output = program(&format!("{command} --server {}", address(node))).output().unwrap();
     let text = |bytes| String::from_utf8(bytes).unwrap();
     (output.status.code().unwrap(), text(output.stdout), text(output.stderr))
 }
 
 /// Starts a command without waiting for its end.
 fn begin(command: &str, at: SocketAddr) -> Child {
-    program(&format!("{command} --admin {at}")).stderr(Stdio::piped()).spawn().unwrap()
+    program(&format!("{command} --server {at}")).stderr(Stdio::piped()).spawn().unwrap()
 }
 
 /// Waits for the end of a command. Returns its exit code and stderr.
@@ -227,7 +227,7 @@ fn drain_failures_have_distinct_exit_codes() {
     let silent = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
     silent.bind(&SocketAddr::from(([127, 0, 0, 1], 0)).into()).unwrap();
     let admin = silent.local_addr().unwrap().as_socket().unwrap();
-    let output = program(&format!("drain --wait --admin {admin}")).output().unwrap();
+    let output = program(&format!("drain --wait --server {admin}")).output().unwrap();
     assert_eq!(output.status.code(), Some(3));
     let alone = Node::builder().standalone().start();
     let (code, _, stderr) = run("drain", &alone);

@@ -8,8 +8,8 @@ use serde_json::Value;
 
 #[test]
 fn a_full_cluster_says_what_more_memory_would_gain() {
-    let cluster = Cluster::builder().nodes(3).memory_mb(8).threads(1).start();
-    output_of("namespace set quiet prefix=no", &cluster[0]);
+    let config = "namespaces.quiet.prefix = 'no'";
+    let cluster = Cluster::builder().config(config).nodes(3).memory_mb(8).threads(1).start();
     assert!(output_of("advise", &cluster[0]).starts_with("No forecast yet: too few keys"));
 
     // The cluster holds about 500 of these items, and would hold all with twice the memory.
@@ -28,7 +28,7 @@ fn a_full_cluster_says_what_more_memory_would_gain() {
             && twice.is_some_and(|it| it["hit_ratio"].as_f64() > Some(0.9))
     });
     let table = output_of("advise", &cluster[2]);
-    assert!(table.contains("\n--replicate hot  ") && !table.contains("--replicate all"), "{table}");
+    assert!(table.contains("\n--copies hot  ") && !table.contains("full copies"), "{table}");
     assert!(table.contains("Namespace default\nWHAT IF"), "{table}");
     assert!(table.contains("Namespace quiet\nNo forecast yet"), "{table}");
     let status = output_of("status", &cluster[2]);

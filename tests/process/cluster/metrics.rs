@@ -123,7 +123,7 @@ fn the_hottest_keys_of_the_cluster_are_found_through_any_node() {
         client.ask(&batch, &replies);
     }
     for (order, expected) in [("requests", "hot%3A1"), ("bytes", "large")] {
-        let command = format!("hotkeys -n 1 -o csv --by {order} --admin {}", address(&cluster[2]));
+        let command = format!("hotkeys -n 1 -o csv --by {order} --server {}", address(&cluster[2]));
         let output = program(&command).output().unwrap();
         let text = String::from_utf8(output.stdout).unwrap();
         assert!(output.status.success() && text.lines().count() == 2, "{text}");

@@ -1,18 +1,18 @@
 //! Namespaces as an operator meets them.
 
 use crate::support::client::run;
-use crate::support::cluster::{Cluster, wait_until_all_serve};
-use crate::support::folder::Folder;
+use crate::support::cluster::Cluster;
 use crate::support::http::{address, get};
 use crate::support::incident::wait_for_status;
 use crate::support::metrics::{scrape, value};
 use crate::support::node::Node;
-use crate::support::program::{assert_prints, program};
+use crate::support::program::assert_prints;
+use crate::support::wait::wait_until;
 use std::time::Duration;
 
 #[track_caller]
 fn order(node: &Node, command: &str, code: i32, text: &str) -> String {
-    assert_prints(&format!("namespace {command} --admin {}", address(node)), code, text)
+    assert_prints(&format!("{command} --server {}", address(node)), code, text)
 }
 
 /// Writes and reads these many items, in batches.
@@ -36,13 +36,9 @@ fn sum(nodes: &[Node], metric: &str, labels: &str) -> u64 {
 #[test]
 #[ignore = "full suite"]
 fn a_bulk_writer_evicts_neither_a_minimum_nor_a_lock() {
-    let cluster = Cluster::builder().nodes(3).profile("local").memory_mb(8).start();
-    order(
-        &cluster[1],
-        "set sessions prefix=sess: min=40%",
-        0,
-        "now has sessions,prefix=sess:,min=40%",
-    );
+    let config = "[namespaces.sessions]\nprefix = 'sess:'\nmin = '40%'";
+    let mut cluster =
+        Cluster::builder().nodes(3).profile("local").memory_mb(8).config(config).start();
     write(&cluster[0], "sess:", 1000, 4000);
     run(async {
         let client = ringcached_client::Client::connect([cluster[0].address().to_string()]).await?;
@@ -50,7 +46,7 @@ fn a_bulk_writer_evicts_neither_a_minimum_nor_a_lock() {
         // This blocks the runtime, so the lock is not renewed meanwhile.
         write(&cluster[2], "bulk:", 1500, 20_000);
         write(&cluster[2], "large:", 60, 300_000);
-        assert_eq!(sum(&cluster, "items", "\"locks\""), 2);
+        assert!(client.get("job").await?.is_some());
         lock.release().await
     });
     assert!(sum(&cluster, "evictions_total", "\"default\"") > 2000);
@@ -61,10 +57,12 @@ fn a_bulk_writer_evicts_neither_a_minimum_nor_a_lock() {
             count
         );
     }
-    order(&cluster[2], "list -o csv", 0, "sessions,sess:,all,evict,,2000,");
+    order(&cluster[2], "namespaces -o csv", 0, "sessions,sess:,2,evict,,2000,");
 
-    order(&cluster[2], "remove sessions", 0, "now in the default namespace");
-    order(&cluster[0], "set other prefix=o:", 0, "");
+    cluster.reload("[namespaces.other]\nprefix = 'o:'");
+    wait_until("all follow", || {
+        cluster.iter().all(|node| scrape(node).contains("namespace=\"other\""))
+    });
     assert_eq!(
         sum(&cluster, "requests_total", "\"other\",result=\"hit\""),
         0,
@@ -73,44 +71,36 @@ fn a_bulk_writer_evicts_neither_a_minimum_nor_a_lock() {
 }
 
 #[test]
-fn namespaces_belong_to_the_cluster_and_a_refused_change_leaves_them_alone() {
-    let folder = Folder::new();
-    let mut cluster = Cluster::builder().profile("local").start();
-    cluster.start_node_with(0, "--replicate hot --namespace shop,prefix=shop:,min=2m");
-    cluster.start_node_with(1, "-m 8");
-    wait_until_all_serve(&cluster);
+fn a_file_with_a_mistake_leaves_the_namespaces_alone() {
+    let config = "copies = 'hot'\n[namespaces.jobs]\nprefix = 'job/'\nmax = '1k'\nwhen-full = 'refuse'\ncopies = 2";
+    let cluster = Cluster::builder().nodes(2).profile("local").memory_mb(8).config(config).start();
+    for (text, why) in [
+        ("[namespaces.big]\nprefix = 'b'\nmin = '6m'", ":1: the namespaces would reserve 6.0 MiB"),
+        ("[namespace.s]", ":1: unknown option `namespace`; did you mean `namespaces`?"),
+    ] {
+        let printed = cluster[0].reload(text);
+        assert!(printed.contains(why), "{printed}");
+    }
     let status =
-        wait_for_status(&cluster[0], "HEALTHY", "node-1 was started with other namespaces");
-    assert!(status.contains("copies=hot in default: cold items are lost"), "{status}");
+        wait_for_status(&cluster[0], "HEALTHY", "copies=hot in default: cold items are lost");
+    assert!(!status.contains("pending"), "{status}");
     cluster[1].connect().ask("set key 0 0 1\r\nv\r\n", "STORED\r\n");
     let loss = get(&cluster[1], "/safe-to-stop").body["accepted_losses"].to_string();
     assert!(loss.contains("its cold items on this node are lost"), "{loss}");
 
-    order(&cluster[0], "set cart prefix=shop:cart:", 1, "overlap");
-    order(
-        &cluster[0],
-        "set big prefix=a/b%: min=4m",
-        1,
-        "a node with 8 MiB can guarantee only 5.6 MiB",
-    );
-    order(&cluster[0], "remove default", 1, "cannot be removed. Nothing has changed");
-    let exported = program(&format!("namespace export --admin {}", address(&cluster[1])))
-        .output()
-        .unwrap()
-        .stdout;
-    let expected =
-        "namespace = [\n    \"default,copies=hot\",\n    \"shop,prefix=shop:,min=2m\",\n]\n";
-    assert_eq!(String::from_utf8_lossy(&exported), expected);
-    let file = folder.write("options.toml", exported);
-    assert_prints(&format!("config check {}", file.display()), 0, "is valid");
-    assert_prints(
-        "-p 0 --namespace big,prefix=b,min=1g",
-        2,
-        "--namespace: the namespaces would reserve",
-    );
-
-    order(&cluster[1], "set jobs prefix=job/ max=1k when-full=refuse", 0, "");
     let write = format!("set job/1 0 0 2000\r\n{}\r\n", "v".repeat(2000));
     cluster[0].connect().ask(&write, "SERVER_ERROR out of memory storing object\r\n");
     wait_for_status(&cluster[0], "", "namespace jobs is refusing writes");
+}
+
+#[test]
+fn a_namespace_is_listed_and_flushed_by_its_name() {
+    let node = Node::builder().config("[namespaces.shop]\nprefix = 's:'").start();
+    node.connect().ask("ms s:1 0\r\n\r\nms t:1 0\r\n\r\n", "HD\r\nHD\r\n");
+    order(&node, "flush --yes --namespace shops", 2, "did you mean `shop`?");
+    order(&node, "flush --yes --namespace default", 2, "has no prefix");
+    order(&node, "flush --yes --prefix s:*", 2, "no wildcards; write `s:`");
+    assert_eq!(order(&node, "keys --namespace shop", 0, ""), "s:1\n");
+    order(&node, "flush --yes --namespace shop", 0, "begins with `s:`");
+    assert_eq!(order(&node, "keys", 0, ""), "t:1\n");
 }

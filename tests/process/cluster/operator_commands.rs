@@ -124,7 +124,7 @@ fn nodes_without_a_cluster_are_asked_at_their_admin_port() {
     let alone = Node::builder().standalone().flags("--admin-listen 127.0.0.1:0").start();
     let admin = alone.ready()["admin"].as_str().unwrap().to_owned();
     for command in ["status", "top"] {
-        let output = program(&format!("{command} --admin {admin}")).output().unwrap();
+        let output = program(&format!("{command} --server {admin}")).output().unwrap();
         let text = String::from_utf8(output.stdout).unwrap();
         assert!(output.status.success() && text.contains("serving"), "{text}");
         assert_eq!(text.contains("never written"), command == "top", "{text}");
@@ -133,7 +133,7 @@ fn nodes_without_a_cluster_are_asked_at_their_admin_port() {
     let stderr = String::from_utf8(output.stderr).unwrap();
     assert!(output.status.code() == Some(1) && stderr.contains("port 12211"), "{stderr}");
     alone.stop();
-    let output = program(&format!("status --admin {admin}")).output().unwrap();
+    let output = program(&format!("status --server {admin}")).output().unwrap();
     assert_eq!(output.status.code(), Some(3));
 }
 
@@ -173,13 +173,13 @@ fn events_and_a_drain_by_name_are_seen_from_any_node() {
     let mut lines = BufReader::new(watch.stdout.take().unwrap()).lines();
     let mut wait_for = |text: &str| lines.any(|line| line.unwrap().contains(text));
     assert!(wait_for("INFO   node-2  this node is serving"));
-    assert_eq!(ask("drain --node node-2 --wait", &cluster[0]).0, 0);
+    assert_eq!(ask("drain node-2 --wait", &cluster[0]).0, 0);
     let (status, log) = cluster.pop().end();
     assert_eq!(status.code(), Some(0), "{log}");
     assert!(wait_for("node node-2 is draining"));
     watch.kill().unwrap();
     watch.wait().unwrap();
-    assert_eq!(ask("drain --node nobody", &cluster[0]).0, 2);
+    assert_eq!(ask("drain nobody", &cluster[0]).0, 2);
 }
 
 #[test]

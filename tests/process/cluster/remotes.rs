@@ -28,10 +28,8 @@ fn an_import_copies_the_items_of_an_old_server() {
 fn an_old_server_fills_misses_and_loses_what_is_overwritten() {
     let old = Node::builder().start();
     old.connect().ask(SET, "STORED\r\n");
-    let folder = Folder::new();
     let fleet = format!("[fleets.old]\nservers = ['{}']\nread-through = true", old.address());
-    let file = folder.write("remotes.toml", fleet);
-    let new = Node::builder().flags(&format!("--remotes {}", file.display())).start();
+    let new = Node::builder().config(&fleet).start();
     wait_until("the item is read through", || has_item(&new));
     new.connect().ask(GET, HIT);
     old.connect().ask(GET, HIT);
@@ -41,15 +39,13 @@ fn an_old_server_fills_misses_and_loses_what_is_overwritten() {
 
 #[test]
 fn a_delete_reaches_the_other_region() {
-    let folder = Folder::new();
     let ports = Ports::reserve();
     let [here, there] = [(0, 1), (1, 0)].map(|(own, other)| {
         let link = format!(
-            "name = 'r{own}'\n[regions.r{other}]\nservers = ['127.0.0.1:{}']\ninsecure = true",
+            "remotes.name = 'r{own}'\n[regions.r{other}]\nservers = ['127.0.0.1:{}']\ninsecure = true",
             ports.nth(other)
         );
-        let file = folder.write(&format!("{own}.toml"), link);
-        Node::builder().port(ports.nth(own)).flags(&format!("--remotes {}", file.display())).start()
+        Node::builder().port(ports.nth(own)).config(&link).start()
     });
     let delete_here = || {
         there.connect().ask(SET, "STORED\r\n");
@@ -71,8 +67,7 @@ fn a_delete_outlasts_a_stop_of_all_nodes_while_the_old_server_is_away() {
     server.stop();
 
     let fleet = format!("[fleets.old]\nservers = ['127.0.0.1:{}']", ports.nth(0));
-    let flags = format!("--remotes {}", folder.write("remotes.toml", fleet).display());
-    let new = Node::builder().flags(&flags).warm_file(folder.write("new.warm", ""));
+    let new = Node::builder().config(&fleet).warm_file(folder.write("new.warm", ""));
     let node = new.start();
     node.connect().ask("delete key\r\n", "NOT_FOUND\r\n");
     node.stop();

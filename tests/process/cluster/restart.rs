@@ -74,7 +74,7 @@ fn a_restarted_node_learns_from_the_others_which_one_is_missed() {
     let admin = restarted.ready()["admin"].as_str().unwrap();
     let dismiss = "dismiss node-3";
     wait_for_status(restarted, "DEGRADED", dismiss);
-    assert!(program(&format!("{dismiss} --admin {admin}")).output().unwrap().status.success());
+    assert!(program(&format!("{dismiss} --server {admin}")).output().unwrap().status.success());
     wait_for_status(restarted, "HEALTHY", " 3 members ");
 }
 

@@ -19,7 +19,7 @@ fn rotate(file: &Path, step: usize) {
 
 #[track_caller]
 fn reload(node: &Node, file: &Path, code: i32, text: &str) {
-    let line = format!("reload --admin {} --secret-file {}", address(node), file.display());
+    let line = format!("reload --server {} --secret-file {}", address(node), file.display());
     assert_prints(&line, code, text);
 }
 
@@ -78,7 +78,7 @@ fn a_reload_that_would_split_the_cluster_changes_nothing() {
     rotate(&file, 2);
     reload(&cluster[0], &file, 1, "could no longer talk to node-1");
     reload(&cluster[1], &file, 1, "missed the first step");
-    assert_prints(&format!("status --admin {}", address(&cluster[0])), 0, "at step 1 of 3");
+    assert_prints(&format!("status --server {}", address(&cluster[0])), 0, "at step 1 of 3");
 
     let text = fs::read_to_string(&file).unwrap();
     fs::write(&file, text.replace("seed = correct", "seed = wrong")).unwrap();

@@ -80,7 +80,7 @@ fn top_resizes_with_its_terminal_and_restores_it() {
     let cluster = Cluster::builder().nodes(3).profile("local").start();
     let mut terminal = Terminal::open();
     let before = terminal.state();
-    let mut top = terminal.run(&["top", "--admin", &address(&cluster[0]).to_string()]);
+    let mut top = terminal.run(&["top", "--server", &address(&cluster[0]).to_string()]);
     for text in ["HEALTHY", "node-0", "node-1", "node-2", "[Hot keys]"] {
         terminal.expect(text);
     }
@@ -105,7 +105,7 @@ fn top_resizes_with_its_terminal_and_restores_it() {
 fn a_typed_password_is_not_shown() {
     let mut terminal = Terminal::open();
     let before = format!("{:?}", tcgetattr(&terminal.program_end).unwrap());
-    let mut program = terminal.run(&["hash-password"]);
+    let mut program = terminal.run(&["secret", "hash-password"]);
     for question in ["Password: ", "Repeat password: "] {
         terminal.expect(question);
         terminal.press("secret word\n");

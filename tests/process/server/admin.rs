@@ -223,12 +223,12 @@ fn the_token_is_printed_alone() {
         (format!("--secret-file {file} --cluster name"), &of_secret),
         ("--cluster name".to_owned(), &of_name),
     ] {
-        let (code, token_line, stderr) = run(&format!("admin-token {flags}"));
+        let (code, token_line, stderr) = run(&format!("secret admin-token {flags}"));
         assert_eq!((code, token_line, stderr.as_str()), (0, format!("{}\n", token.text()), ""));
     }
     fs::set_permissions(&file, Permissions::from_mode(0o644)).unwrap();
     for flags in ["", "--secret-file /no/such/file", &format!("--secret-file {file}")] {
-        let (code, token_line, stderr) = run(&format!("admin-token {flags}"));
+        let (code, token_line, stderr) = run(&format!("secret admin-token {flags}"));
         assert_eq!((code, token_line.as_str()), (2, ""), "{flags}: {stderr}");
         assert!(stderr.starts_with("error: "), "{flags}: {stderr}");
     }
@@ -239,7 +239,7 @@ fn a_missing_secret_is_asked_for() {
     let folder = Folder::new();
     let file = folder.secret_file().display().to_string();
     let node = Node::builder().secret_file(&file).start();
-    let reload = format!("reload --admin {}", address(&node));
+    let reload = format!("reload --server {}", address(&node));
     let (code, _, stderr) = run(&reload);
     assert!(code == 1 && stderr.contains("pass --secret-file"), "{stderr}");
     assert_eq!(run(&format!("{reload} --secret-file {file}")).0, 0);
@@ -253,7 +253,7 @@ fn a_node_with_users_shows_key_names_only_for_the_token() {
     let node = Node::builder().auth_file(&users).flags(&secret).start();
     let mut client = node.connect();
     client.ask("set auth 0 0 10\r\nann secret\r\n", "STORED\r\n");
-    let hotkeys = |flags: &str| run(&format!("hotkeys --admin {} {flags}", address(&node))).1;
+    let hotkeys = |flags: &str| run(&format!("hotkeys --server {} {flags}", address(&node))).1;
     wait_until("the key is hot", || {
         client.ask(&"get private\r\n".repeat(1000), &"END\r\n".repeat(1000));
         hotkeys(&secret).contains("private")
@@ -316,7 +316,7 @@ fn a_listener_that_poses_as_a_node_does_not_get_the_token() {
         }
         seen
     });
-    assert_ne!(run(&format!("status --admin {at} --secret-file {}", file.display())).0, 0);
+    assert_ne!(run(&format!("status --server {at} --secret-file {}", file.display())).0, 0);
     let seen = squatter.join().unwrap();
     let token = token_of_file(&file);
     assert!(seen.contains("Authorization: Signature ") && !seen.contains(token.text()), "{seen}");
@@ -325,12 +325,12 @@ fn a_listener_that_poses_as_a_node_does_not_get_the_token() {
 #[test]
 fn empty_lists_are_explained() {
     let node = Node::builder().flags("--slow-request 1h").start();
-    let slowlog = format!("slowlog --admin {}", address(&node));
+    let slowlog = format!("slowlog --server {}", address(&node));
     let (code, _, stderr) = run(&slowlog);
     assert!(code == 0 && stderr.starts_with("No slow requests. "), "{stderr}");
     assert_eq!(run(&format!("{slowlog} -o json")).2, "");
     for list in ["", "--large", "--prefixes"] {
-        let (code, stdout, stderr) = run(&format!("hotkeys {list} --admin {}", address(&node)));
+        let (code, stdout, stderr) = run(&format!("hotkeys {list} --server {}", address(&node)));
         assert!(code == 0 && stdout.is_empty() && stderr.starts_with("No "), "{stdout}{stderr}");
     }
 }

@@ -14,7 +14,7 @@ fn the_read_only_token_reads_everything_and_changes_nothing() {
     let users = folder.write("users", "ann:word\n");
     let secret = format!("--secret-file {}", file.display());
     let node = Node::builder().auth_file(&users).flags(&secret).start();
-    let token = assert_prints(&format!("admin-token --read-only {secret}"), 0, "");
+    let token = assert_prints(&format!("secret admin-token --read-only {secret}"), 0, "");
     let token = format!("Authorization: Bearer {}\r\n", token.trim_end());
     assert_eq!(get(&node, "/v1/keys/k").status, 401);
     assert_eq!(ask(address(&node), "GET", "/v1/keys/k", &token).status, 200);
@@ -34,7 +34,7 @@ fn the_read_only_token_reads_everything_and_changes_nothing() {
 #[test]
 fn a_change_is_logged_with_the_name_of_the_user() {
     let node = Node::builder().start();
-    let mut reload = program(&format!("reload --admin {}", address(&node)));
+    let mut reload = program(&format!("reload --server {}", address(&node)));
     assert!(reload.env("USER", "root").env("SUDO_USER", "ann").output().unwrap().status.success());
     node.wait_for_log(r#"reload by an operator at 127.0.0.1 (user "ann")"#);
 }
@@ -45,7 +45,7 @@ fn commands_use_https_and_the_certificate_can_be_renewed() {
     let (cert, key) = self_signed(&folder, "node", "127.0.0.1");
     let node =
         Node::builder().flags(&format!("--admin-tls-cert {cert} --admin-tls-key {key}")).start();
-    let admin = format!("--admin {}", address(&node));
+    let admin = format!("--server {}", address(&node));
     assert_prints(&format!("status {admin} --admin-ca {cert}"), 0, "HEALTHY");
     // Probes and commands on this machine need no certificates.
     assert_eq!(get(&node, "/readyz").status, 200);
@@ -56,7 +56,7 @@ fn commands_use_https_and_the_certificate_can_be_renewed() {
     assert_prints(&format!("status {admin} --admin-ca {cert}"), 0, "HEALTHY");
 
     let plain = Node::builder().start();
-    let line = format!("status --admin {} --admin-ca {cert}", address(&plain));
+    let line = format!("status --server {} --admin-ca {cert}", address(&plain));
     assert_prints(&line, 1, "--admin-tls-cert");
 }
 
@@ -68,7 +68,7 @@ fn changes_can_require_a_client_certificate_whose_name_is_logged() {
     let (eves, eves_key) = self_signed(&folder, "eve", "eve");
     let flags = format!("--admin-tls-cert {cert} --admin-tls-key {key} --admin-tls-ca {anns}");
     let node = Node::builder().flags(&flags).start();
-    let plain = format!("--admin {}", address(&node));
+    let plain = format!("--server {}", address(&node));
     let https = format!("{plain} --admin-ca {cert}");
     for access in [&plain, &https] {
         assert_prints(&format!("status {access}"), 0, "HEALTHY");

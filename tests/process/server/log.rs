@@ -12,7 +12,7 @@ use tempfile::NamedTempFile;
 #[test]
 #[ignore = "full suite"]
 fn dropped_clients_are_logged_at_v() {
-    let node = Node::builder().flags("-v -c 2 --idle-timeout 1").start();
+    let node = Node::builder().flags("-v -c 2 -o idle_timeout=1").start();
     let mut one = node.connect();
     one.ask("version\r\n", "VERSION ");
     let mut two = node.connect();

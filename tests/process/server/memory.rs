@@ -35,8 +35,9 @@ fn large_values_of_changing_sizes_stay_within_the_limit() {
 
 #[test]
 fn memory_that_many_namespaces_give_up_is_not_kept_twice() {
-    let namespaces: Vec<_> = (0..32).map(|it| format!("--namespace n{it},prefix={it}:")).collect();
-    let node = Node::builder().memory_mb(LIMIT_MB).threads(2).flags(&namespaces.join(" ")).start();
+    let namespaces: Vec<_> =
+        (0..32).map(|n| format!("namespaces.n{n}.prefix = '{n}:'\n")).collect();
+    let node = Node::builder().memory_mb(LIMIT_MB).threads(2).config(&namespaces.concat()).start();
     let mut client = node.connect();
     let empty = node.peak_kb();
     // Small segments fill the memory, and then have to make way for large values.

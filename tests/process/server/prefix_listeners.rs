@@ -18,7 +18,7 @@ fn a_listener_keeps_its_clients_to_their_prefixes_with_users_and_without() {
         let socket = folder.join("socket");
         let config = folder.write(
             "options.toml",
-            format!("prefix-listen = ['{port}=a:', '{}=b:']", socket.display()),
+            format!("[namespaces.a]\nprefix = 'a:'\nport = {port}\n[namespaces.b]\nprefix = 'b:'\nport = '{}'", socket.display()),
         );
         let node = Node::builder().config_file(&config).flags(&flags).start();
         let connect = || Connection::open(([127, 0, 0, 1], port).into());

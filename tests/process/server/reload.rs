@@ -48,7 +48,7 @@ fn options_are_reloaded_atomically() {
 
     let admin = node.ready()["admin"].as_str().unwrap();
     let reload = || {
-        let output = program(&format!("reload --admin {admin}")).output().unwrap();
+        let output = program(&format!("reload --server {admin}")).output().unwrap();
         (output.status.code(), String::from_utf8(output.stderr).unwrap())
     };
     fs::write(&file, "memory = \"128m\"\nslow-request = \"1h\"\nthreads = 2\n").unwrap();
@@ -65,7 +65,7 @@ fn options_are_reloaded_atomically() {
     node.wait_for_log(": `soon` is not a unit here; write us, ms, s, m or h\n");
     fs::write(&file, "listen = 127.0.0.1\n").unwrap();
     node.signal("HUP");
-    node.wait_for_log(": TOML parse error at line 1, column 15: string values must be quoted\n");
+    node.wait_for_log(":1: string values must be quoted\n");
 
     fs::write(&file, "memory = 256\nverbose = 1\n").unwrap();
     node.signal("HUP");

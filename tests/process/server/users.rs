@@ -21,10 +21,11 @@ const NO_KEY: &str = "CLIENT_ERROR permission denied: no access to this key\r\n"
 #[test]
 fn rights_are_reloaded() {
     let folder = Folder::new();
-    let app = format!("[app]\npassword = \"{}\"\n", hash("secret", 64));
-    let users =
-        folder.write("rights", format!("{app}key-prefixes = [\"a:\"]\ncommands = [\"read\"]\n"));
-    let node = Node::builder().auth_file(&users).start();
+    let password = folder.write("password", hash("secret", 64));
+    let namespaces = "namespaces = { a.prefix = 'a:', b.prefix = 'b:' }";
+    let app = format!("{namespaces}\n[users.app]\npassword-file = '{}'\n", password.display());
+    let users = folder.write("rights", format!("{app}namespaces = ['a']\ncommands = [\"read\"]\n"));
+    let node = Node::builder().config_file(&users).start();
     let mut client = node.connect();
     client.ask("get a:1\r\n", "CLIENT_ERROR unauthenticated\r\n");
     let failed = "CLIENT_ERROR authentication failure\r\n";
@@ -44,19 +45,19 @@ fn rights_are_reloaded() {
         "the warning is rate-limited: {log}"
     );
 
-    fs::write(&users, format!("{app}key-prefix = [\"b:\"]\n")).unwrap();
+    fs::write(&users, format!("{app}namespace = 'b'\n")).unwrap();
     node.signal("HUP");
     let log = node.wait_for_log("SIGHUP: nothing has changed: ");
     assert!(
-        log.contains("rights:3: unknown setting `key-prefix`; did you mean `key-prefixes`?"),
+        log.contains("rights:4: unknown setting `namespace`; did you mean `namespaces`?"),
         "{log}"
     );
     client.ask("get a:1\r\n", "END\r\n");
 
-    fs::write(&users, format!("{app}key-prefixes = [\"b:\"]\ncommands = [\"read\", \"stats\"]\n"))
+    fs::write(&users, format!("{app}namespaces = ['b']\ncommands = [\"read\", \"stats\"]\n"))
         .unwrap();
     node.signal("HUP");
-    node.wait_for_log("SIGHUP: 1 users");
+    node.wait_for_log("SIGHUP: 1 user");
     client.ask("get b:1\r\nget a:1\r\n", &format!("END\r\n{NO_KEY}"));
     assert_eq!(client.count("stats", "requests_denied"), 3);
 }
@@ -81,13 +82,13 @@ fn certificates_log_in() {
     let known = known.map(|(name, host)| certificate(&folder, name, host));
     let all = known.iter().map(|(certificate, _)| fs::read_to_string(certificate).unwrap());
     let authorities = folder.write("clients.pem", all.collect::<String>());
-    let users = "[billing]\ncommands = [\"write\"]\nkey-prefixes = [\"\"]\n\
-                 [\"web.test\"]\ncommands = [\"read\"]\nkey-prefixes = [\"\"]\n";
+    let users = "[users.billing]\ncommands = [\"write\"]\nnamespaces = 'all'\n\
+                 [users.\"web.test\"]\ncommands = [\"read\"]\nnamespaces = 'all'\n";
     let users = folder.write("certified", users);
     let chain = chain.display();
     let key = key.display();
     let node = Node::builder()
-        .auth_file(&users)
+        .config_file(&users)
         .flags(&format!("-Z --tls-cert {chain} --tls-key {key} --tls-ca {}", authorities.display()))
         .start();
     let ask = |command: &str, (certificate, key): &(PathBuf, PathBuf)| {
@@ -114,11 +115,11 @@ fn a_flood_of_logins_delays_nobody_else() {
     const FLOOD: usize = 300;
     let folder = Folder::new();
     let users = ["ann", "bob"].map(|name| {
-        let rights = "commands = [\"read\", \"stats\"]\nkey-prefixes = [\"\"]";
-        format!("[{name}]\npassword = \"{}\"\n{rights}\n", hash(name, CHECK_KIB))
+        let rights = "commands = [\"read\", \"stats\"]\nnamespaces = 'all'";
+        format!("[users.{name}]\npassword = \"{}\"\n{rights}\n", hash(name, CHECK_KIB))
     });
     let users = folder.write("flooded", users.concat());
-    let node = Node::builder().threads(1).auth_file(&users).start();
+    let node = Node::builder().threads(1).config_file(&users).start();
     let mut ann = node.connect_from("127.0.0.2");
     ann.ask("set auth 0 0 7\r\nann ann\r\n", "STORED\r\n");
     let peak_kb = node.peak_kb();

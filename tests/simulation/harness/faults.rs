@@ -272,7 +272,7 @@ impl Fault {
             }
         }
         if self.kind == Kind::Copies && world.now_ms() == self.back_ms + COPIES_BACK_MS {
-            world.change_copies(self.node, world.first_copies());
+            world.change_copies(world.first_copies());
         }
         let again = self.at_ms + FLAP_MS;
         if self.kind.flaps() && self.flaps > 0 && world.now_ms() + 1 == again {
@@ -315,9 +315,9 @@ impl Fault {
                 world.drain(self.node);
             }
             Kind::Copies | Kind::CopiesAndKill | Kind::CopiesAndRestart => {
-                world.change_copies(self.other, world.first_copies() + 1);
+                world.change_copies(world.first_copies() + 1);
             }
-            Kind::FewerCopiesAndStall => world.change_copies(self.other, world.first_copies() - 1),
+            Kind::FewerCopiesAndStall => world.change_copies(world.first_copies() - 1),
             Kind::IncompatibleRing => world.add_node_with_other_ring(),
             Kind::UntrustedCertificate => world.add_incompatible_node(Incompatibility::Authority),
         }
@@ -343,7 +343,7 @@ impl Fault {
             Kind::IncompatibleRing | Kind::UntrustedCertificate => world.kill_incompatible_nodes(),
             Kind::JoinTwo | Kind::LeaveAndJoin => world.add_node(),
             Kind::LeaveTwo => world.drain(self.other),
-            Kind::Copies => world.change_copies(self.other, 1),
+            Kind::Copies => world.change_copies(1),
             Kind::JoinAndKill
             | Kind::JoinAndRestart
             | Kind::CopiesAndKill

@@ -1,6 +1,7 @@
 //! Namespaces of every kind, and an operator who keeps changing them.
 
 use crate::harness::conditions::Conditions;
+use crate::harness::run::{Plan, wait_until};
 use crate::harness::world::World;
 use ringcached_namespace::NamespaceList;
 
@@ -25,9 +26,9 @@ const POLICIES: [&str; 8] = [
 const CHANGE_EVERY_MS: usize = 700;
 
 /// The options of all nodes.
-pub(crate) fn options_for(conditions: Conditions) -> NamespaceList {
-    if conditions != Conditions::Namespaces {
-        return NamespaceList::default();
+pub(crate) fn options_for(plan: &Plan) -> NamespaceList {
+    if plan.conditions != Conditions::Namespaces {
+        return plan.namespaces.parse().unwrap();
     }
     let definitions =
         PREFIXES.iter().zip(POLICIES).map(|(it, policy)| format!("{it},prefix={it},{policy}"));
@@ -35,16 +36,22 @@ pub(crate) fn options_for(conditions: Conditions) -> NamespaceList {
 }
 
 impl World {
-    pub(crate) fn set_namespaces(&self, node: usize, definitions: &str) {
-        self.trace(&format!("node-{node} is asked for {definitions}"));
-        let shared = &self.nodes[node].up.as_ref().unwrap().shared;
-        shared.change_namespaces(|list| list.set_all(definitions)).unwrap();
+    /// An operator changes some namespaces in all config files.
+    pub(crate) fn configure_namespaces(&mut self, definitions: &str) {
+        self.trace(&format!("the configuration gets {definitions}"));
+        self.options.namespaces.set_all(definitions).unwrap();
+        self.reload_all();
     }
 
-    /// Sometimes asks any node, even one that is cut off, for another policy.
+    /// Changes some namespaces, and waits until they are in force.
+    pub(crate) fn set_namespaces(&mut self, definitions: &str) {
+        self.configure_namespaces(definitions);
+        wait_until(self, "the namespaces", Self::has_wanted_namespaces);
+    }
+
+    /// Sometimes configures another policy, even in the middle of a fault.
     pub(crate) fn step_namespaces(&mut self) {
-        let node = self.random.below(self.regular_nodes);
-        if self.random.below(CHANGE_EVERY_MS) != 0 || !self.is_up(node) {
+        if self.random.below(CHANGE_EVERY_MS) != 0 {
             return;
         }
         let definition = match PREFIXES.get(self.random.below(PREFIXES.len() + 2)) {
@@ -54,14 +61,12 @@ impl World {
             }
             None => format!("default,copies={}", ["1", "hot", "all"][self.random.below(3)]),
         };
-        self.set_namespaces(node, &definition);
+        self.configure_namespaces(&definition);
     }
 
-    /// The namespaces, if all nodes that are up follow the same ones.
-    pub(crate) fn agreed_namespaces(&self) -> Option<String> {
-        let up = self.nodes[..self.regular_nodes].iter().filter_map(|node| node.up.as_ref());
-        let mut lists = up.map(|up| up.shared.namespace_list());
-        let first = lists.next()?;
-        lists.all(|list| list == first).then(|| first.to_string())
+    /// Whether all nodes that are up follow the namespaces in the config files.
+    pub(crate) fn has_wanted_namespaces(&self) -> bool {
+        let mut up = self.nodes[..self.regular_nodes].iter().filter_map(|node| node.up.as_ref());
+        up.all(|up| up.shared.options_in_force().namespaces == self.options.namespaces)
     }
 }

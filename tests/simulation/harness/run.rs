@@ -30,6 +30,8 @@ pub(crate) struct Plan {
     pub(crate) grace_ms: u64,
     /// Whether only the owners of a key serve it.
     pub(crate) strict_quorum: bool,
+    /// The definitions of namespaces, beside those that the conditions bring.
+    pub(crate) namespaces: &'static str,
     pub(crate) deadline_ms: u64,
     pub(crate) clients: usize,
     pub(crate) mix: Mix,
@@ -49,6 +51,7 @@ impl Plan {
         min_nodes_for_writes: 0,
         grace_ms: GRACE_MS,
         strict_quorum: false,
+        namespaces: "",
         deadline_ms: 5000,
         clients: 6,
         mix: Mix::Even,
@@ -94,7 +97,7 @@ pub(crate) fn run_in(world: World, seed: u64, plan: &Plan) -> (History, World) {
     run.work();
     wait_until_settled(&mut run.world, seed, "at the end");
     run.world.minority.clear();
-    wait_until(&mut run.world, "the same namespaces", |world| world.agreed_namespaces().is_some());
+    wait_until(&mut run.world, "the same namespaces", World::has_wanted_namespaces);
     wait_for_convergence(&mut run.world, &mut run.history);
     run.wait_for_delayed_flushes();
     run.read_all_keys();

@@ -15,7 +15,7 @@ use ringcached_node::testing::{
     ControlEffect, Controller, ControllerConfig, OutboxReporter, Session, Shared, SharedView,
     SlotTransfer,
 };
-use ringcached_node::{RemotesConfig, Settings, WriteAck};
+use ringcached_node::{ClusterOptions, RemotesConfig, Settings, WriteAck};
 use ringcached_protocol::item::{Timestamp, Version};
 use ringcached_random::Random;
 use ringcached_ring::{Layout, NodeId, Ring};
@@ -58,12 +58,12 @@ pub(crate) struct World {
     pub(crate) regular_nodes: usize,
     pub(crate) conditions: Conditions,
     layout: Layout,
-    wanted_copies: u8,
+    /// What is in the config files of all nodes.
+    pub(super) options: ClusterOptions,
     write_ack: WriteAck,
     read_from: ReadFrom,
     min_nodes_for_writes: usize,
     grace_ms: u64,
-    strict_quorum: bool,
     deadline_ms: u64,
     zones: usize,
     workers: usize,
@@ -258,13 +258,16 @@ impl World {
             nodes: Vec::new(),
             regular_nodes: nodes,
             conditions: plan.conditions,
-            wanted_copies: copies,
+            options: ClusterOptions {
+                copies,
+                strict_quorum: plan.strict_quorum,
+                namespaces: options_for(plan),
+            },
             layout,
             write_ack: plan.write_ack,
             read_from: plan.read_from,
             min_nodes_for_writes: plan.min_nodes_for_writes,
             grace_ms: plan.grace_ms,
-            strict_quorum: plan.strict_quorum,
             deadline_ms: plan.deadline_ms,
             zones: plan.zones,
             workers: plan.workers,
@@ -364,7 +367,7 @@ impl World {
             evicts: true,
         };
         let store = Store::new(&config, now);
-        let namespaces = options_for(self.conditions);
+        let namespaces = self.options.namespaces.clone();
         store.set_namespaces(&namespaces.clone().into());
         snapshot.restore_into(&store, layout.seed, now);
         let info = NodeInfo { is_warm: store.stats().items > 0, ..info };
@@ -377,10 +380,10 @@ impl World {
         let read_from = self.read_from;
         let settings = Settings {
             threads: 1 + self.workers,
-            layout,
+            layout: Layout { copies: self.options.copies, ..layout },
             read_from,
             min_nodes_for_writes: self.min_nodes_for_writes,
-            strict_quorum: self.strict_quorum,
+            strict_quorum: self.options.strict_quorum,
             deadline_ms: self.deadline_ms,
             namespaces,
             ..Settings::default()
@@ -447,12 +450,17 @@ impl World {
         self.layout.copies
     }
 
-    /// An operator asks a node for another number of copies.
-    pub(crate) fn change_copies(&mut self, number: usize, copies: u8) {
-        self.trace(&format!("node-{number} is asked for {copies} copies"));
-        let node = &self.nodes[number].up.as_ref().unwrap().shared;
-        node.change_settings(|settings| settings.copies = copies).unwrap();
-        self.wanted_copies = copies;
+    /// An operator puts another number of copies into all config files.
+    pub(crate) fn change_copies(&mut self, copies: u8) {
+        self.trace(&format!("the configuration gets {copies} copies"));
+        self.options.copies = copies;
+        self.reload_all();
+    }
+
+    pub(super) fn reload_all(&self) {
+        for up in self.nodes.iter().flat_map(|node| &node.up) {
+            up.shared.configure(self.options.clone());
+        }
     }
 
     /// Whether all nodes that are up have the copies that were asked for last.
@@ -462,7 +470,7 @@ impl World {
             .iter()
             .filter(|node| node.incompatibility.is_none())
             .flat_map(|node| &node.up);
-        up.all(|up| up.shared.view.reader().view().settings().copies == self.wanted_copies)
+        up.all(|up| up.shared.view.reader().view().settings().copies == self.options.copies)
     }
 
     /// The node info that a node announces when it starts.
@@ -485,7 +493,7 @@ impl World {
             build: "".into(),
             fitness: Fitness::Fit,
             secrets: HeldSecrets::default(),
-            requested_settings: None,
+            configured: self.options.settings(),
             newer_fields: Box::default(),
         }
     }

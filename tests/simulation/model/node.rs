@@ -399,7 +399,7 @@ impl ModelNode {
         };
         let has_acknowledged = |node| has(self.acknowledged_by, index(node));
         let mut input = CoordinatorInput {
-            requested_settings: None,
+            agreed_settings: None,
             me: id(me),
             wanted: ring.wanted_owners(&owners, |node, _| has_acknowledged(node)),
             is_acknowledged: has_finished
@@ -451,7 +451,7 @@ impl Peer {
             build: "".into(),
             fitness: Fitness::Fit,
             secrets: HeldSecrets::default(),
-            requested_settings: None,
+            configured: ringcached_cluster::ClusterSettings::with_copies(2),
             newer_fields: Box::default(),
         }
     }

@@ -150,7 +150,7 @@ fn check(seed: u64, conditions: Conditions, ending: Ending) {
     let mut world = World::new(seed, &plan);
     wait_until_settled(&mut world, seed, "at the start");
     if conditions == Conditions::Namespaces {
-        world.set_namespaces(0, NAMESPACES);
+        world.set_namespaces(NAMESPACES);
     }
     let mut filler = Filler::new();
     fill(&mut world, &mut filler);

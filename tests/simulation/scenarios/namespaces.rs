@@ -6,6 +6,7 @@ use crate::harness::conditions::Conditions;
 use crate::harness::filler::Filler;
 use crate::harness::run::{Plan, advance, ask, wait_until, wait_until_settled};
 use crate::harness::world::World;
+use std::sync::Arc;
 
 const KEYS: usize = 120;
 
@@ -13,16 +14,10 @@ const KEYS: usize = 120;
 fn full_cluster(definitions: &str) -> (World, Filler) {
     let mut world = World::new(1, &Plan { conditions: Conditions::Full, ..THREE });
     wait_until_settled(&mut world, 1, "at the start");
-    change(&mut world, definitions);
+    world.set_namespaces(definitions);
     let mut filler = Filler::new();
     flood(&mut world, &mut filler);
     (world, filler)
-}
-
-fn change(world: &mut World, definitions: &str) {
-    world.set_namespaces(0, definitions);
-    advance(world, 200);
-    assert!(world.agreed_namespaces().is_some());
 }
 
 fn flood(world: &mut World, filler: &mut Filler) {
@@ -61,18 +56,21 @@ fn copies(world: &World) -> usize {
 }
 
 #[test]
-fn nodes_that_were_away_follow_the_latest_change() {
-    let mut world = World::new(1, &THREE);
+fn an_outdated_node_changes_nothing_even_after_it_has_been_alone() {
+    let mut world = World::new(1, &Plan { nodes: 5, grace_ms: 5000, ..THREE });
     wait_until_settled(&mut world, 1, "at the start");
-    world.kill(1);
-    world.partition(|node| node == 2);
-    world.set_namespaces(2, "early,prefix=e");
-    advance(&mut world, 8000);
-    world.set_namespaces(0, "late,prefix=l");
+    let node = Arc::clone(&world.nodes[0].up.as_ref().unwrap().shared);
+    let outdated = node.options_in_force();
+    world.change_copies(3);
+    world.set_namespaces("new,prefix=n");
+    node.configure(outdated);
+    advance(&mut world, 3000);
+    assert!(world.has_wanted_copies() && world.has_wanted_namespaces());
+    world.partition(|node| node == 0);
+    advance(&mut world, 20_000);
     world.heal();
-    world.start(1, true);
     wait_until_settled(&mut world, 1, "at the end");
-    assert_eq!(world.agreed_namespaces().unwrap(), "late,prefix=l");
+    wait_until(&mut world, "the namespaces", World::has_wanted_namespaces);
 }
 
 #[test]
@@ -81,7 +79,7 @@ fn a_write_with_one_copy_removes_the_replica_of_the_value_before() {
     let (mut world, _) = full_cluster("app,prefix=app:,min=10%");
     write(&mut world, "old");
     assert_eq!(copies(&world), 2 * KEYS);
-    change(&mut world, "app,copies=1");
+    world.set_namespaces("app,copies=1");
     write(&mut world, "new");
     assert_eq!(copies(&world), KEYS);
     world.kill(2);
@@ -121,7 +119,7 @@ fn items_get_their_replicas_when_their_namespace_asks_for_all_copies() {
     advance(&mut world, 65_000);
     flood(&mut world, &mut filler);
     advance(&mut world, 6000);
-    change(&mut world, "app,copies=all");
+    world.set_namespaces("app,copies=all");
     wait_until(&mut world, "the replicas", |world| copies(world) == 2 * KEYS);
 }
 

@@ -185,9 +185,9 @@ fn the_majority_drops_what_the_minority_has_overwritten() {
 
 /// Four nodes at the end of a partition. The isolated one has overwritten some keys, and has forgotten half
 /// of those writes.
-fn with_writes_in_the_minority(absence_ms: u64, namespaces: &str) -> World {
-    let mut world = Scene::new(&Plan { nodes: 4, ..THREE }, Absence::Partition, absence_ms).world;
-    world.set_namespaces(0, namespaces);
+fn with_writes_in_the_minority(absence_ms: u64, namespaces: &'static str) -> World {
+    let plan = Plan { nodes: 4, namespaces, ..THREE };
+    let mut world = Scene::new(&plan, Absence::Partition, absence_ms).world;
     write(&mut world, 0, 0..UNCHANGED.end, |key| format!("set {key} 0 0 3\r\nold\r\n"));
     advance(&mut world, 100);
     write(&mut world, AWAY, 0..30, short_lived);
@@ -198,7 +198,10 @@ fn with_writes_in_the_minority(absence_ms: u64, namespaces: &str) -> World {
 
 /// The partition heals during a transfer from the first node, which hears of the minority's writes only
 /// after it has sent the old values.
-fn check_transfer_while_a_partition_heals(namespaces: &str, begin_transfer: impl Fn(&mut World)) {
+fn check_transfer_while_a_partition_heals(
+    namespaces: &'static str,
+    begin_transfer: impl Fn(&mut World),
+) {
     for absence_ms in [ABSENCE_MS, 45_000] {
         for lag_ms in [20, 500] {
             let mut world = with_writes_in_the_minority(absence_ms, namespaces);
@@ -240,7 +243,7 @@ fn the_writes_of_a_minority_reach_a_node_that_joins_while_the_partition_heals() 
 #[ignore = "full suite"]
 fn the_writes_of_a_minority_reach_copies_that_are_added_while_the_partition_heals() {
     check_transfer_while_a_partition_heals("default,copies=1", |world| {
-        world.set_namespaces(0, "default,copies=all");
+        world.configure_namespaces("default,copies=all");
     });
 }
 

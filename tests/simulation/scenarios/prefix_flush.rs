@@ -17,7 +17,7 @@ fn cluster(plan: &Plan) -> World {
     let mut world = World::new(1, plan);
     wait_until_settled(&mut world, 1, "at the start");
     if plan.conditions == Conditions::Namespaces {
-        world.set_namespaces(0, "gone,prefix=gone:,copies=hot,min=5% kept,prefix=kept:,min=5%");
+        world.set_namespaces("gone,prefix=gone:,copies=hot,min=5% kept,prefix=kept:,min=5%");
     }
     if plan.conditions.is_full() {
         let mut filler = Filler::new();

@@ -26,7 +26,7 @@ impl BusyCluster {
     fn new(copies: u8) -> Self {
         let mut world = World::new(1, &Plan { conditions: Conditions::Full, copies, ..THREE });
         wait_until_settled(&mut world, 1, "at the start");
-        world.set_namespaces(0, NAMESPACES);
+        world.set_namespaces(NAMESPACES);
         advance(&mut world, 200);
         let mut cluster = Self { world, filler: Filler::new() };
         cluster.flood(0);

@@ -164,14 +164,7 @@ impl<'a> Player<'a> {
             What::Isolate(_) | What::Cut(_) => {}
             What::Outage(node, outage) => self.begin_outage(node, outage, event),
             What::Join => self.world.add_node(),
-            What::Copies(copies) => {
-                let world = &self.world;
-                if let Some(node) =
-                    (0..world.nodes.len()).find(|&node| side_of(world, node).contains(&node))
-                {
-                    self.world.change_copies(node, copies);
-                }
-            }
+            What::Copies(copies) => self.world.change_copies(copies),
         }
     }
 

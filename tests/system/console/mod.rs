@@ -62,7 +62,7 @@ fn the_console_shows_the_forecast_once_there_is_one() {
     let cluster = Cluster::builder()
         .nodes(2)
         .memory_mb(8)
-        .flags("--namespace sessions,prefix=1,min=10%")
+        .config("namespaces.sessions = { prefix = '1', min = '10%' }")
         .start();
     let mut browser = Browser::open(&cluster[0]);
     browser.expect("expect-forecast No forecast yet");

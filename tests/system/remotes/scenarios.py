@@ -62,11 +62,12 @@ def command(*words, **options):
 class Region:
     """The nodes of one cluster. Number N is at 10.0.0.N."""
 
-    def __init__(self, name, numbers, remotes, *flags):
+    def __init__(self, name, numbers, remotes, *flags, tables=""):
         self.name = name
-        private_file(f"{name}.toml", remotes)
+        self._tables = tables
+        private_file(f"{name}.toml", tables + remotes)
         self._cluster = sandbox.new_cluster(
-            name, arguments.ringcached, f"--remotes={name}.toml", "--threads=1", "--memory=1g"
+            name, arguments.ringcached, f"--config={name}.toml", "--threads=1", "--memory=1g"
         )
         self.nodes = {}
         for number in numbers:
@@ -90,7 +91,7 @@ class Region:
         return command(name, *self._cluster.admin_flags(self.nodes[number]), *words)
 
     def reload(self, remotes):
-        private_file(f"{self.name}.toml", remotes)
+        private_file(f"{self.name}.toml", self._tables + remotes)
         for number in self.nodes:
             reloaded = self.operate("reload", number)
             assert reloaded.returncode == 0, reloaded.stderr
@@ -387,19 +388,18 @@ def start_regions(us_more="", eu_more=""):
     request = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout key.pem -out regions-ca.pem"
     extensions = f"-subj /CN=cache -addext subjectAltName={names} -addext basicConstraints=CA:FALSE"
     subprocess.run(f"{request} {extensions}".split(), check=True, capture_output=True)
-    password = command("hash-password", input="a long random password").stdout.strip()
-    private_file(
-        "users.toml", code_blocks(REGIONS_GUIDE, "toml")[0].replace("$argon2id$...", password)
-    )
+    password = "a long random password"
+    private_file("regions-password", password)
+    hashed = command("secret", "hash-password", input=password).stdout.strip()
+    users = code_blocks(REGIONS_GUIDE, "toml")[0].replace("$argon2id$...", hashed)
     flags = [
         "--tls-cert=regions-ca.pem",
         "--tls-key=key.pem",
         f"--listen=HOST:{TLS_PORT}",
-        "--auth-file=users.toml",
     ]
     ocean = Ocean(0.05)
-    us = Region("us", US, region_file("us", "eu", EU, us_more), *flags)
-    eu = Region("eu", EU, region_file("eu", "us", US, eu_more), *flags)
+    us = Region("us", US, region_file("us", "eu", EU, us_more), *flags, tables=users)
+    eu = Region("eu", EU, region_file("eu", "us", US, eu_more), *flags, tables=users)
     for region in us, eu:
         wait_until(
             "the regions hear each other", lambda: region.remotes()[0]["inbound_lag_s"] is not None
@@ -450,7 +450,8 @@ def scenario_regions():
         )
         assert values(client, keys[3000:]) == ["old"] * 1000, "a region was flushed"
 
-    eu.reload(region_file("eu", "us", [1, 2]).replace("a long random", "a wrong"))
+    private_file("wrong-password", "a wrong password")
+    eu.reload(region_file("eu", "us", [1, 2]).replace("regions-password", "wrong-password"))
     eu.wait_for_status("authentication failure")
 
 
@@ -474,7 +475,9 @@ def scenario_losses():
         assert here.ask("flush_all") == "OK"
 
     def overflow():
-        us.reload('queue-limit = "64k"\n' + region_file("us", "eu", EU))
+        us.reload(
+            region_file("us", "eu", EU).replace("[remotes]", '[remotes]\nqueue-limit = "64k"')
+        )
         ocean.is_cut = True
         here.pipeline([f"md user:other:{number}" for number in range(6000)])
         assert us.remotes()[0]["owes_flush"]
@@ -495,8 +498,9 @@ def scenario_prefix():
     start_memcached(13)
     eu = Region("eu", [21], '[fleets.old]\nservers = ["10.0.0.13:11211"]\n')
     link = (
-        'name = "us"\n[regions.eu]\nservers = ["10.0.0.21:11211"]\n'
-        'insecure = true\nkey-prefixes = ["a:shared:", "b:"]\n'
+        'namespaces = { a.prefix = "a:shared:", b.prefix = "b:" }\n'
+        'remotes.name = "us"\n[regions.eu]\nservers = ["10.0.0.21:11211"]\n'
+        'insecure = true\nnamespaces = ["a", "b"]\n'
     )
     us = Region("us", US, link + '[fleets.old]\nservers = ["10.0.0.11:11211", "10.0.0.12:11211"]\n')
     shared = [f"a:shared:{number}" for number in range(arguments.items)]

@@ -75,7 +75,7 @@ fn check_log(log: &str) {
 /// Runs `status` of one release against a node of another.
 fn check_status(program: &Path, node: &Node) {
     let admin = node.ready()["admin"].as_str().unwrap();
-    let shown = Command::new(program).args(["status", "--admin", admin]).output().unwrap();
+    let shown = Command::new(program).args(["status", "--server", admin]).output().unwrap();
     let shown = String::from_utf8(shown.stdout).unwrap();
     assert!(NAMES.iter().all(|name| shown.contains(&format!("\n{name}"))), "{shown}");
 }

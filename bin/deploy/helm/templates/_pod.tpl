@@ -4,6 +4,10 @@ automountServiceAccountToken: false
 enableServiceLinks: false
 securityContext:
   runAsNonRoot: true
+  {{- if .Values.warmFile.enabled }}
+  # Lets the image's user write to the volume.
+  fsGroup: 65532
+  {{- end }}
   seccompProfile:
     type: RuntimeDefault
 # Long enough to hand over all data at 5 MiB/s and then sit out `drain-timeout`, plus 20 s for the preStop

@@ -7,8 +7,8 @@ metadata:
     {{- include "labels" . | nindent 4 }}
 spec:
   {{- $ports := list (dict "name" "memcache" "port" 11211 "targetPort" "memcache") }}
-  {{- range $name, $application := .Values.prefixPorts }}
-  {{- $ports = append $ports (dict "name" $name "port" $application.port "targetPort" $name) }}
+  {{- range $name, $port := include "namespace-ports" . | fromYaml }}
+  {{- $ports = append $ports (dict "name" $name "port" $port "targetPort" $name) }}
   {{- end }}
   {{- $spec := dict "selector" (include "labels" . | fromYaml) "ports" $ports }}
   {{- mergeOverwrite $spec .Values.service | toYaml | nindent 2 }}

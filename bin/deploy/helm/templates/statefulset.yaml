@@ -16,31 +16,16 @@ spec:
     metadata:
       labels:
         {{- include "labels" . | nindent 8 }}
+      annotations:
+        # A new config file restarts the pods one at a time.
+        checksum/config: {{ include "config" . | sha256sum }}
     spec:
       {{- $pod := omit .Values.pod "containers" "volumes" }}
       {{- mergeOverwrite (include "pod" . | fromYaml) $pod | toYaml | nindent 6 }}
       containers:
         - name: ringcached
           image: {{ .Values.image | default (print "ringcached:" .Chart.AppVersion) }}
-          args:
-            {{- range $name, $value := .Values.options }}
-            {{- if or (kindIs "bool" $value) (eq $name "verbose") }}
-            {{- range until (int $value) }}
-            - --{{ $name }}
-            {{- end }}
-            {{- else if kindIs "slice" $value }}
-            {{- range $value }}
-            - {{ printf "--%s=%s" $name (include "text" .) | quote }}
-            {{- end }}
-            {{- else }}
-            - --{{ $name }}={{ include "text" $value }}
-            {{- end }}
-            {{- end }}
-            {{- range $application := .Values.prefixPorts }}
-            {{- range .prefixes }}
-            - {{ printf "--prefix-listen=%d=%s" (int $application.port) . | quote }}
-            {{- end }}
-            {{- end }}
+          args: [--config=/etc/ringcached/ringcached.toml]
           env:
             - name: RINGCACHED_ADVERTISE
               valueFrom:
@@ -56,31 +41,14 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.labels['topology.kubernetes.io/zone']
-            - name: RINGCACHED_MEMORY
-              value: {{ .Values.memory | quote }}
-            - name: RINGCACHED_PORT
-              value: "11211"
-            - name: RINGCACHED_LISTEN
-              value: 0.0.0.0
-            - name: RINGCACHED_PEER_LISTEN
-              value: 0.0.0.0:7946
-            - name: RINGCACHED_ADMIN_LISTEN
-              value: 0.0.0.0:12211
-            # Keeps out pods of other releases, which may inherit our old IP addresses and share our secret.
-            - name: RINGCACHED_CLUSTER
-              value: {{ include "cluster" . | quote }}
-            - name: RINGCACHED_JOIN
-              value: dns://{{ .Release.Name }}-peers:7946
-            - name: RINGCACHED_SECRET_FILE
-              value: /etc/ringcached/secret
           ports:
             - name: memcache
               containerPort: 11211
             - name: admin
               containerPort: 12211
-            {{- range $name, $application := .Values.prefixPorts }}
+            {{- range $name, $port := include "namespace-ports" . | fromYaml }}
             - name: {{ $name | quote }}
-              containerPort: {{ $application.port }}
+              containerPort: {{ $port }}
             {{- end }}
           resources:
             requests:
@@ -122,16 +90,40 @@ spec:
             capabilities:
               drop: [ALL]
           volumeMounts:
-            - name: secret
+            - name: config
               mountPath: /etc/ringcached
               readOnly: true
+            {{- if .Values.warmFile.enabled }}
+            - name: warm-file
+              mountPath: /var/lib/ringcached
+            {{- end }}
         {{- with .Values.pod.containers }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
       volumes:
-        - name: secret
-          secret:
-            secretName: {{ .Values.existingSecret | default .Release.Name }}
+        - name: config
+          projected:
+            sources:
+              - configMap:
+                  name: {{ .Release.Name }}
+              - secret:
+                  name: {{ .Values.existingSecret | default .Release.Name }}
         {{- with .Values.pod.volumes }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
+  {{- if .Values.warmFile.enabled }}
+  # A later release with the same name must not start with old items.
+  persistentVolumeClaimRetentionPolicy:
+    whenDeleted: Delete
+  volumeClaimTemplates:
+    - metadata:
+        name: warm-file
+      spec:
+        accessModes: [ReadWriteOnce]
+        {{- with .Values.warmFile.storageClass }}
+        storageClassName: {{ . }}
+        {{- end }}
+        resources:
+          requests:
+            storage: {{ .Values.warmFile.size }}
+  {{- end }}

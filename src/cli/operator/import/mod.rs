@@ -131,7 +131,7 @@ fn warn_of_unlinked(sources: &[ImportSource]) {
     if let Some(source) = sources.iter().find(|source| source.fleet_server().is_none()) {
         output::note(format!(
             "note: the cluster does not pass its changes on to {}. If clients already use the cluster, \
-             list the old servers in --remotes first",
+             list the old servers in the config file first",
             source.address()
         ));
     }

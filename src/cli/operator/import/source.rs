@@ -123,7 +123,7 @@ impl ImportSource {
             if !reply.line().starts_with("BUSY") && !reply.line().contains("try again") {
                 return Err(CliError::failed(format!(
                     "{} does not list its keys ({reply}); to move in without a dump, list it in \
-                     --remotes with `read-through = true`",
+                     the config file with `read-through = true`",
                     self.address
                 )));
             }

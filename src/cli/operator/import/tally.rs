@@ -109,7 +109,7 @@ impl ImportSummary {
         let doubt_advice = if is_linked {
             "Check `ringcached status` for lag and for full memory, then run the command again"
         } else {
-            "List the old servers in --remotes, then run the command again"
+            "List the old servers in the config file, then run the command again"
         };
         let left_out = [
             (idle, "they were idle for longer than --max-idle".to_owned()),

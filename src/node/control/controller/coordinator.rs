@@ -276,7 +276,7 @@ impl Coordinator {
         CoordinatorInput {
             me,
             wanted,
-            requested_settings: known.requested_settings(),
+            agreed_settings: known.agreed_settings(),
             live,
             is_acknowledged,
             is_established: self.established == Some(rings.coordinator_epoch),

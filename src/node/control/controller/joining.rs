@@ -9,7 +9,7 @@ use super::reconciler::Reconciler;
 use super::ring_follower::RingFollower;
 use super::status;
 use crate::shared::Shared;
-use ringcached_cluster::{NodeInfo, NodeState, RingPhase, Seeds, SeedsMet};
+use ringcached_cluster::{ClusterSettings, NodeInfo, NodeState, RingPhase, Seeds, SeedsMet};
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::{NodeId, RingError};
 use std::collections::BTreeSet;
@@ -167,8 +167,14 @@ fn bootstrap_if_first(others: &[NodeId], follower: &mut RingFollower, known: &Kn
         let infos = others.iter().filter_map(|&node| known.members().current_info(node));
         let (warm, empty): (Vec<_>, Vec<_>) =
             infos.chain([known.info()]).partition(|info| info.is_warm);
+        let configured: Vec<_> = empty.iter().chain(&warm).map(|info| info.configured).collect();
+        let settings = ClusterSettings::most_common(&configured).unwrap_or(known.info().configured);
         let owners = if warm.is_empty() { empty } else { warm };
-        follower.bootstrap(known.info(), owners.into_iter().map(NodeInfo::ring_node).collect());
+        follower.bootstrap(
+            known.info(),
+            owners.into_iter().map(NodeInfo::ring_node).collect(),
+            settings,
+        );
     }
 }
 

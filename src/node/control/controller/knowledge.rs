@@ -85,11 +85,7 @@ impl Knowledge {
             Some(applied) => applied,
             None => {
                 let cluster = ClusterId { generation: info.generation, founder: info.node };
-                let rings = RingState::bootstrap(
-                    cluster,
-                    vec![info.ring_node()],
-                    self.shared.settings.for_new_cluster(),
-                );
+                let rings = RingState::bootstrap(cluster, vec![info.ring_node()], info.configured);
                 let alone = AppliedRings::after(self.alone.as_ref(), &self.layout, rings)?;
                 self.alone.insert(alone)
             }
@@ -134,10 +130,15 @@ impl Knowledge {
         self.applied.as_ref().map(AppliedRings::rings)
     }
 
-    /// The latest settings that a live node has been asked for.
-    pub(super) fn requested_settings(&self) -> Option<ClusterSettings> {
+    /// The settings that the configurations of the owners agree on. None unless all of them serve, because
+    /// one that is away may come back with another file.
+    pub(super) fn agreed_settings(&self) -> Option<ClusterSettings> {
+        let rings = self.rings()?;
         let infos = self.membership.live_infos().chain([self.info()]);
-        infos.filter_map(|info| info.requested_settings).max()
+        let serving =
+            infos.filter(|info| info.state == NodeState::Serving && rings.will_have(info.node));
+        let configured: Vec<_> = serving.map(|info| info.configured).collect();
+        (configured.len() == rings.new.len()).then(|| rings.new_settings.agreed_by(&configured))
     }
 
     /// The ring of the view, whose tables the next ring can reuse.

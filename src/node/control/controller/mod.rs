@@ -153,7 +153,7 @@ impl Controller {
         let mut follower = RingFollower::new(shared, config.layout);
         if info.state == NodeState::Serving {
             // A node that serves from the start forms a ring of its own.
-            follower.bootstrap(&info, vec![info.ring_node()]);
+            follower.bootstrap(&info, vec![info.ring_node()], info.configured);
         }
         let mut controller = Self {
             shared: Arc::clone(shared),
@@ -323,8 +323,7 @@ impl Controller {
         self.shared.cluster.linked(link);
         self.floors.start_over(&self.shared, link.node(), &mut self.out);
         self.reconciler.epochs_mut().report_again(link.node());
-        self.out
-            .tell(vec![link.node()], ControlNotice::Namespaces(self.shared.namespaces.version()));
+
         self.unlinked.check_soon();
         self.check_links()?;
         self.update_link(link.node())?;
@@ -562,7 +561,7 @@ impl Controller {
         self.reconciler.greet_lost_nodes(others.len(), now, &mut self.out);
         self.reconciler.announce_flush_floor(now, &mut self.out);
         self.floors.advance(&self.shared, &others, now, &mut self.out);
-        self.reconciler.announce_orders(self.secrets, &mut self.out);
+        self.reconciler.announce_configuration(self.secrets, &mut self.out);
     }
 
     /// Advances the changes that this node drives: its join, its stop or drain, and the ring change

@@ -1,4 +1,4 @@
-//! Tells the other nodes which namespaces this one follows, and keeps the store and the replicas in line
+//! Gets the namespaces that the ring names, and keeps the store and the replicas in line
 //! with the copies that they ask for.
 
 use super::effects::EffectQueue;
@@ -9,18 +9,15 @@ use ringcached_cluster::Primaries;
 use ringcached_namespace::NamespaceTable;
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::NodeId;
-use ringcached_wire::NamespacesVersion;
 use std::sync::Arc;
 
-/// Milliseconds between two reminders of the version. Changes and new links are told at once, so these
-/// only make up for lost messages.
-const REMINDER_MS: u64 = 10_000;
+/// Milliseconds between two requests for the definitions. The second only makes up for lost messages.
+const ASK_AGAIN_MS: u64 = 250;
 
 /// What this node has last done about its namespaces.
 #[derive(Debug)]
 pub(super) struct NamespaceWatch {
-    told: NamespacesVersion,
-    next_reminder_at: Timestamp,
+    next_request_at: Timestamp,
     table: Arc<NamespaceTable>,
     /// The fingerprint of the view from which the store knows its replica slots, if it needs them.
     roles_from: Option<u64>,
@@ -28,8 +25,7 @@ pub(super) struct NamespaceWatch {
 
 impl NamespaceWatch {
     pub(super) fn new(shared: &Shared, now: Timestamp) -> Self {
-        let (told, table) = shared.namespaces.versioned();
-        Self { told, next_reminder_at: now, table, roles_from: None }
+        Self { next_request_at: now, table: shared.namespaces.table(), roles_from: None }
     }
 
     pub(super) fn advance(
@@ -41,19 +37,14 @@ impl NamespaceWatch {
         out: &mut EffectQueue,
     ) {
         let me = shared.cluster.me;
-        if reconciler.known().own().has_served() {
-            let options = &shared.settings.namespaces;
-            shared.namespaces.found(&shared.store, options, me, shared.cluster_time());
+        if let Some(wanted) = reconciler.known().rings().map(|rings| rings.settings().namespaces)
+            && !shared.namespaces.follow(&shared.store, wanted)
+            && now >= self.next_request_at
+        {
+            out.tell(others.to_vec(), ControlNotice::NamespacesWanted(wanted));
+            self.next_request_at = now.after_ms(ASK_AGAIN_MS);
         }
-        let (version, table) = shared.namespaces.versioned();
-        if version != self.told || now >= self.next_reminder_at {
-            out.tell(others.to_vec(), ControlNotice::Namespaces(version));
-            self.told = version;
-        }
-        if now >= self.next_reminder_at {
-            // In step with the clocks, so that both share a packet.
-            self.next_reminder_at = now.after_ms(REMINDER_MS);
-        }
+        let table = shared.namespaces.table();
         let mut reader = shared.view.reader();
         let view = reader.view();
         let roles_from = (!table.is_fully_replicated()).then(|| view.fingerprint());

@@ -104,19 +104,19 @@ impl OwnState {
         true
     }
 
-    /// Puts what operators have told this node into its info. Returns whether the info has changed.
-    pub(super) fn gossip_orders(
+    /// Puts what this node has read from its files into its info. Returns whether the info has changed.
+    pub(super) fn gossip_configuration(
         &mut self,
         secrets: HeldSecrets<SecretId>,
-        settings: Option<ClusterSettings>,
+        settings: ClusterSettings,
         out: &mut EffectQueue,
     ) -> bool {
-        let is_known = secrets == self.info.secrets && settings == self.info.requested_settings;
+        let is_known = secrets == self.info.secrets && settings == self.info.configured;
         if is_known || self.has_called() {
             return false;
         }
         self.info.secrets = secrets;
-        self.info.requested_settings = settings;
+        self.info.configured = settings;
         self.gossip(out);
         true
     }

@@ -33,7 +33,6 @@ use ringcached_cluster::{
 };
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::{NodeId, RingError};
-use ringcached_sync::Locked;
 use ringcached_wire::NodeGeneration;
 use ringcached_wire::gossip::Identity;
 use std::collections::BTreeSet;
@@ -263,14 +262,14 @@ impl Reconciler {
         self.publish_overview();
     }
 
-    /// Tells the other nodes which secrets this one has, and which settings it has been asked for.
-    pub(super) fn announce_orders(
+    /// Tells the other nodes which secrets and settings this one has in its files.
+    pub(super) fn announce_configuration(
         &mut self,
         secrets: HeldSecrets<SecretId>,
         out: &mut EffectQueue,
     ) {
-        let settings = *self.shared.cluster.requested_settings.locked();
-        if self.known.own_mut().gossip_orders(secrets, settings, out) {
+        let settings = self.shared.configured_settings();
+        if self.known.own_mut().gossip_configuration(secrets, settings, out) {
             self.publish_overview();
         }
     }
@@ -444,9 +443,8 @@ impl Reconciler {
     ) -> Result<(), RingError> {
         let phase = applied.rings().phase;
         let settings = applied.rings().settings();
-        let before =
-            self.known.rings().map_or(self.shared.settings.for_new_cluster(), RingState::settings);
-        if !settings.is_like(before) {
+        let before = self.known.rings().map_or(self.known.info().configured, RingState::settings);
+        if (settings.copies, settings.strict_quorum) != (before.copies, before.strict_quorum) {
             out.push(ControlEffect::LogSettings(settings));
         }
         self.known.set_rings(applied);

@@ -9,8 +9,9 @@ use super::transmit::ControlReply;
 use crate::peers::barrier::Barrier;
 use crate::shared::Shared;
 use ringcached_cluster::{
-    AppliedRings, BuiltRings, ClusterId, FollowerInput, NodeInfo, NodeState, PendingStep,
-    PhaseCondition, PlanFlaw, RingAnswer, RingBuild, RingPhase, RingState, RingVersion,
+    AppliedRings, BuiltRings, ClusterId, ClusterSettings, FollowerInput, NodeInfo, NodeState,
+    PendingStep, PhaseCondition, PlanFlaw, RingAnswer, RingBuild, RingPhase, RingState,
+    RingVersion,
 };
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::{Layout, Node, NodeId, RingError};
@@ -139,9 +140,9 @@ impl RingFollower {
     }
 
     /// Bootstraps a cluster with these nodes as its owners.
-    pub(super) fn bootstrap(&mut self, me: &NodeInfo, nodes: Vec<Node>) {
+    pub(super) fn bootstrap(&mut self, me: &NodeInfo, nodes: Vec<Node>, settings: ClusterSettings) {
         let cluster = ClusterId { generation: me.generation, founder: me.node };
-        self.follow(RingState::bootstrap(cluster, nodes, self.shared.settings.for_new_cluster()));
+        self.follow(RingState::bootstrap(cluster, nodes, settings));
     }
 
     /// Keeps a ring to apply as soon as that is safe.

@@ -6,7 +6,7 @@ use super::lifecycle::Lifecycle;
 use crate::peers::overview::{ClientRoster, ClusterOverview};
 use crate::settings::discovery::DiscoveryScope;
 use crate::shared::Shared;
-use ringcached_cluster::{Cause, MemberChange, MemberChangeKind, NodeInfo, NodeState};
+use ringcached_cluster::{Cause, MemberChange, MemberChangeKind, NodeInfo, NodeState, RingState};
 use ringcached_report::Fate;
 use ringcached_ring::NodeId;
 use ringcached_sync::Locked;
@@ -48,11 +48,7 @@ impl StatusBoard {
             members: known.members().clone(),
             phase: known.rings().map(|rings| rings.phase),
             epoch: known.rings().map(|rings| rings.ring_epoch),
-            latest_settings: known.rings().map(|rings| {
-                known
-                    .requested_settings()
-                    .map_or(rings.new_settings, |it| it.max(rings.new_settings))
-            }),
+            settings: known.rings().map(RingState::settings),
             waits_for: waits_for(known),
             join_troubles: join_troubles(known),
             end_reason: self.end_reason.clone(),

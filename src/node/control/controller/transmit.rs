@@ -13,8 +13,8 @@ use ringcached_ring::NodeId;
 use ringcached_transport::peers::Link;
 use ringcached_wire::{
     Announce, ApplyPhase, Clocks, CompareDigests, Flush, HandOverOutbox, KeepJournal, LeaseRequest,
-    Message, NamespacesNotice, NamespacesVersion, OutboxEntries, OutboxReport, PathProbe,
-    PhaseApplied, ReadLease, RecentReads, SyncDone,
+    Message, NamespacesNotice, OutboxEntries, OutboxReport, PathProbe, PhaseApplied, ReadLease,
+    RecentReads, SyncDone,
 };
 use std::rc::Rc;
 use std::sync::Arc;
@@ -78,7 +78,8 @@ pub(super) enum ControlNotice {
     Clocks(Clocks),
     /// An encoded report.
     Epochs(Vec<u8>),
-    Namespaces(NamespacesVersion),
+    /// Asks for the namespaces with this fingerprint.
+    NamespacesWanted(u64),
     /// The encoded hashes of keys that were read here.
     RecentReads(Vec<u8>),
     /// The encoded hashes of hot items whose replicas are missing here.
@@ -189,11 +190,8 @@ impl ControlNotice {
         match *self {
             Self::Epochs(ref report) => cluster.tell(to, &Message::Epochs(report)),
             Self::Clocks(clocks) => cluster.tell(to, &Message::Clocks(clocks)),
-            Self::Namespaces(version) => {
-                cluster.tell(
-                    to,
-                    &Message::Namespaces(NamespacesNotice { version, definitions: None }),
-                );
+            Self::NamespacesWanted(fingerprint) => {
+                cluster.tell(to, &Message::Namespaces(NamespacesNotice::Wanted(fingerprint)));
             }
             Self::Refill(ref hashes) => cluster.tell(to, &Message::Refill(RecentReads { hashes })),
             Self::RecentReads(ref hashes) => {

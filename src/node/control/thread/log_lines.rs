@@ -220,17 +220,15 @@ pub(super) fn log_refused_writes(serving: usize, own: &Settings) {
     }
 }
 
-pub(super) fn log_settings(in_force: ClusterSettings, own: &Settings) {
-    let own = own.for_new_cluster();
-    let described = |settings: ClusterSettings| node_report::settings(settings).to_string();
-    if in_force.is_like(own) {
-        info!("the cluster now has {}", described(in_force));
+pub(super) fn log_settings(in_force: ClusterSettings, own: ClusterSettings) {
+    let [in_force, own] =
+        [in_force, own].map(|settings| node_report::settings(settings).to_string());
+    if in_force == own {
+        info!("the cluster now has {in_force}");
     } else {
         warn!(
-            "the cluster has {}, but this node was started with {}. It follows the cluster: correct \
-             its options, or change the cluster with `ringcached config set`",
-            described(in_force),
-            described(own)
+            "the cluster has {in_force}, but this node's configuration has {own}. It follows the \
+             cluster, which changes once all nodes have the same"
         );
     }
 }

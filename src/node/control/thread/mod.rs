@@ -20,7 +20,9 @@ use log_lines::{
     NodeLog, log_clock, log_dropped, log_fitness, log_lost_keys, log_refused_writes, log_settings,
     log_unlinked, waits_line,
 };
-use ringcached_cluster::{Fitness, HeldSecrets, Incompatibility, NodeInfo, NodeState};
+use ringcached_cluster::{
+    ClusterSettings, Fitness, HeldSecrets, Incompatibility, NodeInfo, NodeState,
+};
 use ringcached_protocol::item::Version;
 use ringcached_ring::Node;
 use ringcached_transport::Secret;
@@ -65,6 +67,7 @@ pub(crate) struct ControlThread {
     /// Starts the search for other nodes. None once it has begun.
     search_tx: Option<mpsc::Sender<()>>,
     stop: Arc<Notify>,
+    name: String,
     address: SocketAddr,
     neighbour: Option<SocketAddr>,
 }
@@ -91,13 +94,16 @@ impl ControlThread {
         shared: &Arc<Shared>,
     ) -> io::Result<(Self, WorkerLanes)> {
         let address = config.address(&socket)?;
+        let name = config.node_name.clone();
         let stop = Arc::new(Notify::new());
         let (ready_tx, ready_rx) = mpsc::channel();
         let (search_tx, search_rx) = mpsc::channel();
         let workers = (0..shared.settings.threads.clamp(1, LANES_MAX)).map(|_| oneshot::channel());
         let (workers, lanes) = workers.unzip();
         // A later start gets a higher generation, even if the clock was set back a little.
-        let start = NodeStart { node, client, generation: now().unix_ms(), workers };
+        let generation = now().unix_ms();
+        let configured = shared.configured_settings();
+        let start = NodeStart { node, client, generation, configured, workers };
         let shared = Arc::clone(shared);
         let stop_signal = Arc::clone(&stop);
         let run = move || {
@@ -130,7 +136,7 @@ impl ControlThread {
             Ok(Ok(neighbour)) => {
                 let thread = Some(thread);
                 let search_tx = Some(search_tx);
-                Ok((Self { thread, search_tx, stop, address, neighbour }, lanes))
+                Ok((Self { thread, search_tx, stop, name, address, neighbour }, lanes))
             }
             Ok(Err(why)) => Err(why),
             Err(_) => Err(io::Error::other("the control thread ended")),
@@ -141,6 +147,10 @@ impl ControlThread {
     pub(crate) fn start_search(&mut self) {
         // If the thread has ended, it has already reported why.
         let _ = self.search_tx.take().map(|search_tx| search_tx.send(()));
+    }
+
+    pub(crate) fn name(&self) -> &str {
+        &self.name
     }
 
     /// The gossip address of this node.
@@ -159,6 +169,7 @@ pub(crate) struct NodeStart {
     pub(crate) node: Node,
     client: Box<str>,
     pub(crate) generation: u64,
+    pub(crate) configured: ClusterSettings,
     /// Where the workers receive their lanes.
     workers: Vec<oneshot::Sender<Lane>>,
 }
@@ -191,7 +202,7 @@ impl NodeStart {
             build: BUILD.into(),
             fitness: Fitness::Fit,
             secrets: config.keyring.secret_ids(),
-            requested_settings: None,
+            configured: self.configured,
             newer_fields: Box::default(),
         }
     }
@@ -307,6 +318,7 @@ impl ControlLoop {
         let serves = config.starts_alone || seed_search.wait_all_met.is_zero();
         let state = if serves { NodeState::Serving } else { NodeState::Joining };
         let info = start.info(&config, state, address, control_links.local_addr().port());
+
         let info = NodeInfo { is_warm: shared.store.stats().items > 0, ..info };
         let log = NodeLog::new(&info);
         let me = NodeGeneration { node: start.node.id, generation };
@@ -626,7 +638,7 @@ impl ControlLoop {
                 }
                 ControlEffect::LogRingPhase(phase, epoch) => self.log.log_ring_phase(phase, epoch),
                 ControlEffect::LogSettings(settings) => {
-                    log_settings(settings, &self.inbox.shared.settings);
+                    log_settings(settings, self.inbox.shared.configured_settings());
                 }
                 ControlEffect::LogWritesAccepted(true, seen) => {
                     info!("writes are accepted: {seen} nodes are serving");

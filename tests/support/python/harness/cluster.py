@@ -85,7 +85,7 @@ class Cluster:
         node.kill()
 
     def admin_flags(self, node):
-        return [f"--admin={node.admin}", f"--secret-file={self.secret_file}"]
+        return [f"--server={node.admin}", f"--secret-file={self.secret_file}"]
 
     def command(self, *words, at=None, timeout_s=TIMEOUT_S):
         """Runs a command such as `drain` against a node, by default the first. Returns its stdout."""

@@ -1,0 +1,51 @@
+//! The endpoints that show the node's configuration, and make it read that again.
+
+use super::caller::Caller;
+use super::{AdminState, answer};
+use axum::Extension;
+use axum::extract::State;
+use axum::http::StatusCode;
+use axum::response::Response;
+use ringcached_report::{OptionReport, ReloadReport};
+use std::fmt;
+use tracing::info;
+
+/// The configuration of this node, which only the program that has started it knows.
+pub trait Configuration: fmt::Debug + Send + Sync {
+    /// The options that are in force.
+    fn options(&self) -> Vec<OptionReport>;
+
+    /// Reads the options and secrets again.
+    ///
+    /// # Errors
+    /// Says what is wrong with them, in which case nothing has changed.
+    fn reload(&self) -> Result<ReloadReport, String>;
+}
+
+/// Lists the options that are in force on this node.
+#[cfg_attr(test, utoipa::path(get, path = "/v1/config", responses((status = 200, body = Vec<OptionReport>))))]
+pub(super) async fn options(State(state): State<AdminState>) -> Response {
+    answer::json(StatusCode::OK, &state.config.options())
+}
+
+/// Reads the options and secrets of this node again. If anything is wrong, nothing changes.
+#[cfg_attr(test, utoipa::path(
+    post,
+    path = "/v1/reload",
+    responses(
+        (status = 200, body = ReloadReport),
+        (status = 409, description = "An option or a secret is wrong")
+    )
+))]
+pub(super) async fn reload(
+    State(state): State<AdminState>,
+    Extension(by): Extension<Caller>,
+) -> Response {
+    match state.config.reload() {
+        Ok(report) => {
+            info!("reload by {by}: {report}");
+            answer::json(StatusCode::OK, &report)
+        }
+        Err(why) => answer::refusal(StatusCode::CONFLICT, &why),
+    }
+}

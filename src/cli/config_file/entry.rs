@@ -1,0 +1,216 @@
+//! The values of a TOML text, each of which remembers where it is written.
+
+use crate::secret_source;
+use std::fmt;
+use std::ops::Range;
+use toml::Spanned;
+use toml::de::{DeTable, DeValue};
+
+/// How much an unknown name is like the one that is meant, from 0 to 1.
+const LIKENESS_MIN: f64 = 0.8;
+
+/// The parser's error for an IP address without quotes, which begins like a number.
+const BARE_ADDRESS: &str = "invalid float, expected nothing";
+
+/// An option, a table, or an element of a list.
+#[derive(Clone, Debug)]
+pub(crate) struct ConfigEntry {
+    name: String,
+    place: Range<usize>,
+    content: EntryContent,
+}
+
+#[derive(Clone, Debug)]
+enum EntryContent {
+    /// Numbers and switches are texts too, as on the command line.
+    Text(String),
+    List(Vec<ConfigEntry>),
+    Table(Vec<ConfigEntry>),
+}
+
+/// What is wrong at some bytes of a text, and how to mend it.
+#[derive(Debug)]
+pub(crate) struct Mistake {
+    place: Range<usize>,
+    why: String,
+}
+
+impl ConfigEntry {
+    pub(super) fn parse_document(text: &str) -> Result<Self, Mistake> {
+        let table = DeTable::parse(text).map_err(|error| Mistake {
+            place: error.span().unwrap_or_default(),
+            why: error.message().replace(BARE_ADDRESS, "string values must be quoted"),
+        })?;
+        Ok(Self { content: EntryContent::of_table(table.get_ref(), text), ..Self::default() })
+    }
+
+    /// The parser limits how deeply values are nested.
+    fn new(name: &str, place: Range<usize>, value: &Spanned<DeValue<'_>>, text: &str) -> Self {
+        let content = match value.get_ref() {
+            DeValue::Table(table) => EntryContent::of_table(table, text),
+            DeValue::Array(list) => EntryContent::List(
+                list.iter().map(|value| Self::new(name, value.span(), value, text)).collect(),
+            ),
+            DeValue::String(string) => EntryContent::Text(string.to_string()),
+            // As it is written, because file modes are octal.
+            _ => EntryContent::Text(text[value.span()].trim_start_matches("0o").to_owned()),
+        };
+        Self { name: name.to_owned(), place, content }
+    }
+
+    pub(crate) fn name(&self) -> &str {
+        &self.name
+    }
+
+    pub(super) fn start(&self) -> usize {
+        self.place.start
+    }
+
+    pub(crate) fn mistake(&self, why: impl fmt::Display) -> Mistake {
+        Mistake { place: self.place.clone(), why: why.to_string() }
+    }
+
+    pub(crate) fn text(&self) -> Result<&str, Mistake> {
+        match &self.content {
+            EntryContent::Text(text) => Ok(text),
+            _ => Err(self.mistake(format_args!("`{}` takes a single value", self.name))),
+        }
+    }
+
+    /// The elements of a list. A single value is a list of one.
+    pub(crate) fn list(&self) -> &[Self] {
+        match &self.content {
+            EntryContent::List(elements) => elements,
+            _ => std::slice::from_ref(self),
+        }
+    }
+
+    pub(crate) fn texts(&self) -> Result<Vec<&str>, Mistake> {
+        self.list().iter().map(Self::text).collect()
+    }
+
+    pub(crate) fn parse<T, E: fmt::Display>(
+        &self,
+        parse: impl FnOnce(&str) -> Result<T, E>,
+    ) -> Result<T, Mistake> {
+        parse(self.text()?).map_err(|why| self.mistake(format_args!("{}: {why}", self.name)))
+    }
+
+    /// The entries of a table, in the order of the text.
+    pub(crate) fn table(&self) -> Result<&[Self], Mistake> {
+        match &self.content {
+            EntryContent::Table(entries) => Ok(entries),
+            _ => Err(self.mistake(format_args!("expected a table, not a value for `{}`; `ringcached config example` shows the tables", self.name))),
+        }
+    }
+
+    pub(crate) fn get(&self, name: &str) -> Option<&Self> {
+        let EntryContent::Table(entries) = &self.content else { return None };
+        entries.iter().find(|entry| entry.name == name)
+    }
+
+    /// The tables that are headed `[kind.NAME]`.
+    pub(crate) fn sections(&self, kind: &str) -> Result<&[Self], Mistake> {
+        self.get(kind).map_or(Ok(&[]), Self::table)
+    }
+
+    pub(super) fn optional<T, E: fmt::Display>(
+        &self,
+        name: &str,
+        parse: impl FnOnce(&str) -> Result<T, E>,
+    ) -> Result<Option<T>, Mistake> {
+        self.get(name).map(|entry| entry.parse(parse)).transpose()
+    }
+
+    pub(super) fn required(&self, name: &str, example: &str) -> Result<&Self, Mistake> {
+        self.get(name).ok_or_else(|| {
+            self.mistake(format_args!("`{}` needs `{name}`, such as {example}", self.name))
+        })
+    }
+
+    /// The password of a table, which is in the table itself or in a file, and the entry that gives it.
+    pub(super) fn password(&self) -> Result<Option<(String, &Self)>, Mistake> {
+        match (self.get("password"), self.get("password-file")) {
+            (Some(_), Some(file)) => {
+                Err(file.mistake("remove either `password` or `password-file`"))
+            }
+            (Some(entry), None) => Ok(Some((entry.text()?.to_owned(), entry))),
+            (None, Some(file)) => {
+                Ok(Some((file.parse(|path| secret_source::password(path.as_ref()))?, file)))
+            }
+            (None, None) => Ok(None),
+        }
+    }
+
+    /// Refuses a table that has any other settings than these.
+    pub(super) fn allow(&self, known: &[&str]) -> Result<(), Mistake> {
+        let Some(unknown) = self.table()?.iter().find(|entry| !known.contains(&entry.name()))
+        else {
+            return Ok(());
+        };
+        let name = unknown.name();
+        Err(unknown.mistake(if unknown.table().is_ok() {
+            format!("`{}.{name}`: a name with dots needs quotes", self.name)
+        } else if crate::options::exists(name) {
+            format!("`{name}` is an option of the node, so it goes above the first table")
+        } else {
+            no_such("setting", name, known)
+        }))
+    }
+
+    /// The values in and below this entry, with their dotted names.
+    pub(super) fn flattened(&self) -> Vec<(String, &Self)> {
+        let Ok(entries) = self.table() else { return vec![(self.name.clone(), self)] };
+        let values = entries.iter().flat_map(Self::flattened);
+        values.map(|(name, entry)| (format!("{}.{name}", self.name), entry)).collect()
+    }
+}
+
+impl Default for ConfigEntry {
+    fn default() -> Self {
+        Self { name: String::new(), place: 0..0, content: EntryContent::Table(Vec::new()) }
+    }
+}
+
+impl EntryContent {
+    fn of_table(table: &DeTable<'_>, text: &str) -> Self {
+        let entries = table
+            .iter()
+            .map(|(name, value)| ConfigEntry::new(name.get_ref(), name.span(), value, text));
+        let mut entries: Vec<_> = entries.collect();
+        entries.sort_by_key(ConfigEntry::start);
+        Self::Table(entries)
+    }
+}
+
+impl Mistake {
+    pub(super) fn place(&self) -> Range<usize> {
+        self.place.clone()
+    }
+}
+
+impl fmt::Display for Mistake {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.why)
+    }
+}
+
+/// The known name that an unknown one most resembles, if any is like it.
+pub(crate) fn nearest<'a>(
+    unknown: &str,
+    known: impl IntoIterator<Item = &'a str>,
+) -> Option<&'a str> {
+    // Other systems call copies replicas.
+    let unknown = if unknown.starts_with("replica") { "copies" } else { unknown };
+    let likeness = |name: &str| strsim::jaro_winkler(name, unknown);
+    let alike = known.into_iter().filter(|name| likeness(name) > LIKENESS_MIN);
+    alike.max_by(|one, other| likeness(one).total_cmp(&likeness(other)))
+}
+
+/// Refuses a name, and suggests the known one that it resembles, or else all.
+pub(super) fn no_such(what: &str, unknown: &str, known: &[&str]) -> String {
+    match nearest(unknown, known.iter().copied()) {
+        Some(name) => format!("unknown {what} `{unknown}`; did you mean `{name}`?"),
+        None => format!("unknown {what} `{unknown}`; choose from {}", known.join(", ")),
+    }
+}

@@ -1,0 +1,185 @@
+//! Reads the tables `[namespaces.NAME]`, and the lists by which other tables refer to them.
+
+use super::{ConfigEntry, ConfigFile, Mistake, nearest};
+use ringcached_namespace::{Copies, DEFAULT_NAMESPACE, Namespace, NamespaceError, NamespaceList};
+use ringcached_node::KeyPrefixes;
+use ringcached_ring::COPIES_MAX;
+use ringcached_terminal::CliError;
+use std::str::FromStr;
+
+const SETTINGS: [&str; 7] = ["prefix", "port", "min", "max", "when-full", "max-ttl", "copies"];
+
+/// Stands for all keys in a list of namespaces.
+const ALL: &str = "all";
+
+/// The value of `copies`, for the cluster or for one namespace.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum WantedCopies {
+    Count(u8),
+    Hot,
+}
+
+impl WantedCopies {
+    fn owners_min(self) -> u8 {
+        match self {
+            Self::Count(count) => count,
+            Self::Hot => 2,
+        }
+    }
+
+    /// None if only some of the replicas would keep an item, which a ring cannot express.
+    fn among(self, owners: u8) -> Option<Copies> {
+        match self {
+            Self::Hot => Some(Copies::Hot),
+            Self::Count(count) if count == owners => Some(Copies::All),
+            Self::Count(1) => Some(Copies::One),
+            Self::Count(_) => None,
+        }
+    }
+}
+
+impl FromStr for WantedCopies {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        match text.parse() {
+            Ok(count @ 1..=COPIES_MAX) => Ok(Self::Count(count)),
+            _ if text == "hot" => Ok(Self::Hot),
+            _ => Err(format!("must be from 1 to {COPIES_MAX}, or hot")),
+        }
+    }
+}
+
+/// The namespaces of a node with this much memory, and how many owners they need for each key. Those that
+/// don't ask for copies get the `usual` ones.
+pub(crate) fn read(
+    file: &ConfigFile,
+    usual: WantedCopies,
+    memory_bytes: u64,
+) -> Result<(NamespaceList, u8), CliError> {
+    file.read(|root| {
+        let sections = root.sections("namespaces")?;
+        let mut owners = usual.owners_min();
+        let mut widest = root;
+        for entry in sections.iter().filter_map(|section| section.get("copies")) {
+            let needed = entry.parse(WantedCopies::from_str)?.owners_min();
+            if needed > owners {
+                owners = needed;
+                widest = entry;
+            }
+        }
+        let usual = copies_among(usual, owners, widest)?;
+        let mut list = NamespaceList::default();
+        list.set(&format!("{DEFAULT_NAMESPACE},copies={usual}"))
+            .map_err(|why| root.mistake(why))?;
+        for section in sections {
+            let copies = match section.get("copies") {
+                Some(entry) => copies_among(entry.parse(str::parse)?, owners, entry)?,
+                None => usual,
+            };
+            define(&mut list, section, copies)?;
+            list.check_fit(memory_bytes).map_err(|why| section.mistake(why))?;
+        }
+        Ok((list, owners))
+    })
+}
+
+fn copies_among(wanted: WantedCopies, owners: u8, entry: &ConfigEntry) -> Result<Copies, Mistake> {
+    wanted.among(owners).ok_or_else(|| {
+        entry.mistake(format_args!(
+            "some keys would have {owners} copies and others {}; set `copies` to {owners}, 1 or \"hot\" \
+             everywhere",
+            wanted.owners_min()
+        ))
+    })
+}
+
+fn define(list: &mut NamespaceList, section: &ConfigEntry, copies: Copies) -> Result<(), Mistake> {
+    section.allow(&SETTINGS)?;
+    if section.name() == ALL {
+        return Err(section.mistake("`all` stands for all keys; choose another name"));
+    }
+    let copies = copies.to_string();
+    let mut settings = vec![("copies", &*copies)];
+    for entry in section.table()? {
+        if !["copies", "port"].contains(&entry.name()) {
+            settings.push((entry.name(), entry.text()?));
+        }
+    }
+    list.define(section.name(), settings.into_iter()).map_err(|why| {
+        let entry = match &why {
+            NamespaceError::InvalidSetting { setting, .. } => section.get(setting),
+            NamespaceError::Overlap { .. } => section.get("prefix"),
+            _ => None,
+        };
+        entry.unwrap_or(section).mistake(why)
+    })
+}
+
+/// The keys of the namespaces that an entry lists by name.
+pub(super) fn keys(names: &ConfigEntry, list: &NamespaceList) -> Result<KeyPrefixes, Mistake> {
+    let prefix = |name: &str| if name == ALL { Ok("") } else { prefix_of(name, list) };
+    let prefixes = names.list().iter().map(|name| name.parse(prefix).map(str::as_bytes));
+    Ok(KeyPrefixes::of(prefixes.collect::<Result<Vec<_>, _>>()?))
+}
+
+/// The prefix of the namespace with this name.
+pub(crate) fn prefix_of<'a>(name: &str, list: &'a NamespaceList) -> Result<&'a str, String> {
+    let Some(namespace) = list.find(name) else {
+        return Err(match nearest(name, list.iter().map(Namespace::name)) {
+            Some(meant) => format!("unknown namespace `{name}`; did you mean `{meant}`?"),
+            None => format!(
+                "unknown namespace `{name}`; declare it in the config file, as [namespaces.{name}]"
+            ),
+        });
+    };
+    namespace
+        .prefix()
+        .ok_or_else(|| format!("`{name}` has no prefix; give these keys a namespace of their own"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const A: &str = "[namespaces.a]\nprefix = 'a:'\n";
+
+    fn namespaces(usual: &str, text: &str) -> Result<(String, u8), CliError> {
+        let (list, owners) = read(&ConfigFile::of_text(text)?, usual.parse().unwrap(), 64 << 20)?;
+        Ok((list.to_string(), owners))
+    }
+
+    #[test]
+    fn copies_mean_the_same_for_the_cluster_and_for_a_namespace() {
+        for (usual, own, list, owners) in [
+            ("1", "", "a,prefix=a:", 1),
+            ("hot", "", "default,copies=hot a,prefix=a:,copies=hot", 2),
+            ("hot", "copies = 3", "default,copies=hot a,prefix=a:", 3),
+            ("1", "copies = 2", "default,copies=1 a,prefix=a:", 2),
+            ("3", "copies = 1", "a,prefix=a:,copies=1", 3),
+        ] {
+            assert_eq!(namespaces(usual, &format!("{A}{own}")).unwrap(), (list.to_owned(), owners));
+        }
+    }
+
+    #[test]
+    fn each_mistake_has_its_line_and_its_fix() {
+        for (line, expected) in [
+            ("copies = 3", "file:3: some keys would have 3 copies and others 2"),
+            ("replicas = 3", "file:3: unknown setting `replicas`; did you mean `copies`?"),
+            ("memory = 5", "file:3: `memory` is an option of the node"),
+            ("min = 5", "file:3: `min`: it needs a unit"),
+            ("min = '1g'", "file:1: the namespaces would reserve"),
+            ("[namespaces.b]", "file:3: namespace b needs a prefix"),
+            (
+                "[namespaces.b]\nprefix = 'a:b'",
+                "file:4: the prefixes `a:b` of b and `a:` of a overlap",
+            ),
+            ("[namespaces.b]\nprefix = 'b*'", "file:4: `prefix`: a prefix has no wildcards"),
+            ("[namespaces.b]\nprefix = 'b,min=1m'", "file:4: `prefix`: it must have"),
+        ] {
+            let error = namespaces("2", &format!("{A}{line}")).unwrap_err().to_string();
+            assert!(error.starts_with(expected), "{error}");
+        }
+    }
+}

@@ -1,0 +1,250 @@
+//! Reads the tables `[regions.NAME]` and `[fleets.NAME]`, and `[remotes]` with what they have in common.
+
+use super::entry::no_such;
+use super::{ConfigEntry, ConfigFile, Mistake, namespaces};
+use crate::operator::server_address;
+use ringcached_client::ClientBuilder;
+use ringcached_namespace::NamespaceList;
+use ringcached_node::{
+    CREDENTIALS_BYTES_MAX, InvalidateOn, KeyPrefixes, QUEUE_BYTES, Remote, RemoteKind,
+    RemotesConfig,
+};
+use ringcached_terminal::{CliError, units};
+use ringcached_transport::ClientFiles;
+use ringcached_wire::OUTBOX_TARGETS_MAX;
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+const ACCESS_SETTINGS: &[&str] =
+    &["servers", "ca", "cert", "key", "user", "password", "password-file"];
+const REGION_SETTINGS: &[&str] = &["insecure", "namespaces", "invalidate-on", "max-lag"];
+const FLEET_SETTINGS: &[&str] = &["read-through", "read-through-timeout"];
+
+/// Long enough for an operator to remove a region that is gone, before the others drop their keys.
+const MAX_LAG: Duration = Duration::from_secs(3600);
+
+/// A healthy region is up to two heartbeats behind, and more while one of its nodes fails over.
+const MAX_LAG_MIN: Duration = Duration::from_secs(5);
+
+/// Far more than a memcached in the same data center needs, and less than most clients wait.
+const READ_THROUGH_TIMEOUT: Duration = Duration::from_millis(50);
+
+/// Less would turn every short delay into a flush.
+const QUEUE_BYTES_MIN: u64 = 64 << 10;
+
+const NAME_BYTES_MAX: usize = 64;
+
+pub(crate) fn read(
+    file: &ConfigFile,
+    namespaces: &NamespaceList,
+) -> Result<RemotesConfig, CliError> {
+    file.read(|root| {
+        let mut config = root.get("remotes").map(common).transpose()?.unwrap_or_default();
+        let regions = root.sections("regions")?;
+        if let (None, Some(first)) = (&config.region, regions.first()) {
+            return Err(first.mistake(
+                "this region needs a name too: add a table [remotes] with `name = \"us\"`",
+            ));
+        }
+        let regions = regions.iter().map(|section| (section, region(section, namespaces)));
+        let fleets = root.sections("fleets")?.iter().map(|section| (section, fleet(section)));
+        let mut seen: BTreeSet<String> = config.region.iter().cloned().collect();
+        for (section, kind) in regions.chain(fleets) {
+            if let Some(password) = section.get("password")
+                && file.is_public
+            {
+                return Err(password.mistake(
+                    "everyone on this machine can read this password; move it to a `password-file`",
+                ));
+            }
+            let remote = remote(section, kind?)?;
+            for name in remote.servers.iter().chain([&remote.name]) {
+                if !seen.insert(name.clone()) {
+                    return Err(section.mistake(format_args!("`{name}` appears twice")));
+                }
+            }
+            config.remotes.push(remote);
+            if config.target_count() > OUTBOX_TARGETS_MAX {
+                return Err(section.mistake(format_args!(
+                    "more than {OUTBOX_TARGETS_MAX} regions and servers of fleets"
+                )));
+            }
+        }
+        Ok(config)
+    })
+}
+
+fn common(table: &ConfigEntry) -> Result<RemotesConfig, Mistake> {
+    table.allow(&["name", "queue-limit"])?;
+    let queue_bytes = table.optional("queue-limit", |text| match units::bytes(text)? {
+        bytes @ QUEUE_BYTES_MIN.. => Ok(bytes as usize),
+        _ => Err("must be at least 64k".to_owned()),
+    })?;
+    Ok(RemotesConfig {
+        region: table.optional("name", name)?,
+        queue_bytes: queue_bytes.unwrap_or(QUEUE_BYTES),
+        remotes: Vec::new(),
+    })
+}
+
+fn name(text: &str) -> Result<String, String> {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
+    if (1..=NAME_BYTES_MAX).contains(&text.len()) && text.bytes().all(is_allowed) {
+        Ok(text.to_owned())
+    } else {
+        Err(format!(
+            "`{text}` is not a valid name: use up to {NAME_BYTES_MAX} letters, digits, `-` and `_`"
+        ))
+    }
+}
+
+fn remote(section: &ConfigEntry, kind: RemoteKind) -> Result<Remote, Mistake> {
+    let servers = section.required("servers", r#"["cache-1:11211"]"#)?;
+    if servers.list().is_empty() {
+        return Err(servers.mistake("list at least one server"));
+    }
+    Ok(Remote {
+        name: name(section.name()).map_err(|why| section.mistake(why))?,
+        servers: servers
+            .list()
+            .iter()
+            .map(|server| server.parse(server_address))
+            .collect::<Result<_, _>>()?,
+        access: access(section)?,
+        kind,
+    })
+}
+
+fn region(section: &ConfigEntry, list: &NamespaceList) -> Result<RemoteKind, Mistake> {
+    section.allow(&[ACCESS_SETTINGS, REGION_SETTINGS].concat())?;
+    let has = |name| section.get(name).is_some();
+    let is_secure = has("ca") && (has("user") || has("cert"));
+    if section.optional("insecure", str::parse)? != Some(true) && !is_secure {
+        return Err(section.mistake(
+            "a region needs `ca` for encryption, and `user` or `cert` to log in; on a network that \
+             you trust, set `insecure = true` instead",
+        ));
+    }
+    let prefixes = match section.get("namespaces") {
+        None => KeyPrefixes::ALL,
+        Some(names) if names.list().is_empty() => {
+            return Err(names.mistake("list at least one namespace, or write \"all\""));
+        }
+        Some(names) => namespaces::keys(names, list)?,
+    };
+    Ok(RemoteKind::Region {
+        prefixes,
+        invalidate_on: section.optional("invalidate-on", invalidate_on)?.unwrap_or_default(),
+        max_lag: section.optional("max-lag", max_lag)?.unwrap_or(Some(MAX_LAG)),
+    })
+}
+
+fn invalidate_on(text: &str) -> Result<InvalidateOn, String> {
+    match text {
+        "deletes" => Ok(InvalidateOn::Deletes),
+        "overwrites" => Ok(InvalidateOn::Overwrites),
+        "writes" => Ok(InvalidateOn::Writes),
+        _ => Err(no_such("value", text, &["deletes", "overwrites", "writes"])),
+    }
+}
+
+fn max_lag(text: &str) -> Result<Option<Duration>, String> {
+    if text == "none" {
+        return Ok(None);
+    }
+    let lag = units::time(text)?;
+    if lag >= MAX_LAG_MIN {
+        Ok(Some(lag))
+    } else {
+        Err("must be at least 5s, or \"none\"".to_owned())
+    }
+}
+
+fn fleet(section: &ConfigEntry) -> Result<RemoteKind, Mistake> {
+    section.allow(&[ACCESS_SETTINGS, FLEET_SETTINGS].concat())?;
+    let timeout = section.optional("read-through-timeout", |text| match units::time(text)? {
+        timeout if (1..=5000).contains(&timeout.as_millis()) => Ok(timeout),
+        _ => Err("must be from 1ms to 5s".to_owned()),
+    })?;
+    let reads_through = section.optional("read-through", str::parse)? == Some(true);
+    Ok(RemoteKind::Fleet {
+        read_through: reads_through.then_some(timeout.unwrap_or(READ_THROUGH_TIMEOUT)),
+    })
+}
+
+fn access(section: &ConfigEntry) -> Result<ClientBuilder, Mistake> {
+    let mut builder = ClientBuilder::default();
+    let path = |name| section.optional(name, str::parse::<PathBuf>);
+    let ca = path("ca")?;
+    let own = match (path("cert")?, path("key")?, &ca) {
+        (Some(cert), Some(key), Some(_)) => Some((cert, key)),
+        (None, None, _) => None,
+        _ => return Err(section.mistake("presenting a certificate needs `ca`, `cert` and `key`")),
+    };
+    if let Some(ca) = ca {
+        let config = ClientFiles { ca, own }.open();
+        builder = builder
+            .tls(Arc::new(config.map_err(|why| section.mistake(format_args!("TLS: {why}")))?));
+    }
+    match (section.get("user").map(ConfigEntry::text).transpose()?, section.password()?) {
+        (None, None) => Ok(builder),
+        (Some(user), Some((password, _)))
+            if !user.contains([' ', '\r', '\n'])
+                && user.len() + password.len() + 3 <= CREDENTIALS_BYTES_MAX =>
+        {
+            Ok(builder.user(user, password))
+        }
+        _ => Err(section
+            .mistake("a login needs a `user` without spaces, and a `password` or `password-file`")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const REGION: &str = "remotes.name = 'us'\n[regions.eu]\nservers = ['eu:1']\ninsecure = true\n";
+    const FLEET: &str = "[fleets.old]\nservers = ['a:1', 'b:1']\n";
+
+    fn config(text: &str) -> Result<RemotesConfig, CliError> {
+        let file = ConfigFile { is_public: true, ..ConfigFile::of_text(text)? };
+        read(&file, &NamespaceList::default())
+    }
+
+    #[test]
+    fn a_region_is_one_target_and_each_server_of_a_fleet_another() {
+        let both = config(&format!("{REGION}{FLEET}read-through = true")).unwrap();
+        assert_eq!(both.target_count(), 3);
+        assert!(matches!(both.remotes[0].kind, RemoteKind::Region { max_lag: Some(MAX_LAG), .. }));
+        assert!(matches!(both.remotes[1].kind, RemoteKind::Fleet { read_through: Some(_) }));
+        assert_eq!(config("").unwrap().target_count(), 0);
+    }
+
+    #[test]
+    fn each_mistake_is_named() {
+        let region = |line: &str| format!("{REGION}{line}");
+        for (text, expected) in [
+            (REGION.replace("true", "false"), "file:2: a region needs `ca` for encryption"),
+            (REGION.replace("remotes.name = 'us'", ""), "this region needs a name"),
+            (REGION.replace("us", "eu"), "`eu` appears twice"),
+            (REGION.replace("us", "u s"), "`u s` is not a valid name"),
+            (region("max-lag = '1s'"), "at least 5s"),
+            (region("namespaces = []"), "at least one namespace"),
+            (region("namespaces = ['shop']"), "as [namespaces.shop]"),
+            (region("invalidate-on = 'sets'"), "file:5: invalidate-on: unknown value `sets`"),
+            (region("read-through = true"), "unknown setting `read-through`"),
+            (region("user = 'a'"), "a login needs"),
+            (region("user = 'a'\npassword = '12345'"), "move it to a `password-file`"),
+            (region("cert = 'a.pem'"), "needs `ca`, `cert` and `key`"),
+            (format!("{FLEET}readthrough = true"), "did you mean `read-through`?"),
+            (format!("remotes.queue-limit = '1k'\n{FLEET}"), "at least 64k"),
+            (FLEET.replace("b:1", "b"), "`b`: expected HOST:PORT"),
+            (FLEET.replace("b:1", "a:1"), "`a:1` appears twice"),
+        ] {
+            let error = config(&text).unwrap_err().to_string();
+            assert!(error.contains(expected) && !error.contains("12345"), "{error}");
+        }
+    }
+}

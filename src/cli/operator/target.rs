@@ -1,0 +1,172 @@
+//! Which node a command asks, and with which secret. On a node's own machine, its config file says both.
+
+use super::http::AdminCredentials;
+use super::is_address;
+use crate::config_file::ConfigFile;
+use crate::options::{self, FILE_OPTION};
+use crate::secret_source;
+use clap::Args;
+use ringcached_admin::{ADMIN_PORT, AdminTokens, TokenScope};
+use ringcached_terminal::{CliError, output};
+use ringcached_transport::{ClientFiles, Keyring};
+use std::cell::OnceCell;
+use std::ffi::OsString;
+use std::fs::File;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::path::PathBuf;
+use std::sync::Arc;
+
+/// Where the package and the chart put the config file.
+const USUAL_CONFIG: &str = "/etc/ringcached/ringcached.toml";
+
+/// The node to ask, and the secret that authorizes it.
+#[derive(Clone, Debug, Default, Args)]
+pub(crate) struct AdminArgs {
+    /// Admin or client address of any node; or set `RINGCACHED_SERVER` [default: the `admin-listen` of
+    /// --config, or 127.0.0.1:12211]
+    #[arg(long, value_name = "HOST[:PORT]", alias = "admin")]
+    server: Option<String>,
+
+    #[command(flatten)]
+    files: NodeFiles,
+
+    /// Use HTTPS for the admin port, and trust these CA certificates, in PEM
+    #[arg(long, value_name = "FILE")]
+    admin_ca: Option<PathBuf>,
+
+    /// Client certificate for the admin port, if changes need one
+    #[arg(long, value_name = "FILE", requires_all = ["admin_ca", "admin_key"])]
+    admin_cert: Option<PathBuf>,
+
+    /// Private key for --admin-cert
+    #[arg(long, value_name = "FILE", requires = "admin_cert")]
+    admin_key: Option<PathBuf>,
+}
+
+/// The files that a command shares with a node.
+#[derive(Clone, Debug, Default, Args)]
+pub(super) struct NodeFiles {
+    /// A node's config file; or set `RINGCACHED_CONFIG` [default: /etc/ringcached/ringcached.toml, if
+    /// you can read it]
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
+
+    /// File with the cluster's secret; or set `RINGCACHED_SECRET` [default: the one in --config]
+    #[arg(long, value_name = "PATH")]
+    secret_file: Option<PathBuf>,
+
+    #[arg(skip)]
+    opened: OnceCell<ConfigFile>,
+}
+
+impl AdminArgs {
+    pub(crate) fn or_config(mut self, file: Option<PathBuf>) -> Self {
+        self.files.config = self.files.config.or(file);
+        self
+    }
+
+    pub(crate) fn names_a_node(&self) -> bool {
+        self.server.is_some()
+    }
+
+    pub(crate) fn config_path(&self) -> Result<Option<PathBuf>, CliError> {
+        self.files.config_path()
+    }
+
+    /// The command line of a node with these files.
+    pub(crate) fn node_command_line(&self) -> Result<Vec<OsString>, CliError> {
+        let files =
+            [("--config", self.config_path()?), ("--secret-file", self.files.secret_file.clone())];
+        let flags = files.into_iter().filter_map(|(flag, path)| Some([flag.into(), path?.into()]));
+        Ok(std::iter::once("ringcached".into()).chain(flags.flatten()).collect())
+    }
+
+    /// The address that the user named, or else that of the node on this machine.
+    pub(super) fn address(&self) -> Result<String, CliError> {
+        let flag = self.server.clone().map(|named| ("--server".to_owned(), named));
+        let Some((source, named)) = flag.or(options::variable("server")?) else {
+            return self.files.admin_address().map(|address| address.to_string());
+        };
+        let mut readings = [named.clone(), format!("{named}:{ADMIN_PORT}")].into_iter();
+        let is_port = named.parse::<u32>().is_ok();
+        readings.find(|address| !is_port && is_address(address)).ok_or_else(|| {
+            CliError::usage(format!(
+                "{source} `{named}`: expected HOST:PORT without http://, such as 127.0.0.1:{ADMIN_PORT}, \
+                 cache-1:{ADMIN_PORT} or [::1]:{ADMIN_PORT}"
+            ))
+        })
+    }
+
+    pub(super) fn credentials(&self) -> Result<AdminCredentials, CliError> {
+        let keyring = self.files.keyring()?;
+        let is_rotating =
+            keyring.as_ref().is_some_and(|keyring| keyring.secrets().accepted().count() > 1);
+        let token =
+            keyring.map(|keyring| AdminTokens::of_keyring(&keyring).token(TokenScope::Full));
+        let own = self.admin_cert.clone().zip(self.admin_key.clone());
+        let tls = self.admin_ca.clone().map(|ca| ClientFiles { ca, own }.open()).transpose();
+        let tls = tls.map_err(|why| CliError::usage(format!("TLS for the admin port: {why}")))?;
+        Ok(AdminCredentials { token, is_rotating, tls: tls.map(Arc::new) })
+    }
+}
+
+impl NodeFiles {
+    pub(super) fn keyring(&self) -> Result<Option<Keyring>, CliError> {
+        if let Some(keyring) = secret_source::keyring(self.secret_file.as_deref())? {
+            return Ok(Some(keyring));
+        }
+        // Users who may not read the secret can still look at the cluster.
+        let path = self.option("secret-file")?.map(PathBuf::from);
+        secret_source::keyring(
+            path.filter(|path| path.is_file() && File::open(path).is_ok()).as_deref(),
+        )
+    }
+
+    fn admin_address(&self) -> Result<SocketAddr, CliError> {
+        let Some(text) = self.option("admin-listen")? else {
+            return Ok((Ipv4Addr::LOCALHOST, ADMIN_PORT).into());
+        };
+        match text.parse().ok().filter(|address: &SocketAddr| address.port() != 0) {
+            // The loopback address needs no TLS.
+            Some(SocketAddr::V4(all)) if all.ip().is_unspecified() => {
+                Ok((Ipv4Addr::LOCALHOST, all.port()).into())
+            }
+            Some(SocketAddr::V6(all)) if all.ip().is_unspecified() => {
+                Ok((Ipv6Addr::LOCALHOST, all.port()).into())
+            }
+            Some(address) => Ok(address),
+            None => Err(CliError::usage(format!(
+                "the node's admin-listen is `{text}`, so name a node with --server"
+            ))),
+        }
+    }
+
+    fn config_path(&self) -> Result<Option<PathBuf>, CliError> {
+        let variable = options::variable(FILE_OPTION)?.map(|(_, path)| path.into());
+        let usual = || File::open(USUAL_CONFIG).is_ok().then(|| USUAL_CONFIG.into());
+        Ok(self.config.clone().or(variable).or_else(usual))
+    }
+
+    /// One of the node's options. A mistake in any other must not keep an operator from the cluster.
+    fn option(&self, name: &str) -> Result<Option<String>, CliError> {
+        if let Some((_, value)) = options::variable(name)? {
+            return Ok(Some(value));
+        }
+        self.open()?
+            .read(|root| root.get(name).map(|entry| entry.text().map(str::to_owned)).transpose())
+    }
+
+    fn open(&self) -> Result<&ConfigFile, CliError> {
+        if let Some(file) = self.opened.get() {
+            return Ok(file);
+        }
+        let file = match self.config_path()?.map(|path| ConfigFile::open(&path)) {
+            Some(Err(why)) if self.config.is_none() => {
+                output::note(format_args!("warning: ignoring the config file: {why}"));
+                None
+            }
+            opened => opened.transpose()?,
+        };
+        Ok(self.opened.get_or_init(|| file.unwrap_or_default()))
+    }
+}

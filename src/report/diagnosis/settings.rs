@@ -1,0 +1,62 @@
+//! Configurations that differ from the settings in force.
+
+use super::phrases::{agreeing, listed};
+use crate::{ClusterReport, MemberReport, Problem};
+use std::collections::BTreeMap;
+
+/// More would hide the other problems.
+const CHANGES_LISTED: usize = 3;
+
+impl ClusterReport {
+    /// Whether all members have the same change, so that the cluster is about to make it.
+    pub(super) fn adopts_settings(&self) -> bool {
+        let mut changes = self.voters().map(changes_of);
+        changes.next().is_some_and(|first| !first.is_empty() && changes.all(|other| other == first))
+    }
+
+    /// One notice for each configuration that is not in force.
+    pub(super) fn pending_changes(&self) -> impl Iterator<Item = Problem> {
+        let mut proposers: BTreeMap<&[String], Vec<&str>> = BTreeMap::new();
+        for member in self.voters().filter(|member| !changes_of(member).is_empty()) {
+            proposers.entry(changes_of(member)).or_default().push(member.display_name());
+        }
+        proposers.into_iter().map(|(changes, having)| {
+            let lacking = self.voters().filter(|member| changes_of(member) != changes);
+            let lacking: Vec<&str> = lacking.map(MemberReport::display_name).collect();
+            let changes = summary(changes);
+            if lacking.is_empty() {
+                return Problem::notice(format!(
+                    "the cluster is adopting its new configuration: {changes}"
+                ));
+            }
+            let message = format!(
+                "{} {} a configuration that {} {}, so this change is pending: {changes}. Give all \
+                 nodes the same one, and reload them",
+                listed(&having),
+                agreeing(&having, "has", "have"),
+                listed(&lacking),
+                agreeing(&lacking, "lacks", "lack"),
+            );
+            Problem::notice(message).about(if having.len() < lacking.len() {
+                &having
+            } else {
+                &lacking
+            })
+        })
+    }
+
+    fn voters(&self) -> impl Iterator<Item = &MemberReport> {
+        self.members.iter().filter(|member| !member.is_removed())
+    }
+}
+
+fn changes_of(member: &MemberReport) -> &[String] {
+    member.report.as_ref().map_or(&[], |report| &report.pending_changes)
+}
+
+fn summary(changes: &[String]) -> String {
+    match changes.split_at_checked(CHANGES_LISTED) {
+        Some((first, rest @ [_, ..])) => format!("{}; and {} more", first.join("; "), rest.len()),
+        _ => changes.join("; "),
+    }
+}
