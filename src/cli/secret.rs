@@ -17,7 +17,7 @@ pub(super) enum SecretCommand {
     New,
     /// Take the next of the three steps that replace the secret in a file
     ///
-    /// Give the file to all nodes, and reload or restart them, before you take another step.
+    /// Copy the file to all nodes before you take another step.
     Rotate {
         /// File with the cluster's secret
         file: PathBuf,
@@ -57,7 +57,7 @@ fn rotate(file: &Path) -> Result<(), CliError> {
     };
     output::note(format_args!(
         "Step {step} of 3: a node with this file {}.\n\
-         Give it to all nodes, and reload or restart them. {then}",
+         Copy it to all nodes, which pick it up within seconds. {then}",
         describe(text.secrets())
     ));
     Ok(())

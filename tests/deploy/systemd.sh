@@ -49,8 +49,6 @@ rotate_secret() {
     local step n
     for step in 1 2 3; do
         sudo ringcached secret rotate /etc/ringcached/secret
-        sudo ringcached reload
-        for n in 2 3; do ip netns exec "cache-$n" ringcached reload; done
         for n in 1 2 3; do eventually has_finished_step "10.0.0.$n" "$step"; done
     done
 }

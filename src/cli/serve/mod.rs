@@ -97,6 +97,9 @@ pub(crate) fn run(args: &ServeArgs, command_line: &CommandLine) -> Result<Exit, 
     manager.starting("starting");
     let running = Running::start(config.clone()).map_err(|why| refused(&why))?;
     let admin_tls = door.as_ref().and_then(|(_, access)| access.tls.clone());
+    if let Some(file) = secret_file.clone() {
+        file.watch(running.panel(None)).map_err(CliError::failed)?;
+    }
     let secrets = Secrets { secret_file, tls: running.tls(), admin_tls, peers };
     let draining = running.draining().filter(|_| !args.cluster.drain_timeout.is_zero());
     let panel = running.panel(draining.clone());

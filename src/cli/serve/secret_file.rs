@@ -5,9 +5,15 @@ use ringcached_node::NodeStatus;
 use ringcached_terminal::CliError;
 use ringcached_transport::{Keyring, KeyringText};
 use std::path::PathBuf;
+use std::time::Duration;
+use std::{fs, io, thread};
+use tracing::{info, warn};
+
+/// How often the file is read. Watching it through the kernel would miss Kubernetes' swap of a link.
+const WATCH_PERIOD: Duration = Duration::from_secs(2);
 
 /// The file with the secret, and the keyring that the node has made of it.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct SecretFile {
     path: PathBuf,
     keyring: Keyring,
@@ -17,6 +23,39 @@ impl SecretFile {
     /// None for a pipe, which can only be read once.
     pub(super) fn new(path: PathBuf, keyring: Keyring) -> Option<Self> {
         path.is_file().then_some(Self { path, keyring })
+    }
+
+    /// Takes each step of a rotation as soon as the file has it and it is safe, for as long as the process runs.
+    pub(super) fn watch(self, node: NodeStatus) -> io::Result<()> {
+        let watch = move || {
+            let mut last_modified = None;
+            let mut last_refusal = None;
+            loop {
+                thread::sleep(WATCH_PERIOD);
+                // A file that has just changed may not be complete yet.
+                let modified = fs::metadata(&self.path).and_then(|file| file.modified()).ok();
+                if modified.is_none() || modified != last_modified {
+                    last_modified = modified;
+                    continue;
+                }
+                let refusal = self.take_step(&node).err().map(|why| why.to_string());
+                if let Some(why) = &refusal
+                    && refusal != last_refusal
+                {
+                    warn!("this node keeps its secret for now: {why}");
+                }
+                last_refusal = refusal;
+            }
+        };
+        thread::Builder::new().name("secret-file".to_owned()).spawn(watch).map(drop)
+    }
+
+    fn take_step(&self, node: &NodeStatus) -> Result<(), CliError> {
+        if let Some(renew) = self.renewal(node)? {
+            let outcome = renew();
+            info!("{} has changed: {outcome}", self.path.display());
+        }
+        Ok(())
     }
 
     /// Reads the file again. If it has changed, returns a function that puts the new secrets into use,

@@ -29,7 +29,10 @@ fn a_rotation_under_load_fails_no_request_and_locks_the_old_secret_out() {
     let folder = Folder::new();
     let file = folder.secret_file();
     let old_file = folder.write("old-secret", fs::read(&file).unwrap());
-    let mut cluster = Cluster::builder().nodes(3).profile("local").secret_file(&file).start();
+    let last_file = folder.write("last-secret", fs::read(&file).unwrap());
+    let mut cluster = Cluster::builder().nodes(2).profile("local").secret_file(&file).start();
+    cluster.push(cluster.node_builder(2).secret_file(&last_file).start());
+    wait_until_all_serve(&cluster);
     let all = cluster.addresses();
     let steps = [
         ("doesn't have the new secret yet", "step 1 of 3 of the secret rotation is done"),
@@ -39,12 +42,9 @@ fn a_rotation_under_load_fails_no_request_and_locks_the_old_secret_out() {
     let report = run_under_load(&all, |load| {
         for (step, (behind, done)) in (1..).zip(steps) {
             rotate(&file, step);
-            for node in &cluster[..2] {
-                reload(node, &file, 0, "this node uses ");
-                load.wait_for_writes(SOME_WRITES);
-            }
+            load.wait_for_writes(SOME_WRITES);
             wait_for_status(&cluster[0], "", &format!(": node-2 {behind}"));
-            cluster[2].signal("HUP");
+            fs::copy(&file, &last_file).unwrap();
             for node in &cluster {
                 wait_for_status(node, "", done);
             }
@@ -72,10 +72,14 @@ fn a_rotation_under_load_fails_no_request_and_locks_the_old_secret_out() {
 fn a_reload_that_would_split_the_cluster_changes_nothing() {
     let folder = Folder::new();
     let file = folder.secret_file();
-    let cluster = Cluster::builder().nodes(2).profile("local").secret_file(&file).start();
+    let old_file = folder.write("old-secret", fs::read(&file).unwrap());
+    let mut cluster = Cluster::builder().nodes(1).profile("local").secret_file(&file).start();
+    cluster.push(cluster.node_builder(1).secret_file(old_file).start());
+    wait_until_all_serve(&cluster);
     rotate(&file, 1);
-    reload(&cluster[0], &file, 0, "accepts the new one as well");
+    cluster[0].wait_for_log("accepts the new one as well");
     rotate(&file, 2);
+    cluster[0].wait_for_log("keeps its secret for now");
     reload(&cluster[0], &file, 1, "could no longer talk to node-1");
     reload(&cluster[1], &file, 1, "missed the first step");
     assert_prints(&format!("status --server {}", address(&cluster[0])), 0, "at step 1 of 3");
