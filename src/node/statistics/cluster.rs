@@ -67,11 +67,6 @@ pub(super) fn report(shared: &Shared, now: Timestamp, report: &mut StatsWriter<'
     for (node, ahead_ms) in cluster.wall_clocks.ahead_ms(me.node) {
         report.stat(format_args!("{node}:clock_ahead_ms"), ahead_ms);
     }
-    // Former names, which scripts may still read.
-    report.stat("step", overview.phase.map_or_else(String::new, |phase| phase.to_string()));
-    for (node, _) in others() {
-        report.stat(format_args!("{node}:dirty_slots"), cluster.stale.count(node));
-    }
 }
 
 /// Reports where requests were executed, and reads that the primary did not answer alone.
