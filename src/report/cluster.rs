@@ -1,8 +1,8 @@
 //! The report of a whole cluster.
 
 use super::{
-    ActivityLists, Failures, Forecast, Health, Latency, Misses, NamespaceReport, NodeReport,
-    Problem, RemoteReport, SettingsReport, Traffic,
+    ActivityLists, Forecast, Health, Latency, Misses, NamespaceReport, NodeReport, Problem,
+    RemoteReport, SettingsReport, Traffic,
 };
 use serde::{Deserialize, Serialize};
 
@@ -39,8 +39,6 @@ pub struct ClusterReport {
     pub traffic: Traffic,
     /// The latency of all clients' requests by command, slowest first.
     pub latencies: Vec<Latency>,
-    /// Why requests failed.
-    pub failures: Failures,
     /// Why reads found nothing.
     pub misses: Misses,
     /// The hit ratios with more or less memory.

@@ -7,6 +7,7 @@ mod cluster;
 mod delays;
 mod departure;
 mod diagnosis;
+mod failure;
 mod forecast;
 mod key;
 mod latency;
@@ -27,14 +28,14 @@ pub use cluster::{
 pub use delays::Delay;
 pub use departure::{Departure, Fate};
 pub use diagnosis::CLOCK_OFF_MS;
+pub use failure::{FailureReason, FailureReport};
 pub use forecast::{Forecast, ForecastInput, ForecastState, Outlook, Prediction, SizingScenario};
 pub use key::{CopyReport, ItemReport, KeyReport, RingMap};
 pub use latency::{LATENCY_BOUNDS_US, latency_quantile};
 pub use namespace::NamespaceReport;
 pub use node::{
-    ActivityLists, DropReport, Event, EventLevel, Failures, FlushReport, HotKey, KeyPrefix,
-    LargeKey, Latency, MemoryReport, Misses, NodeAnswer, NodeReport, RejectedPeer, SlowRequest,
-    Traffic,
+    ActivityLists, DropReport, Event, EventLevel, FlushReport, HotKey, KeyPrefix, LargeKey,
+    Latency, MemoryReport, Misses, NodeAnswer, NodeReport, RejectedPeer, SlowRequest, Traffic,
 };
 pub use problem::{Health, Problem, Severity};
 pub use reload::ReloadReport;

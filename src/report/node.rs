@@ -1,6 +1,8 @@
 //! The report of one node.
 
-use super::{Delay, Departure, ForecastInput, NamespaceReport, RemoteReport, TransferReport};
+use super::{
+    Delay, Departure, FailureReport, ForecastInput, NamespaceReport, RemoteReport, TransferReport,
+};
 use serde::{Deserialize, Serialize};
 
 /// The report of one node. Rates and latencies are those of the last ten seconds.
@@ -22,8 +24,8 @@ pub struct NodeReport {
     pub traffic: Traffic,
     /// The latency of those requests, by path and command.
     pub latencies: Vec<Latency>,
-    /// Why requests of this node's clients failed.
-    pub failures: Failures,
+    /// The connections and requests of this node's clients that failed, by reason.
+    pub failed: Vec<FailureReport>,
     /// Why reads found nothing here, whichever node their clients use.
     pub misses: Misses,
     /// Names of live nodes that reads avoid, because they did not answer this one in time.
@@ -201,29 +203,6 @@ pub struct Latency {
     pub p999_s: f64,
     /// Requests by latency, in the buckets of [`LATENCY_BOUNDS_US`](super::LATENCY_BOUNDS_US).
     pub buckets: Vec<u64>,
-}
-
-/// Failed requests per second by reason.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[serde(default)]
-pub struct Failures {
-    /// All nodes that keep the key are down.
-    pub owners_down_per_s: f64,
-    /// There is no link to the nodes that keep the key.
-    pub owners_unreachable_per_s: f64,
-    /// Too few nodes serve for writes.
-    pub too_few_nodes_per_s: f64,
-    /// No node answered in time.
-    pub timeout_per_s: f64,
-    /// Too few copies of a write were acknowledged.
-    pub unacknowledged_per_s: f64,
-    /// Memory was full.
-    pub no_memory_per_s: f64,
-    /// The client sent more than its rate limit allows.
-    pub rate_limit_per_s: f64,
-    /// No node could execute the request, such as an increment of a text.
-    pub invalid_per_s: f64,
 }
 
 /// Misses per second by reason.

@@ -2,8 +2,8 @@
 
 use super::latency::add_buckets;
 use super::{
-    ActivityLists, ClusterReport, Failures, HotKey, KeyPrefix, Latency, Misses, NamespaceReport,
-    NodeReport, Traffic,
+    ActivityLists, ClusterReport, HotKey, KeyPrefix, Latency, Misses, NamespaceReport, NodeReport,
+    Traffic,
 };
 use std::collections::BTreeMap;
 
@@ -20,7 +20,6 @@ impl ClusterReport {
         let reports = || self.members.iter().filter_map(|member| member.report.as_ref());
         self.latencies = latencies(reports());
         self.traffic = traffic(reports().map(|report| &report.traffic), &self.latencies);
-        self.failures = failures(reports().map(|report| &report.failures));
         self.misses = misses(reports().map(|report| &report.misses), &self.traffic);
         self.namespaces = namespaces(reports().collect());
         self.remotes = self.sum_of_remotes();
@@ -70,20 +69,6 @@ fn traffic<'a>(nodes: impl Iterator<Item = &'a Traffic>, latencies: &[Latency]) 
         ..sum
     });
     all.unwrap_or_default().with_latencies(latencies)
-}
-
-fn failures<'a>(nodes: impl Iterator<Item = &'a Failures>) -> Failures {
-    let all = nodes.copied().reduce(|sum, node| Failures {
-        owners_down_per_s: sum.owners_down_per_s + node.owners_down_per_s,
-        owners_unreachable_per_s: sum.owners_unreachable_per_s + node.owners_unreachable_per_s,
-        too_few_nodes_per_s: sum.too_few_nodes_per_s + node.too_few_nodes_per_s,
-        timeout_per_s: sum.timeout_per_s + node.timeout_per_s,
-        unacknowledged_per_s: sum.unacknowledged_per_s + node.unacknowledged_per_s,
-        no_memory_per_s: sum.no_memory_per_s + node.no_memory_per_s,
-        rate_limit_per_s: sum.rate_limit_per_s + node.rate_limit_per_s,
-        invalid_per_s: sum.invalid_per_s + node.invalid_per_s,
-    });
-    all.unwrap_or_default()
 }
 
 /// The misses of all clients. A read that asks several nodes misses on each, so the reasons are

@@ -3,6 +3,7 @@
 use crate::support::http::address;
 use crate::support::node::Node;
 use crate::support::program::{program, send_signal};
+use std::net::TcpStream;
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
@@ -38,7 +39,13 @@ impl Repeating {
         })
     }
 
-    fn every(period: Duration, mut act: impl FnMut() + Send + 'static) -> Self {
+    /// Opens a connection ten times a second, and closes it again.
+    pub(crate) fn connections(node: &Node) -> Self {
+        let address = node.address();
+        Self::every(Duration::from_millis(100), move || drop(TcpStream::connect(address)))
+    }
+
+    pub(crate) fn every(period: Duration, mut act: impl FnMut() + Send + 'static) -> Self {
         let (stop, stopped) = channel();
         let mut due = Instant::now();
         let thread = thread::spawn(move || {

@@ -4,6 +4,7 @@ pub(crate) mod connections;
 pub(crate) mod counters;
 pub(crate) mod delays;
 pub(crate) mod drops;
+pub(crate) mod failures;
 pub(crate) mod forecast_exchange;
 pub(crate) mod histogram;
 pub(crate) mod hot_keys;

@@ -1,8 +1,10 @@
 //! Keeps the counters of the last seconds, for rates.
 
 use super::counters::Sums;
+use super::failures::FailureTotals;
 use super::latency::CommandLatencies;
 use super::namespace_counters::NamespaceTotals;
+use ringcached_report::FailureReport;
 use ringcached_store::StoreStats;
 use ringcached_sync::Locked;
 use std::collections::VecDeque;
@@ -29,6 +31,7 @@ pub(crate) struct CounterSample {
     pub(crate) peers: Sums,
     /// Grows while the node sends items to other owners, or deletes those that it no longer owns.
     pub(crate) rebalance_steps: u64,
+    pub(crate) failures: FailureTotals,
     pub(crate) store: StoreStats,
     /// By the index of their numbers.
     pub(crate) namespaces: Vec<NamespaceTotals>,
@@ -54,6 +57,13 @@ impl RecentCounters {
         samples.push_back(sample);
     }
 
+    /// What has failed between the oldest sample that is kept and this one.
+    pub(crate) fn failures_until(&self, last: &CounterSample) -> Vec<FailureReport> {
+        let samples = self.0.locked();
+        let readings = samples.iter().chain([last]).map(|sample| &sample.failures);
+        FailureTotals::between(&readings.collect::<Vec<_>>())
+    }
+
     /// The oldest sample that is kept, if rates since then mean anything.
     pub(crate) fn before(&self, now: Duration) -> Option<CounterSample> {
         self.0.locked().front().filter(|first| now >= first.at + COVERED_MIN).cloned()
@@ -76,6 +86,7 @@ mod tests {
                 clients: Sums::default(),
                 peers: Sums::default(),
                 rebalance_steps: 0,
+                failures: FailureTotals::default(),
                 store: StoreStats::default(),
                 namespaces: Vec::new(),
                 latencies: Vec::new(),

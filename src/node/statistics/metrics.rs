@@ -7,6 +7,7 @@ use super::usage::{Cpu, resident_bytes};
 use super::{cluster_metrics, forecast_metrics, namespaces, remote_metrics};
 use crate::observe::connections::ConnectionCount;
 use crate::observe::counters::Sums;
+use crate::observe::failures::failed_requests;
 use crate::observe::hot_keys::heaviest;
 use crate::observe::latency::CommandLatencies;
 use crate::settings::{BUILD, VERSION};
@@ -140,20 +141,8 @@ fn requests(shared: &Shared, now: Timestamp) {
 fn failures(clients: &Sums) {
     let name = "ringcached_requests_failed_total";
     describe_counter!(name, "Failed requests from this node's clients, by reason");
-    for (reason, value) in [
-        ("owners_down", clients.requests_without_owner),
-        ("owners_unreachable", clients.requests_unreachable),
-        ("too_few_nodes", clients.writes_refused),
-        ("timeout", clients.requests_timed_out),
-        ("unacknowledged", clients.writes_unacknowledged),
-        ("invalid", clients.requests_invalid),
-        ("value_too_large", clients.store_too_large),
-        ("no_memory", clients.store_no_memory + clients.requests_without_memory),
-        ("rate_limit", clients.rate_limited),
-        ("authentication", clients.auth_errors),
-        ("permission", clients.requests_denied),
-    ] {
-        counter!(name, "reason" => reason).absolute(value);
+    for (reason, value) in failed_requests(clients) {
+        counter!(name, "reason" => reason.name()).absolute(value);
     }
 }
 

@@ -3,6 +3,7 @@
 use super::namespaces;
 use super::usage::resident_bytes;
 use crate::observe::counters::Sums;
+use crate::observe::failures::FailureTotals;
 use crate::observe::hot_keys::heaviest;
 use crate::observe::latency::CommandLatencies;
 use crate::observe::namespace_counters::NamespaceTotals;
@@ -13,8 +14,8 @@ use crate::shared::Shared;
 use ringcached_cluster::ClusterSettings;
 use ringcached_protocol::item::{HashedKey, Key, Timestamp, UriEncoded};
 use ringcached_report::{
-    ActivityLists, Failures, FlushReport, ItemReport, LargeKey, Latency, MemoryReport, Misses,
-    NodeAnswer, NodeReport, SettingsReport, Traffic, TransferReport,
+    ActivityLists, FlushReport, ItemReport, LargeKey, Latency, MemoryReport, Misses, NodeAnswer,
+    NodeReport, SettingsReport, Traffic, TransferReport,
 };
 use ringcached_ring::NodeId;
 use ringcached_store::StoreStats;
@@ -46,7 +47,8 @@ fn sample(shared: &Shared, store: StoreStats, at: Duration) -> CounterSample {
     let rebalance_steps = items_sent + shared.cluster.purges.steps();
     let latencies = CommandLatencies::all(&shared.latencies).collect();
     let namespaces = shared.namespaces.totals_by_number(&shared.store);
-    CounterSample { at, clients, peers, rebalance_steps, store, namespaces, latencies }
+    let failures = FailureTotals::new(&clients, &shared.connection_count(), at);
+    CounterSample { at, clients, peers, rebalance_steps, failures, store, namespaces, latencies }
 }
 
 /// Finds the largest values again, which may take a while.
@@ -59,7 +61,8 @@ pub(crate) fn find_large_keys(shared: &Shared, now: Timestamp) {
 /// Everything that this node tells another one about itself.
 pub(crate) fn of_node(shared: &Shared, now: Timestamp) -> NodeAnswer {
     let store = shared.store.stats();
-    let recent = Recent::of(shared, &sample(shared, store, shared.elapsed()));
+    let counters = sample(shared, store, shared.elapsed());
+    let recent = Recent::of(shared, &counters);
     let connections = shared.connection_count();
     let heavy = heaviest(&shared.hot_keys, LIST_LEN, now);
     let latencies = recent.latencies();
@@ -75,7 +78,7 @@ pub(crate) fn of_node(shared: &Shared, now: Timestamp) -> NodeAnswer {
         connections_max: shared.settings.connections_max as u64,
         traffic: recent.traffic().with_latencies(&latencies),
         latencies,
-        failures: recent.failures(),
+        failed: shared.recent.failures_until(&counters),
         misses: recent.misses(),
         moves_keys: recent.rebalance_steps > 0,
         executed_per_s: recent.executed_per_s(),
@@ -267,20 +270,6 @@ impl Recent {
             evictions_per_s: self.store_rate(|store| store.evicted),
             bytes_per_s: self.rate(sums.bytes_read + sums.bytes_written),
             ..Traffic::default()
-        }
-    }
-
-    fn failures(&self) -> Failures {
-        let sums = &self.clients;
-        Failures {
-            owners_down_per_s: self.rate(sums.requests_without_owner),
-            owners_unreachable_per_s: self.rate(sums.requests_unreachable),
-            too_few_nodes_per_s: self.rate(sums.writes_refused),
-            timeout_per_s: self.rate(sums.requests_timed_out),
-            unacknowledged_per_s: self.rate(sums.writes_unacknowledged),
-            no_memory_per_s: self.rate(sums.store_no_memory + sums.requests_without_memory),
-            rate_limit_per_s: self.rate(sums.rate_limited),
-            invalid_per_s: self.rate(sums.requests_invalid),
         }
     }
 

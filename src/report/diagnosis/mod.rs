@@ -3,6 +3,7 @@
 //! Every problem describes the present and says what to do about it. Things that are over, or that
 //! need no action, belong in the events. `docs/troubleshooting.md` explains each message.
 
+mod failures;
 mod members;
 mod namespaces;
 mod phrases;
@@ -43,6 +44,7 @@ impl ClusterReport {
         problems.extend(self.hidden_items());
         problems.extend(self.dropped_items());
         problems.extend(self.namespace_problems());
+        problems.extend(self.failures());
         problems.extend(self.traffic_problems());
         problems.extend(self.remote_problems());
         problems.extend(self.rejected_peers());

@@ -1,6 +1,6 @@
 use crate::{
-    ClusterReport, Event, EventLevel, FlushReport, Health, HotKey, MemberReport, MemberState,
-    NodeReport, RejectedPeer, RingReport, RotationReport, RotationStep, Traffic,
+    ClusterReport, Event, EventLevel, FailureReason, FailureReport, FlushReport, Health, HotKey,
+    MemberReport, MemberState, NodeReport, RejectedPeer, RingReport, RotationReport, RotationStep,
 };
 use Health::{Critical, Degraded, Healthy, Rebalancing};
 
@@ -240,18 +240,33 @@ fn failures_are_rated_by_what_clients_notice() {
 }
 
 #[test]
-fn failed_requests_are_critical_unless_they_are_rare() {
-    let fail = |errors_per_s, requests_per_s| {
-        move |it: &mut ClusterReport| {
-            it.traffic = Traffic { requests_per_s, errors_per_s, ..Traffic::default() };
+fn failures_are_rated_by_their_duration_their_share_and_whose_fault_they_are() {
+    use FailureReason::{Authentication, ConnectionLimit, NotAccepting, Timeout, ValueTooLarge};
+    for (reason, failed, attempts, seconds, health, message) in [
+        (Timeout, 500, 1000, 2, Healthy, "50% of requests to b fail: calls to other nodes"),
+        (Timeout, 9, 1000, 3, Degraded, "less than 1% of requests to b fail"),
+        (Timeout, 10, 1000, 3, Critical, "1% of requests to b fail"),
+        (Timeout, 4, 4, 3, Degraded, "100% of requests to b fail"),
+        (ConnectionLimit, 800, 800, 3, Critical, "100% of new connections to b are refused"),
+        (NotAccepting, 3000, 10_000, 3, Critical, "new connections to b are left waiting 30%"),
+        (ValueTooLarge, 9, 1000, 9, Healthy, "less than 1% of writes to b fail"),
+        (ValueTooLarge, 6, 6, 6, Degraded, "100% of writes to b fail: the values are too large"),
+        (Authentication, 5, 10, 3, Degraded, "50% of logins to b fail"),
+    ] {
+        expect(health, &[message], |cluster| {
+            report(cluster, 1).failed = vec![FailureReport { reason, failed, attempts, seconds }];
+        });
+    }
+}
+
+#[test]
+fn a_busy_node_does_not_dilute_the_failures_of_others() {
+    expect(Critical, &["25% of requests to b and c fail"], |cluster| {
+        for (member, attempts) in [1_000_000, 100, 300].into_iter().enumerate() {
+            let reason = FailureReason::Timeout;
+            report(cluster, member).failed =
+                vec![FailureReport { reason, failed: 50, attempts, seconds: 5 }];
         }
-    };
-    expect(Degraded, &["5.0 requests per second are failing"], fail(5.0, 1000.0));
-    expect(Critical, &["50 requests per second are failing"], fail(50.0, 1000.0));
-    expect(Degraded, &["0.1 requests per second are failing"], fail(0.1, 0.0));
-    expect(Critical, &["9.0 requests per second are failing: memory is full"], |it| {
-        fail(9.0, 0.0)(it);
-        it.failures.no_memory_per_s = 9.0;
     });
 }
 
@@ -279,10 +294,6 @@ fn evictions_at_a_maximum_are_not_blamed_on_the_memory() {
 
 #[test]
 fn trouble_with_the_traffic_leaves_the_cluster_healthy() {
-    expect(Healthy, &["3.0 requests per second are rejected"], |it| {
-        it.failures.rate_limit_per_s = 3.0;
-    });
-    expect(Healthy, &["3.0 requests per second are invalid"], |it| it.failures.invalid_per_s = 3.0);
     expect(Healthy, &["memory is full on a: 10% of reads"], |it| {
         it.traffic.reads_per_s = 1000.0;
         it.misses.evicted_per_s = 100.0;

@@ -1,7 +1,7 @@
-//! Problems that show in the requests of clients: errors, misses, hot keys and latency.
+//! Problems that show in the requests of clients: misses, hot keys and latency.
 
 use super::phrases::{listed, percent, rate, span};
-use crate::{ClusterReport, Failures, MemberReport, MemberState, Problem, SizingScenario};
+use crate::{ClusterReport, MemberReport, MemberState, Problem, SizingScenario};
 use ringcached_protocol::item::readable_key;
 
 /// A key is hot if it gets this share of all requests, and at least [`HOT_REQUESTS_PER_S`].
@@ -17,10 +17,6 @@ const HOT_REQUESTS_PER_S: f64 = 1000.0;
 const SLOW_S: f64 = 0.05;
 const ROUND_TRIPS_EXPECTED: f64 = 4.0;
 
-/// Errors are critical from this share of all requests on, and at least [`ERRORS_PER_S`].
-const ERROR_SHARE: f64 = 0.01;
-const ERRORS_PER_S: f64 = 1.0;
-
 /// Memory is too small if more than this share of the reads misses because of evictions.
 const EVICTED_SHARE: f64 = 0.01;
 
@@ -30,23 +26,9 @@ const FLUSH_SHOWN_S: f64 = 600.0;
 impl ClusterReport {
     /// The problems of the traffic, with those that cost clients the most first.
     pub(super) fn traffic_problems(&self) -> impl Iterator<Item = Problem> {
-        let notices = [
-            self.latest_flush(),
-            self.full_memory(),
-            self.hot_key(),
-            self.high_latency(),
-            self.rate_limited_requests(),
-            self.invalid_requests(),
-        ];
-        self.errors().into_iter().chain(notices.into_iter().flatten().map(Problem::notice))
-    }
-
-    fn errors(&self) -> Option<Problem> {
-        let errors_per_s = Some(self.traffic.errors_per_s).filter(|&per_s| per_s > 0.0)?;
-        let causes = failure_causes(&self.failures);
-        let message = format!("{} requests per second are failing{causes}", rate(errors_per_s));
-        let is_rare = errors_per_s < ERRORS_PER_S.max(ERROR_SHARE * self.traffic.requests_per_s);
-        Some(if is_rare { Problem::warning(message) } else { Problem::critical(message) })
+        let notices =
+            [self.latest_flush(), self.full_memory(), self.hot_key(), self.high_latency()];
+        notices.into_iter().flatten().map(Problem::notice)
     }
 
     fn latest_flush(&self) -> Option<String> {
@@ -136,39 +118,4 @@ impl ClusterReport {
             )
         })
     }
-
-    fn rate_limited_requests(&self) -> Option<String> {
-        let per_s = Some(self.failures.rate_limit_per_s).filter(|&per_s| per_s > 0.0)?;
-        Some(format!(
-            "{} requests per second are rejected because clients exceed a rate limit",
-            rate(per_s)
-        ))
-    }
-
-    fn invalid_requests(&self) -> Option<String> {
-        let per_s = Some(self.failures.invalid_per_s).filter(|&per_s| per_s > 0.0)?;
-        Some(format!(
-            "{} requests per second are invalid: check your clients' logs for errors",
-            rate(per_s)
-        ))
-    }
-}
-
-/// The end of a sentence about failing requests, with the most frequent cause first.
-fn failure_causes(failures: &Failures) -> String {
-    let mut causes = [
-        (failures.owners_down_per_s, "all nodes that own their keys are down"),
-        (failures.owners_unreachable_per_s, "the nodes that own their keys are unreachable"),
-        (failures.too_few_nodes_per_s, "too few nodes are up to accept writes, or a node stalled"),
-        (failures.timeout_per_s, "calls to other nodes time out"),
-        (failures.unacknowledged_per_s, "replicas do not acknowledge writes"),
-        (
-            failures.no_memory_per_s,
-            "memory is full (add a node, or raise -m or the namespace's max)",
-        ),
-    ];
-    causes.sort_by(|one, other| other.0.total_cmp(&one.0));
-    let known = causes.iter().filter(|(per_s, _)| *per_s > 0.0);
-    let known: Vec<&str> = known.map(|&(_, cause)| cause).collect();
-    if known.is_empty() { String::new() } else { format!(": {}", known.join("; ")) }
 }

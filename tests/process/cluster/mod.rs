@@ -12,6 +12,7 @@ mod demo;
 mod failover;
 mod flush;
 mod history;
+mod incidents;
 mod incompatible;
 mod joins;
 mod keys;
