@@ -6,9 +6,11 @@ use crate::prometheus::Prometheus;
 use crate::support::cluster::Cluster;
 use crate::support::folder::Folder;
 use crate::support::incident::{NAMED_WITHIN, Repeating, output_of, problems, wait_for_status};
-use crate::support::program::program;
+use crate::support::program::{program, program_path};
 use crate::support::reservation::Ports;
 use crate::support::wait::wait_until;
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt;
 use std::time::Instant;
 
 /// A cluster with everything that an engineer on call looks at.
@@ -66,6 +68,27 @@ fn full_memory_and_a_dead_node_are_reported() {
     });
     on_call.expect_named("removed-node", "DEGRADED", &removed);
     on_call.prometheus.wait_for_alert("RingcachedMemberMissing");
+}
+
+#[test]
+fn a_low_limit_of_open_files_is_reported() {
+    let folder = Folder::new();
+    // Root could otherwise raise the limit again.
+    let script = format!(
+        "#!/bin/sh\nulimit -n 256\nexec setpriv --bounding-set -sys_resource '{}' \"$@\"\n",
+        program_path().display()
+    );
+    let limited = folder.join("limited");
+    fs::write(&limited, script).unwrap();
+    fs::set_permissions(&limited, Permissions::from_mode(0o755)).unwrap();
+    let mut cluster = Cluster::builder().nodes(1).start();
+    cluster.push(cluster.node_builder(1).program(&limited).start());
+    cluster[1].wait_for_log("this node accepts at most 128");
+
+    let mut on_call = OnCall::watch(cluster);
+    let _leaked: Vec<_> = (0..140).map(|_| on_call.cluster[1].connect()).collect();
+    let _clients = Repeating::connections(&on_call.cluster[1]);
+    on_call.expect_named("connections", "CRITICAL", "to node-1 are refused at the limit of 128");
 }
 
 #[test]

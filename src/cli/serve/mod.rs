@@ -70,7 +70,7 @@ pub(crate) fn run(args: &ServeArgs, command_line: &CommandLine) -> Result<Exit, 
     allocator::map_large_blocks();
     let ServePlan { mut config, admin, no_peers, secret_file, warnings, remarks } =
         ServePlan::new(args)?;
-    let unlimited = process::allow_connections(args.connections);
+    let unlimited = process::allow_connections(&mut config.settings.connections_max);
     if let Some(user) = &args.user {
         process::become_user(user)?;
     }

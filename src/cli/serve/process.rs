@@ -68,10 +68,11 @@ pub(super) fn memory_available() -> Option<u64> {
     limits.chain([total_kib << 10]).min()
 }
 
-/// Raises the limit of open files for this number of connections. If that fails, the error names
-/// the limit that was reached.
-pub(super) fn allow_connections(connections: usize) -> Result<(), String> {
-    let wanted = connections as u64 + DESCRIPTORS_OWN;
+/// Raises the limit of open files for this number of connections. If that fails, it lowers the
+/// number to what fits, and returns a warning.
+pub(super) fn allow_connections(connections: &mut usize) -> Result<(), String> {
+    let asked = *connections;
+    let wanted = asked as u64 + DESCRIPTORS_OWN;
     let limit = getrlimit(Resource::Nofile);
     if limit.current.is_none_or(|current| current >= wanted) {
         return Ok(());
@@ -88,10 +89,16 @@ pub(super) fn allow_connections(connections: usize) -> Result<(), String> {
         Ok(()) => reached,
         Err(_) => limit.current.unwrap_or(reached),
     };
+    *connections = asked.min(connections_within(allowed));
     Err(format!(
-        "warning: the system allows {allowed} open files, but {connections} connections need \
-         {wanted}; raise `ulimit -n`, or lower -c"
+        "warning: the system allows {allowed} open files, but {asked} connections need {wanted}, so \
+         this node accepts at most {connections}; raise `ulimit -n`, or lower -c"
     ))
+}
+
+/// The node's own reserve is generous, so clients get half of a very low limit.
+fn connections_within(descriptors: u64) -> usize {
+    descriptors.saturating_sub(DESCRIPTORS_OWN).max(descriptors / 2) as usize
 }
 
 /// Allows core files as large as the system permits.
@@ -168,6 +175,11 @@ fn refused(path: &Path, why: &io::Error) -> CliError {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn clients_leave_the_node_some_descriptors() {
+        assert_eq!([1024, 128].map(connections_within), [832, 64]);
+    }
 
     #[test]
     fn users_are_found_by_name() {
