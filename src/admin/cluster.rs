@@ -57,6 +57,13 @@ fn without_keys(mut report: ClusterReport) -> ClusterReport {
             problem.message = problem.message.replace(&named, "one key gets");
         }
     }
+    for load in &mut lists.prefix_loads {
+        let named = format!("with the prefix {} are", readable_key(&load.prefix));
+        for problem in &mut report.problems {
+            problem.message = problem.message.replace(&named, "with one prefix are");
+        }
+        HIDDEN_KEY.clone_into(&mut load.prefix);
+    }
     let hot = lists.hot_keys.iter_mut().map(|hot| &mut hot.key);
     let large = lists.large_keys.iter_mut().map(|large| &mut large.key);
     let prefixes = lists.prefixes.iter_mut().map(|busy| &mut busy.prefix);
@@ -101,7 +108,13 @@ mod tests {
     #[test]
     fn a_report_without_keys_names_none() {
         let report = serde_json::json!({
-            "members": [{ "health": "alive", "report": { "executed_per_s": 9000.0 } }],
+            "members": [{ "health": "alive", "report": {
+                "executed_per_s": 9000.0,
+                "traffic": { "evictions_per_s": 9.0 },
+            } }],
+            "prefix_loads": [
+                { "prefix": "ann%3A4", "writes_per_s": 9.0, "added_bytes_per_s": 9.0, "samples": 90 },
+            ],
             "hot_keys": [{ "key": "ann%3A1", "requests_per_s": 9000.0 }],
             "large_keys": [{ "key": "ann%3A2" }],
             "prefixes": [{ "prefix": "ann%3A" }],
@@ -111,6 +124,7 @@ mod tests {
         report.diagnose(0);
         let text = |report: &ClusterReport| serde_json::to_string(report).unwrap();
         assert!(text(&report).contains("the key ann:1 "));
+        assert!(text(&report).contains("the prefix ann:4 "));
         let hidden = text(&without_keys(report));
         assert!(!hidden.contains("ann:") && !hidden.contains("ann%"), "{hidden}");
     }

@@ -13,6 +13,7 @@ mod key;
 mod latency;
 mod namespace;
 mod node;
+mod prefix_load;
 mod problem;
 mod reload;
 mod remote;
@@ -37,6 +38,7 @@ pub use node::{
     ActivityLists, DropReport, Event, EventLevel, FlushReport, HotKey, KeyPrefix, LargeKey,
     Latency, MemoryReport, Misses, NodeAnswer, NodeReport, RejectedPeer, SlowRequest, Traffic,
 };
+pub use prefix_load::PrefixLoad;
 pub use problem::{Health, Problem, Severity};
 pub use reload::ReloadReport;
 pub use remote::RemoteReport;

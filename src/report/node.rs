@@ -1,7 +1,8 @@
 //! The report of one node.
 
 use super::{
-    Delay, Departure, FailureReport, ForecastInput, NamespaceReport, RemoteReport, TransferReport,
+    Delay, Departure, FailureReport, ForecastInput, NamespaceReport, PrefixLoad, RemoteReport,
+    TransferReport,
 };
 use serde::{Deserialize, Serialize};
 
@@ -132,8 +133,10 @@ pub struct ActivityLists {
     pub hot_keys: Vec<HotKey>,
     /// The keys with the largest values.
     pub large_keys: Vec<LargeKey>,
-    /// The key prefixes with the most reads in the last five seconds.
+    /// The key prefixes with the most reads and writes in the last seconds.
     pub prefixes: Vec<KeyPrefix>,
+    /// The key prefixes that are filling the memory fastest, in that order.
+    pub prefix_loads: Vec<PrefixLoad>,
     /// The latest slow requests, latest first.
     pub slow_requests: Vec<SlowRequest>,
     /// The last events, latest first.
@@ -250,7 +253,7 @@ pub struct LargeKey {
     pub bytes: u64,
 }
 
-/// The reads of all keys with one prefix.
+/// The requests for all keys with one prefix.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(default)]
@@ -261,6 +264,8 @@ pub struct KeyPrefix {
     pub reads_per_s: f64,
     /// Reads per second that found an item.
     pub hits_per_s: f64,
+    /// Writes per second, as roughly estimated from a sample of the keys.
+    pub writes_per_s: f64,
 }
 
 /// A request that took long, with the time spent in each place.

@@ -3,7 +3,7 @@
 use super::latency::add_buckets;
 use super::{
     ActivityLists, ClusterReport, HotKey, KeyPrefix, Latency, Misses, NamespaceReport, NodeReport,
-    Traffic,
+    PrefixLoad, Traffic,
 };
 use std::collections::BTreeMap;
 
@@ -109,11 +109,13 @@ fn merge(nodes: Vec<(String, ActivityLists)>) -> ActivityLists {
         all.hot_keys.append(&mut node.hot_keys);
         all.large_keys.append(&mut node.large_keys);
         all.prefixes.append(&mut node.prefixes);
+        all.prefix_loads.append(&mut node.prefix_loads);
         all.slow_requests.append(&mut node.slow_requests);
         all.events.append(&mut node.events);
     }
     all.hot_keys = hottest(all.hot_keys);
-    all.prefixes = busiest(all.prefixes);
+    all.prefix_loads = PrefixLoad::heaviest(&all.prefix_loads);
+    all.prefixes = busiest(all.prefixes, &all.prefix_loads);
     // Each copy of a key is reported.
     all.large_keys.sort_by(|one, other| (other.bytes, &one.key).cmp(&(one.bytes, &other.key)));
     all.large_keys.dedup_by(|one, other| one.key == other.key);
@@ -146,16 +148,22 @@ fn hottest(keys: Vec<HotKey>) -> Vec<HotKey> {
     keys
 }
 
-/// The prefixes with the most reads.
-fn busiest(prefixes: Vec<KeyPrefix>) -> Vec<KeyPrefix> {
+/// The prefixes with the most reads and writes.
+fn busiest(prefixes: Vec<KeyPrefix>, loads: &[PrefixLoad]) -> Vec<KeyPrefix> {
     let mut sums: BTreeMap<String, KeyPrefix> = BTreeMap::new();
     for prefix in prefixes {
         let sum = sums.entry(prefix.prefix.clone()).or_default();
         let reads_per_s = sum.reads_per_s + prefix.reads_per_s;
         *sum = KeyPrefix { reads_per_s, hits_per_s: sum.hits_per_s + prefix.hits_per_s, ..prefix };
     }
+    for load in loads.iter().filter(|load| load.writes_per_s > 0.0 && !load.prefix.is_empty()) {
+        let sum = sums.entry(load.prefix.clone()).or_default();
+        sum.prefix.clone_from(&load.prefix);
+        sum.writes_per_s = load.writes_per_s;
+    }
+    let requests_per_s = |prefix: &KeyPrefix| prefix.reads_per_s + prefix.writes_per_s;
     let mut prefixes: Vec<KeyPrefix> = sums.into_values().collect();
-    prefixes.sort_by(|one, other| other.reads_per_s.total_cmp(&one.reads_per_s));
+    prefixes.sort_by(|one, other| requests_per_s(other).total_cmp(&requests_per_s(one)));
     prefixes.truncate(LIST_LEN);
     prefixes
 }

@@ -124,10 +124,13 @@ const PREFIXES = [
         show: (cell, { prefix }) => setText(cell, readable(prefix)),
     },
     valueColumn("Reads/s", ({ reads_per_s }) => rate(reads_per_s)),
+    valueColumn("Writes/s", ({ writes_per_s }) => rate(writes_per_s)),
     {
         label: "Hit ratio",
-        show: (cell, { reads_per_s, hits_per_s }) =>
-            showBar(cell, hits_per_s / reads_per_s, percent(hits_per_s / reads_per_s)),
+        show: (cell, { reads_per_s, hits_per_s }) => {
+            const ratio = reads_per_s > 0 ? hits_per_s / reads_per_s : null;
+            showBar(cell, ratio ?? 0, percent(ratio) ?? "–");
+        },
     },
 ];
 
@@ -152,7 +155,7 @@ export class Lists {
     });
     #prefixes = new Table(byId("prefixes"), PREFIXES, {
         keyOf: ({ prefix }) => prefix,
-        empty: "No keys with a prefix are being read.",
+        empty: "No keys with a prefix are being read or written.",
     });
     #latencies = new Table(byId("latencies"), LATENCIES, {
         keyOf: ({ command, path }) => `${command} ${path}`,

@@ -20,7 +20,7 @@ pub(crate) struct HotKeysArgs {
     #[arg(long, conflicts_with_all = ["by", "prefixes"])]
     large: bool,
 
-    /// Show the key prefixes with the most reads instead, with their hit ratios
+    /// Show the key prefixes with the most reads and writes instead, with their hit ratios
     #[arg(long, conflicts_with = "by")]
     prefixes: bool,
 
@@ -48,7 +48,7 @@ pub(crate) fn hotkeys(args: &HotKeysArgs) -> Result<Exit, CliError> {
     } else if args.prefixes {
         let prefixes = first(&lists.prefixes, args.count);
         let none =
-            "No keys with a prefix, such as `user:` in `user:7`, were read in the last 5 seconds.";
+            "No keys with a prefix, such as `user:` in `user:7`, were used in the last 5 seconds.";
         print(&tables::prefixes(prefixes), &json!({ "prefixes": prefixes }), format, none)
     } else {
         if args.by == HotKeysOrder::Bytes {

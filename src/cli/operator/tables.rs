@@ -144,6 +144,7 @@ pub(crate) fn prefixes(prefixes: &[KeyPrefix]) -> TextTable {
     let mut table = TableBuilder::new(prefixes);
     table.numbers("reads_per_s", |it| it.reads_per_s, rounded).headed("READS/S");
     table.numbers("hit_ratio", hit_ratio, percent);
+    table.numbers("writes_per_s", |prefix| prefix.writes_per_s, rounded).headed("WRITES/S");
     table.cells("prefix", |it| Cell::key(&it.prefix));
     table.finish()
 }

@@ -6,6 +6,7 @@
 mod courier;
 
 use crate::observe::forecast_exchange::{ForecastResults, SampleBatch};
+use crate::observe::prefix_loads::PrefixLoads;
 use crate::shared::Shared;
 use courier::SampleCourier;
 use ringcached_cluster::ClusterView;
@@ -21,6 +22,7 @@ pub(crate) struct Forecaster {
     courier: SampleCourier,
     simulator: Simulator,
     window: ReadWindow,
+    prefix_loads: PrefixLoads,
     ticked_at_s: u32,
     view_fingerprint: u64,
     evictions: u64,
@@ -37,6 +39,7 @@ impl Forecaster {
             courier: SampleCourier::default(),
             window: ReadWindow::new(&simulator, &real_reads(shared), now),
             simulator,
+            prefix_loads: PrefixLoads::default(),
             ticked_at_s: 0,
             view_fingerprint: 0,
             evictions: 0,
@@ -51,7 +54,12 @@ impl Forecaster {
         let view = reader.view();
         let rate = self.simulator.rate();
         self.courier.set_nodes(&live_owners(view), rate);
-        self.courier.sort(&shared.key_sample.take(), view);
+        let lists = shared.key_sample.take();
+        let one_in = shared.key_sample.one_in();
+        for access in lists.iter().flat_map(|list| KeyAccess::read_list(list)) {
+            self.prefix_loads.add(&access, one_in, shared.settings.prefix_delimiter, now);
+        }
+        self.courier.sort(&lists, view);
         let mut outgoing = self.courier.take_batches(rate);
         let mut incoming = shared.forecast.take_received();
         incoming.extend(outgoing.extract_if(.., |(node, _)| *node == shared.cluster.me));
@@ -124,6 +132,7 @@ impl Forecaster {
             rate: self.simulator.rate(),
             counts: counts.filter(|(_, counts)| *counts != SampleCounts::default()).collect(),
             inputs: self.window.inputs(),
+            prefix_loads: self.prefix_loads.heaviest(now),
         });
     }
 }

@@ -2,7 +2,7 @@
 
 use super::key_sample::LIST_BYTES_HIGH;
 use ringcached_forecast::{SampleCounts, SampleRate};
-use ringcached_report::ForecastInput;
+use ringcached_report::{ForecastInput, PrefixLoad};
 use ringcached_ring::NodeId;
 use ringcached_sync::Locked;
 use ringcached_wire::SampledAccesses;
@@ -35,6 +35,7 @@ pub(crate) struct ForecastResults {
     /// By the name of the namespace.
     pub(crate) counts: Vec<(String, SampleCounts)>,
     pub(crate) inputs: Vec<ForecastInput>,
+    pub(crate) prefix_loads: Vec<PrefixLoad>,
 }
 
 impl ForecastExchange {

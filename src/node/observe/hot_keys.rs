@@ -228,6 +228,7 @@ pub(crate) fn heaviest(workers: &[HotKeys], count: usize, now: Timestamp) -> Hea
         prefix: UriEncoded(prefix).to_string(),
         reads_per_s: rate(load.requests),
         hits_per_s: rate(load.hits),
+        ..KeyPrefix::default()
     });
     HeavyKeys { keys: keys.collect(), prefixes: prefixes.collect() }
 }

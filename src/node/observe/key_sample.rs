@@ -56,6 +56,11 @@ impl KeySample {
         &self.workers[worker]
     }
 
+    /// The number of keys that each sampled one stands for.
+    pub(crate) fn one_in(&self) -> u64 {
+        self.mask.load(Ordering::Relaxed) + 1
+    }
+
     pub(crate) fn set_rate(&self, rate: SampleRate) {
         self.mask.store(rate.mask(), Ordering::Relaxed);
     }

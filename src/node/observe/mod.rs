@@ -12,6 +12,7 @@ pub(crate) mod key_sample;
 pub(crate) mod latency;
 pub(crate) mod log;
 pub(crate) mod namespace_counters;
+pub(crate) mod prefix_loads;
 pub(crate) mod prefixes;
 pub(crate) mod recent;
 pub(crate) mod repeated_lines;

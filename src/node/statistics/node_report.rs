@@ -95,14 +95,16 @@ pub(crate) fn of_node(shared: &Shared, now: Timestamp) -> NodeAnswer {
         peer_certificate_expires_s: connections.peer_certificate_expires_s,
         ..NodeReport::default()
     };
+    let sampled = shared.forecast.results();
     let lists = ActivityLists {
         hot_keys: heavy.keys,
         large_keys: shared.large_keys.locked().clone(),
         prefixes: heavy.prefixes,
+        prefix_loads: sampled.prefix_loads,
         slow_requests: shared.slow_log.latest(LIST_LEN),
         events: shared.log.as_ref().map(|log| log.events(2 * LIST_LEN)).unwrap_or_default(),
     };
-    let forecast = shared.forecast.results().inputs;
+    let forecast = sampled.inputs;
     let Some(cluster) = shared.joinable_cluster() else {
         return NodeAnswer { report, lists, forecast, ..NodeAnswer::default() };
     };

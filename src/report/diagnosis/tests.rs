@@ -270,6 +270,57 @@ fn a_busy_node_does_not_dilute_the_failures_of_others() {
     });
 }
 
+/// A bulk writer replaces all of node a's items every 50 seconds.
+fn flood(cluster: &mut ClusterReport) {
+    cluster.traffic.evictions_per_s = 2000.0;
+    let node = report(cluster, 0);
+    node.traffic.evictions_per_s = 2000.0;
+    node.items = 100_000;
+    node.memory.limit_bytes = 100_000_000;
+    cluster.lists.prefix_loads = vec![crate::PrefixLoad {
+        prefix: "bulk".to_owned(),
+        reads_per_s: 0.0,
+        writes_per_s: 1000.0,
+        added_bytes_per_s: 1e6,
+        samples: 100,
+    }];
+}
+
+#[test]
+fn a_storm_of_evictions_names_the_prefix_and_is_a_warning_once_reads_miss() {
+    let storm = "keys with the prefix bulk are flooding a: 1000 writes per second";
+    expect(Healthy, &[storm], flood);
+    expect(Degraded, &[storm, "memory is full"], |cluster| {
+        flood(cluster);
+        cluster.traffic.reads_per_s = 100.0;
+        cluster.misses.evicted_per_s = 2.0;
+    });
+}
+
+#[test]
+fn ordinary_evictions_are_no_storm() {
+    let changes: [fn(&mut ClusterReport); 5] = [
+        |cluster| cluster.lists.prefix_loads[0].reads_per_s = 1000.0,
+        |cluster| cluster.lists.prefix_loads[0].added_bytes_per_s = 1000.0,
+        |cluster| cluster.lists.prefix_loads[0].samples = 9,
+        |cluster| report(cluster, 0).traffic.evictions_per_s = 100.0,
+        |cluster| {
+            cluster.namespaces = vec![crate::NamespaceReport {
+                max_bytes: Some(1000),
+                used_bytes: 1000,
+                evictions_per_s: 2000.0,
+                ..Default::default()
+            }];
+        },
+    ];
+    for change in changes {
+        expect(Healthy, &[], |cluster| {
+            flood(cluster);
+            change(cluster);
+        });
+    }
+}
+
 #[test]
 fn evictions_at_a_maximum_are_not_blamed_on_the_memory() {
     for (used_bytes, advice) in [

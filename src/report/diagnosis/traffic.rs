@@ -1,7 +1,9 @@
 //! Problems that show in the requests of clients: misses, hot keys and latency.
 
 use super::phrases::{listed, percent, rate, span};
-use crate::{ClusterReport, MemberReport, MemberState, Problem, SizingScenario};
+use crate::{
+    ClusterReport, MemberReport, MemberState, NodeReport, PrefixLoad, Problem, SizingScenario,
+};
 use ringcached_protocol::item::readable_key;
 
 /// A key is hot if it gets this share of all requests, and at least [`HOT_REQUESTS_PER_S`].
@@ -20,6 +22,15 @@ const ROUND_TRIPS_EXPECTED: f64 = 4.0;
 /// Memory is too small if more than this share of the reads misses because of evictions.
 const EVICTED_SHARE: f64 = 0.01;
 
+/// Evictions are a storm if one prefix would replace everything in memory within this time, while it
+/// gets fewer reads for each write than [`STORM_READS_PER_WRITE`]. An application that refills the cache
+/// after a miss has at least one, however much it evicts.
+const STORM_TURNOVER_S: f64 = 600.0;
+const STORM_READS_PER_WRITE: f64 = 0.5;
+
+/// Fewer sampled writes are too little evidence to blame a prefix.
+const STORM_SAMPLES_MIN: u64 = 10;
+
 /// How long a flush is mentioned as the likely reason for misses.
 const FLUSH_SHOWN_S: f64 = 600.0;
 
@@ -28,7 +39,41 @@ impl ClusterReport {
     pub(super) fn traffic_problems(&self) -> impl Iterator<Item = Problem> {
         let notices =
             [self.latest_flush(), self.full_memory(), self.hot_key(), self.high_latency()];
-        notices.into_iter().flatten().map(Problem::notice)
+        self.eviction_storm().into_iter().chain(notices.into_iter().flatten().map(Problem::notice))
+    }
+
+    /// A storm changes the verdict only once it costs clients hits.
+    fn eviction_storm(&self) -> Option<Problem> {
+        let turns_over =
+            |node: &NodeReport| node.traffic.evictions_per_s * STORM_TURNOVER_S > node.items as f64;
+        let names = self.names_reporting(turns_over);
+        if names.is_empty() || self.namespaces_behind_all_evictions().is_some() {
+            return None;
+        }
+        let load = self.lists.prefix_loads.iter().find(|load| self.is_flooded_by(load))?;
+        let keys = if load.prefix.is_empty() {
+            "keys without a prefix".to_owned()
+        } else {
+            format!("keys with the prefix {}", readable_key(&load.prefix))
+        };
+        let message = format!(
+            "{keys} are flooding {}: {} writes per second, which are hardly read, while {} items per \
+             second are evicted. Slow the writer down, or give it a namespace with a max",
+            listed(&names),
+            rate(load.writes_per_s),
+            rate(self.traffic.evictions_per_s)
+        );
+        let costs_hits = self.misses.evicted_per_s > EVICTED_SHARE * self.traffic.reads_per_s;
+        let problem = if costs_hits { Problem::warning(message) } else { Problem::notice(message) };
+        Some(problem.about(&names))
+    }
+
+    fn is_flooded_by(&self, load: &PrefixLoad) -> bool {
+        let memory: f64 = self.reports().map(|(_, node)| node.memory.limit_bytes as f64).sum();
+        let copies = self.copies.min(self.reports().count() as u64).max(1);
+        load.samples >= STORM_SAMPLES_MIN
+            && load.reads_per_s < STORM_READS_PER_WRITE * load.writes_per_s
+            && load.added_bytes_per_s * copies as f64 * STORM_TURNOVER_S > memory
     }
 
     fn latest_flush(&self) -> Option<String> {

@@ -1,8 +1,11 @@
 //! `status` sees what clients see. Each incident is staged on one node, and another one is asked.
 
 use crate::support::cluster::Cluster;
-use crate::support::incident::{Repeating, output_of, wait_for_status};
+use crate::support::incident::{Repeating, output_of, problems, wait_for_status};
+use crate::support::node::Node;
 use crate::support::wait::wait_until;
+use std::time::{Duration, Instant};
+use std::{env, thread};
 
 #[test]
 fn refused_connections_change_the_verdict() {
@@ -36,4 +39,51 @@ fn oversized_values_change_the_verdict_until_they_stop() {
     wait_for_status(&cluster[0], "DEGRADED", cause);
     drop(load);
     wait_until("it is over", || output_of("status", &cluster[0]).starts_with("HEALTHY"));
+}
+
+/// Sends the requests for 500 new keys a second, given each key's number and a value of 10 kB.
+fn fill(node: &Node, requests: fn(u64, &str) -> String) -> Repeating {
+    let mut client = node.connect();
+    let value = "x".repeat(10_000);
+    let mut keys = 0..;
+    Repeating::every(Duration::from_millis(100), move || {
+        let batch: String = keys.by_ref().take(50).map(|key| requests(key, &value)).collect();
+        client.send(batch + "mn\r\n");
+        while client.line() != "MN\r\n" {}
+    })
+}
+
+#[test]
+#[ignore = "full suite"]
+fn a_storm_of_evictions_names_the_prefix_that_is_written() {
+    let cluster = Cluster::builder().nodes(2).memory_mb(8).start();
+    let _load = fill(&cluster[1], |key, value| format!("ms bulk:{key} 10000\r\n{value}\r\n"));
+    let storm = "keys with the prefix bulk are flooding node-";
+    wait_for_status(&cluster[0], "HEALTHY", storm);
+    let prefixes = output_of("hotkeys --prefixes", &cluster[0]);
+    assert!(prefixes.contains("bulk"), "{prefixes}");
+}
+
+/// It evicts as fast as the storm above, but writes only what it has missed.
+#[test]
+#[ignore = "full suite"]
+fn a_full_cluster_that_keeps_evicting_raises_nothing() {
+    let seconds = env::var("EVICTING_SECONDS").map_or(12, |seconds| seconds.parse().unwrap());
+    let cluster = Cluster::builder().nodes(3).memory_mb(8).start();
+    wait_for_status(&cluster[0], "HEALTHY", "");
+    let _load = fill(&cluster[1], |key, value| {
+        format!("mg page:{key}\r\nms page:{key} 10000\r\n{value}\r\nmg page:{key}\r\n")
+    });
+    wait_until("all nodes evict", || {
+        cluster.iter().all(|node| node.count("stats", "evictions") > 0)
+    });
+    let started = Instant::now();
+    while started.elapsed() < Duration::from_secs(seconds) {
+        let status = output_of("status", &cluster[0]);
+        // On a machine that is busy with other tests, requests really are slow.
+        let is_quiet = problems(&status).iter().all(|problem| problem.contains("take longer than"));
+        assert!(status.starts_with("HEALTHY") && is_quiet, "{status}");
+        // Each report covers ten seconds, so this misses nothing.
+        thread::sleep(Duration::from_secs(1));
+    }
 }
