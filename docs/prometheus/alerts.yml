@@ -2,6 +2,42 @@
 groups:
   - name: ringcached
     rules:
+      # The first three follow the verdict of `ringcached status`, whatever its cause.
+      - alert: RingcachedCritical
+        expr: max by (job) (ringcached_health{verdict="critical"}) == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "clients are failing or keys are lost: `ringcached status` says why"
+
+      - alert: RingcachedDegraded
+        expr: max by (job) (ringcached_health{verdict=~"degraded|critical"}) == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "the cluster is degraded or worse: `ringcached status` says why"
+
+      - alert: RingcachedStillRebalancing
+        expr: max by (job) (ringcached_health{verdict="rebalancing"}) == 1
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: "the cluster has been rebalancing for an hour"
+
+      - alert: RingcachedEvictionStorm
+        expr: max by (job) (ringcached_eviction_storm) == 1
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "one writer is flooding the cache: `ringcached status` names its prefix"
+
+      - alert: RingcachedConnectionsRefused
+        expr: rate(ringcached_connections_rejected_total[2m]) > 0
+        for: 3m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} is refusing clients at its connection limit"
+
       - alert: RingcachedNodeDown
         expr: up{job="ringcached"} == 0
         for: 1m

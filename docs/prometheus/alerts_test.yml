@@ -144,3 +144,44 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, remote: eu }
             exp_annotations: { summary: "invalidations to or from eu are behind, so stale values may be served" }
+
+  - name: the verdict changes, at first only for a moment
+    interval: 1m
+    input_series:
+      - { series: 'ringcached_health{instance="a",verdict="critical"}', values: "0 1 0x7 1x2 0x80" }
+      - { series: 'ringcached_health{instance="b",verdict="critical"}', values: "0x90" }
+      - { series: 'ringcached_health{instance="a",verdict="degraded"}', values: "0x12 1x3 0x70" }
+      - { series: 'ringcached_health{instance="a",verdict="rebalancing"}', values: "0x16 1x70" }
+      - { series: 'ringcached_eviction_storm{instance="a"}', values: "0 1 0x7 1x5" }
+      - { series: 'ringcached_connections_rejected_total{instance="a"}', values: "0 9x8 20+60x10" }
+    alert_rule_test:
+      - { eval_time: 1m, alertname: RingcachedCritical, exp_alerts: [] }
+      - eval_time: 12m
+        alertname: RingcachedCritical
+        exp_alerts:
+          - exp_labels: { severity: critical }
+            exp_annotations: { summary: "clients are failing or keys are lost: `ringcached status` says why" }
+      - { eval_time: 14m, alertname: RingcachedDegraded, exp_alerts: [] }
+      - eval_time: 16m
+        alertname: RingcachedDegraded
+        exp_alerts:
+          - exp_labels: { severity: warning }
+            exp_annotations: { summary: "the cluster is degraded or worse: `ringcached status` says why" }
+      - { eval_time: 70m, alertname: RingcachedStillRebalancing, exp_alerts: [] }
+      - eval_time: 80m
+        alertname: RingcachedStillRebalancing
+        exp_alerts:
+          - exp_labels: { severity: warning }
+            exp_annotations: { summary: "the cluster has been rebalancing for an hour" }
+      - { eval_time: 1m, alertname: RingcachedEvictionStorm, exp_alerts: [] }
+      - eval_time: 12m
+        alertname: RingcachedEvictionStorm
+        exp_alerts:
+          - exp_labels: { severity: warning }
+            exp_annotations: { summary: "one writer is flooding the cache: `ringcached status` names its prefix" }
+      - { eval_time: 4m, alertname: RingcachedConnectionsRefused, exp_alerts: [] }
+      - eval_time: 15m
+        alertname: RingcachedConnectionsRefused
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: a }
+            exp_annotations: { summary: "a is refusing clients at its connection limit" }

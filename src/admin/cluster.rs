@@ -1,6 +1,6 @@
 //! Endpoints that show the whole cluster, and parts of it.
 
-use super::{AdminState, answer, guard, history};
+use super::{AdminState, LocalAccess, answer, guard, history};
 use axum::extract::{Request, State};
 use axum::http::{StatusCode, Uri};
 use axum::response::Response;
@@ -26,10 +26,21 @@ impl AdminState {
             _ => {
                 let began = Instant::now();
                 let report = Arc::new(self.status.cluster_report().await);
-                self.history.locked().record(&report, history::now_ms());
+                self.record(&report);
                 *last = Some((began, Arc::clone(&report)));
                 report
             }
+        }
+    }
+
+    fn record(&self, report: &ClusterReport) {
+        let now_ms = history::now_ms();
+        self.history.locked().record(report, now_ms);
+        // Every reader sees the events, so they name keys only if every reader may see those.
+        if self.access.local_access == LocalAccess::Open {
+            self.verdict.locked().record(report, now_ms);
+        } else {
+            self.verdict.locked().record(&without_keys(report.clone()), now_ms);
         }
     }
 }

@@ -21,6 +21,7 @@ mod rebalance;
 mod serve;
 mod spare;
 mod token;
+mod verdict;
 
 pub use config::Configuration;
 pub use guard::{AdminAccess, LocalAccess};
@@ -30,6 +31,7 @@ pub use token::{AdminTokens, CHALLENGE_HEADER, Token, TokenScope, USER_HEADER};
 
 use cluster::LastReport;
 use history::History;
+use verdict::LastVerdict;
 
 use axum::Router;
 use axum::middleware::from_fn_with_state;
@@ -55,6 +57,7 @@ struct AdminState {
     drain_report: watch::Sender<DrainReport>,
     last_report: Arc<LastReport>,
     history: Arc<Mutex<History>>,
+    verdict: Arc<Mutex<LastVerdict>>,
     config: Arc<dyn Configuration>,
 }
 
@@ -100,7 +103,9 @@ impl Admin {
         let access = Arc::new(access);
         let last_report = Arc::default();
         let history = Arc::default();
-        let state = AdminState { status, access, drain_report, last_report, history, config };
+        let verdict = Arc::default();
+        let state =
+            AdminState { status, access, drain_report, last_report, history, verdict, config };
         runtime.spawn(history::keep_recording(state.clone()));
         let site = serve::Site { routes: routes(state), tls };
         let run = move || runtime.block_on(serve::serve(listener, site, stopped, drain_reports));

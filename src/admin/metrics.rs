@@ -4,6 +4,7 @@ use super::AdminState;
 use axum::extract::State;
 use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use axum::response::IntoResponse;
+use ringcached_sync::Locked;
 
 /// The text format of Prometheus.
 const TEXT_FORMAT: &str = "text/plain; version=0.0.4; charset=utf-8";
@@ -16,5 +17,5 @@ const TEXT_FORMAT: &str = "text/plain; version=0.0.4; charset=utf-8";
 ))]
 pub(super) async fn metrics(State(state): State<AdminState>) -> impl IntoResponse {
     let headers = [(CONTENT_TYPE, TEXT_FORMAT), (CACHE_CONTROL, "no-store")];
-    (headers, state.status.metrics())
+    (headers, state.status.metrics() + &state.verdict.locked().metrics())
 }

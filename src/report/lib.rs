@@ -28,7 +28,7 @@ pub use cluster::{
 };
 pub use delays::Delay;
 pub use departure::{Departure, Fate};
-pub use diagnosis::CLOCK_OFF_MS;
+pub use diagnosis::{CLOCK_OFF_MS, HealthEvent, HealthTracker};
 pub use failure::{FailureReason, FailureReport};
 pub use forecast::{Forecast, ForecastInput, ForecastState, Outlook, Prediction, SizingScenario};
 pub use key::{CopyReport, ItemReport, KeyReport, RingMap};

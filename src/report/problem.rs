@@ -18,6 +18,22 @@ pub enum Health {
     Critical,
 }
 
+impl Health {
+    /// All verdicts, from the best to the worst.
+    pub const ALL: [Self; 4] = [Self::Healthy, Self::Rebalancing, Self::Degraded, Self::Critical];
+
+    /// The word for this verdict, as in JSON.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Healthy => "healthy",
+            Self::Rebalancing => "rebalancing",
+            Self::Degraded => "degraded",
+            Self::Critical => "critical",
+        }
+    }
+}
+
 /// How serious a problem is.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -41,21 +57,31 @@ pub struct Problem {
     pub severity: Severity,
     /// The name of the node that it concerns, if it is one.
     pub node: Option<String>,
+    /// A fixed word for a problem that is found by measuring, whose message changes with the figures:
+    /// `faulty_node`, `hot_key`, `eviction_storm`, or the reason of sustained failures.
+    pub kind: Option<String>,
     /// The problem in one sentence, often with advice.
     pub message: String,
 }
 
 impl Problem {
+    /// The kind of a storm of evictions.
+    pub const EVICTION_STORM: &str = "eviction_storm";
+
     pub(crate) fn notice(message: String) -> Self {
-        Self { severity: Severity::Notice, node: None, message }
+        Self { severity: Severity::Notice, message, ..Self::default() }
     }
 
     pub(crate) fn warning(message: String) -> Self {
-        Self { severity: Severity::Warning, node: None, message }
+        Self { severity: Severity::Warning, message, ..Self::default() }
     }
 
     pub(crate) fn critical(message: String) -> Self {
-        Self { severity: Severity::Critical, node: None, message }
+        Self { severity: Severity::Critical, message, ..Self::default() }
+    }
+
+    pub(crate) fn of_kind(self, kind: &str) -> Self {
+        Self { kind: Some(kind.to_owned()), ..self }
     }
 
     /// Names the node that the problem concerns, unless there are several.

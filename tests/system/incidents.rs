@@ -89,6 +89,8 @@ fn a_low_limit_of_open_files_is_reported() {
     let _leaked: Vec<_> = (0..140).map(|_| on_call.cluster[1].connect()).collect();
     let _clients = Repeating::connections(&on_call.cluster[1]);
     on_call.expect_named("connections", "CRITICAL", "to node-1 are refused at the limit of 128");
+    on_call.prometheus.wait_for_alert("RingcachedConnectionsRefused");
+    on_call.prometheus.wait_for_alert("RingcachedCritical");
 }
 
 #[test]
@@ -117,6 +119,7 @@ fn a_node_that_is_frozen_half_of_the_time_is_reported() {
     let status = on_call.expect_named("slow-node", "DEGRADED", &format!("{slow} is slow"));
     assert!(problems(&status).iter().all(|problem| problem.contains(slow)), "{status}");
     on_call.prometheus.wait_for_alert("RingcachedNodeStalled");
+    on_call.prometheus.wait_for_alert("RingcachedDegraded");
 }
 
 #[test]

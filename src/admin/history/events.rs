@@ -1,6 +1,6 @@
 //! Merges the logs of all nodes into one list, in which each event appears once.
 
-use ringcached_report::{ClusterReport, Event, EventLevel};
+use ringcached_report::{ClusterReport, Event, EventLevel, HealthEvent};
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -66,7 +66,7 @@ impl EventLog {
         let new = ClusterEvent::of(line);
         let same = self.events.iter_mut().filter(|event| {
             event.time_ms.abs_diff(new.time_ms) <= SAME_EVENT_MS
-                && event.gist() == new.gist()
+                && event.gist().eq(new.gist())
                 && !event.logged_by.contains(&line.node)
         });
         match same.min_by_key(|event| event.time_ms.abs_diff(new.time_ms)) {
@@ -97,11 +97,15 @@ impl ClusterEvent {
     }
 
     /// What happened, without the reason: each node has its own for believing that another is down.
-    fn gist(&self) -> &str {
-        match (&self.about, self.message.split_once(": ")) {
+    /// Each also has its own figures for a verdict, so those are left out too.
+    fn gist(&self) -> impl Iterator<Item = &str> {
+        let gist = match (&self.about, self.message.split_once(": ")) {
             (Some(_), Some((gist, _))) => gist,
             _ => &self.message,
-        }
+        };
+        let is_verdict = gist.starts_with(HealthEvent::BEGINNING);
+        let is_figure = |word: &str| word.trim_end_matches('%').parse::<f64>().is_ok();
+        gist.split(' ').filter(move |word| !(is_verdict && is_figure(word)))
     }
 }
 
@@ -141,6 +145,16 @@ mod tests {
             record(&mut EventLog::default(), &lines),
             ["node c is serving (c a)", "node c is down: its process has ended (a b)"]
         );
+    }
+
+    #[test]
+    fn a_verdict_is_one_event_even_if_the_figures_differ() {
+        let lines = [
+            line(1, "a", "the cluster is now DEGRADED: d is slow: stalled for 31%"),
+            line(2, "b", "the cluster is now DEGRADED: d is slow: stalled for 48%"),
+            line(3, "c", "the cluster is now DEGRADED: e is slow: stalled for 48%"),
+        ];
+        assert_eq!(record(&mut EventLog::default(), &lines).len(), 2);
     }
 
     #[test]

@@ -107,6 +107,7 @@ mod tests {
     #[test]
     fn the_verdict_and_the_problems_come_first() {
         let problem = Problem {
+            kind: None,
             severity: Severity::Warning,
             message: "b is down\u{1b}[2J".to_owned(),
             ..Problem::default()

@@ -52,7 +52,8 @@ impl ClusterReport {
             _ => format!("{share} of requests to {nodes} fail"),
         };
         let message = format!("{effect}: {}", explanation(reason));
-        Problem { severity: worst, message, ..Problem::default() }.about(&names)
+        let kind = (worst > Severity::Notice).then(|| reason.name().to_owned());
+        Problem { severity: worst, node: None, kind, message }.about(&names)
     }
 }
 

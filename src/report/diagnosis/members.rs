@@ -51,7 +51,9 @@ impl ClusterReport {
             let (mildest, _) = &alike[0];
             let mut names: Vec<&str> = alike.iter().map(|&(_, name)| name).collect();
             names.sort_unstable();
-            problems.push(Problem::warning(mildest.explain(&names)).about(&names));
+            problems.push(
+                Problem::warning(mildest.explain(&names)).about(&names).of_kind("faulty_node"),
+            );
         }
         let alive = self.members.iter().filter(|member| member.health == "alive");
         let incompatible = alive.filter_map(|member| member.incompatible.clone());

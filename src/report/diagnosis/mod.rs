@@ -3,6 +3,7 @@
 //! Every problem describes the present and says what to do about it. Things that are over, or that
 //! need no action, belong in the events. `docs/troubleshooting.md` explains each message.
 
+mod changes;
 mod failures;
 mod members;
 mod namespaces;
@@ -13,6 +14,8 @@ mod settings;
 #[cfg(test)]
 mod tests;
 mod traffic;
+
+pub use changes::{HealthEvent, HealthTracker};
 
 use super::{
     ClusterReport, DropReport, EventLevel, Health, MemberReport, MemberState, NodeReport, Problem,

@@ -322,6 +322,43 @@ fn ordinary_evictions_are_no_storm() {
 }
 
 #[test]
+fn each_new_verdict_and_each_new_measured_problem_is_one_event() {
+    let mut tracker = crate::HealthTracker::default();
+    let mut expect_event =
+        |second: u64, beginning: Option<&str>, change: fn(&mut ClusterReport)| {
+            let events = tracker.update(&diagnosed(change), second * 1000);
+            assert_eq!(events.len(), beginning.iter().len(), "at {second} s: {events:?}");
+            for (event, beginning) in events.iter().zip(beginning) {
+                assert!(
+                    event.to_string().starts_with(&format!("the cluster is {beginning}")),
+                    "{event}"
+                );
+                assert_eq!(event.is_warning(), beginning.contains("DEGRADED"));
+            }
+        };
+    expect_event(0, None, |cluster| cluster.members[0] = member("a", "alive", "joining"));
+    expect_event(1, None, |_| ());
+    expect_event(2, Some("now DEGRADED: c is slow"), |cluster| {
+        report(cluster, 2).stalled_share = 0.5;
+    });
+    expect_event(3, None, |cluster| report(cluster, 2).stalled_share = 0.4);
+    expect_event(4, Some("DEGRADED, and b is slow"), |cluster| {
+        report(cluster, 1).stalled_share = 0.4;
+    });
+    expect_event(5, Some("now REBALANCING: c is joining"), |cluster| {
+        cluster.members[2] = member("c", "alive", "joining");
+    });
+    expect_event(6, Some("now HEALTHY"), |_| ());
+
+    let storm = Some("HEALTHY, but keys with the prefix bulk");
+    expect_event(7, storm, flood);
+    expect_event(8, None, |_| ());
+    expect_event(9, None, flood);
+    expect_event(69, None, |_| ());
+    expect_event(70, storm, flood);
+}
+
+#[test]
 fn evictions_at_a_maximum_are_not_blamed_on_the_memory() {
     for (used_bytes, advice) in [
         (990, "10% of reads miss because the key was evicted at the maximum of bulk"),

@@ -37,9 +37,14 @@ const FLUSH_SHOWN_S: f64 = 600.0;
 impl ClusterReport {
     /// The problems of the traffic, with those that cost clients the most first.
     pub(super) fn traffic_problems(&self) -> impl Iterator<Item = Problem> {
-        let notices =
-            [self.latest_flush(), self.full_memory(), self.hot_key(), self.high_latency()];
-        self.eviction_storm().into_iter().chain(notices.into_iter().flatten().map(Problem::notice))
+        let problems = [
+            self.eviction_storm(),
+            self.latest_flush().map(Problem::notice),
+            self.full_memory().map(Problem::notice),
+            self.hot_key().map(|message| Problem::notice(message).of_kind("hot_key")),
+            self.high_latency().map(Problem::notice),
+        ];
+        problems.into_iter().flatten()
     }
 
     /// A storm changes the verdict only once it costs clients hits.
@@ -65,7 +70,7 @@ impl ClusterReport {
         );
         let costs_hits = self.misses.evicted_per_s > EVICTED_SHARE * self.traffic.reads_per_s;
         let problem = if costs_hits { Problem::warning(message) } else { Problem::notice(message) };
-        Some(problem.about(&names))
+        Some(problem.about(&names).of_kind(Problem::EVICTION_STORM))
     }
 
     fn is_flooded_by(&self, load: &PrefixLoad) -> bool {

@@ -35,7 +35,7 @@ fn a_death_is_recorded_once_and_the_dead_nodes_events_stay() {
     wait_until("the flush is recorded", || !events_with(&cluster[0], "flush_all").is_empty());
     drop(cluster.remove(2));
     wait_until("both survivors have logged the death", || {
-        let deaths = events_with(&cluster[0], "node-2 is down");
+        let deaths = events_with(&cluster[0], "node node-2 is down");
         matches!(&deaths[..], [death] if death["logged_by"].as_array().unwrap().len() == 2)
     });
     assert_eq!(events_with(&cluster[0], "flush_all")[0]["logged_by"][0], "node-2");

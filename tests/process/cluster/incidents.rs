@@ -2,6 +2,7 @@
 
 use crate::support::cluster::Cluster;
 use crate::support::incident::{Repeating, output_of, problems, wait_for_status};
+use crate::support::metrics::{scrape, value};
 use crate::support::node::Node;
 use crate::support::wait::wait_until;
 use std::time::{Duration, Instant};
@@ -14,6 +15,9 @@ fn refused_connections_change_the_verdict() {
     let _clients = Repeating::connections(&cluster[1]);
     let cause = "of new connections to node-1 are refused at the limit of 20";
     wait_for_status(&cluster[0], "CRITICAL", cause);
+    let log = cluster[0].wait_for_log("WARN the cluster is now CRITICAL: ");
+    assert!(log.contains(cause), "{log}");
+    assert_eq!(value(&scrape(&cluster[0]), r#"ringcached_health{verdict="critical"}"#), Some(1.0));
 }
 
 #[test]
@@ -37,6 +41,8 @@ fn oversized_values_change_the_verdict_until_they_stop() {
     let load = Repeating::requests(&cluster[1], vec![write]);
     let cause = "100% of writes to node-1 fail: the values are too large";
     wait_for_status(&cluster[0], "DEGRADED", cause);
+    // Nobody has asked this node.
+    cluster[1].wait_for_log(cause);
     drop(load);
     wait_until("it is over", || output_of("status", &cluster[0]).starts_with("HEALTHY"));
 }
@@ -60,6 +66,8 @@ fn a_storm_of_evictions_names_the_prefix_that_is_written() {
     let _load = fill(&cluster[1], |key, value| format!("ms bulk:{key} 10000\r\n{value}\r\n"));
     let storm = "keys with the prefix bulk are flooding node-";
     wait_for_status(&cluster[0], "HEALTHY", storm);
+    cluster[0].wait_for_log(storm);
+    assert_eq!(value(&scrape(&cluster[0]), "ringcached_eviction_storm"), Some(1.0));
     let prefixes = output_of("hotkeys --prefixes", &cluster[0]);
     assert!(prefixes.contains("bulk"), "{prefixes}");
 }
@@ -85,5 +93,8 @@ fn a_full_cluster_that_keeps_evicting_raises_nothing() {
         assert!(status.starts_with("HEALTHY") && is_quiet, "{status}");
         // Each report covers ten seconds, so this misses nothing.
         thread::sleep(Duration::from_secs(1));
+    }
+    for node in &cluster {
+        assert!(!node.stderr().contains("are flooding"), "{}", node.stderr());
     }
 }

@@ -22,7 +22,11 @@ fn a_node_with_a_different_seed_fails_no_write() {
     assert_writes_succeed(&cluster[1], || true);
     assert!(!incompatible.is_ready(), "{log}");
     for node in &cluster {
-        assert_eq!((listed(node), node.stderr().matches(line).count()), (2, 1));
+        let log = node.stderr();
+        // The verdict may repeat the line as its cause.
+        let logged =
+            log.lines().filter(|text| text.contains(line) && !text.contains("the cluster is now"));
+        assert_eq!((listed(node), logged.count()), (2, 1));
         let lines = node.connect().lines("stats cluster\r\n");
         assert!(lines.contains(&"STAT slots_with_too_few_copies 0".to_owned()), "{lines:?}");
     }

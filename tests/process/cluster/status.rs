@@ -113,6 +113,7 @@ fn a_node_that_is_frozen_half_of_the_time_is_the_only_one_blamed() {
         let status = wait_for_status(node, "DEGRADED", &format!("{frozen} is slow: stalled for"));
         assert!(problems(&status).iter().all(|problem| problem.contains(frozen)), "{status}");
     }
+    cluster[0].wait_for_log("WARN the cluster is now DEGRADED: node-3 ");
     let slowlog = output_of("slowlog", &cluster[0]);
     let mut requests = slowlog.lines().skip(1).peekable();
     assert!(requests.peek().is_some(), "no request was slow");
@@ -129,6 +130,7 @@ fn a_hot_key_and_the_work_for_it_show_where_it_is_executed() {
     let other = &cluster[usize::from(primary == "node-0")];
     let load = Repeating::requests(other, vec!["mg celebrity\r\n".repeat(300)]);
     wait_for_status(other, "HEALTHY", "the key celebrity gets");
+    other.wait_for_log("the key celebrity gets");
     wait_until("the key shows its 3,000 requests per second", || {
         let per_s = get(other, "/v1/cluster").body["hot_keys"][0]["requests_per_s"].as_f64();
         per_s.is_some_and(|per_s| (2850.0..3150.0).contains(&per_s))

@@ -31,7 +31,7 @@ fn the_console_shows_a_key_a_death_and_a_join() {
     browser.expect("expect-no-overflow");
     browser.take_picture("dark", "DARK", 1440);
     browser.expect("click Events");
-    browser.expect("expect-event-once node-2 is down");
+    browser.expect("expect-event-once node node-2 is down");
 
     cluster.start_node(3);
     wait_until("the new node serves", || listed(&cluster[0]) == 3);

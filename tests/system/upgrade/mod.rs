@@ -68,7 +68,9 @@ impl MixedCluster {
 #[track_caller]
 fn check_log(log: &str) {
     for trouble in [" ERROR ", " WARN ", "invalid message", "panicked"] {
-        assert!(!log.contains(trouble), "{log}");
+        // A verdict may catch a node in the middle of its restart.
+        let mut lines = log.lines().filter(|line| !line.contains("WARN the cluster is "));
+        assert!(!lines.any(|line| line.contains(trouble)), "{log}");
     }
 }
 

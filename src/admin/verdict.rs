@@ -1,0 +1,47 @@
+//! Passes the verdict of each report on to the log and to Prometheus, so that both agree with `status`.
+
+use ringcached_report::{ClusterReport, Health, HealthTracker, Problem};
+use std::fmt::Write;
+use tracing::{info, warn};
+
+/// The outcome of the last report. A scrape reads this, so it never waits for other nodes.
+#[derive(Debug, Default)]
+pub(super) struct LastVerdict {
+    tracker: HealthTracker,
+    health: Option<Health>,
+    has_eviction_storm: bool,
+}
+
+impl LastVerdict {
+    /// Keeps the verdict of a new report, and logs what has changed.
+    pub(super) fn record(&mut self, report: &ClusterReport, now_ms: u64) {
+        let is_storm = |problem: &Problem| problem.kind.as_deref() == Some(Problem::EVICTION_STORM);
+        self.health = Some(report.health);
+        self.has_eviction_storm = report.problems.iter().any(is_storm);
+        for event in self.tracker.update(report, now_ms) {
+            if event.is_warning() {
+                warn!("{event}");
+            } else {
+                info!("{event}");
+            }
+        }
+    }
+
+    /// The verdict in Prometheus' text format.
+    pub(super) fn metrics(&self) -> String {
+        let mut text = format!(
+            "# HELP ringcached_eviction_storm 1 while the writes of one prefix flood the cluster\n\
+             # TYPE ringcached_eviction_storm gauge\n\
+             ringcached_eviction_storm {}\n\
+             # HELP ringcached_health 1 for this node's latest verdict on the cluster\n\
+             # TYPE ringcached_health gauge\n",
+            u8::from(self.has_eviction_storm)
+        );
+        for health in Health::ALL {
+            let value = u8::from(self.health == Some(health));
+            // Writing to memory does not fail.
+            let _ = writeln!(text, "ringcached_health{{verdict=\"{}\"}} {value}", health.name());
+        }
+        text
+    }
+}
