@@ -111,6 +111,8 @@ pub struct MemberReport {
     pub stopped: bool,
     /// Seconds since the node died. Null once it has returned, been replaced or been dismissed.
     pub down_for_s: Option<f64>,
+    /// While the node is down: the seconds until its keys get new owners.
+    pub grace_left_s: Option<f64>,
     /// The failure zone.
     pub zone: Option<String>,
     /// The share of the keys, relative to the weights of the other nodes.

@@ -17,6 +17,7 @@ use ringcached_sync::Locked;
 use ringcached_transport::gossip::ClusterTime;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// The slots that a [`RingMap`] shows.
 const SLOTS_SHOWN: u32 = 1440;
@@ -79,7 +80,7 @@ impl NodeStatus {
         let mut reader = self.shared.view.reader();
         let view = reader.view();
         let mut members = known_members(cluster, &overview, view);
-        add_departures(&mut members, cluster, view, self.shared.unix_ms());
+        add_departures(&mut members, cluster, view, self.grace, self.shared.unix_ms());
         let settings = self.shared.settings_in_force();
         let slots = SlotSummary::of(view);
         let clocks = cluster.wall_clocks.ahead_ms(cluster.me);
@@ -209,6 +210,7 @@ fn add_departures(
     members: &mut BTreeMap<NodeId, MemberReport>,
     cluster: &ClusterPeers,
     view: &ClusterView,
+    grace: Duration,
     now_ms: u64,
 ) {
     let departures = cluster.departures.locked().all();
@@ -222,10 +224,14 @@ fn add_departures(
         let owns_keys = view.roster().index_on_read_ring(node).is_some();
         if fate == Fate::Died || owns_keys || fate == Fate::Stopped && known.is_some() {
             let member = members.remove(&node).filter(|member| member.name.is_some());
+            let down_for = Duration::from_millis(now_ms.saturating_sub(since_ms));
             let member = MemberReport {
                 stopped: fate == Fate::Stopped,
-                down_for_s: (fate == Fate::Died)
-                    .then(|| now_ms.saturating_sub(since_ms) as f64 / 1000.0),
+                down_for_s: (fate == Fate::Died).then_some(down_for.as_secs_f64()),
+                grace_left_s: grace
+                    .checked_sub(down_for)
+                    .filter(|_| matches!(fate, Fate::Died | Fate::Stopped))
+                    .map(|left| left.as_secs_f64()),
                 ..member.unwrap_or_else(|| departed_member(departure))
             };
             members.insert(node, member);

@@ -467,7 +467,8 @@ impl Running {
     /// The interface for operators. They can drain the node only if `draining` is given.
     #[must_use]
     pub fn panel(&self, draining: Option<DrainHandle>) -> NodeStatus {
-        NodeStatus::new(&self.shared, self.stopper(), draining)
+        let grace = self.control.as_ref().map(ControlThread::grace).unwrap_or_default();
+        NodeStatus::new(&self.shared, self.stopper(), draining, grace)
     }
 
     /// The part of the node that talks to its remotes.

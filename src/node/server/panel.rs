@@ -28,6 +28,8 @@ pub struct NodeStatus {
     pub(super) shared: Arc<Shared>,
     stopper: Stopper,
     draining: Option<DrainHandle>,
+    /// How long a member that is down keeps its keys.
+    pub(super) grace: Duration,
 }
 
 /// Why a load balancer should send no clients to a node.
@@ -67,8 +69,9 @@ impl NodeStatus {
         shared: &Arc<Shared>,
         stopper: Stopper,
         draining: Option<DrainHandle>,
+        grace: Duration,
     ) -> Self {
-        Self { shared: Arc::clone(shared), stopper, draining }
+        Self { shared: Arc::clone(shared), stopper, draining, grace }
     }
 
     /// The node's ID.

@@ -189,6 +189,15 @@ impl MemberFault {
     }
 }
 
+/// When the first of the named members loses its keys, as in "in 25 s".
+pub(super) fn end_of_grace(members: &[MemberReport], names: &[&str]) -> String {
+    let down = members.iter().filter(|member| names.contains(&member.display_name()));
+    match down.filter_map(|member| member.grace_left_s).reduce(f64::min) {
+        Some(left_s) => format!("in {}", span(left_s.ceil())),
+        None => "as soon as possible".to_owned(),
+    }
+}
+
 /// The nodes that went down unannounced. The advice depends on whether they still own keys.
 fn down_members(members: &[MemberReport]) -> Vec<Problem> {
     let mut problems = Vec::new();
@@ -220,10 +229,11 @@ fn down_members(members: &[MemberReport]) -> Vec<Problem> {
     if !owners.is_empty() {
         let advice = agreeing(
             &owners,
-            "is down: restart it if you can. After --grace, its keys move to other nodes",
-            "are down: restart them if you can. After --grace, their keys move to other nodes",
+            "is down: restart it if you can. Its keys move to other nodes",
+            "are down: restart them if you can. Their keys move to other nodes",
         );
-        problems.push(Problem::warning(format!("{} {advice}", listed(&owners))).about(&owners));
+        let message = format!("{} {advice} {}", listed(&owners), end_of_grace(members, &owners));
+        problems.push(Problem::warning(message).about(&owners));
     }
     let time = span(shortest_s);
     let message = match removed[..] {

@@ -158,11 +158,14 @@ impl ClusterReport {
         let stopped: Vec<&str> = stopped.map(MemberReport::display_name).collect();
         let rest = agreeing(
             &stopped,
-            "was stopped. Unless it is back within --grace, its keys will get new owners",
-            "were stopped. Unless they are back within --grace, their keys will get new owners",
+            "was stopped. Unless it comes back, its keys will get new owners",
+            "were stopped. Unless they come back, their keys will get new owners",
         );
-        let message =
-            format!("{} {rest}. Wait for HEALTHY before stopping another node", listed(&stopped));
+        let when = members::end_of_grace(&self.members, &stopped);
+        let message = format!(
+            "{} {rest} {when}. Wait for HEALTHY before stopping another node",
+            listed(&stopped)
+        );
         (!stopped.is_empty()).then(|| Problem::notice(message).about(&stopped))
     }
 

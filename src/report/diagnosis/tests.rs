@@ -148,6 +148,17 @@ fn a_dead_node_is_reported_even_after_its_keys_have_moved() {
 }
 
 #[test]
+fn a_node_that_is_down_is_shown_with_the_time_that_it_has_left() {
+    for (grace_left_s, when) in [(Some(24.2), "in 25 s"), (None, "as soon as possible")] {
+        let message =
+            format!("c is down: restart it if you can. Its keys move to other nodes {when}");
+        expect(Degraded, &[&message], |cluster| {
+            cluster.members[2] = MemberReport { grace_left_s, ..member("c", "down", "serving") };
+        });
+    }
+}
+
+#[test]
 fn a_stalling_node_is_the_only_one_blamed() {
     let states = expect(Degraded, &["c is slow: stalled for 50% of the last 10 s"], |it| {
         it.traffic.p99_s = Some(0.4);

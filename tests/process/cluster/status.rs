@@ -79,6 +79,7 @@ fn a_dead_node_is_not_catching_up() {
     let mut cluster = Cluster::builder().nodes(3).profile("local").start();
     drop(cluster.pop());
     wait_for_status(&cluster[0], "DEGRADED", "node-2 is down");
+    wait_for_status(&cluster[0], "DEGRADED", "Its keys move to other nodes in ");
     let mut client = cluster[0].connect();
     for key in 0..50 {
         client.ask(&format!("set key-{key} 0 0 1\r\nx\r\n"), "STORED\r\n");

@@ -70,6 +70,7 @@ pub(crate) struct ControlThread {
     name: String,
     address: SocketAddr,
     neighbour: Option<SocketAddr>,
+    grace: Duration,
 }
 
 /// One receiver for each worker, in worker order. It yields the lane that the worker serves beside
@@ -94,6 +95,7 @@ impl ControlThread {
         shared: &Arc<Shared>,
     ) -> io::Result<(Self, WorkerLanes)> {
         let address = config.address(&socket)?;
+        let grace = config.grace;
         let name = config.node_name.clone();
         let stop = Arc::new(Notify::new());
         let (ready_tx, ready_rx) = mpsc::channel();
@@ -136,7 +138,7 @@ impl ControlThread {
             Ok(Ok(neighbour)) => {
                 let thread = Some(thread);
                 let search_tx = Some(search_tx);
-                Ok((Self { thread, search_tx, stop, name, address, neighbour }, lanes))
+                Ok((Self { thread, search_tx, stop, name, address, neighbour, grace }, lanes))
             }
             Ok(Err(why)) => Err(why),
             Err(_) => Err(io::Error::other("the control thread ended")),
@@ -156,6 +158,11 @@ impl ControlThread {
     /// The gossip address of this node.
     pub(crate) fn address(&self) -> SocketAddr {
         self.address
+    }
+
+    /// How long a member that is down keeps its keys.
+    pub(crate) fn grace(&self) -> Duration {
+        self.grace
     }
 
     /// Another node on this machine that this one could join, but was not told to.
