@@ -74,9 +74,57 @@ const NODES = {
     ],
 };
 
+const CONNECTIONS = {
+    title: "Connections",
+    text: count,
+    tick: compact,
+    lines: [
+        { label: "open", value: field("connections") },
+        { label: "limit", value: field("connections_max"), style: "limit" },
+    ],
+};
+
+/** The charts with a line for each node, by the figure that they show. */
+const BY_NODE = {
+    connections: { ...CONNECTIONS, title: "Connections by node" },
+    executed_per_s: { ...REQUESTS, title: "Executed per second by node" },
+    p99_s: { ...LATENCY, title: "p99 latency by node" },
+};
+
+/** Further nodes get the same colours again, with dashed lines. */
+const COLOURS = 6;
+
+function chartByNode(figure, names) {
+    const lines = names.map((name, at) => ({
+        label: name,
+        value: ({ by_node }) => by_node[name]?.[figure] ?? null,
+        style: `series-${at % COLOURS} ${at < COLOURS ? "" : "dashed"}`,
+    }));
+    const chart = new Chart({ missing: "not reported", ...BY_NODE[figure], lines });
+    chart.element.classList.add("by-node");
+    return chart;
+}
+
+/** The nodes that were seen last, as many as can be told apart. */
+function chartedNodes({ points }) {
+    const names = new Set(points.toReversed().flatMap(({ by_node }) => Object.keys(by_node)));
+    const latest = [...names].slice(0, 2 * COLOURS);
+    return latest.sort((one, other) => one.localeCompare(other, "en", { numeric: true }));
+}
+
 const PAGES = {
     "main-charts": [REQUESTS, HIT_RATIO, LATENCY],
-    "all-charts": [REQUESTS, LATENCY, HIT_RATIO, ERRORS, MEMORY, EVICTIONS, ITEMS, NODES],
+    "all-charts": [
+        REQUESTS,
+        LATENCY,
+        HIT_RATIO,
+        ERRORS,
+        MEMORY,
+        EVICTIONS,
+        ITEMS,
+        NODES,
+        CONNECTIONS,
+    ],
 };
 
 const CHANGES = {
@@ -93,15 +141,35 @@ export class Metrics {
         byId(id).append(...charts.map((chart) => chart.element));
         return charts;
     });
+    #names = [];
+    #chartsByNode = [];
+    #now = null;
 
     update(report) {
-        const now = totalsOf(report);
-        for (const chart of this.#charts) chart.showCurrent(now);
+        this.#now = totalsOf(report);
+        for (const chart of this.#allCharts()) chart.showCurrent(this.#now);
     }
 
     showHistory(history) {
+        this.#followNodes(chartedNodes(history));
         const marks = marksOf(history);
-        for (const chart of this.#charts) chart.showHistory({ ...history, marks });
+        for (const chart of this.#allCharts()) chart.showHistory({ ...history, marks });
+    }
+
+    #allCharts() {
+        return [...this.#charts, ...this.#chartsByNode];
+    }
+
+    #followNodes(names) {
+        if (names.join() === this.#names.join()) return;
+        this.#names = names;
+        for (const chart of this.#chartsByNode) chart.element.remove();
+        const figures = names.length > 1 ? Object.keys(BY_NODE) : [];
+        this.#chartsByNode = figures.map((figure) => chartByNode(figure, names));
+        for (const chart of this.#chartsByNode) {
+            byId("all-charts").append(chart.element);
+            if (this.#now) chart.showCurrent(this.#now);
+        }
     }
 }
 

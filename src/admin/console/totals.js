@@ -2,7 +2,7 @@
 
 import { byId, element, setText, showValue } from "./dom.js";
 import { bytes, count, percent, plural } from "./format.js";
-import { currentMembers, isDown } from "./nodes.js";
+import { currentMembers, isDown, nameOf } from "./nodes.js";
 
 /** The figures of a report, under the names that they have in a point of the history. */
 export function totalsOf(report) {
@@ -18,8 +18,13 @@ export function totalsOf(report) {
         items: sum(({ items }) => items),
         used_bytes: sum(({ memory }) => memory.used_bytes),
         limit_bytes: sum(({ memory }) => memory.limit_bytes),
+        connections: sum(({ connections }) => connections),
+        connections_max: sum(({ connections_max }) => connections_max),
+        by_node: Object.fromEntries(members.map((member) => [nameOf(member), figuresOf(member)])),
     };
 }
+
+const figuresOf = ({ report }) => report && { ...report, p99_s: report.traffic.p99_s };
 
 /** The share of reads that found an item, or null without reads. */
 export function hitRatio({ reads_per_s, hits_per_s }) {

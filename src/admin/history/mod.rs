@@ -76,7 +76,7 @@ impl History {
         let point = HistoryPoint::of(report, now_ms);
         let point = if follows_gap { point.after_gap() } else { point };
         let weight = Duration::from_millis(elapsed_ms.clamp(1, self.interval_ms));
-        self.hour.add(point, weight);
+        self.hour.add(point.clone(), weight);
         self.day.add(point, weight);
         self.membership.record(report, now_ms);
         self.events.record(report);

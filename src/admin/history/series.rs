@@ -2,8 +2,12 @@
 
 use ringcached_report::{ClusterReport, Health, MemberState, NodeReport};
 use serde::Serialize;
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
+
+/// A larger cluster has no figures for single nodes: nobody could tell the lines apart, and every
+/// node would have to keep them.
+const NODES_CHARTED_MAX: usize = 12;
 
 /// At most one point for each step of a span of time. Older points are dropped.
 #[derive(Debug)]
@@ -18,7 +22,7 @@ pub(super) struct TimeSeries {
 
 /// The cluster during one step. Rates and sizes are averages. The 99th percentile, the node counts
 /// and the health are the worst that were seen, so that a short incident still shows a day later.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(super) struct HistoryPoint {
     /// The time of the first report in the step, in milliseconds since 1970.
@@ -51,6 +55,24 @@ pub(super) struct HistoryPoint {
     used_bytes: f64,
     /// The memory that they may use.
     limit_bytes: f64,
+    /// Open client connections.
+    connections: f64,
+    /// The client connections that all nodes together accept.
+    connections_max: f64,
+    /// The figures of single nodes, by name. Empty in a cluster of more than twelve.
+    by_node: BTreeMap<String, NodePoint>,
+}
+
+/// The highest figures of one node during a step.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+struct NodePoint {
+    /// Requests per second that the node executed.
+    executed_per_s: f32,
+    /// The 99th percentile of the latency that its clients saw. Null without requests.
+    p99_s: Option<f32>,
+    /// Open client connections.
+    connections: u64,
 }
 
 impl TimeSeries {
@@ -88,7 +110,7 @@ impl TimeSeries {
     }
 
     pub(super) fn since(&self, since_ms: u64) -> Vec<HistoryPoint> {
-        self.points.iter().filter(|point| point.time_ms >= since_ms).copied().collect()
+        self.points.iter().filter(|point| point.time_ms >= since_ms).cloned().collect()
     }
 }
 
@@ -100,6 +122,10 @@ impl HistoryPoint {
             reports.map(|report| figure(report) as f64).sum()
         };
         let traffic = &report.traffic;
+        let charted = members().filter(|_| report.members.len() <= NODES_CHARTED_MAX);
+        let by_node = charted.filter_map(|member| {
+            Some((member.display_name().to_owned(), NodePoint::of(member.report.as_ref()?)))
+        });
         Self {
             time_ms,
             follows_gap: false,
@@ -116,6 +142,9 @@ impl HistoryPoint {
             items: sum(|node| node.items),
             used_bytes: sum(|node| node.memory.used_bytes),
             limit_bytes: sum(|node| node.memory.limit_bytes),
+            connections: sum(|node| node.connections),
+            connections_max: sum(|node| node.connections_max),
+            by_node: by_node.collect(),
         }
     }
 
@@ -124,8 +153,13 @@ impl HistoryPoint {
     }
 
     /// Combines this point with a later one, which makes up `share` of the result.
-    fn merged(self, later: Self, share: f64) -> Self {
+    fn merged(&self, later: Self, share: f64) -> Self {
         let mean = |old: f64, new: f64| old + (new - old) * share;
+        let mut by_node = self.by_node.clone();
+        for (name, point) in later.by_node {
+            let known = by_node.entry(name).or_default();
+            *known = known.highest(point);
+        }
         Self {
             time_ms: self.time_ms,
             follows_gap: self.follows_gap || later.follows_gap,
@@ -142,6 +176,27 @@ impl HistoryPoint {
             items: mean(self.items, later.items),
             used_bytes: mean(self.used_bytes, later.used_bytes),
             limit_bytes: mean(self.limit_bytes, later.limit_bytes),
+            connections: mean(self.connections, later.connections),
+            connections_max: mean(self.connections_max, later.connections_max),
+            by_node,
+        }
+    }
+}
+
+impl NodePoint {
+    fn of(report: &NodeReport) -> Self {
+        Self {
+            executed_per_s: report.executed_per_s as f32,
+            p99_s: report.traffic.p99_s.map(|p99_s| p99_s as f32),
+            connections: report.connections,
+        }
+    }
+
+    fn highest(self, other: Self) -> Self {
+        Self {
+            executed_per_s: self.executed_per_s.max(other.executed_per_s),
+            p99_s: self.p99_s.into_iter().chain(other.p99_s).reduce(f32::max),
+            connections: self.connections.max(other.connections),
         }
     }
 }
@@ -183,10 +238,26 @@ mod tests {
             ..at(0)
         };
         let mut series = minute_in_steps_of_ten_seconds();
-        for point in [calm, incident, calm] {
+        for point in [calm.clone(), incident.clone(), calm] {
             series.add(point, SECOND);
         }
         assert_eq!(series.since(0), [incident]);
+    }
+
+    #[test]
+    fn the_nodes_of_a_small_cluster_keep_their_peaks() {
+        let point = |nodes: usize, connections| {
+            let member = |number: usize| ringcached_report::MemberReport {
+                node_id: number.to_string(),
+                report: Some(NodeReport { connections, ..NodeReport::default() }),
+                ..Default::default()
+            };
+            let members = (0..nodes).map(member).collect();
+            HistoryPoint::of(&ClusterReport { members, ..ClusterReport::default() }, 0)
+        };
+        let by_node = point(NODES_CHARTED_MAX, 90).merged(point(1, 10), 0.5).by_node;
+        assert_eq!((by_node.len(), by_node["0"].connections), (NODES_CHARTED_MAX, 90));
+        assert!(point(NODES_CHARTED_MAX + 1, 90).by_node.is_empty());
     }
 
     #[test]

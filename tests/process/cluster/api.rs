@@ -45,6 +45,10 @@ fn check(api: &Value, schema: &Value, value: &Value, place: &str) {
     }
     for (field, value) in value.as_object().into_iter().flatten() {
         let place = format!("{place}.{field}");
+        if schema["additionalProperties"].is_object() {
+            check(api, &schema["additionalProperties"], value, &place);
+            continue;
+        }
         let described = property(api, schema, field);
         assert!(described.is_some() || field == "schema_version", "{place} is not described");
         if let Some(described) = described {

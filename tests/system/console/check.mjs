@@ -10,6 +10,7 @@
 // |---|---|
 // | expect-arc NAME LOOK | the node's arc of the ring with this look, such as `down` or `new` |
 // | expect-mark TEXT | a chart with a line, both axes, and a mark with this label |
+// | expect-lines NAME | a line for this node in the charts by node |
 // | expect-event-once TEXT | exactly one event that contains this text |
 // | expect-verdict WORD | this verdict, such as `HEALTHY` |
 // | expect-members NUMBER | so many members |
@@ -199,6 +200,13 @@ const commands = {
             () => Promise.all(parts.map((part) => chart.locator(part).allTextContents())),
             ([labels, ...others]) =>
                 labels.includes(words.join(" ")) && others.every((found) => found.length > 0),
+        );
+    },
+
+    async "expect-lines"(name) {
+        await eventually(
+            () => texts(".by-node:has(.line[d^=M]) figcaption"),
+            (legends) => legends.some((legend) => legend.includes(name)),
         );
     },
 

@@ -39,6 +39,7 @@ fn the_console_shows_a_key_a_death_and_a_join() {
     browser.expect(&format!("open http://{}/", address(&cluster[0])));
     browser.expect("expect-arc node-3 new");
     browser.expect("click Metrics");
+    browser.expect("expect-lines node-3");
     browser.expect("click Last day");
     browser.expect("expect-mark node-2 down");
     browser.expect("find user:7");
