@@ -36,8 +36,8 @@ pub(crate) fn members(report: &ClusterReport) -> TextTable {
     if builds.len() < 2 {
         build.only_wide();
     }
-    table.numbers("primary_share", |it| it.primary_share, percent).headed("PRIMARY").only_wide();
-    table.numbers("copies_share", |it| it.copies_share, percent).headed("KEYS").optional(4);
+    table.numbers("primary_share", |it| it.primary_share, percent).headed("KEYS").optional(4);
+    table.numbers("copies_share", |it| it.copies_share, percent).headed("COPIES").only_wide();
     table.numbers("items", |it| Some(it.report.as_ref()?.items), thousands).optional(2);
     table.cells("memory_bytes", memory).headed("MEMORY").aligned_right();
     let executed_per_s = |it: &MemberReport| Some(it.report.as_ref()?.executed_per_s);

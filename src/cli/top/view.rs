@@ -18,9 +18,9 @@ p            pause or resume
 q, Esc       quit
 
 Rates and latencies cover the last ten seconds, and hot keys the last five.
-A star marks the node you asked. KEYS is the share of all keys that a node
-holds. OPS/S and HIT RATIO count the requests that it executes for clients of
-any node; P99 is what its own clients see. Wider terminals show more columns.";
+A star marks the node you asked. KEYS is the share of keys that a node is the
+primary for. OPS/S and HIT RATIO count what it executes for clients of any
+node; P99 is what its own clients see. Wider terminals show more columns.";
 
 /// The bars of a chart, by their height in eighths.
 const BARS: [char; 9] = [' ', '▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
