@@ -134,7 +134,8 @@ export class Chart {
         this.#cursor.replaceChildren(svg("path", { d: `M${at} ${top}V${bottom}` }), ...dots);
         const isNear = (mark) =>
             [at, x(time_ms)].some((near) => Math.abs(x(mark.time_ms) - near) <= NEAR_PX);
-        const marks = this.#history.marks.filter(isNear);
+        const near = this.#history.marks.filter(isNear);
+        const marks = [...new Set([...causeOf(point, this.#history), ...near])];
         this.#tooltip.replaceChildren(...describe(point, marks, this.#metric));
         this.#tooltip.style.setProperty("--cursor", `${at}px`);
         this.#tooltip.classList.toggle("left", at > this.#size.width / 2);
@@ -283,6 +284,14 @@ function drawLabels(marks, { top, right, x }) {
 }
 
 const isWithin = (offset, width) => offset >= 0 && offset <= width;
+
+/** The mark that says why the cluster was unhealthy at a point, as a list of at most one. */
+function causeOf(point, { points, marks }) {
+    const end_ms = points[points.indexOf(point) + 1]?.time_ms ?? Infinity;
+    const change = `the cluster is now ${point.health.toUpperCase()}`;
+    const causes = marks.filter(({ time_ms, text }) => time_ms < end_ms && text.startsWith(change));
+    return causes.slice(-1);
+}
 
 /** The lines of the tooltip. */
 function describe(point, marks, { lines, text, missing }) {
