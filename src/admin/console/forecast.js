@@ -1,10 +1,10 @@
 // What more or less memory would do to the hit ratio, for the cluster and each namespace.
 
+import { showBar } from "./bars.js";
 import { KeyedList, byId, element, setText } from "./dom.js";
 import { percent } from "./format.js";
 
 const SCENARIOS = {
-    current: "Nothing changes",
     one_more_node: "One more node",
     one_fewer_node: "One fewer node",
     twice_the_memory: "Twice the memory",
@@ -25,31 +25,49 @@ const points = new Intl.NumberFormat("en", {
     maximumFractionDigits: 1,
 });
 
+/** A smaller change of the hit ratio is not worth acting on. */
+const CHANGE_MIN = 0.005;
+
 function predictionEntry({ scenario }) {
     const value = element("dd", "value");
     const note = element("dd", "note");
     return {
         element: element("div", "", element("dt", "", SCENARIOS[scenario]), value, note),
-        update({ hit_ratio, measured }) {
-            const change = `${points.format(100 * (hit_ratio - measured))} points`;
-            setText(value, percent(hit_ratio));
-            setText(note, scenario === "current" ? "measured" : change);
+        update({ hit_ratio, change }) {
+            showBar(value, hit_ratio, percent(hit_ratio));
+            setText(note, `${points.format(100 * change)} points`);
         },
     };
+}
+
+/** The predictions that differ from the present, best first. */
+function notable({ state, hit_ratio, predictions }) {
+    if (state !== "ready") return [];
+    return predictions
+        .map((prediction) => ({ ...prediction, change: prediction.hit_ratio - hit_ratio }))
+        .filter(({ change }) => Math.abs(change) >= CHANGE_MIN)
+        .sort((one, other) => other.change - one.change);
+}
+
+function summary({ state, hit_ratio, predictions }, shown) {
+    if (state !== "ready") return `No forecast yet: ${REASONS[state]}.`;
+    const now = `The hit ratio is ${percent(hit_ratio)}.`;
+    if (shown.length === predictions.length) return now;
+    const others = shown.length > 0 ? "Changes that aren't listed" : "Nodes, memory and copies";
+    return `${now} ${others} would move it by less than ${100 * CHANGE_MIN} points.`;
 }
 
 function outlookEntry({ namespace }) {
     const heading = namespace ? [element("h3", "", `Namespace ${namespace}`)] : [];
     const list = element("dl");
-    const reason = element("p", "note");
+    const note = element("p", "note");
     const entries = new KeyedList(list, ({ scenario }) => scenario, predictionEntry);
     return {
-        element: element("div", "", ...heading, list, reason),
-        update({ state, hit_ratio: measured, predictions }) {
-            const isReady = state === "ready";
-            const all = [{ scenario: "current", hit_ratio: measured }, ...predictions];
-            entries.update(isReady ? all.map((it) => ({ ...it, measured })) : []);
-            setText(reason, isReady ? "" : `No forecast yet: ${REASONS[state]}.`);
+        element: element("div", "", ...heading, note, list),
+        update(outlook) {
+            const shown = notable(outlook);
+            entries.update(shown);
+            setText(note, summary(outlook, shown));
         },
     };
 }
@@ -59,7 +77,9 @@ export class Forecast {
 
     update({ forecast: { cluster, namespaces } }) {
         this.#outlooks.update(namespaces.length > 1 ? [cluster, ...namespaces] : [cluster]);
-        const hasCopies = cluster.predictions.some((it) => it.scenario === "replicate_one");
+        const hasCopies = [cluster, ...namespaces]
+            .flatMap(notable)
+            .some(({ scenario }) => scenario.startsWith("replicate_"));
         byId("forecast-price").hidden = !hasCopies;
     }
 }
