@@ -102,8 +102,8 @@ impl ClusterReport {
         (share > EVICTED_SHARE).then(|| {
             if let Some(names) = self.namespaces_behind_all_evictions() {
                 return format!(
-                    "{} of reads miss because the key was evicted at the maximum of {}. Raise it with \
-                     `ringcached namespace set NAME max=SIZE`",
+                    "{} of reads miss because the key was evicted at the maximum of {}. Raise \
+                     `max` in the config file",
                     percent(share),
                     listed(&names)
                 );
