@@ -15,16 +15,6 @@ arguments, 3 cannot connect, 4 timed out.";
 
 /// Shows the health, the problems and the members of a cluster. The exit code tells the health.
 pub(crate) fn status(args: &ReportArgs) -> Result<Exit, CliError> {
-    let report = show(args)?;
-    Ok(match report.health {
-        Health::Healthy => Exit::Ok,
-        Health::Rebalancing => Exit::Rebalancing,
-        Health::Degraded => Exit::Degraded,
-        Health::Critical => Exit::Critical,
-    })
-}
-
-fn show(args: &ReportArgs) -> Result<ClusterReport, CliError> {
     let operator = Operator::new(&args.admin)?;
     let json = operator.request(&Method::GET, "/v1/cluster")?;
     let report: ClusterReport = operator.parse(&json)?;
@@ -33,7 +23,12 @@ fn show(args: &ReportArgs) -> Result<ClusterReport, CliError> {
         Format::Csv => tables::members(&report).write_csv(out),
         format => write_status(out, &report, format),
     })?;
-    Ok(report)
+    Ok(match report.health {
+        Health::Healthy => Exit::Ok,
+        Health::Rebalancing => Exit::Rebalancing,
+        Health::Degraded => Exit::Degraded,
+        Health::Critical => Exit::Critical,
+    })
 }
 
 /// Writes the verdict, the problems and the members for people.

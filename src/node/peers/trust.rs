@@ -9,6 +9,7 @@ use ringcached_sync::{Locked, Published};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
 
 /// Whose values this node takes.
 #[derive(Debug, Default)]
@@ -110,7 +111,7 @@ impl Trust {
 
 /// A journal also has the writes that were waiting for a replica when its epoch began.
 fn start_of_writes_at(time: Timestamp) -> Timestamp {
-    Timestamp::from_unix_ms(time.unix_ms().saturating_sub(IN_FLIGHT_MS))
+    time - Duration::from_millis(IN_FLIGHT_MS)
 }
 
 #[cfg(test)]
