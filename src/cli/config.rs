@@ -45,7 +45,7 @@ pub(super) enum ConfigCommand {
 pub(super) fn run(command: &ConfigCommand) -> Result<Exit, CliError> {
     match command {
         ConfigCommand::Show { running: true, admin, .. } => {
-            print(&operator::running_options(admin)?)?
+            print(&operator::running_options(admin)?)?;
         }
         ConfigCommand::Show { admin, node, .. } => show(admin, node)?,
         ConfigCommand::Check { file, admin } => check(&admin.clone().or_config(file.clone()))?,

@@ -145,7 +145,7 @@ impl Reloader {
                     "auth-file" if self.users.is_some() => {}
                     "memory" => self.node.limit_memory(args.memory),
                     "client-rate-limit" | "rate-limit" => {
-                        self.node.set_rate_limits(args.rate_limits())
+                        self.node.set_rate_limits(args.rate_limits());
                     }
                     "slow-request" => self.node.set_slow_request_ms(args.slow_request_ms()),
                     "verbose" => self.node.set_verbosity(args.verbose),

@@ -20,7 +20,7 @@ pub(crate) struct Snapshot {
     items: Vec<Item>,
     /// The highest forgotten version of each slot.
     forgotten: Vec<Version>,
-    namespaces: Option<NamespaceTable>,
+    namespaces: Option<Box<NamespaceTable>>,
     epochs: Option<Vec<u8>>,
     outbox: Option<Vec<u8>>,
 }
@@ -63,7 +63,7 @@ impl World {
         }) {}
         snapshot.forgotten =
             (0..store.slots()).map(|slot| store.forgotten().highest(slot)).collect();
-        snapshot.namespaces = Some(store.namespaces());
+        snapshot.namespaces = Some(store.namespaces().into());
         snapshot.epochs = Some(ringcached_wire::encode_epochs(&up.controller.save_epochs()));
         snapshot.outbox =
             up.shared.remotes.save(up.shared.cluster_time()).as_ref().map(SavedOutbox::to_bytes);

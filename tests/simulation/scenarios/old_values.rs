@@ -920,7 +920,7 @@ fn the_last_writes_survive_a_restart_of_all_nodes() {
     world.kill(AWAY);
     advance(&mut world, 8000);
     write(&mut world, 0, UNCHANGED, |key| format!("set {key} 0 0 3\r\nold\r\n"));
-    let snapshots = vec![world.snapshot_of(0), world.snapshot_of(1), first];
+    let snapshots = [world.snapshot_of(0), world.snapshot_of(1), first];
     world.kill(0);
     world.kill(1);
     advance(&mut world, 100);
