@@ -6,7 +6,7 @@ use axum::Extension;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::Response;
-use ringcached_report::{OptionReport, ReloadReport};
+use ringcached_report::{ConfigReport, OptionReport, ReloadReport};
 use std::fmt;
 use tracing::info;
 
@@ -23,9 +23,9 @@ pub trait Configuration: fmt::Debug + Send + Sync {
 }
 
 /// Lists the options that are in force on this node.
-#[cfg_attr(test, utoipa::path(get, path = "/v1/config", responses((status = 200, body = Vec<OptionReport>))))]
+#[cfg_attr(test, utoipa::path(get, path = "/v1/config", responses((status = 200, body = ConfigReport))))]
 pub(super) async fn options(State(state): State<AdminState>) -> Response {
-    answer::json(StatusCode::OK, &state.config.options())
+    answer::json(StatusCode::OK, &ConfigReport { options: state.config.options() })
 }
 
 /// Reads the options and secrets of this node again. If anything is wrong, nothing changes.

@@ -43,5 +43,5 @@ pub use problem::{Health, Problem, Severity};
 pub use reload::ReloadReport;
 pub use remote::RemoteReport;
 pub use seen::SeenEvents;
-pub use settings::{OptionReport, SettingsReport};
+pub use settings::{ConfigReport, OptionReport, SettingsReport};
 pub use versioned::Versioned;

@@ -22,6 +22,14 @@ impl fmt::Display for SettingsReport {
     }
 }
 
+/// The configuration that is in force on a node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct ConfigReport {
+    /// Its options, and then the settings in its tables.
+    pub options: Vec<OptionReport>,
+}
+
 /// One option of a node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]

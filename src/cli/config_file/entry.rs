@@ -28,7 +28,7 @@ enum EntryContent {
     Table(Vec<ConfigEntry>),
 }
 
-/// What is wrong at some bytes of a text, and how to mend it.
+/// A mistake at some bytes of a text, with advice on how to mend it.
 #[derive(Debug)]
 pub(crate) struct Mistake {
     place: Range<usize>,

@@ -3,7 +3,7 @@
 use super::{AdminArgs, Operator, ReportArgs, tables};
 use ringcached_namespace::{Copies, HOT_REPLICA_PERCENT, NamespaceList, NamespaceTable};
 use ringcached_node::ClusterOptions;
-use ringcached_report::{ClusterReport, OptionReport};
+use ringcached_report::{ClusterReport, ConfigReport, OptionReport};
 use ringcached_terminal::numbers::binary_bytes;
 use ringcached_terminal::{CliError, Exit, output};
 use serde_json::json;
@@ -20,7 +20,7 @@ pub(crate) fn namespaces(args: &ReportArgs) -> Result<Exit, CliError> {
 
 /// The options that are in force on the node that the user named.
 pub(crate) fn running_options(args: &AdminArgs) -> Result<Vec<OptionReport>, CliError> {
-    Operator::new(args)?.get("/v1/config")
+    Ok(Operator::new(args)?.get::<ConfigReport>("/v1/config")?.options)
 }
 
 /// Says what would happen if all nodes of a cluster had these options.

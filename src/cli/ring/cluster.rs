@@ -45,7 +45,7 @@ impl RingClusterArgs {
 /// The options that describe a cluster, which doesn't have to exist.
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Described cluster")]
-#[command(group = ArgGroup::new("described").args(["nodes", "cluster_file"]).conflicts_with("admin"))]
+#[command(group = ArgGroup::new("described").args(["nodes", "cluster_file"]).conflicts_with("server"))]
 #[command(group = ArgGroup::new("details").multiple(true).requires("described")
     .args(["copies", "slot_bits", "vnodes", "bound", "seed", "weights", "zones"]))]
 struct PlannedClusterArgs {

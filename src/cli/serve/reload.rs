@@ -51,8 +51,16 @@ impl Reloader {
         running: &Running,
         admin: Option<SocketAddr>,
     ) -> Self {
+        let mut options = args.sources.options.clone();
+        let connections = config.settings.connections_max;
+        if let Some(option) = options.iter_mut().find(|option| option.name == "connections")
+            && connections != args.connections
+        {
+            option.values = vec![connections.to_string()];
+            "ulimit -n".clone_into(&mut option.origin);
+        }
         let applied = AppliedOptions {
-            options: args.sources.options.clone(),
+            options,
             tables: args.sources.file.table_settings(),
             memory_bytes: args.memory,
             verbosity: args.verbose,
@@ -159,6 +167,7 @@ impl Reloader {
             }
             old.clone_from(new);
         }
+        report.changed.sort();
         applied.memory_bytes = args.memory;
         applied.verbosity = args.verbose;
     }

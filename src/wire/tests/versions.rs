@@ -43,7 +43,7 @@ fn types_in_messages_have_no_new_variants() {
         ("Failure", variants(b"\x01\x00\x01\x01", is_message)),
         ("SwimMessage", variants(&[0; 17], |bytes| swim_header(bytes).is_ok())),
         ("SwimState", variants(&[0; 9], |bytes| swim_member(bytes).is_ok())),
-        ("NodeState", variants(&[&[3][..], &[0; 15]].concat(), |bytes| decode_info(bytes).is_ok())),
+        ("NodeState", node_states()),
         ("RingPhase", ring_phases()),
     ];
     let golden = [
@@ -58,6 +58,12 @@ fn types_in_messages_have_no_new_variants() {
         ("RingPhase", 5),
     ];
     assert_eq!(found, golden, "a new variant needs a new message");
+}
+
+fn node_states() -> u8 {
+    // All other fields are zero, except for the format and the number of copies.
+    let info = |state| [&[4][..], &[0; 15], &[state], &[0; 8], &[1, 0]].concat();
+    (0..u8::MAX).take_while(|&state| decode_info(&info(state)).is_ok()).count() as u8
 }
 
 fn ring_phases() -> u8 {
