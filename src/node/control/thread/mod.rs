@@ -60,6 +60,10 @@ const TICK_URGENT: Duration = Duration::from_millis(1);
 /// tick takes long, and links to other nodes need the thread too.
 const TICK_REST: u32 = 8;
 
+/// How long a stopping node waits for its peers to finish their requests to it. A peer that is merely
+/// short of CPU answers within this time, and one that takes longer is about to be declared down.
+const SHUTDOWN_ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+
 /// The control thread, which stops when this is dropped.
 #[derive(Debug)]
 pub(crate) struct ControlThread {
@@ -446,10 +450,18 @@ impl ControlLoop {
     /// Stops executing, so that other nodes can take over as soon as they learn that this one
     /// leaves.
     async fn finish_batches(&mut self) {
+        let until = Instant::now() + SHUTDOWN_ANSWER_TIMEOUT;
+        while !self.controller.poll_shutdown() {
+            if Instant::now() >= until {
+                warn!(
+                    "stopping without an answer from all nodes, so some of their requests may fail"
+                );
+                break;
+            }
+            self.exchange_messages().await;
+        }
         let until = Instant::now() + Duration::from_millis(PEER_CLOSE_MS);
-        while !(self.controller.poll_shutdown() && self.controller.has_closed_epoch())
-            && Instant::now() < until
-        {
+        while !self.controller.has_closed_epoch() && Instant::now() < until {
             self.exchange_messages().await;
         }
         while !self.controller.poll_outbox_closed() {
