@@ -63,6 +63,14 @@ def debian(packages):
     return f"dpkg-query -W -f '${{Version}}\\n' {packages}"
 
 
+def npm(name):
+    return f"node -p 'require(\"{name}/package.json\").version'"
+
+
+def installed_version(command):
+    return re.search(r"(\d+:)?([\d.]*\d)", output(["bash", "-c", command]))[2]
+
+
 DJANGO = """
 from django.conf import settings
 settings.configure(CACHES=CACHES)
@@ -181,7 +189,7 @@ EXAMPLES = [
     ),
     Example(
         "memjs",
-        "node -p 'require(\"memjs/package.json\").version'",
+        npm("memjs"),
         "node {0}.js",
         "js",
         "probe(async (key) => `${(await client.get(key)).value}`, (key, value) => client.set(key, value, {}));",
@@ -217,11 +225,10 @@ class Addresses:
 
 
 @contextmanager
-def haproxy(cluster):
-    """Yields its address. To make the failure count, it uses the last node for as long as it can."""
+def haproxy(config, folder):
+    """Runs HAProxy on a free port, and yields its address."""
     with socket.create_server(("127.0.0.1", 0)) as listener:
-        config = docs.haproxy_config(reversed(cluster.nodes)).replace("leastconn", "first")
-        file = cluster.folder / "haproxy.cfg"
+        file = folder / "haproxy.cfg"
         file.write_text(config.replace("127.0.0.1:11211", f"fd@{listener.fileno()}"))
         with Process(["haproxy", "-db", "-f", file], pass_fds=[listener.fileno()]):
             yield "{}:{}".format(*listener.getsockname())
@@ -277,7 +284,7 @@ class Probe:
 
     def __init__(self, example, folder, addresses):
         self.example = example
-        self.version = re.search(r"(\d+:)?([\d.]*\d)", output(["bash", "-c", example.version]))[2]
+        self.version = installed_version(example.version)
         path = write(example, folder / example.heading.replace(" ", "-"), addresses)
         self._log_file = path.with_suffix(".log")
         command = ["timeout", str(PROGRAM_S_MAX), "bash", "-c", example.command.format(path)]
@@ -307,7 +314,9 @@ class Probe:
 def check(report, program, fault):
     with Cluster(program) as cluster:
         cluster.grow_to(3)
-        with haproxy(cluster) as load_balancer:
+        # To make the failure count, HAProxy uses the last node for as long as it can.
+        config = docs.haproxy_config(reversed(cluster.nodes)).replace("leastconn", "first")
+        with haproxy(config, cluster.folder) as load_balancer:
             addresses = Addresses(cluster.addresses(), load_balancer)
             probes = [Probe(example, cluster.folder, addresses) for example in fault.examples]
             ready = [probe for probe in probes if probe.becomes_ready()]
