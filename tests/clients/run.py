@@ -23,7 +23,7 @@ from pathlib import Path
 from harness import Cluster, Failed, Node, Process, docs, script
 from harness.network import LOOPBACK, reserve_host
 from harness.process import output
-from page import failover
+from page import failover, restart
 
 HERE = Path(__file__).resolve().parent
 TOOLS = ["memcached", "haproxy", "node", "npm", "ruby", "php", "javac", "java", "go", "dpkg-query"]
@@ -32,7 +32,7 @@ NPM_CLIENTS = ["memjs", "memcached", "memcache-plus"]
 CLIENTS = PYPI_CLIENTS + NPM_CLIENTS
 # aiomcache only supports a single server.
 SHARDING_CLIENTS = [name for name in CLIENTS if name != "aiomcache"]
-INSTALL_TIMEOUT_S = 120
+INSTALL_TIMEOUT_S = 300
 
 
 class Report:
@@ -48,10 +48,10 @@ class Report:
         except Failed as error:
             result = f"FAILED: {error}"
             self.has_failed = True
-        print(f"{client:18} {version:10} {result}", flush=True)
+        print(f"{client:28} {version:10} {result}", flush=True)
 
 
-def install_clients(folder):
+def install_clients(folder, *frameworks):
     """Puts the clients where `python3` and `node` find them, and returns their versions."""
     venv = folder / "venv"
     modules = folder / "node_modules"
@@ -60,7 +60,7 @@ def install_clients(folder):
     ) as npm:
         output([sys.executable, "-m", "venv", venv])
         pip = [venv / "bin/pip", "install", "--no-compile", "--disable-pip-version-check"]
-        output([*pip, *PYPI_CLIENTS, "django"], INSTALL_TIMEOUT_S)
+        output([*pip, *PYPI_CLIENTS, *frameworks], INSTALL_TIMEOUT_S)
         npm.wait_for_exit(INSTALL_TIMEOUT_S)
     os.environ.update(PATH=f"{venv}/bin:{os.environ['PATH']}", NODE_PATH=str(modules))
     packages = importlib.metadata.distributions(path=list(venv.glob("lib/*/site-packages")))
@@ -161,11 +161,21 @@ def share_found(clients, servers, written_by):
 def main():
     parser = script.argument_parser(__doc__)
     parser.add_argument("ringcached", type=script.built_program)
-    program = parser.parse_args().ringcached
+    parser.add_argument(
+        "--rolling-restart",
+        action="store_true",
+        help="run the slower test of a rolling restart behind HAProxy instead",
+    )
+    arguments = parser.parse_args()
+    program = arguments.ringcached
     script.require_installed(*TOOLS)
     report = Report()
     with tempfile.TemporaryDirectory() as folder:
-        versions = install_clients(Path(folder))
+        if arguments.rolling_restart:
+            install_clients(Path(folder), "django", "oslo.cache")
+            restart.check(report, program)
+            return report.has_failed
+        versions = install_clients(Path(folder), "django")
         check_each_client(report, program, Path(folder), versions)
         check_shared_keys(report, program)
         for fault in failover.FAULTS:

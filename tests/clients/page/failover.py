@@ -107,7 +107,11 @@ probe(fn($key) => $cache()->get($key), fn($key, $value) => $cache()->put($key, $
 
 EXAMPLES = [
     Example(
-        "Python", python("pymemcache"), "python3 {0}.py", "py", "probe(client.get, client.set)"
+        "Python: pymemcache",
+        python("pymemcache"),
+        "python3 {0}.py",
+        "py",
+        "probe(client.get, client.set)",
     ),
     Example(
         "pymemcache", python("pymemcache"), "python3 {0}.py", "py", "probe(client.get, client.set)"
@@ -234,21 +238,21 @@ def haproxy(config, folder):
             yield "{}:{}".format(*listener.getsockname())
 
 
-def block(heading, addresses):
-    """The first code block under a heading, with these addresses filled in."""
-    text = re.search(
-        rf"^##+ {heading}\n.*?^```\w+\n(.*?)^```$", PAGE.read_text(), re.MULTILINE | re.DOTALL
-    )[1]
+def block(heading, addresses, index=0):
+    """A code block under a heading, by default the first, with these addresses filled in."""
+    section = re.split(rf"(?m)^##+ {re.escape(heading)}\n", PAGE.read_text())[1]
+    return fill_in(re.findall(r"(?ms)^```\w+\n(.*?)^```$", section)[index], addresses)
+
+
+def fill_in(code, addresses):
+    """Replaces the page's addresses, even where the host and the port are separate arguments."""
 
     def address(found):
-        host, port = addresses.nodes[int(found[1]) - 1].rsplit(":", 1)
+        real = addresses.nodes[int(found[1]) - 1] if found[1] else addresses.load_balancer
+        host, port = real.rsplit(":", 1)
         return host + found[2] + port
 
-    return re.sub(
-        r"10\.0\.0\.(\d)(\D+)11211",
-        address,
-        text.replace("127.0.0.1:11211", addresses.load_balancer),
-    )
+    return re.sub(r"(?:10\.0\.0\.(\d)|127\.0\.0\.1)(\D+)11211", address, code)
 
 
 def write(example, folder, addresses):
