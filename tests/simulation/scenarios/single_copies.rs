@@ -74,7 +74,20 @@ impl BusyCluster {
     fn final_hits(&mut self) -> [usize; 3] {
         advance(&mut self.world, 3000);
         wait_until_settled(&mut self.world, 1, "at the end");
-        ["one", "hot", "changed"].map(|prefix| self.successes(0, &format!("mg {prefix}:KEY\r\n")))
+        ["one", "hot", "changed"].map(|prefix| self.hits_at_primaries(prefix))
+    }
+
+    /// If the network delays a primary's answer, a replica answers instead, and may lack a cold item.
+    fn hits_at_primaries(&mut self, prefix: &str) -> usize {
+        let hedged = |world: &World| world.nodes[0].up.as_ref().unwrap().shared.sums().reads_hedged;
+        for _ in 0..10 {
+            let before = hedged(&self.world);
+            let hits = self.successes(0, &format!("mg {prefix}:KEY\r\n"));
+            if hedged(&self.world) == before {
+                return hits;
+            }
+        }
+        panic!("the reads of {prefix} keep being hedged");
     }
 }
 
