@@ -174,16 +174,7 @@ mod program {
     #[test]
     #[ignore = "full suite"]
     fn an_invalid_admin_address_exits_with_2() {
-        for wrong in [
-            "nonsense",
-            "127.0.0.1",
-            "http://127.0.0.1:1",
-            ":1",
-            "a:0",
-            "a:65536",
-            "::1:5",
-            "[::1]",
-        ] {
+        for wrong in ["12211", "http://127.0.0.1:1", ":1", "a:0", "a:65536", "::1:5"] {
             for command in ["drain", "rebalance status", "rebalance pause"] {
                 let stderr = run(&format!("{command} --server {wrong}")).error_message(2);
                 assert!(

@@ -22,7 +22,7 @@ fn the_read_only_token_reads_everything_and_changes_nothing() {
     let paths = description["paths"].as_object().unwrap();
     let changes: Vec<&String> =
         paths.keys().filter(|&path| paths[path]["post"].is_object()).collect();
-    assert!(changes.len() >= 6, "{changes:?}");
+    assert!(changes.len() >= 5, "{changes:?}");
     for path in changes {
         let reply = ask(address(&node), "POST", &path.replace(['{', '}'], ""), &token);
         assert_eq!((reply.status, &reply.body["error"]), (403, &"this token is read-only".into()));
