@@ -39,7 +39,7 @@ use ringcached_transport::gossip::ClusterTime;
 use ringcached_transport::peers::LinkRefusal;
 use ringcached_wire::Clocks;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use std::{fmt, thread};
@@ -104,6 +104,8 @@ pub struct Shared {
     pub settings: Settings,
     /// What its configuration says about the cluster's settings, as of the last reload.
     configured: Mutex<ClusterSettings>,
+    /// The most live members that this node has seen at once since that reload.
+    pub(crate) members_seen: AtomicUsize,
     /// Request counts by key prefix.
     pub prefixes: Prefixes,
     pub(crate) rates: RateLimits,
@@ -192,6 +194,7 @@ impl Shared {
         Self {
             namespaces: Namespaces::new(&store, settings.namespaces.clone(), threads),
             configured: Mutex::new(settings.cluster_options().settings()),
+            members_seen: AtomicUsize::new(0),
             store,
             mirrors: Mirrors::default(),
             remotes: Remotes::new(ticks()),
@@ -435,6 +438,7 @@ impl Shared {
         let settings = options.settings();
         self.namespaces.configure(options.namespaces);
         *self.configured.locked() = settings;
+        self.members_seen.store(0, Ordering::Relaxed);
         // Without a ring, there is nobody to agree with.
         if self.cluster.overview().settings.is_none() {
             self.namespaces.follow(&self.store, settings.namespaces);

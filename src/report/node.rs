@@ -59,6 +59,8 @@ pub struct NodeReport {
     pub namespaces: Vec<NamespaceReport>,
     /// What the node's configuration would change in the cluster, one phrase each.
     pub pending_changes: Vec<String>,
+    /// The most live members that the node has seen at once since it read its configuration.
+    pub members_seen: u64,
     /// How far the node has got with passing changes on.
     pub remotes: Vec<RemoteReport>,
     /// Machines that keep trying to talk to this node as a peer, and are turned away.

@@ -90,6 +90,7 @@ pub(crate) fn of_node(shared: &Shared, now: Timestamp) -> NodeAnswer {
         remotes: shared.remotes.reports(shared.store.version_time(now)),
         namespaces: namespaces::reports(shared, &recent.namespaces, recent.seconds),
         pending_changes: shared.pending_changes(),
+        members_seen: shared.members_seen.load(Ordering::Relaxed) as u64,
         rejected_peers: shared.refusals.rejected_peers(now),
         certificate_expires_s: connections.tls.and_then(|tls| tls.certificate_expires_s),
         peer_certificate_expires_s: connections.peer_certificate_expires_s,

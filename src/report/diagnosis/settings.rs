@@ -11,7 +11,10 @@ impl ClusterReport {
     /// Whether all members have the same change, so that the cluster is about to make it.
     pub(super) fn adopts_settings(&self) -> bool {
         let mut changes = self.voters().map(changes_of);
-        changes.next().is_some_and(|first| !first.is_empty() && changes.all(|other| other == first))
+        !self.has_lost_most_voters()
+            && changes
+                .next()
+                .is_some_and(|first| !first.is_empty() && changes.all(|other| other == first))
     }
 
     /// One notice for each configuration that is not in force.
@@ -24,7 +27,15 @@ impl ClusterReport {
             let lacking = self.voters().filter(|member| changes_of(member) != changes);
             let lacking: Vec<&str> = lacking.map(MemberReport::display_name).collect();
             let changes = summary(changes);
-            if lacking.is_empty() {
+            if lacking.is_empty() && self.has_lost_most_voters() {
+    let message = format!(
+        "half of the nodes or more are gone, so this change in the configuration of {} is \
+         pending: {changes}. If you want it, reload the nodes that are left",
+        listed(&having)
+    );
+    return Problem::notice(message).about(&having);
+}
+if lacking.is_empty() {
                 return Problem::notice(format!(
                     "the cluster is adopting its new configuration: {changes}"
                 ));
@@ -43,6 +54,11 @@ impl ClusterReport {
                 &lacking
             })
         })
+    }
+
+    fn has_lost_most_voters(&self) -> bool {
+        let voters = self.voters().count() as u64;
+        self.reports().any(|(_, report)| report.members_seen >= 2 * voters)
     }
 
     fn voters(&self) -> impl Iterator<Item = &MemberReport> {

@@ -227,3 +227,22 @@ fn warm_files_survive_another_number_of_copies() {
     assert_eq!(cluster[0].stat("stats cluster", "copies"), "2");
     read_all(&cluster[0]);
 }
+
+#[test]
+#[ignore = "full suite"]
+fn an_outdated_node_that_outlives_the_others_waits_for_a_reload() {
+    let mut cluster =
+        Cluster::builder().nodes(2).profile("local").grace("1s").config(CHANGED).start();
+    cluster.set_config("");
+    cluster.start_node(2);
+    wait_until_settled(&cluster);
+    drop([cluster.remove(0), cluster.remove(0)]);
+    wait_for_status(
+        &cluster[0],
+        "",
+        "are gone, so this change in the configuration of node-2 is pending",
+    );
+    assert!(has_changed(&cluster[0]));
+    cluster.reload("");
+    wait_until("the node has its own settings", || shows(&cluster[0], "copies 2 cluster"));
+}

@@ -68,6 +68,7 @@ fn an_outdated_node_changes_nothing_even_after_it_has_been_alone() {
     assert!(world.has_wanted_copies() && world.has_wanted_namespaces());
     world.partition(|node| node == 0);
     advance(&mut world, 20_000);
+    assert!(world.has_wanted_copies() && world.has_wanted_namespaces());
     world.heal();
     wait_until_settled(&mut world, 1, "at the end");
     wait_until(&mut world, "the namespaces", World::has_wanted_namespaces);

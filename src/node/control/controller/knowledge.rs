@@ -19,6 +19,7 @@ use ringcached_ring::{Layout, NodeId, RingError};
 use ringcached_wire::NodeGeneration;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// Seconds that a joining node waits for the link to another joining node. An answering node is
@@ -130,15 +131,18 @@ impl Knowledge {
         self.applied.as_ref().map(AppliedRings::rings)
     }
 
-    /// The settings that the configurations of the owners agree on. None unless all of them serve, because
-    /// one that is away may come back with another file.
+    /// The settings that the configurations of the members agree on. None unless all owners serve, because
+    /// one that is away may come back with another file. Nor do a few outdated nodes decide just because
+    /// they have outlived the others.
     pub(super) fn agreed_settings(&self) -> Option<ClusterSettings> {
         let rings = self.rings()?;
-        let infos = self.membership.live_infos().chain([self.info()]);
+        let infos = || self.membership.live_infos().chain([self.info()]);
         let serving =
-            infos.filter(|info| info.state == NodeState::Serving && rings.will_have(info.node));
-        let configured: Vec<_> = serving.map(|info| info.configured).collect();
-        (configured.len() == rings.new.len()).then(|| rings.new_settings.agreed_by(&configured))
+            infos().filter(|info| info.state == NodeState::Serving && rings.will_have(info.node));
+        let configured: Vec<_> = infos().map(|info| info.configured).collect();
+        let are_most = 2 * configured.len() > self.shared.members_seen.load(Ordering::Relaxed);
+        (are_most && serving.count() == rings.new.len())
+            .then(|| rings.new_settings.agreed_by(&configured))
     }
 
     /// The ring of the view, whose tables the next ring can reuse.

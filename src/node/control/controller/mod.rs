@@ -90,6 +90,7 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use transmit::{ControlNotice, ControlReply};
 use withdrawal::Withdrawal;
@@ -561,6 +562,7 @@ impl Controller {
         self.reconciler.greet_lost_nodes(others.len(), now, &mut self.out);
         self.reconciler.announce_flush_floor(now, &mut self.out);
         self.floors.advance(&self.shared, &others, now, &mut self.out);
+        self.shared.members_seen.fetch_max(others.len() + 1, Ordering::Relaxed);
         self.reconciler.announce_configuration(self.secrets, &mut self.out);
     }
 
