@@ -40,9 +40,12 @@ class Terminal(Process):
         self.start()
         self.wait_until("it has its ports", self._pid_file.exists)
 
-    def connect(self):
+    def ready(self):
         self.wait_until("it serves", self._ready_file.exists)
-        return Client(json.loads(self._ready_file.read_text())["client"])
+        return json.loads(self._ready_file.read_text())
+
+    def connect(self):
+        return Client(self.ready()["client"])
 
     def write(self, value):
         with self.connect() as client:
@@ -79,6 +82,22 @@ def restart(terminals, chosen, how, pause_s):
         terminal.expect("new")
 
 
+def check_strangers(program, terminals, folder):
+    """An unrelated node that gets the ports of a stopped member must not get its name."""
+    ready_file = folder / "stranger.ready"
+    for terminal, flags in (terminals[2], []), (terminals[0], ["--port=22222"]):
+        member = terminal.ready()
+        terminal.end("stop")
+        with Process([program, *flags, f"--ready-file={ready_file}"]) as process:
+            process.wait_until("it serves", ready_file.exists)
+            stranger = json.loads(ready_file.read_text())
+            process.stop()
+        if stranger["peer"] != member["peer"] or stranger["node_id"] == member["node_id"]:
+            raise Failed(f"{stranger} has followed {member}")
+        terminal.start_again()
+        wait_for_one_cluster(terminals)
+
+
 def main():
     parser = script.argument_parser(__doc__)
     script.add_program_argument(parser)
@@ -92,6 +111,7 @@ def main():
             for number in range(len(COMMANDS))
         ]
         wait_for_one_cluster(terminals)
+        check_strangers(options.ringcached, terminals, Path(folder))
         for order, how in itertools.product(options.orders, ("stop", "kill")):
             note(f"{how} and start {', '.join(order)}")
             restart(terminals, [terminals[int(number)] for number in order], how, options.pause_s)

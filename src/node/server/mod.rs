@@ -155,8 +155,18 @@ impl ServerConfig {
         }
         if cluster.node_name.is_empty() {
             let host = bind::host_name().unwrap_or_default();
-            cluster.node_name = match cluster.listen.port() {
-                0 => name::temporary(&host, random_id()),
+            let client = self.listen.first().map(|at| at.address).filter(|at| at.port() != 0);
+            cluster.node_name = match client {
+                // The port that the user has chosen says more about a node than the one that was free.
+                Some(client) if cluster.takes_next_port && self.taken == TakenPort::Refuse => {
+                    name::lasting(&host, client)
+                }
+                // One that wants to join nobody is not the member that had this port before.
+                _ if cluster.listen.port() == 0
+                    || cluster.starts_alone && peers.taken.is_some() =>
+                {
+                    name::temporary(&host, random_id())
+                }
                 _ => name::lasting(&host, address),
             };
             self.node.id = NodeId::from_name(&cluster.node_name);

@@ -7,19 +7,19 @@ use std::net::{Ipv4Addr, SocketAddr};
 /// Leaves room for the port, or for the digits that replace it.
 const HOST_BYTES_MAX: usize = NODE_NAME_BYTES_MAX - ":00000000".len();
 
-/// The name of the node that others reach at `peer`. It doesn't depend on the IP address, which changes
+/// The name of the node at this address. It doesn't depend on the IP address, which changes
 /// when a container is restarted, unless the host name says too little.
-pub(super) fn lasting(host: &str, peer: SocketAddr) -> String {
+pub(super) fn lasting(host: &str, address: SocketAddr) -> String {
     let is_unnamed = matches!(host.split('.').next(), Some("" | "localhost" | "(none)"));
     // Nodes on 127.0.0.2, 127.0.0.3 and so on share their host, and usually their port.
-    let shares_host = peer.ip().is_loopback() && peer.ip() != Ipv4Addr::LOCALHOST;
+    let shares_host = address.ip().is_loopback() && address.ip() != Ipv4Addr::LOCALHOST;
     if is_unnamed || shares_host {
-        return peer.to_string();
+        return address.to_string();
     }
-    format!("{}:{}", shortened(host), peer.port())
+    format!("{}:{}", shortened(host), address.port())
 }
 
-/// The name of a node at a random port. Whoever gets that port next must not be taken for this node.
+/// The name of a node that took any free port. It must not be mistaken for another that has had it.
 pub(super) fn temporary(host: &str, random: NodeId) -> String {
     format!("{}-{:08x}", shortened(host), random.0 as u32)
 }
@@ -38,14 +38,14 @@ fn shortened(host: &str) -> String {
 mod tests {
     use super::*;
 
-    fn name(host: &str, peer: &str) -> String {
-        lasting(host, peer.parse().unwrap())
+    fn name(host: &str, address: &str) -> String {
+        lasting(host, address.parse().unwrap())
     }
 
     #[test]
     fn a_node_keeps_its_name_at_another_address() {
-        for peer in ["127.0.0.1:7946", "10.0.0.1:7946", "[fd00::1]:7946"] {
-            assert_eq!(name("cache-1", peer), "cache-1:7946");
+        for address in ["127.0.0.1:7946", "10.0.0.1:7946", "[fd00::1]:7946"] {
+            assert_eq!(name("cache-1", address), "cache-1:7946");
         }
     }
 
