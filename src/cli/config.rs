@@ -48,7 +48,7 @@ pub(super) fn run(command: &ConfigCommand) -> Result<Exit, CliError> {
             print(&operator::running_options(admin)?)?;
         }
         ConfigCommand::Show { admin, node, .. } => show(admin, node)?,
-        ConfigCommand::Check { file, admin } => check(&admin.clone().or_config(file.clone()))?,
+        ConfigCommand::Check { file, admin } => check(&admin.clone().checking(file.clone()))?,
         ConfigCommand::Example => {
             let text = example(&Arguments::command());
             output::print(|out| out.write_all(text.as_bytes()))?;

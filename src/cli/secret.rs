@@ -19,8 +19,10 @@ pub(super) enum SecretCommand {
     ///
     /// Copy the file to all nodes before you take another step.
     Rotate {
-        /// File with the cluster's secret
-        file: PathBuf,
+        /// File with the cluster's secret [default: as for --secret-file]
+        file: Option<PathBuf>,
+        #[command(flatten)]
+        files: operator::NodeFiles,
     },
     /// Print the token for the admin port, for use with curl
     AdminToken(operator::TokenArgs),
@@ -34,7 +36,14 @@ pub(super) fn run(command: &SecretCommand) -> Result<Exit, CliError> {
             let text = KeyringText::random().map_err(CliError::failed)?;
             output::print(|out| write!(out, "{text}"))?;
         }
-        SecretCommand::Rotate { file } => rotate(file)?,
+        SecretCommand::Rotate { file: Some(file), .. } => rotate(file)?,
+        SecretCommand::Rotate { file: None, files } => {
+            rotate(
+                &files
+                    .secret_path()?
+                    .ok_or_else(|| CliError::usage("name the file with the secret"))?,
+            )?;
+        }
         SecretCommand::AdminToken(args) => return operator::admin_token(args),
         SecretCommand::HashPassword => return hash_password::run(),
     }

@@ -48,7 +48,7 @@ has_replaced() {
 rotate_secret() {
     local step n
     for step in 1 2 3; do
-        sudo ringcached secret rotate /etc/ringcached/secret
+        sudo ringcached secret rotate
         for n in 1 2 3; do eventually has_finished_step "10.0.0.$n" "$step"; done
     done
 }

@@ -1157,3 +1157,8 @@ fn the_documented_users_are_valid() {
     // Without --tls-ca, this user is useless.
     assert!(run.stderr.contains("nobody can log in as billing.example.com"), "{run:?}");
 }
+
+#[test]
+fn a_host_without_a_port_means_its_admin_port() {
+    assert!(run("status --server host.invalid").error_message(3).contains("host.invalid:12211"));
+}

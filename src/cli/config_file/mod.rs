@@ -51,6 +51,10 @@ impl ConfigFile {
         Ok(Self { root, ..file })
     }
 
+    pub(crate) fn path(&self) -> &Path {
+        self.path.as_ref()
+    }
+
     /// The option or the table with this name.
     pub(crate) fn get(&self, name: &str) -> Option<&ConfigEntry> {
         self.root.get(name)

@@ -1,12 +1,18 @@
-//! Finds the admin port of a node by its client port.
+//! Finds the admin port of a node by its client port or its config file.
 
+use super::Operator;
 use super::http::{self, AdminCredentials};
+use crate::options::FILE_OPTION;
 use crate::reach;
 use axum::http::Method;
 use ringcached_admin::ADMIN_PORT;
 use ringcached_node::PORTS_TRIED;
+use ringcached_report::ConfigReport;
 use ringcached_terminal::{CliError, Exit};
+use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::Path;
 use std::time::Duration;
 
 /// Maximum time to wait for a line of the statistics.
@@ -60,6 +66,20 @@ fn neighbour(port: u16) -> Option<String> {
         let answer =
             http::send_request(other, &Method::GET, "/livez", &AdminCredentials::default());
         answer.is_ok_and(|answer| answer.status == 200)
+    })
+}
+
+/// The admin address of the node on this machine that was started with this config file.
+pub(super) fn node_with_config(file: &Path) -> Option<SocketAddr> {
+    let file = [fs::canonicalize(file).ok()?.display().to_string()];
+    let mut addresses = (ADMIN_PORT..=ADMIN_PORT + PORTS_TRIED)
+        .map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
+    addresses.find(|address| {
+        let config =
+            Operator::without_secret(address.to_string()).get::<ConfigReport>("/v1/config");
+        config.is_ok_and(|config| {
+            config.options.iter().any(|option| option.name == FILE_OPTION && option.values == file)
+        })
     })
 }
 

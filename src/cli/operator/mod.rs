@@ -39,7 +39,7 @@ pub(super) use reload::{ReloadArgs, reload};
 pub(super) use settings::{namespaces, plan_change, running_options};
 pub(super) use stats::{StatsArgs, stats};
 pub(super) use status::{STATUS_EXIT_CODES, status};
-pub(super) use target::AdminArgs;
+pub(super) use target::{AdminArgs, NodeFiles};
 pub(super) use token::{TokenArgs, admin_token};
 pub(super) use watch::{WatchArgs, watch};
 

@@ -1,7 +1,7 @@
 //! Which node a command asks, and with which secret. On a node's own machine, its config file says both.
 
 use super::http::AdminCredentials;
-use super::is_address;
+use super::{discovery, is_address};
 use crate::config_file::ConfigFile;
 use crate::options::{self, FILE_OPTION};
 use crate::secret_source;
@@ -45,7 +45,7 @@ pub(crate) struct AdminArgs {
 
 /// The files that a command shares with a node.
 #[derive(Clone, Debug, Default, Args)]
-pub(super) struct NodeFiles {
+pub(crate) struct NodeFiles {
     /// A node's config file; or set `RINGCACHED_CONFIG` [default: /etc/ringcached/ringcached.toml, if
     /// you can read it]
     #[arg(long, value_name = "FILE")]
@@ -57,11 +57,16 @@ pub(super) struct NodeFiles {
 
     #[arg(skip)]
     opened: OnceCell<ConfigFile>,
+
+    /// Whether the config file is only being checked, so that no node need have it yet.
+    #[arg(skip)]
+    is_draft: bool,
 }
 
 impl AdminArgs {
-    pub(crate) fn or_config(mut self, file: Option<PathBuf>) -> Self {
+    pub(crate) fn checking(mut self, file: Option<PathBuf>) -> Self {
         self.files.config = self.files.config.or(file);
+        self.files.is_draft = true;
         self
     }
 
@@ -116,7 +121,7 @@ impl NodeFiles {
             return Ok(Some(keyring));
         }
         // Users who may not read the secret can still look at the cluster.
-        let path = self.option("secret-file")?.map(PathBuf::from);
+        let path = self.secret_path()?;
         secret_source::keyring(
             path.filter(|path| path.is_file() && File::open(path).is_ok()).as_deref(),
         )
@@ -124,7 +129,7 @@ impl NodeFiles {
 
     fn admin_address(&self) -> Result<SocketAddr, CliError> {
         let Some(text) = self.option("admin-listen")? else {
-            return Ok((Ipv4Addr::LOCALHOST, ADMIN_PORT).into());
+            return self.find_node();
         };
         match text.parse().ok().filter(|address: &SocketAddr| address.port() != 0) {
             // The loopback address needs no TLS.
@@ -141,10 +146,30 @@ impl NodeFiles {
         }
     }
 
+    /// Nodes without an `admin-listen` take the next free port, so the first one may be another node's.
+    fn find_node(&self) -> Result<SocketAddr, CliError> {
+        let found = self.config_path()?.and_then(|path| discovery::node_with_config(&path));
+        match (found, self.named_config()?) {
+            (None, Some(path)) if !self.is_draft => Err(CliError::cannot_connect(format!(
+                "no node on this machine runs with {}; start it, or name a node with --server",
+                path.display()
+            ))),
+            _ => Ok(found.unwrap_or((Ipv4Addr::LOCALHOST, ADMIN_PORT).into())),
+        }
+    }
+
+    fn named_config(&self) -> Result<Option<PathBuf>, CliError> {
+        Ok(self.config.clone().or(options::variable(FILE_OPTION)?.map(|(_, path)| path.into())))
+    }
+
     fn config_path(&self) -> Result<Option<PathBuf>, CliError> {
-        let variable = options::variable(FILE_OPTION)?.map(|(_, path)| path.into());
-        let usual = || File::open(USUAL_CONFIG).is_ok().then(|| USUAL_CONFIG.into());
-        Ok(self.config.clone().or(variable).or_else(usual))
+        Ok(self
+            .named_config()?
+            .or_else(|| File::open(USUAL_CONFIG).is_ok().then(|| USUAL_CONFIG.into())))
+    }
+
+    pub(crate) fn secret_path(&self) -> Result<Option<PathBuf>, CliError> {
+        Ok(self.secret_file.clone().or(self.option("secret-file")?.map(PathBuf::from)))
     }
 
     /// One of the node's options. A mistake in any other must not keep an operator from the cluster.
@@ -161,7 +186,7 @@ impl NodeFiles {
             return Ok(file);
         }
         let file = match self.config_path()?.map(|path| ConfigFile::open(&path)) {
-            Some(Err(why)) if self.config.is_none() => {
+            Some(Err(why)) if self.named_config()?.is_none() => {
                 output::note(format_args!("warning: ignoring the config file: {why}"));
                 None
             }

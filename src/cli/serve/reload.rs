@@ -15,6 +15,7 @@ use ringcached_report::{OptionReport, ReloadReport};
 use ringcached_sync::Locked;
 use ringcached_terminal::{CliError, numbers};
 use std::ffi::OsString;
+use std::fs;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 
@@ -58,6 +59,14 @@ impl Reloader {
         {
             option.values = vec![connections.to_string()];
             "ulimit -n".clone_into(&mut option.origin);
+        }
+        if let Ok(path) = fs::canonicalize(args.sources.file.path()) {
+            let values = vec![path.display().to_string()];
+            options.push(OptionReport {
+                name: options::FILE_OPTION.to_owned(),
+                values,
+                origin: "startup".to_owned(),
+            });
         }
         let applied = AppliedOptions {
             options,

@@ -246,3 +246,14 @@ fn an_outdated_node_that_outlives_the_others_waits_for_a_reload() {
     cluster.reload("");
     wait_until("the node has its own settings", || shows(&cluster[0], "copies 2 cluster"));
 }
+
+#[test]
+fn a_command_with_a_config_file_reaches_no_other_node() {
+    let folder = Folder::new();
+    let file = folder.write("node.toml", "");
+    let reload = format!("reload --config {}", file.display());
+    let _neighbour = Node::builder().start();
+    assert_prints(&reload, 3, "no node on this machine runs with");
+    let node = Node::builder().config_file(&file).start();
+    assert_prints(&reload, 0, &format!("{}: nothing has changed", address(&node)));
+}
