@@ -149,6 +149,7 @@ fn suggest_copies(mut error: clap::Error) -> clap::Error {
         .get(ContextKind::InvalidArg)
         .is_some_and(|flag| flag.to_string().starts_with("--replica"))
     {
+        error.remove(ContextKind::Usage);
         error.insert(ContextKind::SuggestedArg, ContextValue::String("--copies".to_owned()));
     }
     error

@@ -86,17 +86,6 @@ impl CliError {
         Self::new(self.exit, message)
     }
 
-    /// The message for a log or a status, without the lines that it quotes from a file.
-    #[must_use]
-    pub fn one_line(&self) -> String {
-        let is_quote = |line: &str| {
-            line.trim_start_matches(|first: char| first == ' ' || first.is_ascii_digit())
-                .starts_with('|')
-        };
-        let lines = self.message.lines().filter(|line| !is_quote(line));
-        lines.collect::<Vec<_>>().join(": ")
-    }
-
     /// The result could not be written.
     pub fn output(error: impl Display) -> Self {
         Self::failed(format_args!("cannot write the output: {error}"))

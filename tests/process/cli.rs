@@ -1046,16 +1046,13 @@ fn config_show_lists_the_tables_without_passwords() {
 fn config_file_errors_are_shown() {
     let folder = Folder::new();
     let cases = [
-        (
-            "port = 1\nmemroy = 5\n",
-            ":2: unknown option `memroy`; did you mean `memory`?\n  |\n2 | memroy = 5\n  | ^^^^^^",
-        ),
+        ("port = 1\nmemroy = 5\n", ":2: unknown option `memroy`; did you mean `memory`?"),
         ("xyz = 1\n", ":1: unknown option `xyz`; `ringcached config example` lists all options\n"),
         ("copies = \"x\"\n", ":1: invalid value 'x' for '--copies <COUNT>'"),
         ("tls = 5\n", ":1: expected true or false\n"),
-        ("unix-mask = 0o888\n", "1 | unix-mask"),
+        ("unix-mask = 0o888\n", "options.toml:1: "),
         ("unix-mask = 0o7777\n", ":1: invalid value '7777' for '--unix-mask <MODE>'"),
-        ("copies = \n", "1 | copies"),
+        ("copies = \n", "options.toml:1: "),
         ("port = 1\nlisten = 127.0.0.1\n", ":2: string values must be quoted\n"),
         ("verbose = true\n", ":1: expected a number, such as 1\n"),
         ("log-format = \"JSON\"\n", "[possible values: text, json]\n"),

@@ -2,7 +2,6 @@
 
 use crate::secret_source;
 use std::fmt;
-use std::ops::Range;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
@@ -16,7 +15,7 @@ const BARE_ADDRESS: &str = "invalid float, expected nothing";
 #[derive(Clone, Debug)]
 pub(crate) struct ConfigEntry {
     name: String,
-    place: Range<usize>,
+    start: usize,
     content: EntryContent,
 }
 
@@ -28,34 +27,34 @@ enum EntryContent {
     Table(Vec<ConfigEntry>),
 }
 
-/// A mistake at some bytes of a text, with advice on how to mend it.
+/// A mistake at some byte of a text, with advice on how to mend it.
 #[derive(Debug)]
 pub(crate) struct Mistake {
-    place: Range<usize>,
+    start: usize,
     why: String,
 }
 
 impl ConfigEntry {
     pub(super) fn parse_document(text: &str) -> Result<Self, Mistake> {
         let table = DeTable::parse(text).map_err(|error| Mistake {
-            place: error.span().unwrap_or_default(),
+            start: error.span().unwrap_or_default().start,
             why: error.message().replace(BARE_ADDRESS, "string values must be quoted"),
         })?;
         Ok(Self { content: EntryContent::of_table(table.get_ref(), text), ..Self::default() })
     }
 
     /// The parser limits how deeply values are nested.
-    fn new(name: &str, place: Range<usize>, value: &Spanned<DeValue<'_>>, text: &str) -> Self {
+    fn new(name: &str, start: usize, value: &Spanned<DeValue<'_>>, text: &str) -> Self {
         let content = match value.get_ref() {
             DeValue::Table(table) => EntryContent::of_table(table, text),
             DeValue::Array(list) => EntryContent::List(
-                list.iter().map(|value| Self::new(name, value.span(), value, text)).collect(),
+                list.iter().map(|value| Self::new(name, value.span().start, value, text)).collect(),
             ),
             DeValue::String(string) => EntryContent::Text(string.to_string()),
             // As it is written, because file modes are octal.
             _ => EntryContent::Text(text[value.span()].trim_start_matches("0o").to_owned()),
         };
-        Self { name: name.to_owned(), place, content }
+        Self { name: name.to_owned(), start, content }
     }
 
     pub(crate) fn name(&self) -> &str {
@@ -63,11 +62,11 @@ impl ConfigEntry {
     }
 
     pub(super) fn start(&self) -> usize {
-        self.place.start
+        self.start
     }
 
     pub(crate) fn mistake(&self, why: impl fmt::Display) -> Mistake {
-        Mistake { place: self.place.clone(), why: why.to_string() }
+        Mistake { start: self.start, why: why.to_string() }
     }
 
     pub(crate) fn text(&self) -> Result<&str, Mistake> {
@@ -168,7 +167,7 @@ impl ConfigEntry {
 
 impl Default for ConfigEntry {
     fn default() -> Self {
-        Self { name: String::new(), place: 0..0, content: EntryContent::Table(Vec::new()) }
+        Self { name: String::new(), start: 0, content: EntryContent::Table(Vec::new()) }
     }
 }
 
@@ -176,7 +175,7 @@ impl EntryContent {
     fn of_table(table: &DeTable<'_>, text: &str) -> Self {
         let entries = table
             .iter()
-            .map(|(name, value)| ConfigEntry::new(name.get_ref(), name.span(), value, text));
+            .map(|(name, value)| ConfigEntry::new(name.get_ref(), name.span().start, value, text));
         let mut entries: Vec<_> = entries.collect();
         entries.sort_by_key(ConfigEntry::start);
         Self::Table(entries)
@@ -184,8 +183,8 @@ impl EntryContent {
 }
 
 impl Mistake {
-    pub(super) fn place(&self) -> Range<usize> {
-        self.place.clone()
+    pub(super) fn start(&self) -> usize {
+        self.start
     }
 }
 

@@ -60,7 +60,7 @@ impl ConfigFile {
         self.root.get(name)
     }
 
-    /// Reads something from the top of the file, and shows the line of any mistake.
+    /// Reads something from the top of the file, and names the line of any mistake.
     pub(crate) fn read<'a, T>(
         &'a self,
         read: impl FnOnce(&'a ConfigEntry) -> Result<T, Mistake>,
@@ -77,7 +77,7 @@ impl ConfigFile {
     pub(crate) fn table_settings(&self) -> Vec<OptionReport> {
         let tables = TABLES.iter().filter_map(|table| self.get(table));
         let report = |(name, entry): (String, &ConfigEntry)| {
-            let is_secret = entry.name() != "password-file" && may_be_secret(entry.name());
+            let is_secret = !is_harmless(entry.name());
             let values =
                 if is_secret { vec!["(hidden)"] } else { entry.texts().unwrap_or_default() };
             let values = values.into_iter().map(str::to_owned).collect();
@@ -86,38 +86,27 @@ impl ConfigFile {
         tables.flat_map(ConfigEntry::flattened).map(report).collect()
     }
 
-    /// An error that shows the line of a mistake.
+    /// An error that names the line of a mistake. It doesn't quote the line, because any line may have a secret.
     pub(crate) fn explain(&self, mistake: &Mistake) -> CliError {
-        let place = mistake.place();
-        let number = self.line_number(place.start);
-        let message = format!("{}:{number}: {mistake}", self.path);
-        let start = self.before(place.start).rfind('\n').map_or(0, |end| end + 1);
-        let line = self.text[start..].lines().next().unwrap_or_default();
-        if may_be_secret(line) {
-            return CliError::usage(message);
-        }
-        let margin = " ".repeat(number.to_string().len());
-        let indent = " ".repeat(self.before(place.start)[start..].chars().count());
-        let marks = "^".repeat(place.len().min(line.len()).max(1));
-        CliError::usage(format!(
-            "{message}\n{margin} |\n{number} | {line}\n{margin} | {indent}{marks}"
-        ))
+        CliError::usage(format!("{}:{}: {mistake}", self.path, self.line_number(mistake.start())))
     }
 
     fn line_number(&self, byte: usize) -> usize {
-        self.before(byte).matches('\n').count() + 1
-    }
-
-    fn before(&self, byte: usize) -> &str {
-        self.text.get(..byte).unwrap_or(&self.text)
+        self.text.get(..byte).unwrap_or(&self.text).matches('\n').count() + 1
     }
 }
 
-/// Whether a line may have a password or a secret, even under a misspelt name.
-fn may_be_secret(line: &str) -> bool {
-    let line = line.to_lowercase();
-    let mut words = line.split(|letter: char| !letter.is_alphabetic());
-    words.any(|word| nearest(word, ["password", "secret"]).is_some())
+/// Whether the value of a setting is known to be no secret. An unknown one may be a misspelt password.
+fn is_harmless(setting: &str) -> bool {
+    let known = [
+        &namespaces::SETTINGS[..],
+        &users::SETTINGS[..],
+        remotes::COMMON_SETTINGS,
+        remotes::ACCESS_SETTINGS,
+        remotes::REGION_SETTINGS,
+        remotes::FLEET_SETTINGS,
+    ];
+    setting != "password" && known.concat().contains(&setting)
 }
 
 #[cfg(test)]

@@ -7,7 +7,8 @@ use ringcached_ring::COPIES_MAX;
 use ringcached_terminal::CliError;
 use std::str::FromStr;
 
-const SETTINGS: [&str; 7] = ["prefix", "port", "min", "max", "when-full", "max-ttl", "copies"];
+pub(super) const SETTINGS: [&str; 7] =
+    ["prefix", "port", "min", "max", "when-full", "max-ttl", "copies"];
 
 /// Stands for all keys in a list of namespaces.
 const ALL: &str = "all";

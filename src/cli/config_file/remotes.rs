@@ -17,10 +17,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-const ACCESS_SETTINGS: &[&str] =
+pub(super) const COMMON_SETTINGS: &[&str] = &["name", "queue-limit"];
+pub(super) const ACCESS_SETTINGS: &[&str] =
     &["servers", "ca", "cert", "key", "user", "password", "password-file"];
-const REGION_SETTINGS: &[&str] = &["insecure", "namespaces", "invalidate-on", "max-lag"];
-const FLEET_SETTINGS: &[&str] = &["read-through", "read-through-timeout"];
+pub(super) const REGION_SETTINGS: &[&str] = &["insecure", "namespaces", "invalidate-on", "max-lag"];
+pub(super) const FLEET_SETTINGS: &[&str] = &["read-through", "read-through-timeout"];
 
 /// Long enough for an operator to remove a region that is gone, before the others drop their keys.
 const MAX_LAG: Duration = Duration::from_secs(3600);
@@ -77,7 +78,7 @@ pub(crate) fn read(
 }
 
 fn common(table: &ConfigEntry) -> Result<RemotesConfig, Mistake> {
-    table.allow(&["name", "queue-limit"])?;
+    table.allow(COMMON_SETTINGS)?;
     let queue_bytes = table.optional("queue-limit", |text| match units::bytes(text)? {
         bytes @ QUEUE_BYTES_MIN.. => Ok(bytes as usize),
         _ => Err("must be at least 64k".to_owned()),
@@ -240,7 +241,7 @@ mod tests {
             (region("cert = 'a.pem'"), "needs `ca`, `cert` and `key`"),
             (format!("{FLEET}readthrough = true"), "did you mean `read-through`?"),
             (format!("remotes.queue-limit = '1k'\n{FLEET}"), "at least 64k"),
-            (FLEET.replace("b:1", "b"), "`b`: expected HOST:PORT"),
+            (FLEET.replace("b:1", "b"), "servers: expected HOST:PORT"),
             (FLEET.replace("b:1", "a:1"), "`a:1` appears twice"),
         ] {
             let error = config(&text).unwrap_err().to_string();

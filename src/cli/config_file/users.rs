@@ -11,7 +11,8 @@ use ringcached_node::{
 };
 use ringcached_terminal::CliError;
 
-const SETTINGS: [&str; 5] = ["password", "password-file", "commands", "namespaces", "rate-limit"];
+pub(super) const SETTINGS: [&str; 5] =
+    ["password", "password-file", "commands", "namespaces", "rate-limit"];
 
 pub(crate) fn read(file: &ConfigFile, namespaces: &NamespaceList) -> Result<Vec<User>, CliError> {
     file.read(|root| {
@@ -114,6 +115,8 @@ commands = []
             ("a]\ncommands = 'read'\nnamespaces = 'default'", 3, "has no prefix"),
             ("a]\nrate-limit = 0", 2, "from 1 to"),
             ("a]\npassword = 'hunter2'", 2, "hash-password`"),
+            ("a]\npwd = 'hunter2'", 2, "unknown setting `pwd`"),
+            ("a]\nalice:hunter2", 2, ""),
             ("a]\npasword = 'hunter2'", 2, "did you mean `password`?"),
             ("a]\npassword-file = '/no/such'", 2, "/no/such: "),
             ("default]\npassword = 'hunter2'", 2, "do not log in"),

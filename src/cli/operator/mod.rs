@@ -80,7 +80,7 @@ fn is_address(text: &str) -> bool {
 
 /// Checks the address of a server for clients.
 pub(super) fn server_address(text: &str) -> Result<String, String> {
-    let wrong = || format!("`{text}`: expected HOST:PORT, such as cache-1:11211");
+    let wrong = || "expected HOST:PORT, such as cache-1:11211".to_owned();
     is_address(text).then(|| text.to_owned()).ok_or_else(wrong)
 }
 

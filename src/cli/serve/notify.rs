@@ -78,7 +78,7 @@ impl ServiceManager {
 
 /// Reports why the node did not start, or has failed.
 pub(crate) fn report_failure(error: &CliError) {
-    send(&status_line(&error.one_line()));
+    send(&status_line(&error.to_string().replace('\n', ": ")));
 }
 
 fn status_line(status: &str) -> String {

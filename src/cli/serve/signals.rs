@@ -129,7 +129,7 @@ impl Signals {
                     _ = hangup.recv() => {
                         match manager.reloading(|| reloader.reload()) {
                             Ok(report) => info!("SIGHUP: {report}"),
-                            Err(why) => warn!("SIGHUP: nothing has changed: {}", why.one_line()),
+                            Err(why) => warn!("SIGHUP: nothing has changed: {why}"),
                         }
                         continue;
                     }

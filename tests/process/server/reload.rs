@@ -61,7 +61,6 @@ fn options_are_reloaded_atomically() {
     assert!(stderr.contains("options.toml:2: "), "{stderr}");
     assert_eq!((code, setting("maxbytes")), (Some(1), (128 << 20).to_string()));
     node.signal("HUP");
-    // One line, without those that the error quotes.
     node.wait_for_log(": `soon` is not a unit here; write us, ms, s, m or h\n");
     fs::write(&file, "listen = 127.0.0.1\n").unwrap();
     node.signal("HUP");
