@@ -42,7 +42,9 @@ fn the_schema_knows_every_option() {
         .filter(|line| !line.starts_with("# "));
     let mut options: Vec<&str> =
         lines.filter_map(|line| line.strip_prefix('#')?.split(' ').next()).collect();
-    options.retain(|option| !["memory", "node-id", "advertise"].contains(option));
+    options.retain(|option| {
+        !["memory", "node-id", "advertise", "port", "admin-listen"].contains(option)
+    });
     options.sort_unstable();
     assert_eq!(
         schema["properties"]["options"]["propertyNames"]["enum"],

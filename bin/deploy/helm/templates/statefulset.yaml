@@ -112,6 +112,9 @@ spec:
         {{- toYaml . | nindent 8 }}
         {{- end }}
   {{- if .Values.warmFile.enabled }}
+  {{- if lt (trimSuffix "Gi" .Values.warmFile.size | mul 1024) (int64 .Values.memory) }}
+  {{- fail "warmFile.size is too small for this much memory" }}
+  {{- end }}
   # A later release with the same name must not start with old items.
   persistentVolumeClaimRetentionPolicy:
     whenDeleted: Delete
