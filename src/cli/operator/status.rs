@@ -50,7 +50,7 @@ pub(crate) fn write_status(
         if !names.is_empty() && report.copies > 1 {
             writeln!(
                 out,
-                "copies={copies} in {names}: {items} are lost if their primary fails or stops"
+                "copies {copies} in {names}: {items} are lost if their primary fails or stops"
             )?;
         }
     }

@@ -82,7 +82,7 @@ fn a_file_with_a_mistake_leaves_the_namespaces_alone() {
         assert!(printed.contains(why), "{printed}");
     }
     let status =
-        wait_for_status(&cluster[0], "HEALTHY", "copies=hot in default: cold items are lost");
+        wait_for_status(&cluster[0], "HEALTHY", "copies hot in default: cold items are lost");
     assert!(!status.contains("pending"), "{status}");
     cluster[1].connect().ask("set key 0 0 1\r\nv\r\n", "STORED\r\n");
     let loss = get(&cluster[1], "/safe-to-stop").body["accepted_losses"].to_string();
