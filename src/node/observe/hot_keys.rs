@@ -7,6 +7,7 @@
 //!
 //! Rates cover the last five seconds. A key shows its true rate that soon, and is gone as quickly.
 
+use super::prefix_loads::prefix_of;
 use ringcached_protocol::item::{Op, Timestamp, UriEncoded};
 use ringcached_report::{HotKey, KeyPrefix};
 use ringcached_ring::KeyHash;
@@ -146,8 +147,7 @@ impl Sketch {
 }
 
 impl HotKeys {
-    /// Adds a sampled request, and returns the average number of requests for the next sample. A
-    /// key's prefix ends before the first `delimiter`.
+    /// Adds a sampled request, and returns the average number of requests for the next sample.
     pub(crate) fn add(&self, sample: RequestSample<'_>, delimiter: u8, now: Timestamp) -> u32 {
         let mut seconds = self.0.locked();
         let unix_s = now.unix_s();
@@ -183,8 +183,7 @@ impl HotKeySketches {
         if bytes > 0 {
             self.by_bytes.add(OTHERS_KEPT, hash, key, bytes, load);
         }
-        if reads && let Some(end) = key.iter().position(|&byte| byte == delimiter) {
-            let prefix = &key[..end];
+        if reads && let Some(prefix) = prefix_of(key, delimiter) {
             self.by_prefix.add(OTHERS_KEPT, KeyHash(xxh3_64(prefix)), prefix, requests, load);
         }
     }

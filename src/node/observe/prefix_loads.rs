@@ -32,7 +32,7 @@ struct SampledSecond {
 }
 
 impl PrefixLoads {
-    /// Adds an access that stands for `one_in` others. A prefix ends before the first `delimiter`.
+    /// Adds an access that stands for `one_in` others.
     pub(crate) fn add(
         &mut self,
         access: &KeyAccess<'_>,
@@ -57,7 +57,7 @@ impl PrefixLoads {
             }
             AccessKind::Touch | AccessKind::Update | AccessKind::Delete => return,
         }
-        let prefix = &key[..key.iter().position(|&byte| byte == delimiter).unwrap_or(0)];
+        let prefix = prefix_of(key, delimiter).unwrap_or_default();
         let loads = &mut self.second(now).loads;
         if let Some(sum) = loads.get_mut(prefix) {
             sum.add(&load);
@@ -92,6 +92,17 @@ impl SampledSecond {
     }
 }
 
+/// The part of a key before the first delimiter. Django begins every key with `:1:`, which tells none
+/// apart, so the prefix of such a key goes on to the third.
+pub(super) fn prefix_of(key: &[u8], delimiter: u8) -> Option<&[u8]> {
+    let mut ends = (0..key.len()).filter(|&at| key[at] == delimiter);
+    let end = match ends.next()? {
+        0 => ends.take(2).last()?,
+        end => end,
+    };
+    Some(&key[..end])
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -122,6 +133,14 @@ mod tests {
             [("bulk", 0.0, 10.0, 460.0), ("beat", 0.0, 100.0, 92.0), ("", 10.0, 0.0, 0.0)]
         );
         assert_eq!(loads.heaviest(NOW.after_ms(10_000)), []);
+    }
+
+    #[test]
+    fn a_key_that_begins_with_the_delimiter_has_a_longer_prefix() {
+        for (key, prefix) in [("a:b:c", Some("a")), (":1:report:7", Some(":1:report")), ("a", None)]
+        {
+            assert_eq!(prefix_of(key.as_bytes(), b':'), prefix.map(str::as_bytes));
+        }
     }
 
     #[test]
