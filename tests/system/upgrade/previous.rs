@@ -6,7 +6,7 @@ use std::process::Command;
 use std::{env, fs};
 
 /// The commit of the previous release.
-const PREVIOUS: &str = "1c14ecee6dd43500e5e2d07818aebfae8682d266";
+const PREVIOUS: &str = "8a5db6def2beaa474832794230d7ee3548f1b842";
 
 /// This variable names a program to use instead.
 const READY_PROGRAM: &str = "PREVIOUS_RINGCACHED";
