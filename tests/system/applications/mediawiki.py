@@ -234,7 +234,7 @@ def move_in(arguments):
         [remotes] = code_blocks(MOVE_GUIDE, "toml")
         # A busy test machine needs more time than a real fleet.
         Path("remotes.toml").write_text(remotes + 'read-through-timeout = "1s"\n')
-        os.environ["RINGCACHED_REMOTES"] = "remotes.toml"
+        os.environ["RINGCACHED_CONFIG"] = "remotes.toml"
         stack.BalancedCluster(arguments.ringcached)
 
     def copy_the_rest():

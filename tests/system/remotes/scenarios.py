@@ -337,7 +337,7 @@ def scenario_read_through():
             ("EN", None),
         ]
     private_file("alone.toml", "[fleets.old]\nserver = 1\n")
-    assert "line 2: unknown field `server`" in cluster.operate("reload", 4).stderr
+    assert ":2: unknown setting `server`" in cluster.operate("reload", 4).stderr
 
 
 class Ocean:
