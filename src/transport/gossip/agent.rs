@@ -190,10 +190,14 @@ impl Agent {
         self.detect_stall(now);
         self.silent_since = now;
         if self.events.len() < EVENTS_MAX {
+            let live_before = self.live();
             self.handle_message(from, plain);
             self.settle();
             if self.live() > 0 {
                 self.admission.note_member();
+            }
+            if self.live() > live_before {
+                self.seeds.note_members(&self.detector);
             }
         }
     }
