@@ -126,6 +126,7 @@ impl Forwarding {
     }
 
     /// Whether everything has failed at once, so that there is nothing to wait for.
+    #[inline]
     pub(crate) fn needs_no_wait(&self) -> bool {
         matches!(&self.path, Path::Fast(_, calls) if calls.is_empty())
             && self.dispatcher.own_copies().is_none_or(|copies| copies.completion.is_complete())

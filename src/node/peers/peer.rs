@@ -129,6 +129,7 @@ impl Peer {
 
     /// Sends a call on the link of a lane, or on the first link if that lane has none. `send`
     /// puts the message with a call number on the link.
+    #[inline]
     pub(crate) fn call(
         &self,
         lane: usize,
@@ -209,6 +210,7 @@ impl Peer {
     }
 
     /// Ends a call with the outcome that its reply gives. Returns the mirrors that it has invalidated.
+    #[inline]
     pub(crate) fn answered(
         &self,
         link: &Link,

@@ -85,6 +85,7 @@ impl Gaps {
 
     /// Writes the batch's `replies` with the gaps filled, up to the first postponed one. Returns
     /// whether that was all of them.
+    #[inline]
     pub(super) fn fill(
         &mut self,
         replies: &mut Output,

@@ -137,6 +137,7 @@ pub(super) struct EndedWait {
 
 impl WaitTimer {
     /// Stops the timer, before the gaps are filled.
+    #[inline]
     pub(super) fn stop(
         &self,
         client: ClientContext<'_>,
@@ -188,6 +189,7 @@ impl WaitTimer {
 
 impl EndedWait {
     /// Records the wait for all requests that have been counted by now.
+    #[inline]
     pub(super) fn record(self, client: ClientContext<'_>) {
         let requests = self.requests.and(take_requests(client));
         let latencies = client.shared().latencies(client.router().worker());

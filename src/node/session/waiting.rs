@@ -50,6 +50,7 @@ impl WaitingBatch {
     }
 
     /// Writes the replies that are there. The batch is over if this breaks.
+    #[inline]
     pub(super) fn write(
         &mut self,
         client: ClientContext<'_>,
