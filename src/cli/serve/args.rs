@@ -28,8 +28,7 @@ const ADVANCED: &str = "Advanced options";
 #[allow(clippy::struct_excessive_bools, reason = "each is a switch that memcached has")]
 pub(crate) struct ServeArgs {
     /// TOML file with options such as `memory = "1g"`, and with namespaces, users and remotes. Flags,
-    /// and environment variables such as
-    /// `RINGCACHED_MEMORY`, override it. See `ringcached config`
+    /// and environment variables such as `RINGCACHED_MEMORY`, override it. See `ringcached config`
     #[arg(long, value_name = "FILE")]
     pub(super) config: Option<PathBuf>,
 
