@@ -39,10 +39,11 @@ impl Repeating {
         })
     }
 
-    /// Opens a connection ten times a second, and closes it again.
+    /// Opens a connection ten times a second, and leaks it. So a slot that another client frees is soon taken.
     pub(crate) fn connections(node: &Node) -> Self {
         let address = node.address();
-        Self::every(Duration::from_millis(100), move || drop(TcpStream::connect(address)))
+        let mut leaked = Vec::new();
+        Self::every(Duration::from_millis(100), move || leaked.push(TcpStream::connect(address)))
     }
 
     pub(crate) fn every(period: Duration, mut act: impl FnMut() + Send + 'static) -> Self {
