@@ -4,7 +4,7 @@ use crate::{NodeError, NodeOptionError};
 use ringcached_client::internal::{EmbeddedNode, Redacted, embedded_client};
 use ringcached_client::{Bytes, Client};
 use ringcached_cluster::NODE_NAME_BYTES_MAX;
-use ringcached_net::{Stop, Stopper};
+use ringcached_connections::{Stop, Stopper};
 use ringcached_node::LocalReads;
 use ringcached_node::{
     ClusterConfig, DrainHandle, HandOverScope, ListenAt, ListenerTls, MEMORY_BYTES_MAX, NodeStatus,

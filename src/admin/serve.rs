@@ -20,7 +20,7 @@ use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
 use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
-use ringcached_net::ACCEPT_PAUSE_MS;
+use ringcached_connections::ACCEPT_PAUSE_MS;
 use ringcached_transport::{Tls, certificate_names};
 use std::collections::VecDeque;
 use std::future::poll_fn;

@@ -29,7 +29,7 @@ use crate::shared_view::SharedView;
 use crate::users::{KeyPrefixes, Rights};
 use ringcached_cluster::epochs::EpochReport;
 use ringcached_cluster::{ClusterSettings, Member, NodeState, ReadFrom};
-use ringcached_net::Budget;
+use ringcached_connections::Budget;
 use ringcached_protocol::item::{Timestamp, VERSION_UNIX_MS_MAX, Version};
 use ringcached_report::LargeKey;
 use ringcached_ring::NodeId;

@@ -9,7 +9,7 @@ use ringcached_cluster::{
     Cause, ClusterView, Fitness, HeldSecrets, LivenessNotice, MemberEvent, NodeInfo, NodeState,
     Seeds,
 };
-use ringcached_net::{ConnectionHandler, Next, Output};
+use ringcached_connections::{ConnectionHandler, Next, Output};
 use ringcached_node::testing::{
     ControlEffect, Controller, ControllerConfig, Session, Shared, SharedView, SlotTransfer,
 };

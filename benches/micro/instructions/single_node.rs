@@ -3,7 +3,7 @@
 use crate::callgrind::{self, counted};
 use crate::workload::{PREFIXES, START, get, name, prefix, set, settings};
 use ringcached_cluster::ClusterView;
-use ringcached_net::{ConnectionHandler, Next, Output};
+use ringcached_connections::{ConnectionHandler, Next, Output};
 use ringcached_node::testing::{Session, Shared, SharedView};
 use ringcached_random::Random;
 use ringcached_ring::{Layout, Node, NodeId, Ring};

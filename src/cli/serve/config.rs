@@ -14,8 +14,8 @@ use crate::ring::cluster::NAME_BYTES_MAX;
 use crate::ring::node_id;
 use crate::secret_source;
 use ringcached_cluster::ReadFrom;
+use ringcached_connections::ClientTimeouts;
 use ringcached_namespace::NamespaceList;
-use ringcached_net::ClientTimeouts;
 use ringcached_node::{
     ClusterOptions, GRACE, ListenAt, ListenerTls, MEMORY_BYTES_MAX, PrefixListener, ServerConfig,
     Settings, TakenPort, Users, WarmFile, random_id,

@@ -1,7 +1,7 @@
 //! Parses `-o`, memcached's extended options: each is a name or `name=value`.
 
 use crate::getopt::{LenientValue, atoi, misread};
-use ringcached_net::OverLimit;
+use ringcached_connections::OverLimit;
 use ringcached_terminal::CliError;
 use ringcached_transport::{ClientCertificates, TlsVersion};
 use std::path::PathBuf;

@@ -27,7 +27,7 @@ use notify::ServiceManager;
 use process::{AnnounceFile, AnnounceFileDraft};
 use reload::Reloader;
 use ringcached_admin::Admin;
-use ringcached_net::Stop;
+use ringcached_connections::Stop;
 use ringcached_node::{Log, PrefixListener, Running, Serving, StartError, VERSION};
 use ringcached_terminal::{CliError, Exit, numbers, output};
 use secrets::Secrets;

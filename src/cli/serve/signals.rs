@@ -2,7 +2,7 @@
 
 use super::notify::ServiceManager;
 use super::reload::Reloader;
-use ringcached_net::{Stop, Stopper};
+use ringcached_connections::{Stop, Stopper};
 use ringcached_node::{DrainHandle, DrainOutcome, HandOverScope, NodeStatus, RunningHandOver};
 use std::sync::Arc;
 use std::time::Duration;

@@ -3,7 +3,7 @@
 use crate::command::execution::Execution;
 use crate::peers::completion::{CallOutcome, Completion};
 use crate::peers::replies::Replies;
-use ringcached_net::Reserved;
+use ringcached_connections::Reserved;
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::NodeId;
 use ringcached_wire::Role;

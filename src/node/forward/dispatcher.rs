@@ -11,7 +11,7 @@ use crate::peers::completion::CallOutcome;
 use crate::peers::copies::SentCopies;
 use crate::peers::replies::Replies;
 use crate::router::Router;
-use ringcached_net::Reserved;
+use ringcached_connections::Reserved;
 use ringcached_protocol::item::{Failure, Request};
 use ringcached_ring::{KeyHash, NodeId};
 use ringcached_transport::peers::CALL_MS;

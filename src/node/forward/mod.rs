@@ -39,7 +39,7 @@ use call::Attempt;
 use dispatcher::{Calls, Dispatcher};
 use requests::State;
 use retry::Round;
-use ringcached_net::Reserved;
+use ringcached_connections::Reserved;
 use ringcached_protocol::item::Failure;
 use std::pin::Pin;
 use std::rc::Rc;

@@ -4,7 +4,7 @@ use super::dispatcher::Dispatcher;
 use super::requests::State;
 use super::retry::{begin_round, finish_round};
 use crate::rpc::reply_memory::REPLY_BYTES_HIGH;
-use ringcached_net::Reserved;
+use ringcached_connections::Reserved;
 
 /// Sends the first postponed requests again, once there is memory for their values. The result is
 /// that memory.

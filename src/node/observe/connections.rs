@@ -1,6 +1,6 @@
 //! The connections of a node, for its statistics.
 
-use ringcached_net::{ClientAddress, ConnectionPhase, ServerHandle};
+use ringcached_connections::{ClientAddress, ConnectionPhase, ServerHandle};
 use ringcached_transport::Tls;
 use ringcached_transport::peers::PeerCertificates;
 use std::sync::Arc;

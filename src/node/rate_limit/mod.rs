@@ -4,7 +4,7 @@
 pub(crate) mod bucket;
 
 use bucket::{FillRate, FullAt};
-use ringcached_net::ClientAddress;
+use ringcached_connections::ClientAddress;
 use ringcached_sync::Locked;
 use std::collections::BTreeMap;
 use std::net::IpAddr;

@@ -5,7 +5,7 @@
 //! The size of a value is unknown at first, so a call gets a share of whatever is spare. A
 //! postponed reply says how much it needs, and the caller queues for exactly that.
 
-use ringcached_net::{BUDGET_STEP_BYTES, Budget, Reserved};
+use ringcached_connections::{BUDGET_STEP_BYTES, Budget, Reserved};
 use ringcached_transport::peers::Link;
 use std::sync::Arc;
 use tokio::sync::Mutex;

@@ -14,7 +14,7 @@ use super::{
 use crate::control::config::ClusterConfig;
 use crate::control::thread::PeerSocket;
 use crate::users::Rights;
-use ringcached_net::Listener;
+use ringcached_connections::Listener;
 use ringcached_transport::Tls;
 use ringcached_transport::gossip::Seed;
 use std::net::{IpAddr, SocketAddr, TcpStream, UdpSocket};

@@ -27,7 +27,7 @@ use bind::BoundListeners;
 use crawler::CrawlerThread;
 use panel::NodeStatus;
 use ringcached_cluster::ClusterView;
-use ringcached_net::{
+use ringcached_connections::{
     ClientTimeouts, Clients, ClientsConfig, OverLimit, ServerHandle, Stop, Stopper,
 };
 use ringcached_ring::{Layout, Node, NodeId, Ring, RingError};

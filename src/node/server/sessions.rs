@@ -9,7 +9,7 @@ use crate::router::Router;
 use crate::session::Session;
 use crate::settings::write_ack::WriteAck;
 use crate::shared::{RefreshCertificates, Shared, ShutdownMode};
-use ringcached_net::{ConnectionRecord, HandlerFactory, ServerHandle, Stop};
+use ringcached_connections::{ConnectionRecord, HandlerFactory, ServerHandle, Stop};
 use ringcached_ring::NodeId;
 use ringcached_transport::Tls;
 use ringcached_transport::peers::{Lane, PeerCertificates};

@@ -13,7 +13,7 @@ use crate::observe::hot_keys::SampledOp;
 use crate::peers::copies::BATCH_BYTES_HIGH;
 use crate::router::Router;
 use crate::shared::Shared;
-use ringcached_net::Output;
+use ringcached_connections::Output;
 use ringcached_protocol::item::{Get, HashedKey, Meta, Op, Request, Wanted, WantedValue};
 use ringcached_protocol::memcache::{ReplyFormat, ValueFormat};
 use ringcached_ring::{KeyHash, NodeId};

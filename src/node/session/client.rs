@@ -6,7 +6,7 @@ use crate::observe::repeated_lines::Requester;
 use crate::router::Router;
 use crate::shared::Shared;
 use crate::users::Rights;
-use ringcached_net::{ClientAddress, ConnectionRecord, Output};
+use ringcached_connections::{ClientAddress, ConnectionRecord, Output};
 use ringcached_protocol::item::Timestamp;
 use std::fmt;
 use std::net::SocketAddr;

@@ -6,7 +6,7 @@ use crate::forward::{Answer, Forwarding};
 use crate::peers::completion::CallSet;
 use crate::peers::replies::Value;
 use crate::router::Router;
-use ringcached_net::Output;
+use ringcached_connections::Output;
 use ringcached_protocol::item::{Failure, Get, Op, Request, Response};
 use ringcached_protocol::memcache::ReplyFormat;
 use std::collections::VecDeque;

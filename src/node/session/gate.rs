@@ -8,7 +8,7 @@ use super::login::{CREDENTIALS_BYTES_MAX, Login, credentials};
 use super::permissions::{self, Denial};
 use crate::rate_limit::Allowance;
 use crate::users::{ActiveUser, Rights, Users};
-use ringcached_net::Output;
+use ringcached_connections::Output;
 use ringcached_protocol::item::{Get, Op, Request, Wanted};
 use ringcached_protocol::memcache::binary::{
     BinaryRequest, HEADER_BYTES, Status, Verb, reply as binary,

@@ -4,7 +4,7 @@ use super::batch::RequestBatch;
 use super::client::{ClientContext, Step, answer};
 use super::gate::Gate;
 use crate::command::accounting::Dialect;
-use ringcached_net::Output;
+use ringcached_connections::Output;
 use ringcached_protocol::item::{Delete, Failure, Get, HashedKey, Key, Op, Request, Wanted};
 use ringcached_protocol::memcache::text::{Command, Read, reply};
 use ringcached_protocol::memcache::{ItemCommand, ItemRequest, ReplyFormat, Tokens, ValueFormat};

@@ -3,7 +3,7 @@
 
 use super::client::{ClientContext, Step};
 use crate::users::{ActiveUser, LoginResult, Users};
-use ringcached_net::Output;
+use ringcached_connections::Output;
 use ringcached_protocol::memcache::binary::{BinaryRequest, Header, Status, reply as binary};
 use ringcached_protocol::memcache::text::{claimed_body, reply};
 use ringcached_protocol::memcache::{Tokens, line_of};

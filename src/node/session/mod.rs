@@ -31,7 +31,7 @@ use batch::RequestBatch;
 use client::{ClientContext, Step, answer};
 use gate::{Gate, InputLine};
 use parsed::ParsedRequests;
-use ringcached_net::{ConnectionHandler, ConnectionRecord, Next, Output, Progress};
+use ringcached_connections::{ConnectionHandler, ConnectionRecord, Next, Output, Progress};
 use ringcached_protocol::item::KEY_BYTES_MAX;
 use ringcached_protocol::memcache::binary::{
     self, HEADER_BYTES, Head, InvalidRequest, Status, Verb,

@@ -4,7 +4,7 @@ use super::client::ClientContext;
 use super::gaps::Gaps;
 use super::timing::WaitTimer;
 use crate::forward::Forwarding;
-use ringcached_net::{Next, Output};
+use ringcached_connections::{Next, Output};
 use std::ops::ControlFlow;
 use std::task::Waker;
 

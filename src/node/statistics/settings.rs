@@ -3,7 +3,7 @@
 use super::report::StatsWriter;
 use crate::settings::Binding;
 use crate::shared::Shared;
-use ringcached_net::OverLimit;
+use ringcached_connections::OverLimit;
 use ringcached_transport::{ClientCertificates, TlsVersion};
 use std::path::PathBuf;
 use std::sync::atomic::Ordering;

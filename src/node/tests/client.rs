@@ -5,7 +5,7 @@ use crate::shared::Shared;
 use crate::shared_view::SharedView;
 use crate::{Password, Rights, Settings, User, Users};
 use ringcached_cluster::ClusterView;
-use ringcached_net::{ConnectionHandler, Next, Output};
+use ringcached_connections::{ConnectionHandler, Next, Output};
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::{Layout, Node, NodeId, Ring};
 use ringcached_store::{Store, StoreConfig};

@@ -11,7 +11,7 @@ use crate::rate_limit::{Bucket, LimitedClient};
 use check_queue::{CheckQueue, PasswordCheck};
 use ring::hmac;
 use ring::rand::SystemRandom;
-use ringcached_net::ClientAddress;
+use ringcached_connections::ClientAddress;
 use std::fmt;
 use std::num::NonZeroU32;
 use std::pin::Pin;

@@ -26,7 +26,7 @@ use format::{FileHeader, FileOrigin, ReadError};
 use read::{ReadIn, Requirements};
 use ringcached_cluster::NodeState;
 use ringcached_cluster::epochs::EpochReport;
-use ringcached_net::{Stop, Stopper};
+use ringcached_connections::{Stop, Stopper};
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::{Layout, NodeId};
 use ringcached_store::Store;

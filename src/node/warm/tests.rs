@@ -7,8 +7,8 @@ use crate::shared_view::SharedView;
 use crate::warm::format::WARM_CHUNK_BYTES;
 use crate::warm::read::WARM_PIECE_BYTES;
 use ringcached_cluster::ClusterView;
+use ringcached_connections::Stopper;
 use ringcached_namespace::NamespaceList;
-use ringcached_net::Stopper;
 use ringcached_protocol::item::{
     Expiry, HashedKey, Key, RecacheState, ReplicatedBody, ReplicatedItem, Version,
 };

@@ -5,7 +5,7 @@ use crate::support::connection::Connection;
 use crate::support::http::get;
 use crate::support::node::Node;
 use crate::support::wait::wait_until;
-use ringcached_net::ACCEPT_PAUSE_MS;
+use ringcached_connections::ACCEPT_PAUSE_MS;
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
 use std::fs;
 use std::time::{Duration, Instant};

@@ -1,7 +1,7 @@
 //! A client of one node that sends one batch of requests at a time.
 
 use crate::harness::world::World;
-use ringcached_net::{ConnectionHandler, Next, Output};
+use ringcached_connections::{ConnectionHandler, Next, Output};
 use ringcached_node::testing::Session;
 use std::rc::Rc;
 use std::task::Waker;

@@ -5,7 +5,7 @@ use crate::harness::run::{Plan, advance, ask, wait_until_settled};
 use crate::harness::world::{World, id};
 use crate::scenarios::circuit_breaker::key_owned_by;
 use crate::{FIVE, THREE};
-use ringcached_net::{ConnectionHandler, Next, Output};
+use ringcached_connections::{ConnectionHandler, Next, Output};
 use ringcached_node::testing::{BATCH_BYTES_HIGH, REPLY_BYTES_HIGH, Session};
 use ringcached_protocol::item::KEY_BYTES_MAX;
 

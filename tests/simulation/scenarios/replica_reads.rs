@@ -4,7 +4,7 @@ use crate::harness::client::{BatchResult, Client};
 use crate::harness::run::{Plan, advance, ask, wait_until_settled};
 use crate::harness::world::{World, id};
 use crate::{FIVE, FIVE_PRIMARY_READS};
-use ringcached_net::{ConnectionHandler, Output};
+use ringcached_connections::{ConnectionHandler, Output};
 use ringcached_node::testing::BATCH_BYTES_HIGH;
 use ringcached_protocol::item::Request;
 use ringcached_protocol::memcache::{ItemRequest, Protocol};

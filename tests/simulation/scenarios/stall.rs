@@ -7,7 +7,7 @@ use crate::harness::world::{Delivery, World, id};
 use crate::scenarios::circuit_breaker::key_owned_by;
 use crate::{FIVE, FIVE_PRIMARY_READS, THREE};
 use ringcached_cluster::{NodeState, ReadFrom};
-use ringcached_net::{ConnectionHandler, Next, Output};
+use ringcached_connections::{ConnectionHandler, Next, Output};
 use ringcached_transport::gossip::GossipConfig;
 use std::task::Waker;
 

@@ -2,7 +2,7 @@
 
 use crate::peers::overview::ClientRoster;
 use crate::session::client::ClientContext;
-use ringcached_net::Output;
+use ringcached_connections::Output;
 use ringcached_protocol::memcache::text::{Refusal, reply};
 use std::io::Write;
 

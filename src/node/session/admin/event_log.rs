@@ -3,7 +3,7 @@
 
 use crate::observe::watch::Topic;
 use crate::shared::Shared;
-use ringcached_net::{ClientAddress, ConnectionEvent, ConnectionRecord, Transport};
+use ringcached_connections::{ClientAddress, ConnectionEvent, ConnectionRecord, Transport};
 use std::fmt;
 use std::sync::atomic::Ordering;
 use tracing::{debug, info, trace};

@@ -9,7 +9,7 @@ use crate::session::batch::RequestBatch;
 use crate::session::client::{ClientContext, answer};
 use crate::session::permissions::decoded_prefix;
 use crate::users::KeyPrefixes;
-use ringcached_net::Output;
+use ringcached_connections::Output;
 use ringcached_protocol::item::{Expiry, Timestamp};
 use ringcached_protocol::memcache::ReplyFormat;
 use ringcached_protocol::memcache::binary::{self, BinaryRequest, Status};

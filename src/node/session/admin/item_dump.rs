@@ -1,7 +1,7 @@
 //! A list of all items, written piece by piece.
 
 use crate::session::batch::OUTPUT_BYTES_HIGH;
-use ringcached_net::Output;
+use ringcached_connections::Output;
 use ringcached_protocol::item::{Expiry, Key, Timestamp, UriEncoded};
 use ringcached_protocol::memcache::KeyText;
 use ringcached_protocol::memcache::text::reply;

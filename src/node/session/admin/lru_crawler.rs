@@ -4,7 +4,7 @@ use super::Sequel;
 use super::item_dump::{DumpFormat, ItemDump};
 use super::tuning::{self, number};
 use crate::session::client::{ClientContext, answer};
-use ringcached_net::Output;
+use ringcached_connections::Output;
 use ringcached_protocol::memcache::Tokens;
 use ringcached_protocol::memcache::text::{Refusal, reply};
 use ringcached_store::WalkPosition;

@@ -19,7 +19,7 @@ use crate::settings::{MEMORY_BYTES_MAX, VERSION};
 use crate::shared::ShutdownMode;
 use crate::users::KeyPrefixes;
 use item_dump::ItemDump;
-use ringcached_net::Output;
+use ringcached_connections::Output;
 use ringcached_protocol::memcache::binary::{self, BinaryRequest, Status, Verb};
 use ringcached_protocol::memcache::text::{AdminCommand, reply};
 use std::sync::Arc;

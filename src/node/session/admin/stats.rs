@@ -7,7 +7,7 @@ use crate::session::client::ClientContext;
 use crate::session::permissions::decoded_prefix;
 use crate::statistics;
 use crate::statistics::report::StatsWriter;
-use ringcached_net::Output;
+use ringcached_connections::Output;
 use ringcached_protocol::item::UriEncoded;
 use ringcached_protocol::memcache::Tokens;
 use ringcached_protocol::memcache::binary::{self, BinaryRequest, Status};

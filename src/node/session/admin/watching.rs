@@ -4,7 +4,7 @@ use super::Sequel;
 use crate::observe::watch::{Topic, Topics, Watcher};
 use crate::session::client::ClientContext;
 use crate::shared::Shared;
-use ringcached_net::Output;
+use ringcached_connections::Output;
 use ringcached_protocol::item::{Timestamp, UriEncoded};
 use ringcached_protocol::memcache::Tokens;
 use ringcached_protocol::memcache::text::{Refusal, reply};

@@ -3,7 +3,7 @@
 use crate::echo::Value;
 use crate::server::{Client, TestServer, config};
 use crate::wait_until;
-use ringcached_net::{ConnectionPhase, Listener, Transport};
+use ringcached_connections::{ConnectionPhase, Listener, Transport};
 use std::io::{Read, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixStream;

@@ -15,7 +15,7 @@
 //! | `quit` | the end of the connection |
 
 use crate::wait_until;
-use ringcached_net::{ConnectionHandler, Next, Output, Progress};
+use ringcached_connections::{ConnectionHandler, Next, Output, Progress};
 use ringcached_protocol::item::{
     Expiry, HashedKey, Key, Op, StoreMode, StoreOp as Write, Timestamp,
 };

@@ -4,7 +4,7 @@
 use crate::echo::Gate;
 use crate::server::{TestServer, config};
 use crate::wait_until;
-use ringcached_net::{ClientsConfig, INPUT_BYTES};
+use ringcached_connections::{ClientsConfig, INPUT_BYTES};
 use std::io::Write;
 use std::net::Shutdown;
 use std::thread;

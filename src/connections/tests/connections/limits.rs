@@ -3,7 +3,7 @@
 use crate::echo::Value;
 use crate::server::{Client, TestServer, config};
 use crate::{TIMEOUT, wait_until};
-use ringcached_net::{
+use ringcached_connections::{
     ClientTimeouts, ClientsConfig, INPUT_KEPT_BYTES_MAX, LINGERING_CLOSE_BYTES_MAX, Listener,
     OverLimit,
 };

@@ -2,7 +2,7 @@
 
 use crate::server::{Client, TestServer, config};
 use crate::{TIMEOUT, wait_until};
-use ringcached_net::{ClientsConfig, ConnectionPhase, INPUT_KEPT_BYTES_MAX, Stop};
+use ringcached_connections::{ClientsConfig, ConnectionPhase, INPUT_KEPT_BYTES_MAX, Stop};
 use socket2::{Domain, Socket, Type};
 use std::io::Read;
 use std::net::TcpStream;

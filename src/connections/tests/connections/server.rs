@@ -2,7 +2,7 @@
 
 use crate::TIMEOUT;
 use crate::echo::{Echo, Gate, Value};
-use ringcached_net::{
+use ringcached_connections::{
     ClientTimeouts, Clients, ClientsConfig, ConnectionRecord, ConnectionStats, Listener, OverLimit,
     ServerHandle, Stop,
 };
