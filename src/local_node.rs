@@ -5,6 +5,8 @@ use ringcached_client::internal::{EmbeddedNode, Redacted, embedded_client};
 use ringcached_client::{Bytes, Client};
 use ringcached_cluster::NODE_NAME_BYTES_MAX;
 use ringcached_connections::{Stop, Stopper};
+use ringcached_credentials::Keyring;
+use ringcached_gossip::{GossipConfig, Seed};
 use ringcached_node::LocalReads;
 use ringcached_node::{
     ClusterConfig, DrainHandle, HandOverScope, ListenAt, ListenerTls, MEMORY_BYTES_MAX, NodeStatus,
@@ -12,8 +14,6 @@ use ringcached_node::{
 };
 use ringcached_protocol::item::Key;
 use ringcached_ring::{COPIES_MAX, Node, NodeId};
-use ringcached_transport::Keyring;
-use ringcached_transport::gossip::{GossipConfig, Seed};
 use ringcached_wire::CLUSTER_NAME_BYTES_MAX;
 use std::error::Error;
 use std::net::{Ipv4Addr, SocketAddr};

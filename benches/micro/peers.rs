@@ -4,11 +4,9 @@
 //! Both nodes run in this process, each on its own thread, so the process's CPU time covers both.
 //! The nodes do nothing with a frame but answer it.
 
+use ringcached_credentials::Keyring;
+use ringcached_links::{LaneConfig, LaneLinks, Link, LinkRefusal, NodeCertificate, PeerHandler};
 use ringcached_ring::NodeId;
-use ringcached_transport::Keyring;
-use ringcached_transport::peers::{
-    LaneConfig, LaneLinks, Link, LinkRefusal, NodeCertificate, PeerHandler,
-};
 use ringcached_wire::{Hello, Versions, append_frame};
 use std::net::SocketAddr;
 use std::rc::Rc;

@@ -15,7 +15,7 @@ use axum::http::header::{AUTHORIZATION, HOST};
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode};
 use axum::middleware::Next;
 use axum::response::Response;
-use ringcached_transport::Tls;
+use ringcached_credentials::Tls;
 use std::net::IpAddr;
 use subtle::ConstantTimeEq;
 

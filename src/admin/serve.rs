@@ -21,7 +21,7 @@ use hyper::service::{Service, service_fn};
 use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
 use ringcached_connections::ACCEPT_PAUSE_MS;
-use ringcached_transport::{Tls, certificate_names};
+use ringcached_credentials::{Tls, certificate_names};
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::io;

@@ -6,7 +6,7 @@
 
 use ring::hmac;
 use ring::rand::{SecureRandom, SystemRandom};
-use ringcached_transport::{Keyring, Secret};
+use ringcached_credentials::{Keyring, Secret};
 use std::fmt;
 use subtle::ConstantTimeEq;
 

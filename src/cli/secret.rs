@@ -3,8 +3,8 @@
 use crate::{hash_password, operator};
 use clap::Subcommand;
 use ringcached_cluster::HeldSecrets;
+use ringcached_credentials::KeyringText;
 use ringcached_terminal::{CliError, Exit, output};
-use ringcached_transport::KeyringText;
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};

@@ -1,8 +1,8 @@
 //! Finds the cluster's secret and passwords, for a node and for the commands that talk to one.
 
+use ringcached_credentials::{Keyring, KeyringText};
 use ringcached_node::CREDENTIALS_BYTES_MAX;
 use ringcached_terminal::CliError;
-use ringcached_transport::{Keyring, KeyringText};
 use std::env;
 use std::fs::File;
 use std::io::{self, Read};
@@ -36,7 +36,7 @@ pub(crate) fn keyring(file: Option<&Path>) -> Result<Option<Keyring>, CliError> 
 pub(crate) fn password(path: &Path) -> Result<String, String> {
     let read = || {
         let file = File::open(path)?;
-        if ringcached_transport::is_public(path, &file.metadata()?) {
+        if ringcached_credentials::is_public(path, &file.metadata()?) {
             return Err(io::Error::other(
                 "everyone on this machine can read it; run `chmod o-r` on it",
             ));

@@ -8,7 +8,7 @@ use super::listen::Listener;
 use super::record::{ClientAddress, NewConnection, Transport};
 use super::registry::{ConnectionPermit, ConnectionRegistry};
 use super::stop::StopListener;
-use ringcached_transport::Tls;
+use ringcached_credentials::Tls;
 use std::cell::Cell;
 use std::io::{self, Write};
 use std::net::TcpStream;

@@ -477,7 +477,7 @@ impl<S: Stream, A: ConnectionHandler + Unpin> Future for Connection<S, A> {
         // A socket error ends the connection; no client is left to receive a reply.
         self.poll_batches(cx).map(|result| {
             if let Err(error) = result {
-                if ringcached_transport::is_tls_violation(&error) {
+                if ringcached_credentials::is_tls_violation(&error) {
                     self.slot.worker.counts().tls_errors.fetch_add(1, Ordering::Relaxed);
                 }
                 self.slot.record.set_close_reason(CloseReason::Error);

@@ -1,7 +1,7 @@
 //! Listeners for clients: TCP addresses and Unix socket paths.
 
 use super::record::ClientAddress;
-use ringcached_transport::Tls;
+use ringcached_credentials::Tls;
 use socket2::{Domain, SockAddr, SockRef, Type};
 use std::net::{self, SocketAddr, TcpStream};
 use std::os::fd::OwnedFd;

@@ -127,7 +127,7 @@ async fn serve_tls<A>(
         None => {}
         Some(Ok(Ok(stream))) => {
             if let Some([own, ..]) = stream.get_ref().1.peer_certificates() {
-                handler.identify(ringcached_transport::certificate_names(own));
+                handler.identify(ringcached_credentials::certificate_names(own));
             }
             Connection::new(stream, handler, slot).await;
         }

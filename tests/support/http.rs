@@ -3,7 +3,7 @@
 use crate::support::node::Node;
 use crate::support::wait::PATIENCE;
 use ringcached_admin::{AdminTokens, Token, TokenScope};
-use ringcached_transport::{Keyring, KeyringText};
+use ringcached_credentials::{Keyring, KeyringText};
 use serde_json::Value;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};

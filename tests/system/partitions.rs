@@ -7,7 +7,7 @@ use crate::support::load::{
 };
 use crate::support::node::Node;
 use crate::support::wait::wait_until;
-use ringcached_transport::peers::PEER_IDLE_MS;
+use ringcached_links::PEER_IDLE_MS;
 use std::net::SocketAddr;
 use std::thread;
 use std::time::{Duration, Instant};

@@ -10,6 +10,8 @@ use ringcached_cluster::{
     Seeds,
 };
 use ringcached_connections::{ConnectionHandler, Next, Output};
+use ringcached_gossip::GossipConfig;
+use ringcached_links::Link;
 use ringcached_node::testing::{
     ControlEffect, Controller, ControllerConfig, Session, Shared, SharedView, SlotTransfer,
 };
@@ -17,8 +19,6 @@ use ringcached_node::{Settings, WriteAck};
 use ringcached_protocol::item::Version;
 use ringcached_ring::{Layout, NodeId, Ring};
 use ringcached_store::{Store, StoreConfig};
-use ringcached_transport::gossip::GossipConfig;
-use ringcached_transport::peers::Link;
 use ringcached_wire::Frames;
 use std::net::SocketAddr;
 use std::sync::Arc;

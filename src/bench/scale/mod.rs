@@ -18,8 +18,8 @@ pub use event::ScaleEvent;
 pub use moved::ToMove;
 
 use moved::{have_one_view, ring_nodes};
+use ringcached_gossip::GossipConfig;
 use ringcached_ring::{Layout, Node, RingError};
-use ringcached_transport::gossip::GossipConfig;
 use std::time::Duration;
 use world::{PacketCount, ScaleWorld};
 

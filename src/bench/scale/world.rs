@@ -7,9 +7,9 @@ use super::seen::{NodeKnowledge, Truth};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use ringcached_cluster::{Fitness, HeldSecrets, MemberEvent, Members, NodeInfo, NodeState};
+use ringcached_gossip::{Agent, GossipConfig};
 use ringcached_protocol::item::Version;
 use ringcached_ring::NodeId;
-use ringcached_transport::gossip::{Agent, GossipConfig};
 use ringcached_wire::encode_info;
 use ringcached_wire::gossip::{
     GOSSIP_BYTES_MAX, GossipMessage, Identity, Recipient, encode_gossip,

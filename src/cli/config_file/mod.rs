@@ -10,9 +10,9 @@ pub(crate) mod users;
 
 pub(crate) use entry::{ConfigEntry, Mistake, nearest};
 
+use ringcached_credentials::SECRETS_FILE_BYTES_MAX;
 use ringcached_report::OptionReport;
 use ringcached_terminal::CliError;
-use ringcached_transport::SECRETS_FILE_BYTES_MAX;
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
@@ -36,7 +36,7 @@ impl ConfigFile {
         let unreadable = |why: io::Error| CliError::usage(format!("cannot read {name}: {why}"));
         let file = File::open(path).map_err(unreadable)?;
         let is_public =
-            ringcached_transport::is_public(path, &file.metadata().map_err(unreadable)?);
+            ringcached_credentials::is_public(path, &file.metadata().map_err(unreadable)?);
         let text = io::read_to_string(file.take(SECRETS_FILE_BYTES_MAX + 1)).map_err(unreadable)?;
         if text.len() as u64 > SECRETS_FILE_BYTES_MAX {
             return Err(unreadable(io::ErrorKind::FileTooLarge.into()));

@@ -4,13 +4,13 @@ use super::entry::no_such;
 use super::{ConfigEntry, ConfigFile, Mistake, namespaces};
 use crate::operator::server_address;
 use ringcached_client::ClientBuilder;
+use ringcached_credentials::ClientFiles;
 use ringcached_namespace::NamespaceList;
 use ringcached_node::{
     CREDENTIALS_BYTES_MAX, InvalidateOn, KeyPrefixes, QUEUE_BYTES, Remote, RemoteKind,
     RemotesConfig,
 };
 use ringcached_terminal::{CliError, units};
-use ringcached_transport::ClientFiles;
 use ringcached_wire::OUTBOX_TARGETS_MAX;
 use std::collections::BTreeSet;
 use std::path::PathBuf;

@@ -3,9 +3,9 @@
 use crate::secret_source;
 use clap::Args;
 use ringcached_client::{Client, ClientBuilder};
+use ringcached_credentials::ClientFiles;
 use ringcached_node::CREDENTIALS_BYTES_MAX;
 use ringcached_terminal::CliError;
-use ringcached_transport::ClientFiles;
 use std::env;
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -1,8 +1,8 @@
 //! Parses the listen addresses of `-l`.
 
+use ringcached_credentials::ClientCertificates;
 use ringcached_node::{ListenAt, ListenerTls};
 use ringcached_terminal::CliError;
-use ringcached_transport::ClientCertificates;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, ToSocketAddrs};
 
 /// Maximum addresses at which one node listens for clients.

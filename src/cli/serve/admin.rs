@@ -3,9 +3,9 @@
 use super::args::{ClusterArgs, ListenOrOff, ServeArgs};
 use crate::secret_source::SECRET_VARIABLE;
 use ringcached_admin::{ADMIN_PORT, AdminAccess, AdminListener, AdminTokens, LocalAccess};
+use ringcached_credentials::{ClientCertificates, Keyring, Tls, TlsFiles, TlsVersion};
 use ringcached_node::{PrefixListener, ServerConfig, TakenPort};
 use ringcached_terminal::CliError;
-use ringcached_transport::{ClientCertificates, Keyring, Tls, TlsFiles, TlsVersion};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 

@@ -1,10 +1,10 @@
 //! Configures the allocator of the C library before a node allocates its memory.
 
+use ringcached_links::LINK_PIECE_BYTES;
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 use ringcached_node::BULK_TURN_ROOM_BYTES;
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 use ringcached_store::INLINE_VALUE_BYTES_MAX;
-use ringcached_transport::peers::LINK_PIECE_BYTES;
 
 /// Maps large blocks one by one, so that freed index tables and large values go back to the system.
 ///

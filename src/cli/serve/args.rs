@@ -3,11 +3,11 @@
 use crate::config_file::namespaces::WantedCopies;
 use crate::options::OptionSources;
 use clap::{ArgAction, Args, ValueEnum};
+use ringcached_gossip::Seed;
 use ringcached_node::{
     Binding, DiscoveryScope, HandOverScope, LogFormat, RequestsPerS, TransferLimit, WriteAck,
 };
 use ringcached_terminal::units;
-use ringcached_transport::gossip::Seed;
 use std::net::{IpAddr, SocketAddr};
 use std::num::NonZeroU32;
 use std::ops::RangeInclusive;

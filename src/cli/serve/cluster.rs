@@ -2,12 +2,12 @@
 
 use super::args::{CaModeName, ClusterArgs, ListenOrOff, ProfileName, ServeArgs};
 use crate::secret_source::SECRET_VARIABLE;
+use ringcached_credentials::Keyring;
+use ringcached_gossip::{GossipConfig, Seed};
+use ringcached_links::{CaMode, PeerCertificates, PeerFiles};
 use ringcached_node::ClusterConfig;
 use ringcached_ring::NODES_MAX;
 use ringcached_terminal::CliError;
-use ringcached_transport::Keyring;
-use ringcached_transport::gossip::{GossipConfig, Seed};
-use ringcached_transport::peers::{CaMode, PeerCertificates, PeerFiles};
 use ringcached_wire::CLUSTER_NAME_BYTES_MAX;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::sync::Arc;

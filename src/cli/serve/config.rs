@@ -15,6 +15,7 @@ use crate::ring::node_id;
 use crate::secret_source;
 use ringcached_cluster::ReadFrom;
 use ringcached_connections::ClientTimeouts;
+use ringcached_credentials::{ClientCertificates, TlsFiles};
 use ringcached_namespace::NamespaceList;
 use ringcached_node::{
     ClusterOptions, GRACE, ListenAt, ListenerTls, MEMORY_BYTES_MAX, PrefixListener, ServerConfig,
@@ -23,7 +24,6 @@ use ringcached_node::{
 use ringcached_ring::{Node, WEIGHT_MAX, ZoneId};
 use ringcached_terminal::CliError;
 use ringcached_terminal::numbers::binary_bytes;
-use ringcached_transport::{ClientCertificates, TlsFiles};
 use std::env;
 use std::path::Path;
 

@@ -2,8 +2,8 @@
 
 use crate::getopt::{LenientValue, atoi, misread};
 use ringcached_connections::OverLimit;
+use ringcached_credentials::{ClientCertificates, TlsVersion};
 use ringcached_terminal::CliError;
-use ringcached_transport::{ClientCertificates, TlsVersion};
 use std::path::PathBuf;
 use std::str::FromStr;
 

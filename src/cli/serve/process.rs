@@ -2,8 +2,8 @@
 //! announce it.
 
 use ringcached_admin::ADMIN_CONNECTIONS_MAX;
+use ringcached_links::LIVENESS_UNPROVEN_MAX;
 use ringcached_terminal::CliError;
-use ringcached_transport::peers::LIVENESS_UNPROVEN_MAX;
 use rustix::process::{Resource, Rlimit, getrlimit, getuid, setrlimit};
 use std::fmt::Display;
 use std::os::unix::process::CommandExt;

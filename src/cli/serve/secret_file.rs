@@ -1,9 +1,9 @@
 //! Reads the cluster's secret again while a node runs, which is how it takes a step of a rotation.
 
 use crate::secret::describe;
+use ringcached_credentials::{Keyring, KeyringText};
 use ringcached_node::NodeStatus;
 use ringcached_terminal::CliError;
-use ringcached_transport::{Keyring, KeyringText};
 use std::path::PathBuf;
 use std::time::Duration;
 use std::{fs, io, thread};

@@ -2,10 +2,10 @@
 //! and the certificates for clients, operators and other nodes.
 
 use super::secret_file::SecretFile;
+use ringcached_credentials::Tls;
+use ringcached_links::PeerCertificates;
 use ringcached_node::NodeStatus;
 use ringcached_terminal::CliError;
-use ringcached_transport::Tls;
-use ringcached_transport::peers::PeerCertificates;
 use std::sync::Arc;
 
 /// The files of secrets that can be read again while a node runs.

@@ -2,10 +2,10 @@
 
 use super::args::ServeArgs;
 use crate::config_file;
+use ringcached_credentials::SECRETS_FILE_BYTES_MAX;
 use ringcached_namespace::NamespaceList;
 use ringcached_node::{Password, Rights, User, Users};
 use ringcached_terminal::CliError;
-use ringcached_transport::SECRETS_FILE_BYTES_MAX;
 use std::fs::{self, File};
 use std::io::Read;
 
@@ -49,7 +49,7 @@ fn parse_lines(text: &[u8]) -> Result<Vec<User>, usize> {
 pub(super) fn warnings(args: &ServeArgs, users: &Users) -> Vec<String> {
     let mut warnings = Vec::new();
     if let Some(path) = &args.auth_file
-        && fs::metadata(path).is_ok_and(|file| ringcached_transport::is_public(path, &file))
+        && fs::metadata(path).is_ok_and(|file| ringcached_credentials::is_public(path, &file))
     {
         let path = path.display();
         warnings.push(format!(

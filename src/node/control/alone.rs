@@ -8,7 +8,7 @@ use crate::control::config::ClusterConfig;
 use crate::control::thread::{ControlLoop, NodeStart};
 use crate::shared::Shared;
 use ringcached_cluster::NodeState;
-use ringcached_transport::gossip::{ClusterTime, JoinListener};
+use ringcached_gossip::{ClusterTime, JoinListener};
 use ringcached_wire::gossip::Identity;
 use std::io;
 use std::net::{SocketAddr, UdpSocket};

@@ -1,10 +1,10 @@
 //! How a node takes part in a cluster.
 
 use crate::settings::write_ack::WriteAck;
+use ringcached_credentials::{Keyring, TlsError};
+use ringcached_gossip::{GossipConfig, Seal, Seed};
+use ringcached_links::{NodeCertificate, PeerCertificates};
 use ringcached_ring::{Layout, NodeId};
-use ringcached_transport::gossip::{GossipConfig, Seal, Seed};
-use ringcached_transport::peers::{NodeCertificate, PeerCertificates};
-use ringcached_transport::{Keyring, TlsError};
 use std::io;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::sync::Arc;

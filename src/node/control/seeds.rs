@@ -7,7 +7,7 @@
 
 use super::config::ClusterConfig;
 use ringcached_cluster::Seeds;
-use ringcached_transport::gossip::{Seed, SeedsFound, TcpService};
+use ringcached_gossip::{Seed, SeedsFound, TcpService};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;

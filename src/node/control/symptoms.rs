@@ -10,9 +10,9 @@ use crate::heartbeats::HUNG_AFTER;
 use crate::peers::ClusterPeers;
 use crate::shared::Shared;
 use ringcached_cluster::{Impairment, StarvationMeter};
+use ringcached_links::CALL_MS;
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::NodeId;
-use ringcached_transport::peers::CALL_MS;
 use std::collections::BTreeMap;
 use std::time::Duration;
 

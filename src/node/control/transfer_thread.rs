@@ -9,7 +9,7 @@ use crate::clock::now;
 use crate::peer_server::lane;
 use crate::replication::transfer::{NextStep, SlotTransfer};
 use crate::shared::{Shared, StopOnPanic};
-use ringcached_transport::peers::{Lane, LaneLinks};
+use ringcached_links::{Lane, LaneLinks};
 use std::io;
 use std::sync::Arc;
 use std::task::{Wake, Waker};

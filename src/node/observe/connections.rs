@@ -1,8 +1,8 @@
 //! The connections of a node, for its statistics.
 
 use ringcached_connections::{ClientAddress, ConnectionPhase, ServerHandle};
-use ringcached_transport::Tls;
-use ringcached_transport::peers::PeerCertificates;
+use ringcached_credentials::Tls;
+use ringcached_links::PeerCertificates;
 use std::sync::Arc;
 
 /// The connections of a node, for its statistics.

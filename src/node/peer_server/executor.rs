@@ -18,6 +18,8 @@ use crate::statistics::node_report;
 use bytes::Bytes;
 use ringcached_cluster::epochs::{EpochId, EpochReport, JOURNAL_KEYS_MAX, RunId};
 use ringcached_cluster::{NodeInfo, RingState, RingVersion};
+use ringcached_gossip::ClusterTime;
+use ringcached_links::{CALL_MS, Link, PEER_IDLE_MS};
 use ringcached_protocol::item::{
     Expiry, HashedKey, Key, RecacheState, ReplicatedBody, ReplicatedItem, Request, Timestamp,
     VERSION_UNIX_MS_MAX, Version,
@@ -25,8 +27,6 @@ use ringcached_protocol::item::{
 use ringcached_ring::{KeyHash, NODES_MAX, NodeId};
 use ringcached_store::{CopySource, MergeOutcome, PREFETCH_MAX, RECENT_READS_MAX};
 use ringcached_sync::Locked;
-use ringcached_transport::gossip::ClusterTime;
-use ringcached_transport::peers::{CALL_MS, Link, PEER_IDLE_MS};
 use ringcached_wire::{
     Ack, Announce, ApplyPhase, CompareDigests, CompareItems, Execute, Flush, HandOverOutbox,
     Inspect, Inspected, Invalidate, KeepJournal, LeaseRequest, Message, PhaseApplied,

@@ -73,8 +73,8 @@ mod tests {
     use crate::peers::calls::Call;
     use crate::peers::completion::{CallOutcome, Completion};
     use crate::settings::write_ack::WriteAck;
+    use ringcached_links::Link;
     use ringcached_protocol::item::Timestamp;
-    use ringcached_transport::peers::Link;
 
     const NOW: Timestamp = Timestamp::from_unix_ms(1_800_000_000_000);
     const OTHER: NodeId = NodeId(2);

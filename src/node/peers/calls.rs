@@ -2,9 +2,9 @@
 
 use super::completion::{CallOutcome, Completion};
 use super::mirror_holders::Holding;
+use ringcached_links::CALL_MS;
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::KeyHash;
-use ringcached_transport::peers::CALL_MS;
 use std::sync::Arc;
 
 /// Maximum unfinished calls to one peer. Each belongs to one batch of a connection, and the low

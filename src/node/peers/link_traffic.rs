@@ -1,8 +1,8 @@
 //! The bytes that this node sends to other nodes, within its zone and beyond it.
 
+use ringcached_links::Link;
 use ringcached_ring::NodeId;
 use ringcached_sync::Locked;
-use ringcached_transport::peers::Link;
 use std::sync::{Arc, Mutex};
 
 /// Adds up what all links have sent. They count for themselves, so sending costs nothing here.

@@ -6,7 +6,7 @@
 //! postponed reply says how much it needs, and the caller queues for exactly that.
 
 use ringcached_connections::{BUDGET_STEP_BYTES, Budget, Reserved};
-use ringcached_transport::peers::Link;
+use ringcached_links::Link;
 use std::sync::Arc;
 use tokio::sync::Mutex;
 

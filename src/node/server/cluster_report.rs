@@ -7,6 +7,7 @@ use crate::settings::BUILD;
 use crate::statistics::node_report;
 use crate::statistics::slots::SlotSummary;
 use ringcached_cluster::{ClusterView, HeldSecrets, Liveness, Member, NodeInfo, NodeState};
+use ringcached_gossip::ClusterTime;
 use ringcached_protocol::item::{Timestamp, UriEncoded};
 use ringcached_report::{
     ClusterReport, CopyReport, Departure, Fate, Forecast, ItemReport, KeyReport, MemberReport,
@@ -14,7 +15,6 @@ use ringcached_report::{
 };
 use ringcached_ring::NodeId;
 use ringcached_sync::Locked;
-use ringcached_transport::gossip::ClusterTime;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;

@@ -30,10 +30,10 @@ use ringcached_cluster::ClusterView;
 use ringcached_connections::{
     ClientTimeouts, Clients, ClientsConfig, OverLimit, ServerHandle, Stop, Stopper,
 };
+use ringcached_credentials::{ClientCertificates, Tls, TlsError, TlsFiles};
 use ringcached_ring::{Layout, Node, NodeId, Ring, RingError};
 use ringcached_store::{Store, StoreConfig};
 use ringcached_sync::Locked;
-use ringcached_transport::{ClientCertificates, Tls, TlsError, TlsFiles};
 use sessions::SessionFactory;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -607,8 +607,8 @@ fn store_config(config: &ServerConfig, layout: &Layout) -> StoreConfig {
 mod tests {
     use super::*;
     use crate::shared::StopOnPanic;
-    use ringcached_transport::Keyring;
-    use ringcached_transport::gossip::GossipConfig;
+    use ringcached_credentials::Keyring;
+    use ringcached_gossip::GossipConfig;
     use std::thread;
 
     /// A node that others could join, so that it has all its threads.

@@ -4,7 +4,7 @@ use super::report::StatsWriter;
 use crate::settings::Binding;
 use crate::shared::Shared;
 use ringcached_connections::OverLimit;
-use ringcached_transport::{ClientCertificates, TlsVersion};
+use ringcached_credentials::{ClientCertificates, TlsVersion};
 use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 

@@ -11,6 +11,8 @@ use crate::scenarios::transfer_plan::corrupt_plan;
 use ringcached_cluster::{
     BuiltRings, ClusterView, Fitness, HeldSecrets, NodeInfo, NodeState, ReadFrom, RingPhase, Seeds,
 };
+use ringcached_gossip::{Agent, ClusterTime, GossipConfig};
+use ringcached_links::{Link, PEER_IDLE_MS};
 use ringcached_node::testing::{
     ControlEffect, Controller, ControllerConfig, OutboxReporter, Session, Shared, SharedView,
     SlotTransfer,
@@ -20,8 +22,6 @@ use ringcached_protocol::item::{Timestamp, Version};
 use ringcached_random::Random;
 use ringcached_ring::{Layout, NodeId, Ring};
 use ringcached_store::{Store, StoreConfig};
-use ringcached_transport::gossip::{Agent, ClusterTime, GossipConfig};
-use ringcached_transport::peers::{Link, PEER_IDLE_MS};
 use ringcached_wire::{FRAME_PREFIX_BYTES, Frames, Invalidate, Message, NodeGeneration};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;

@@ -4,8 +4,8 @@
 use crate::harness::client::Client;
 use crate::harness::run::{Plan, ask, wait_until_settled};
 use crate::harness::world::World;
+use ringcached_gossip::GossipConfig;
 use ringcached_node::testing::Sums;
-use ringcached_transport::gossip::GossipConfig;
 
 /// One-way delay between continents.
 const FAR_MS: u64 = 80;

@@ -6,7 +6,7 @@ use crate::harness::run::{Plan, advance, ask, wait_until_settled};
 use crate::harness::world::{World, id};
 use crate::scenarios::circuit_breaker::key_owned_by;
 use ringcached_cluster::NodeState;
-use ringcached_transport::peers::PEER_IDLE_MS;
+use ringcached_links::PEER_IDLE_MS;
 use std::collections::BTreeSet;
 
 /// How long until a missing link counts, including the idle timeout of the last one: twice the time

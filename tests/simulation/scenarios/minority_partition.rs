@@ -4,7 +4,7 @@
 use crate::harness::client::Client;
 use crate::harness::run::{Plan, advance, ask, wait_until_settled};
 use crate::harness::world::World;
-use ringcached_transport::gossip::GossipConfig;
+use ringcached_gossip::GossipConfig;
 
 /// How the minority is cut off.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

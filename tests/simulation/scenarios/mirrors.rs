@@ -8,12 +8,12 @@ use crate::harness::run::{Plan, advance, ask, run_in, wait_until, wait_until_set
 use crate::harness::world::World;
 use crate::scenarios::replica_reads::{owners, sum_counter};
 use ringcached_cluster::ReadFrom;
+use ringcached_gossip::GossipConfig;
 use ringcached_node::WriteAck;
 use ringcached_protocol::item::{
     Expiry, HashedKey, Key, RecacheState, ReplicatedBody, ReplicatedItem, Version,
 };
 use ringcached_random::Random;
-use ringcached_transport::gossip::GossipConfig;
 use ringcached_wire::{FRAME_PREFIX_BYTES, Message, ReplicaItem, Replicate};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;

@@ -6,9 +6,9 @@ use crate::harness::world::{World, id};
 use crate::scenarios::catch_up;
 use crate::scenarios::transfer_plan::coordinator;
 use ringcached_cluster::RingPhase;
+use ringcached_links::PEER_IDLE_MS;
 use ringcached_protocol::item::{HashedKey, Key};
 use ringcached_ring::NodeId;
-use ringcached_transport::peers::PEER_IDLE_MS;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 

@@ -8,7 +8,7 @@ use crate::scenarios::circuit_breaker::key_owned_by;
 use crate::{FIVE, FIVE_PRIMARY_READS, THREE};
 use ringcached_cluster::{NodeState, ReadFrom};
 use ringcached_connections::{ConnectionHandler, Next, Output};
-use ringcached_transport::gossip::GossipConfig;
+use ringcached_gossip::GossipConfig;
 use std::task::Waker;
 
 fn world(plan: &Plan, gossip: GossipConfig) -> World {

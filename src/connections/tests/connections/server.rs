@@ -6,7 +6,7 @@ use ringcached_connections::{
     ClientTimeouts, Clients, ClientsConfig, ConnectionRecord, ConnectionStats, Listener, OverLimit,
     ServerHandle, Stop,
 };
-use ringcached_transport::Tls;
+use ringcached_credentials::Tls;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::sync::Arc;

@@ -5,7 +5,7 @@ use crate::server::{Client, TestServer, config};
 use crate::wait_until;
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 use ringcached_connections::{ClientTimeouts, ClientsConfig, HANDSHAKE_S, Stop};
-use ringcached_transport::{ClientCertificates, Tls, TlsFiles, TlsVersion};
+use ringcached_credentials::{ClientCertificates, Tls, TlsFiles, TlsVersion};
 use std::fs;
 use std::io::{self, Write};
 use std::net::TcpStream;

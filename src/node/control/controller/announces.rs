@@ -6,7 +6,7 @@ use super::membership::Membership;
 use super::transmit::ControlReply;
 use crate::peers::barrier::Barrier;
 use crate::router::Router;
-use ringcached_transport::peers::Link;
+use ringcached_links::Link;
 use std::sync::Arc;
 
 /// The announces that this node has applied, but not acknowledged yet.

@@ -103,7 +103,7 @@ impl DigestComparison {
 mod tests {
     use super::*;
     use crate::test_nodes::{START_MS, node_of};
-    use ringcached_transport::peers::Link;
+    use ringcached_links::Link;
     use ringcached_wire::{Frames, Message};
     use std::sync::Arc;
     use std::sync::atomic::AtomicU64;

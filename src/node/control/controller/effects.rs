@@ -6,10 +6,10 @@ use super::transmit::{Answers, ControlCall, ControlNotice, ControlReply, Transmi
 use ringcached_cluster::{
     ClusterSettings, Fitness, MemberChange, NodeInfo, PartitionClaim, PlanFlaw, RingPhase,
 };
+use ringcached_links::Link;
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::NodeId;
 use ringcached_store::DropReason;
-use ringcached_transport::peers::Link;
 use ringcached_wire::NodeGeneration;
 use ringcached_wire::gossip::Identity;
 use std::collections::VecDeque;

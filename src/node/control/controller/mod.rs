@@ -81,10 +81,10 @@ use ringcached_cluster::{
     BuiltRings, Cause, HeldSecrets, Incompatibility, MemberChange, MemberChangeKind, MemberEvent,
     Members, NodeInfo, NodeState, RingBuild, SecretId, Seeds,
 };
+use ringcached_gossip::IdInUse;
+use ringcached_links::Link;
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::{Layout, NodeId, RingError};
-use ringcached_transport::gossip::IdInUse;
-use ringcached_transport::peers::Link;
 use ringcached_wire::NodeGeneration;
 use std::fmt;
 use std::net::SocketAddr;

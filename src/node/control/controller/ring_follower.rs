@@ -13,9 +13,9 @@ use ringcached_cluster::{
     PendingStep, PhaseCondition, PlanFlaw, RingAnswer, RingBuild, RingPhase, RingState,
     RingVersion,
 };
+use ringcached_links::Link;
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::{Layout, Node, NodeId, RingError};
-use ringcached_transport::peers::Link;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;

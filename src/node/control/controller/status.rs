@@ -7,10 +7,10 @@ use crate::peers::overview::{ClientRoster, ClusterOverview};
 use crate::settings::discovery::DiscoveryScope;
 use crate::shared::Shared;
 use ringcached_cluster::{Cause, MemberChange, MemberChangeKind, NodeInfo, NodeState, RingState};
+use ringcached_gossip::ClusterTime;
 use ringcached_report::Fate;
 use ringcached_ring::NodeId;
 use ringcached_sync::Locked;
-use ringcached_transport::gossip::ClusterTime;
 use std::mem;
 use std::sync::Arc;
 

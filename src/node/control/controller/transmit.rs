@@ -8,9 +8,9 @@ use crate::peers::overview::InfoVersion;
 use crate::shared::Shared;
 use ringcached_cluster::RingVersion;
 use ringcached_cluster::epochs::{EpochId, RunId};
+use ringcached_links::Link;
 use ringcached_protocol::item::{Timestamp, Version};
 use ringcached_ring::NodeId;
-use ringcached_transport::peers::Link;
 use ringcached_wire::{
     Announce, ApplyPhase, Clocks, CompareDigests, Flush, HandOverOutbox, KeepJournal, LeaseRequest,
     Message, NamespacesNotice, OutboxEntries, OutboxReport, PathProbe, PhaseApplied, ReadLease,

@@ -1,9 +1,9 @@
 //! Spreads the news of dead nodes: to a node that starts, and when an operator dismisses one.
 
 use crate::shared::Shared;
+use ringcached_gossip::ClusterTime;
 use ringcached_ring::NodeId;
 use ringcached_sync::Locked;
-use ringcached_transport::gossip::ClusterTime;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;

@@ -2,7 +2,7 @@
 
 use crate::control::config::ClusterConfig;
 use crate::settings::Settings;
-use ringcached_transport::peers::{Lane, LaneConfig, LaneLinks, WIDE_WINDOW_BYTES};
+use ringcached_links::{Lane, LaneConfig, LaneLinks, WIDE_WINDOW_BYTES};
 use ringcached_wire::{BULK_LANE, FRAME_HEADROOM_BYTES, Hello, LANES_MAX};
 use std::io;
 use std::net::{IpAddr, SocketAddr};

@@ -23,15 +23,11 @@ use log_lines::{
 use ringcached_cluster::{
     ClusterSettings, Fitness, HeldSecrets, Incompatibility, NodeInfo, NodeState,
 };
+use ringcached_credentials::Secret;
+use ringcached_gossip::{ClusterTime, Gossip, GossipReport, GossipStart, Seal, SeedsFound};
+use ringcached_links::{Lane, LaneLinks, Link, PEER_CLOSE_MS, PeerCertificates, ProcessWatch};
 use ringcached_protocol::item::Version;
 use ringcached_ring::Node;
-use ringcached_transport::Secret;
-use ringcached_transport::gossip::{
-    ClusterTime, Gossip, GossipReport, GossipStart, Seal, SeedsFound,
-};
-use ringcached_transport::peers::{
-    Lane, LaneLinks, Link, PEER_CLOSE_MS, PeerCertificates, ProcessWatch,
-};
 use ringcached_wire::gossip::Identity;
 use ringcached_wire::{Hello, LANES_MAX, NodeGeneration, Versions, layout_fingerprint};
 use std::net::{SocketAddr, UdpSocket};

@@ -1,0 +1,797 @@
+//! One node's part in gossip, as a state machine without sockets and without a clock.
+
+use crate::admission::Admission;
+use crate::config::GossipConfig;
+use crate::detector::{FailureDetector, GossipNews, StateChange};
+use crate::dispute::OwnClaim;
+use crate::duplicate_id::{IdGuard, IdInUse, must_stop};
+use crate::effects::{Effects, Task};
+use crate::exchange::InfoExchange;
+use crate::ledger::GossipLedger;
+use crate::participation::Participation;
+use crate::seed_addresses::SeedAddresses;
+use rand::SeedableRng;
+use rand::rngs::SmallRng;
+use ringcached_cluster::{
+    Cause, ClusterId, Fitness, LivenessNotice, MemberEvent, NodeInfo, PartitionClaim,
+};
+use ringcached_ring::NodeId;
+use ringcached_wire::gossip::{
+    GossipMessage, Identity, Recipient, SwimState, decode_gossip, swim_header,
+};
+use std::cmp::Ordering;
+use std::collections::VecDeque;
+use std::mem::take;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+/// Events that may wait for the caller. Beyond this limit packets are dropped until events are
+/// taken. A packet causes some tens of events.
+const EVENTS_MAX: usize = 4096;
+
+/// Repetitions of the message that this node leaves, and the pause between them.
+const LEAVE_REPEATS: u8 = 3;
+const LEAVE_PAUSE: Duration = Duration::from_millis(40);
+
+/// One node's part in gossip: SWIM membership and the exchange of node infos.
+///
+/// The agent is a state machine without I/O and without a clock. The caller passes received packets
+/// to [`handle_packet`](Self::handle_packet) and calls [`handle_timeout`](Self::handle_timeout) at
+/// [`next_timeout`](Self::next_timeout). After each call it takes the results of
+/// [`poll_transmit`](Self::poll_transmit) and [`poll_event`](Self::poll_event). All times count
+/// from one moment of the caller's choice. Received packets have to be handled before a timeout: an
+/// answer that waits in the socket is not late.
+///
+/// The failure detector is `foca`. The agent adds the search for lost members, the spread of node
+/// infos, warnings to suspects, and longer timeouts while this node itself is slow.
+pub struct Agent {
+    config: GossipConfig,
+    detector: FailureDetector,
+    infos: InfoExchange,
+    participation: Participation,
+    claim: OwnClaim,
+    id_guard: IdGuard,
+    admission: Admission,
+    seeds: SeedAddresses,
+    /// When the last packet arrived, or this node resumed from a stall.
+    silent_since: Duration,
+    effects: Effects,
+    events: VecDeque<MemberEvent>,
+}
+
+impl Agent {
+    /// Creates an agent that knows no other node. `seed` determines its random choices.
+    #[must_use]
+    pub fn new(config: GossipConfig, me: NodeInfo, seed: u64, now: Duration) -> Self {
+        let mut rng = SmallRng::seed_from_u64(seed);
+        let ledger = GossipLedger::new(me.node);
+        let identity = Identity::new(me.node, me.generation, me.peer);
+        let detector_rng = SmallRng::from_rng(&mut rng);
+        let mut agent = Self {
+            detector: FailureDetector::new(identity, &config, ledger.clone(), detector_rng, now),
+            infos: InfoExchange::new(ledger),
+            participation: Participation::new(now),
+            claim: OwnClaim::new(),
+            id_guard: IdGuard::new(&config),
+            admission: Admission::new(me.node, me.generation),
+            seeds: SeedAddresses::default(),
+            silent_since: now,
+            effects: Effects::new(now, rng),
+            events: VecDeque::new(),
+            config,
+        };
+        agent.put_info(me);
+        agent.effects.plan(agent.config.exchange_period, Task::Exchange);
+        agent.effects.plan(agent.config.search_alone_period, Task::Search);
+        agent.check_silence();
+        agent
+    }
+
+    /// The current generation of this node.
+    #[must_use]
+    pub fn generation(&self) -> u64 {
+        self.detector.me().generation
+    }
+
+    /// The number of other members that are alive or suspect.
+    #[must_use]
+    pub fn live(&self) -> usize {
+        self.detector.live()
+    }
+
+    /// Introduces this node to another one, which may have restarted since. A node of another cluster
+    /// that has the address now ignores it, unless the address is a seed.
+    pub fn greet(&mut self, to: Identity, now: Duration) {
+        self.effects.now = now;
+        self.send_hello(to.address, self.seeds.recipient(to));
+    }
+
+    /// Sends a packet whose only use is that its seal tells the cluster's time.
+    pub fn send_time(&mut self, to: SocketAddr) {
+        self.effects.send(to, &GossipMessage::Time);
+    }
+
+    /// Notes that this node has seeds, whose addresses may not be known yet. They get a head start
+    /// over nodes that knew an earlier process at this address, which may be of another cluster.
+    pub(crate) fn expect_seeds(&mut self, now: Duration) {
+        self.admission.wait_for_seeds(now + self.config.suspicion);
+    }
+
+    /// Sets the addresses of possible members. Each address is contacted at once, and again until a
+    /// member is known there.
+    pub fn set_seeds(&mut self, seeds: &[SocketAddr], now: Duration) {
+        self.effects.now = now;
+        let me = self.detector.me().address;
+        let had_seeds = !self.seeds.is_empty();
+        self.seeds.set(seeds.iter().copied().filter(|&seed| seed != me));
+        if !had_seeds && !self.seeds.is_empty() {
+            self.expect_seeds(now);
+        }
+        for (seed, to) in self.seeds.unknown(&self.detector) {
+            self.send_hello(seed, to);
+        }
+    }
+
+    /// Publishes a new node info. The agent sets its generation and sequence.
+    ///
+    /// An info that ends a withdrawal needs a new generation, so it is not published. The agent
+    /// reports [`MemberEvent::Renewed`] instead.
+    pub fn set_info(&mut self, info: NodeInfo, now: Duration) {
+        self.effects.now = now;
+        if self.infos.has_withdrawn(&self.detector.me()) && !info.fitness.is_withdrawn() {
+            return self.participation.plan_rejoin(Cause::Itself, &mut self.effects);
+        }
+        self.put_info(info);
+        self.detector.broadcast(&mut self.effects);
+        self.settle();
+    }
+
+    /// Sets this node's claim for disputes. Without a majority the node reports others as suspect
+    /// where it has declared them down. A live node can refute that.
+    pub fn set_claim(&mut self, claim: PartitionClaim, now: Duration) {
+        self.effects.now = now;
+        self.claim.set(claim);
+        self.detector.set_claim(claim);
+    }
+
+    /// Declares a node down without waiting for the failure detector. If the node still runs, a dispute
+    /// follows.
+    pub fn declare_down(&mut self, node: NodeId, generation: u64, now: Duration) {
+        self.effects.now = now;
+        let known =
+            self.detector.find_member(node).filter(|known| known.identity.generation == generation);
+        if let Some(known) = known {
+            self.detector.declare_down(known, &mut self.effects);
+            self.settle();
+        }
+    }
+
+    /// Announces that this node leaves. The message is repeated a few times; then
+    /// [`has_left`](Self::has_left) returns true.
+    pub fn leave(&mut self, now: Duration) {
+        self.effects.now = now;
+        if !self.participation.takes_part() {
+            return;
+        }
+        self.participation.begin_leaving();
+        self.detector.leave(&mut self.effects);
+        self.effects.plan(LEAVE_PAUSE, Task::RepeatLeave(LEAVE_REPEATS));
+    }
+
+    /// Whether the announcement that this node leaves has been repeated often enough.
+    #[must_use]
+    pub fn has_left(&self) -> bool {
+        self.participation.has_left()
+    }
+
+    /// Handles a packet that was received from an address.
+    pub fn handle_packet(&mut self, from: SocketAddr, plain: &[u8], now: Duration) {
+        // The stall check comes before new timers are planned, because only old timers can be late.
+        self.detect_stall(now);
+        self.silent_since = now;
+        if self.events.len() < EVENTS_MAX {
+            let live_before = self.live();
+            self.handle_message(from, plain);
+            self.settle();
+            if self.live() > 0 {
+                self.admission.note_member();
+            }
+            if self.live() > live_before {
+                self.seeds.note_members(&self.detector);
+            }
+        }
+    }
+
+    /// Runs all timers that are due.
+    pub fn handle_timeout(&mut self, now: Duration) {
+        self.detect_stall(now);
+        while let Some(task) = self.effects.timers.due(now) {
+            self.run_task(task);
+            self.settle();
+        }
+    }
+
+    /// When to call [`handle_timeout`](Self::handle_timeout) next.
+    #[must_use]
+    pub fn next_timeout(&self) -> Option<Duration> {
+        self.effects.timers.next()
+    }
+
+    /// The next packet to send, with its destination.
+    pub fn poll_transmit(&mut self) -> Option<(SocketAddr, Vec<u8>)> {
+        self.effects.transmits.pop_front()
+    }
+
+    /// The next membership event.
+    pub fn poll_event(&mut self) -> Option<MemberEvent> {
+        self.events.pop_front()
+    }
+
+    /// Another process with this node's id, after that process has reported itself.
+    pub fn poll_id_in_use(&mut self) -> Option<IdInUse> {
+        self.id_guard.take_in_use()
+    }
+
+    /// Detects a stall of this node by a timer that is late. All timers are then postponed by the
+    /// delay, so that no member is blamed for it.
+    fn detect_stall(&mut self, now: Duration) {
+        self.effects.now = now;
+        let late = self.next_timeout().map_or(Duration::ZERO, |due| now.saturating_sub(due));
+        if late > self.config.lag_max {
+            self.effects.timers.postpone(late);
+            self.silent_since = now;
+            self.effects.health.missed();
+            self.claim.doubt_until(now + self.config.detection_time());
+        }
+    }
+
+    /// Handles one message. A message that cannot be decoded, or is meant for another process, is
+    /// dropped as if the network had lost it.
+    fn handle_message(&mut self, from: SocketAddr, plain: &[u8]) {
+        let Ok(message) = decode_gossip(plain) else {
+            return;
+        };
+        if !self.admits(&message) || self.answer_former_member(&message) {
+            return;
+        }
+        let me = self.detector.me();
+        let takes_part = self.participation.takes_part();
+        match message {
+            GossipMessage::Swim(data) => {
+                // A sender that has not noticed this node's restart may be its only way to a
+                // member.
+                let outdated = self.detector.handle_packet(data, &mut self.effects);
+                if let Some(sender) = outdated.filter(|_| takes_part) {
+                    self.detector.announce(sender, &mut self.effects);
+                }
+            }
+            GossipMessage::Hello { from, incarnation, .. } => self.handle_hello(from, incarnation),
+            GossipMessage::SuspectNotice { from, of, incarnation } if takes_part => {
+                self.detector.refute_suspicion(from, &of, incarnation, &mut self.effects);
+            }
+            GossipMessage::InfoSummary { from, infos, checksum, .. } => {
+                self.send_recent_deaths(from);
+                self.infos.answer_summary(me, from, (infos, checksum), &mut self.effects);
+            }
+            GossipMessage::InfoVersions { from, first, last, versions, .. } => {
+                let difference = self.infos.compare(NodeId(first), NodeId(last), &versions);
+                if !difference.newer.is_empty() {
+                    self.send_recent_deaths(from);
+                }
+                difference.resolve(me, from, &mut self.effects);
+            }
+            GossipMessage::InfoRequest { from, nodes, .. } => {
+                self.infos.answer_request(me, from, &nodes, &mut self.effects);
+            }
+            GossipMessage::InfoUpdate { infos, .. } => self.infos.store_infos(&infos),
+            GossipMessage::Dispute { from, of, founded: (generation, by), has_majority } => {
+                let founded = ClusterId { generation, founder: NodeId(by) };
+                let claim = PartitionClaim { cluster: founded, has_majority };
+                self.answer_dispute(from, &of, claim);
+            }
+            GossipMessage::IdInUse { by, of } if of == me && takes_part => {
+                let state = self.infos.own_state();
+                self.id_guard.note_in_use(by, from, state, &self.detector, self.effects.now);
+            }
+            GossipMessage::SuspectNotice { .. }
+            | GossipMessage::IdInUse { .. }
+            | GossipMessage::Time => {}
+        }
+    }
+
+    fn admits(&self, message: &GossipMessage<'_>) -> bool {
+        let Some(to) = message.recipient() else { return false };
+        let theirs = match *message {
+            GossipMessage::Hello { founded: Some((generation, by)), .. } => {
+                Some(ClusterId { generation, founder: NodeId(by) })
+            }
+            _ => None,
+        };
+        let clusters = self.claim.cluster().zip(theirs);
+        self.admission.admits(to, self.generation(), clusters, self.effects.now)
+    }
+
+    /// Answers a sender that the other nodes no longer count as a member: this node has declared it
+    /// down, or another process has taken its place. Returns whether it is one.
+    fn answer_former_member(&mut self, message: &GossipMessage<'_>) -> bool {
+        let me = self.detector.me().node();
+        // Another process with this node's id learns that from its introduction.
+        let Some(from) = sender(message).filter(|from| from.node() != me) else { return false };
+        if self.detector.reported().is_down(&from) {
+            self.dispute(from);
+        } else if let Some(holder) = self.detector.reported().replacement(&from) {
+            self.effects.send(from.address, &GossipMessage::IdInUse { by: holder, of: from });
+        } else {
+            return false;
+        }
+        true
+    }
+
+    /// Handles a node that introduces itself and knew only this address.
+    fn handle_hello(&mut self, from: Identity, incarnation: u16) {
+        let me = self.detector.me();
+        let effects = &mut self.effects;
+        if from.node() == me.node() {
+            if self.participation.takes_part() && must_stop(from, me, self.infos.own_state()) {
+                effects.send(from.address, &GossipMessage::IdInUse { by: me, of: from });
+            }
+            return;
+        }
+        if self.id_guard.is_waiting_for_id(effects.now)
+            || self.id_guard.must_wait_for_holder(from, incarnation, &self.detector, effects)
+        {
+            return;
+        }
+        self.infos.send_known_generation(me, from, effects);
+        self.detector.welcome(from, incarnation, effects);
+    }
+
+    /// Reports recent deaths along with node infos, which do not contain them. A node that only
+    /// received the node info of a dead node would take that node for alive.
+    fn send_recent_deaths(&mut self, to: Identity) {
+        if self.participation.takes_part() && self.claim.has_majority() {
+            self.detector.send_recent_deaths(to, &mut self.effects);
+        }
+    }
+
+    /// Sends a node that this node has declared down a notice with this node's claim.
+    fn dispute(&mut self, of: Identity) {
+        if self.participation.takes_part() {
+            self.effects.send(of.address, &self.claim.notice(self.detector.me(), of));
+        }
+    }
+
+    /// Handles the message of a node that has declared this one down: the node with the lesser
+    /// claim rejoins.
+    fn answer_dispute(&mut self, by: Identity, of: &Identity, theirs: PartitionClaim) {
+        // In a tie, the other node rejoins at once, and the news of that may overtake its answer.
+        let is_outdated = self.detector.reported().is_outdated(&by) && !self.claim.is_tie(theirs);
+        if *of != self.detector.me() || is_outdated || !self.participation.is_running() {
+            return;
+        }
+        let order = self.claim.compare(&by, theirs, self.detector.reported(), self.effects.now);
+        if order != Ordering::Less {
+            self.dispute(by);
+        }
+        if order != Ordering::Greater {
+            self.participation.plan_rejoin(Cause::ReportedBy(by.node()), &mut self.effects);
+        }
+    }
+
+    fn run_task(&mut self, task: Task) {
+        let effects = &mut self.effects;
+        match task {
+            Task::Swim(timer) => self.detector.handle_timer(timer, effects),
+            Task::DeclareDown(timer, granted) => {
+                if self.detector.is_still_suspect(&timer)
+                    && let Some(timer) = effects.extend_suspicion(timer, granted, &self.config)
+                {
+                    self.detector.handle_timer(timer, effects);
+                }
+            }
+            Task::WarnSuspect(of, incarnation) => {
+                self.detector.warn_suspect(of, incarnation, &self.config, effects);
+            }
+            Task::Exchange => self.exchange(),
+            Task::CatchUp if self.participation.takes_part() => {
+                self.infos.catch_up(&self.detector, &self.config, effects);
+            }
+            Task::CatchUp => self.infos.stop_catching_up(),
+            Task::Search => self.search(),
+            Task::CheckSilence => self.check_silence(),
+            Task::Rejoin => self.rejoin(),
+            Task::RepeatLeave(0) => self.participation.finish_leaving(),
+            Task::RepeatLeave(left) => {
+                self.detector.gossip(effects);
+                effects.plan(LEAVE_PAUSE, Task::RepeatLeave(left - 1));
+            }
+        }
+    }
+
+    /// Declares all members down once none has been heard for the detection time. Probes would take them
+    /// one by one, and ever more slowly, because missing answers look like a fault of this node.
+    fn check_silence(&mut self) {
+        let now = self.effects.now;
+        if now >= self.silent_since + self.config.detection_time() {
+            self.silent_since = now;
+            if self.live() > 1 && self.participation.takes_part() {
+                // Its packets may still get out, and must not cost the others their claim.
+                let claim = self.claim.current();
+                self.set_claim(PartitionClaim { has_majority: false, ..claim }, now);
+                for member in self.detector.live_members().collect::<Vec<_>>() {
+                    self.declare_down(member.node(), member.generation, now);
+                }
+                self.set_claim(claim, now);
+            }
+        }
+        self.effects
+            .timers
+            .plan(self.silent_since + self.config.detection_time(), Task::CheckSilence);
+    }
+
+    fn exchange(&mut self) {
+        self.effects.plan(self.config.exchange_period, Task::Exchange);
+        self.forget_long_down();
+        self.seeds.note_members(&self.detector);
+        self.check_own_generation();
+        self.detector.scale(&self.config);
+        self.infos.start_comparison(&self.detector, &mut self.effects);
+    }
+
+    /// Forgets members that have been down for `down_kept`, with their node infos.
+    fn forget_long_down(&mut self) {
+        let now = self.effects.now;
+        let kept = self.config.down_kept;
+        for (identity, down_for) in self.detector.reported().down(now) {
+            if down_for > kept {
+                self.detector.forget(identity, &mut self.effects);
+                self.infos.forget(identity.node());
+            }
+        }
+    }
+
+    /// Plans to rejoin if this node's id is known with a greater generation. That generation
+    /// belongs to another process with the same id, or to this node before its clock was set back.
+    /// The others would ignore this node for ever.
+    fn check_own_generation(&mut self) {
+        self.infos.note_generation_with_my_id(self.detector.other_generation_with_my_id());
+        if self.infos.other_generation_with_my_id() > self.generation() {
+            self.participation.plan_rejoin(Cause::DuplicateName, &mut self.effects);
+        }
+    }
+
+    /// Looks for members at unanswered seeds and at the addresses of down members, so that both
+    /// sides of a network partition find each other. Also asks a random member for members that
+    /// this node does not know.
+    fn search(&mut self) {
+        let alone = self.detector.live() == 0;
+        let config = &self.config;
+        let period = if alone { config.search_alone_period } else { config.search_period };
+        self.effects.plan(period, Task::Search);
+        if !self.participation.takes_part() {
+            return;
+        }
+        let seeds = self.seeds.unknown(&self.detector);
+        if alone {
+            for (seed, to) in seeds {
+                self.send_hello(seed, to);
+            }
+        } else if !seeds.is_empty() {
+            let (seed, to) = seeds[self.effects.random_below(seeds.len())];
+            self.send_hello(seed, to);
+        }
+        for _ in 0..2 {
+            if let Some(down) = self.detector.random_down(&mut self.effects) {
+                self.greet(down, self.effects.now);
+            }
+        }
+        if let Some(member) = self.detector.random_live(&mut self.effects) {
+            self.detector.announce(member, &mut self.effects);
+        }
+    }
+
+    fn send_hello(&mut self, address: SocketAddr, to: Recipient) {
+        if self.id_guard.is_backing_off(self.effects.now) {
+            return;
+        }
+        let from = self.detector.me();
+        let founded = self.claim.cluster().map(|cluster| (cluster.generation, cluster.founder.0));
+        // A later incarnation number is not needed here: the first packet of the failure detector
+        // carries it.
+        self.effects.send(address, &GossipMessage::Hello { from, to, founded, incarnation: 0 });
+    }
+
+    /// Continues with a new generation, and contacts the members that were declared down. They went
+    /// on serving on the other side of a partition, with the generation that they have.
+    fn rejoin(&mut self) {
+        let now = self.effects.now;
+        let Some(cause) = self.participation.rejoin(now) else { return };
+        let greatest = self.generation().max(self.infos.other_generation_with_my_id());
+        let generation = greatest.saturating_add(1);
+
+        self.detector.renew(generation, &mut self.effects);
+        self.events.push_back(MemberEvent::Renewed { generation, cause });
+        for (identity, _) in self.detector.reported().down(now) {
+            self.detector.forget(identity, &mut self.effects);
+            self.infos.unretire(identity.node());
+            if cause == Cause::ReportedBy(identity.node()) {
+                self.detector.add(identity, &mut self.effects);
+            }
+            self.greet(identity, now);
+        }
+    }
+
+    fn put_info(&mut self, info: NodeInfo) {
+        self.claim.note_own_info(&info);
+        let info = self.infos.set_own(NodeInfo { generation: self.generation(), ..info });
+        self.detector.attach_info(&info);
+    }
+
+    /// Turns the failure detector's results into events, repeated until there are none.
+    fn settle(&mut self) {
+        loop {
+            let GossipNews { infos, nodes, sender } = self.detector.take_news(&mut self.effects);
+            if infos.is_empty() && nodes.is_empty() {
+                break;
+            }
+            for info in infos {
+                self.report_info(info);
+            }
+            for node in nodes {
+                self.report_state(node, sender);
+            }
+        }
+        if take(&mut self.effects.is_declared_down) && self.participation.takes_part() {
+            self.participation.plan_rejoin(Cause::Itself, &mut self.effects);
+        }
+    }
+
+    /// Reports a node info, and adds the node to the failure detector, which finds out whether it
+    /// answers. The failure detector need not spread the member, because node infos spread by
+    /// themselves.
+    fn report_info(&mut self, info: NodeInfo) {
+        let identity = Identity::new(info.node, info.generation, info.peer);
+        let withdrawal = withdrawal_in(&info);
+        self.events.push_back(MemberEvent::NodeInfo(info));
+        self.events.extend(withdrawal);
+        self.detector.add(identity, &mut self.effects);
+    }
+
+    /// Reports the state of a node, if it is new.
+    fn report_state(&mut self, node: NodeId, sender: Option<NodeId>) {
+        let change = self.detector.take_change(node, self.effects.now);
+        let Some(StateChange { member, is_new }) = change else { return };
+        let cause = match sender {
+            Some(sender) if sender == node => Cause::Itself,
+            Some(sender) => Cause::ReportedBy(sender),
+            None if member.state == SwimState::Alive => Cause::Itself,
+            None => Cause::NoAnswer,
+        };
+        let notice = LivenessNotice {
+            node,
+            generation: member.identity.generation,
+            incarnation: member.incarnation,
+            cause,
+        };
+        // A node that has withdrawn was reported as down, and may have been removed since.
+        if !self.infos.has_withdrawn(&member.identity) {
+            self.events.push_back(match member.state {
+                SwimState::Alive => MemberEvent::Alive(notice),
+                SwimState::Suspect => MemberEvent::Suspect(notice),
+                SwimState::Down => MemberEvent::Down(notice),
+            });
+        }
+        if member.state == SwimState::Down {
+            self.infos.retire(member.identity);
+            self.dispute(member.identity);
+            if self.participation.takes_part() {
+                self.detector.spread_now(&mut self.effects);
+            }
+        } else if is_new {
+            // A known node info is reported again, because the caller may have dropped it together
+            // with the member.
+            let info = self.infos.find_or_request(&member.identity, &mut self.effects);
+            self.events.extend(info.map(MemberEvent::NodeInfo));
+        }
+    }
+
+    /// The generation and sequence of the node info that is known of a node.
+    #[cfg(test)]
+    pub(crate) fn info_of(&self, node: NodeId) -> Option<(u64, u64)> {
+        self.infos.find(node).map(|info| (info.generation, info.sequence))
+    }
+}
+
+impl std::fmt::Debug for Agent {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Agent")
+            .field("identity", &self.detector.me())
+            .field("participation", &self.participation)
+            .field("live", &self.live())
+            .finish_non_exhaustive()
+    }
+}
+
+/// The sender of a message. None if the message is itself part of a dispute, or names no sender.
+fn sender(message: &GossipMessage<'_>) -> Option<Identity> {
+    match message {
+        GossipMessage::Swim(data) => Some(swim_header(data).ok()?.0.from),
+        GossipMessage::Hello { from, .. }
+        | GossipMessage::SuspectNotice { from, .. }
+        | GossipMessage::InfoSummary { from, .. }
+        | GossipMessage::InfoVersions { from, .. }
+        | GossipMessage::InfoRequest { from, .. }
+        | GossipMessage::InfoUpdate { from, .. } => Some(*from),
+        GossipMessage::Dispute { .. } | GossipMessage::IdInUse { .. } | GossipMessage::Time => None,
+    }
+}
+
+/// The event that follows the node info of a node that has withdrawn.
+fn withdrawal_in(info: &NodeInfo) -> Option<MemberEvent> {
+    let Fitness::Withdrawn(why) = info.fitness else { return None };
+    let NodeInfo { node, generation, .. } = *info;
+    let cause = Cause::Withdrew(why);
+    Some(MemberEvent::Down(LivenessNotice { node, generation, incarnation: 0, cause }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::detector::deaths;
+    use crate::effects::TRANSMITS_MAX;
+    use crate::samples::{address, info};
+    use proptest::prelude::*;
+    use ringcached_wire::encode_info;
+    use ringcached_wire::gossip::encode_gossip;
+
+    fn agent(node: u64) -> Agent {
+        Agent::new(GossipConfig::lan(), info(node), node, Duration::ZERO)
+    }
+
+    fn identity(node: u64) -> Identity {
+        Identity::new(NodeId(node), 1, address(node))
+    }
+
+    /// The packets of two agents that find each other, with one of each other kind.
+    fn packets() -> Vec<Vec<u8>> {
+        let mut one = agent(1);
+        let mut other = agent(2);
+        let mut packets = Vec::new();
+        one.greet(identity(2), Duration::ZERO);
+        for _ in 0..10 {
+            while let Some((_, bytes)) = one.poll_transmit() {
+                other.handle_packet(address(1), &bytes, Duration::ZERO);
+                packets.push(bytes);
+            }
+            while let Some((_, bytes)) = other.poll_transmit() {
+                one.handle_packet(address(2), &bytes, Duration::ZERO);
+                packets.push(bytes);
+            }
+        }
+        assert_eq!((one.live(), other.live()), (1, 1));
+        let from = identity(2);
+        let notice = GossipMessage::SuspectNotice { from, of: identity(1), incarnation: 0 };
+        packets.push(encode_gossip(&notice));
+        let own = encode_info(&NodeInfo { generation: 99, ..info(1) }).unwrap();
+        packets.push(encode_gossip(&GossipMessage::InfoUpdate {
+            from,
+            to: Recipient::Anyone,
+            infos: vec![&own],
+        }));
+        packets
+    }
+
+    #[test]
+    fn a_suspect_answers_the_suspecting_node() {
+        let mut agent = agent(1);
+        let notice =
+            GossipMessage::SuspectNotice { from: identity(2), of: identity(1), incarnation: 0 };
+        agent.handle_packet(address(2), &encode_gossip(&notice), Duration::ZERO);
+        let (to, _) = agent.poll_transmit().unwrap();
+        assert_eq!((to, agent.poll_transmit()), (address(2), None));
+    }
+
+    /// The restarted node knows no other node and has no seeds.
+    #[test]
+    fn a_restarted_node_is_found_by_nodes_that_contact_its_earlier_generation() {
+        let mut before = agent(1);
+        let mut other = agent(2);
+        other.greet(identity(1), Duration::ZERO);
+        for _ in 0..10 {
+            while let Some((_, bytes)) = other.poll_transmit() {
+                before.handle_packet(address(2), &bytes, Duration::ZERO);
+            }
+            while let Some((_, bytes)) = before.poll_transmit() {
+                other.handle_packet(address(1), &bytes, Duration::ZERO);
+            }
+        }
+        let again = NodeInfo { generation: 2, ..info(1) };
+        let mut again = Agent::new(GossipConfig::lan(), again, 3, Duration::ZERO);
+        let mut now = Duration::ZERO;
+        while again.live() == 0 {
+            now = other.next_timeout().unwrap().max(now);
+            assert!(now <= 2 * GossipConfig::lan().probe_period, "the restarted node is not found");
+            other.handle_timeout(now);
+            for _ in 0..3 {
+                while let Some((_, bytes)) = other.poll_transmit() {
+                    again.handle_packet(address(2), &bytes, now);
+                }
+                while let Some((_, bytes)) = again.poll_transmit() {
+                    other.handle_packet(address(1), &bytes, now);
+                }
+            }
+        }
+        assert_eq!(other.live(), 1);
+    }
+
+    #[test]
+    fn a_missed_death_is_reported_when_infos_are_compared() {
+        let mut other = agent(2);
+        let mut agent = agent(1);
+        for known in [identity(2), identity(3)] {
+            let hello = GossipMessage::Hello {
+                from: known,
+                to: Recipient::Anyone,
+                founded: None,
+                incarnation: 0,
+            };
+            agent.handle_packet(known.address, &encode_gossip(&hello), Duration::ZERO);
+        }
+        let down = deaths(identity(2), identity(1), std::iter::once(identity(3)));
+        agent.handle_packet(
+            address(2),
+            &encode_gossip(&GossipMessage::Swim(&down)),
+            Duration::ZERO,
+        );
+        assert_eq!(agent.live(), 1);
+        while agent.poll_transmit().is_some() {}
+
+        let late = Duration::from_secs(30);
+        let sum = GossipMessage::InfoSummary {
+            from: identity(2),
+            to: Recipient::Anyone,
+            infos: 0,
+            checksum: 0,
+        };
+        agent.handle_packet(address(2), &encode_gossip(&sum), late);
+        while let Some((_, bytes)) = agent.poll_transmit() {
+            other.handle_packet(address(1), &bytes, late);
+        }
+        let events = std::iter::from_fn(|| other.poll_event());
+        let down: Vec<_> = events.filter(|event| matches!(event, MemberEvent::Down(_))).collect();
+        assert!(
+            matches!(down[..], [MemberEvent::Down(notice)] if notice.node == NodeId(3)),
+            "{down:?}"
+        );
+    }
+
+    #[test]
+    fn waiting_packets_are_bounded() {
+        let mut agent = agent(1);
+        for _ in 0..2 * TRANSMITS_MAX {
+            agent.greet(identity(2), Duration::ZERO);
+        }
+        assert_eq!(std::iter::from_fn(|| agent.poll_transmit()).count(), TRANSMITS_MAX);
+    }
+
+    proptest! {
+        #[test]
+        fn damaged_packets_are_survived(
+            (which, at, byte) in (any::<usize>(), any::<usize>(), any::<u8>()),
+            length in 0_usize..1400,
+        ) {
+            let mut packets = packets();
+            let which = which % packets.len();
+            let damaged = &mut packets[which];
+            let at = at % damaged.len();
+            damaged[at] = byte;
+            damaged.truncate(length);
+            let mut agent = agent(1);
+            for (step, packet) in packets.iter().enumerate() {
+                let now = Duration::from_millis(700) * step as u32;
+                agent.handle_packet(address(2), packet, now);
+                agent.handle_timeout(now);
+            }
+        }
+    }
+}

@@ -1,0 +1,152 @@
+//! The timing of gossip, for three kinds of network.
+
+use std::num::{NonZeroU8, NonZeroUsize};
+use std::time::Duration;
+
+/// The timing of gossip. All nodes of a cluster should use the same.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct GossipConfig {
+    /// The interval in which one member is probed.
+    pub probe_period: Duration,
+    /// How long to wait for an answer before other members are asked to probe.
+    pub probe_rtt: Duration,
+    /// How long a suspect may refute the suspicion before it is declared down.
+    pub suspicion: Duration,
+    /// The interval in which changes are spread, while there are any.
+    pub gossip_period: Duration,
+    /// The interval in which node infos are compared with those of a random member.
+    pub exchange_period: Duration,
+    /// The interval in which seeds and down members are contacted.
+    pub search_period: Duration,
+    /// The interval in which seeds are contacted while no other member is known.
+    pub search_alone_period: Duration,
+    /// The delay of a timer that indicates a stall of this node. No member is then blamed for being
+    /// silent.
+    pub lag_max: Duration,
+    /// How long a down member is contacted before it is forgotten.
+    pub down_kept: Duration,
+}
+
+/// Down members are contacted for a day, so that a network partition that lasts overnight heals by
+/// itself.
+const DOWN_KEPT: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// The number of members that are asked to probe, and that changes are sent to. It is not
+/// configurable.
+const FANOUT: NonZeroUsize = NonZeroUsize::new(3).unwrap();
+
+impl GossipConfig {
+    /// The timing for a cluster on one machine.
+    #[must_use]
+    pub fn local() -> Self {
+        Self {
+            probe_period: Duration::from_millis(200),
+            probe_rtt: Duration::from_millis(60),
+            suspicion: Duration::from_secs(1),
+            gossip_period: Duration::from_millis(50),
+            exchange_period: Duration::from_millis(500),
+            search_period: Duration::from_secs(2),
+            search_alone_period: Duration::from_millis(200),
+            lag_max: Duration::from_millis(100),
+            down_kept: DOWN_KEPT,
+        }
+    }
+
+    /// The timing for a local network.
+    ///
+    /// A process that stalls for two seconds has 0.35 seconds left to refute a suspicion, because
+    /// the probe period before the suspicion counts too. A node that died is probed after one
+    /// period on average, whatever the number of nodes. In one case of a hundred it takes 4.6
+    /// periods.
+    #[must_use]
+    pub fn lan() -> Self {
+        Self {
+            probe_period: Duration::from_millis(350),
+            probe_rtt: Duration::from_millis(160),
+            suspicion: Duration::from_secs(2),
+            gossip_period: Duration::from_millis(100),
+            exchange_period: Duration::from_secs(1),
+            search_period: Duration::from_secs(5),
+            search_alone_period: Duration::from_millis(500),
+            lag_max: Duration::from_millis(100),
+            down_kept: DOWN_KEPT,
+        }
+    }
+
+    /// The timing for nodes on several continents.
+    #[must_use]
+    pub fn wan() -> Self {
+        Self {
+            probe_period: Duration::from_millis(1500),
+            probe_rtt: Duration::from_millis(600),
+            suspicion: Duration::from_secs(6),
+            gossip_period: Duration::from_millis(300),
+            exchange_period: Duration::from_secs(3),
+            search_period: Duration::from_secs(15),
+            search_alone_period: Duration::from_millis(1500),
+            lag_max: Duration::from_millis(300),
+            down_kept: DOWN_KEPT,
+        }
+    }
+
+    /// The time within which a dead node is usually declared down.
+    #[must_use]
+    pub fn detection_time(&self) -> Duration {
+        // The next probe of the node may be some periods away, and the death has to spread.
+        self.suspicion + 4 * self.probe_period
+    }
+
+    /// The configuration of the failure detector for a cluster of this size. The agent searches for
+    /// lost members itself, because foca stops all its timers when it knows no live member.
+    pub(crate) fn swim(&self, members: usize, packet_bytes_max: usize) -> foca::Config {
+        foca::Config {
+            probe_period: self.probe_period,
+            probe_rtt: self.probe_rtt,
+            num_indirect_probes: FANOUT,
+            max_transmissions: transmissions(members),
+            suspect_to_down_after: self.suspicion,
+            remove_down_after: None,
+            max_packet_size: NonZeroUsize::new(packet_bytes_max).unwrap_or(NonZeroUsize::MIN),
+            // The agent tells such members itself, together with its partition claim: see
+            // `dispute`.
+            notify_down_members: false,
+            periodic_announce: None,
+            periodic_announce_to_down_members: None,
+            periodic_gossip: Some(foca::PeriodicParams {
+                frequency: self.gossip_period,
+                num_members: FANOUT,
+            }),
+        }
+    }
+}
+
+/// How often each member passes on a change.
+///
+/// If a member receives a change c times on average, at random, it misses the change with
+/// probability e^-c. With c = ln(members) + 8, one death in 3,000 stays unknown to some member,
+/// whatever the number of members. If a twentieth of all packets is lost, it is one in 1,500.
+/// (memberlist uses four times the number of digits. With 99 members, one death in thirty then
+/// stayed unknown to some member.)
+pub(crate) fn transmissions(members: usize) -> NonZeroU8 {
+    let others = members.max(1) as f64;
+    NonZeroU8::MIN.saturating_add(7 + others.ln().ceil() as u8)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_probe_ends_before_the_next_begins() {
+        for config in [GossipConfig::local(), GossipConfig::lan(), GossipConfig::wan()] {
+            assert!(2 * config.probe_rtt < config.probe_period);
+            assert!(config.suspicion >= 2 * config.probe_period);
+        }
+    }
+
+    #[test]
+    fn changes_are_passed_on_more_often_in_larger_clusters() {
+        let counts = [0, 1, 2, 9, 99, 999, 65_535].map(|members| transmissions(members).get());
+        assert_eq!(counts, [8, 8, 9, 11, 13, 15, 20]);
+    }
+}

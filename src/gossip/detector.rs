@@ -1,0 +1,367 @@
+//! The failure detector: `foca`, with warnings to suspects, a fast spread of deaths, and longer
+//! timeouts while this node itself is slow.
+//!
+//! It finds out which members are alive. Whether this node still takes part, and what follows from
+//! a death, is up to the agent.
+
+use crate::config::GossipConfig;
+use crate::effects::{Effects, Task};
+use crate::ledger::{Codec, GossipLedger, NodeInfoHandler, bytes_of, header_out};
+use crate::reported::ReportedMembers;
+use foca::{Foca, Header, Member, Message, State, Timer};
+use rand::rngs::SmallRng;
+use ringcached_cluster::{NodeInfo, PartitionClaim};
+use ringcached_ring::NodeId;
+use ringcached_wire::gossip::{
+    GOSSIP_BYTES_MAX, GossipMessage, Identity, SwimHeader, SwimMember, SwimMessage, SwimState,
+    encode_swim,
+};
+use std::collections::BTreeSet;
+use std::iter::once;
+use std::mem::take;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+/// Bytes of a packet of the failure detector: a gossip message without its tag and length.
+const SWIM_BYTES_MAX: usize = GOSSIP_BYTES_MAX - 4;
+
+/// The shortest interval between two immediate reports of deaths.
+const SPREAD_PAUSE: Duration = Duration::from_millis(20);
+
+/// How long a death counts as recent. A node receives recent deaths when it compares node infos,
+/// because it may have missed them.
+const DEATHS_RECENT: Duration = Duration::from_secs(60);
+
+/// Deaths in one packet, at most. Each takes up to 42 bytes.
+const DEATHS_MAX: usize = 25;
+
+/// The members that this node knows, and the state of each.
+pub(crate) struct FailureDetector {
+    swim: Foca<Identity, Codec, SmallRng, NodeInfoHandler>,
+    ledger: GossipLedger,
+    reported: ReportedMembers,
+    gossiped_at: Duration,
+}
+
+/// The news since the last call of [`FailureDetector::take_news`].
+pub(crate) struct GossipNews {
+    pub(crate) infos: Vec<NodeInfo>,
+    /// The nodes whose state may have changed.
+    pub(crate) nodes: BTreeSet<NodeId>,
+    /// The node that sent the news, unless this one found it out itself.
+    pub(crate) sender: Option<NodeId>,
+}
+
+/// A state of a member that has not been reported before.
+#[derive(Clone, Copy)]
+pub(crate) struct StateChange {
+    pub(crate) member: SwimMember,
+    /// Whether the node was never reported, or only with another generation or address.
+    pub(crate) is_new: bool,
+}
+
+impl FailureDetector {
+    pub(crate) fn new(
+        me: Identity,
+        config: &GossipConfig,
+        ledger: GossipLedger,
+        rng: SmallRng,
+        now: Duration,
+    ) -> Self {
+        let swim = Foca::with_custom_broadcast(
+            me,
+            config.swim(0, SWIM_BYTES_MAX),
+            rng,
+            Codec(ledger.clone()),
+            NodeInfoHandler(ledger.clone()),
+        );
+        Self { swim, ledger, reported: ReportedMembers::default(), gossiped_at: now }
+    }
+
+    pub(crate) fn me(&self) -> Identity {
+        *self.swim.identity()
+    }
+
+    /// The number of other members that are alive or suspect.
+    pub(crate) fn live(&self) -> usize {
+        self.swim.num_members()
+    }
+
+    /// The other members that are alive or suspect.
+    pub(crate) fn live_members(&self) -> impl Iterator<Item = Identity> {
+        self.swim.iter_members().map(|member| *member.id())
+    }
+
+    /// Whether any known member has this address, even one that is down.
+    pub(crate) fn has_member_at(&self, address: SocketAddr) -> bool {
+        self.swim.iter_membership_state().any(|member| member.id().address == address)
+    }
+
+    /// The greatest generation of another process with this node's id, or zero if none is known.
+    pub(crate) fn other_generation_with_my_id(&self) -> u64 {
+        let known = self.swim.iter_membership_state().map(Member::id);
+        let others = known.filter(|other| other.node() == self.me().node());
+        others.map(|other| other.generation).max().unwrap_or(0)
+    }
+
+    pub(crate) fn find_member(&self, node: NodeId) -> Option<SwimMember> {
+        let mut members = self.swim.iter_membership_state();
+        let member = members.find(|member| member.id().node() == node)?;
+        let state = match member.state() {
+            State::Alive => SwimState::Alive,
+            State::Suspect => SwimState::Suspect,
+            State::Down => SwimState::Down,
+        };
+        Some(SwimMember { identity: *member.id(), incarnation: member.incarnation(), state })
+    }
+
+    /// A random member that is alive or suspect.
+    pub(crate) fn random_live(&self, effects: &mut Effects) -> Option<Identity> {
+        self.random_member(|state| state != State::Down, effects)
+    }
+
+    pub(crate) fn random_down(&self, effects: &mut Effects) -> Option<Identity> {
+        self.random_member(|state| state == State::Down, effects)
+    }
+
+    fn random_member(
+        &self,
+        filter: impl Fn(State) -> bool,
+        effects: &mut Effects,
+    ) -> Option<Identity> {
+        let matching = || self.swim.iter_membership_state().filter(|member| filter(member.state()));
+        let count = matching().count();
+        (count > 0)
+            .then(|| effects.random_below(count))
+            .and_then(|nth| matching().nth(nth).map(|member| *member.id()))
+    }
+
+    /// The states that were taken with [`take_change`](Self::take_change).
+    pub(crate) fn reported(&self) -> &ReportedMembers {
+        &self.reported
+    }
+
+    /// Handles a packet of another failure detector. Returns its sender if the packet was meant for
+    /// an earlier generation of this node.
+    pub(crate) fn handle_packet(&mut self, data: &[u8], effects: &mut Effects) -> Option<Identity> {
+        let _ = self.swim.handle_data(data, effects);
+        let me = self.me();
+        let (from, to) = self.ledger.lock().received_header.take()?;
+        (to.node() == me.node() && to.generation < me.generation).then_some(from)
+    }
+
+    /// Lets in a node that has introduced itself, as if it had announced itself to this one.
+    pub(crate) fn welcome(&mut self, from: Identity, incarnation: u16, effects: &mut Effects) {
+        let header = Header {
+            src: from,
+            src_incarnation: incarnation,
+            dst: self.me(),
+            message: Message::Announce,
+        };
+        let data = encode_swim(&header_out(&header));
+        let _ = self.swim.handle_data(&data, effects);
+    }
+
+    pub(crate) fn handle_timer(&mut self, timer: Timer<Identity>, effects: &mut Effects) {
+        if matches!(timer, Timer::ProbeRandomMember(_)) {
+            self.update_health(effects);
+        }
+        let _ = self.swim.handle_timer(timer, effects);
+    }
+
+    /// Updates this node's health from the probe that ends. A missing answer counts only if the
+    /// probed member was alive, because a suspect is expected to be silent.
+    fn update_health(&self, effects: &mut Effects) {
+        let Some(probe) = self.ledger.lock().probe.take() else {
+            return;
+        };
+        if probe.answered {
+            effects.health.answered();
+        } else if self.reported.is_alive(probe.node) {
+            effects.health.missed();
+        }
+    }
+
+    /// Whether the suspicion behind this timer still holds. After a refutation the failure detector
+    /// would keep the member alive here, but still tell the member that it is down.
+    pub(crate) fn is_still_suspect(&self, timer: &Timer<Identity>) -> bool {
+        let Timer::ChangeSuspectToDown { member_id, incarnation, .. } = timer else { return true };
+        self.swim.iter_membership_state().any(|member| {
+            member.id() == member_id
+                && member.incarnation() == *incarnation
+                && member.state() == State::Suspect
+        })
+    }
+
+    /// Warns a suspect, again and again until it refutes the suspicion or is declared down. A
+    /// member that stalled finds the warning when it resumes, and its refutation comes straight to
+    /// this node.
+    pub(crate) fn warn_suspect(
+        &self,
+        of: Identity,
+        incarnation: u16,
+        config: &GossipConfig,
+        effects: &mut Effects,
+    ) {
+        if !self.reported.is_suspect(&of, incarnation) {
+            return;
+        }
+        let from = self.me();
+        effects.send(of.address, &GossipMessage::SuspectNotice { from, of, incarnation });
+        effects.plan(config.suspicion / 4, Task::WarnSuspect(of, incarnation));
+    }
+
+    /// Refutes a suspicion, and contacts the suspecting node at once.
+    pub(crate) fn refute_suspicion(
+        &mut self,
+        from: Identity,
+        of: &Identity,
+        incarnation: u16,
+        effects: &mut Effects,
+    ) {
+        let me = self.me();
+        if of.node() != me.node() {
+            return;
+        }
+        if *of == me {
+            let suspicion = once(Member::new(me, incarnation, State::Suspect));
+            let _ = self.swim.apply_many(suspicion, false, &mut *effects);
+        }
+        self.announce(from, effects);
+    }
+
+    /// Contacts a node, which answers with members that it knows.
+    pub(crate) fn announce(&mut self, to: Identity, effects: &mut Effects) {
+        let _ = self.swim.announce(to, effects);
+    }
+
+    /// Adds a member without telling the others. Probes will show whether it answers.
+    pub(crate) fn add(&mut self, member: Identity, effects: &mut Effects) {
+        let _ = self.swim.apply_many(once(Member::alive(member)), false, effects);
+    }
+
+    /// Declares a member down without a suspicion. Only a majority tells the others: a minority's rumour could
+    /// cost the other side its claim.
+    pub(crate) fn declare_down(&mut self, member: SwimMember, effects: &mut Effects) {
+        let down = Member::new(member.identity, member.incarnation, State::Down);
+        let spreads = self.ledger.lock().spreads_deaths;
+        let _ = self.swim.apply_many(once(down), spreads, effects);
+    }
+
+    /// Forgets a member that is down.
+    pub(crate) fn forget(&mut self, member: Identity, effects: &mut Effects) {
+        let _ = self.swim.handle_timer(Timer::RemoveDown(member), effects);
+        self.reported.forget(member.node());
+    }
+
+    pub(crate) fn take_news(&mut self, effects: &mut Effects) -> GossipNews {
+        let mut ledger = self.ledger.lock();
+        let members = take(&mut ledger.received_members);
+        let newer = members.iter().filter(|member| self.reported.is_newer(member));
+        let mut nodes: BTreeSet<NodeId> = newer.map(|member| member.identity.node()).collect();
+        nodes.extend(effects.changed.drain(..));
+        nodes.remove(&self.me().node());
+        GossipNews { infos: take(&mut ledger.received_infos), nodes, sender: ledger.sender.take() }
+    }
+
+    /// The state of a node, if it is newer than the reported one. It counts as reported from now
+    /// on.
+    pub(crate) fn take_change(&mut self, node: NodeId, now: Duration) -> Option<StateChange> {
+        let member = self.find_member(node).filter(|member| self.reported.is_newer(member))?;
+        let is_new = self.reported.is_new(&member.identity);
+        self.reported.record(member, now);
+        Some(StateChange { member, is_new })
+    }
+
+    /// Sends pending changes to a few members.
+    pub(crate) fn gossip(&mut self, effects: &mut Effects) {
+        let _ = self.swim.gossip(effects);
+    }
+
+    /// Spreads a death at once, because reads wait for it. Other changes are sent along.
+    pub(crate) fn spread_now(&mut self, effects: &mut Effects) {
+        if effects.now >= self.gossiped_at + SPREAD_PAUSE {
+            self.gossiped_at = effects.now;
+            self.gossip(effects);
+        }
+    }
+
+    /// Tells a node of recent deaths, because it may have missed the news.
+    pub(crate) fn send_recent_deaths(&self, to: Identity, effects: &mut Effects) {
+        let mut recent = self.reported.recent_deaths(effects.now, DEATHS_RECENT);
+        recent.retain(|of| of.node() != to.node());
+        if recent.is_empty() {
+            return;
+        }
+        let start = effects.random_below(recent.len());
+        let selected = recent.iter().cycle().skip(start).take(recent.len().min(DEATHS_MAX));
+        let from = self.me();
+        effects.send(to.address, &GossipMessage::Swim(&deaths(from, to, selected.copied())));
+    }
+
+    /// Attaches this node's info to the next packets.
+    pub(crate) fn attach_info(&mut self, info: &NodeInfo) {
+        if let Some(bytes) = bytes_of(info) {
+            let _ = self.swim.add_broadcast(&bytes);
+        }
+    }
+
+    /// Sends the attached node infos to a few members at once.
+    pub(crate) fn broadcast(&mut self, effects: &mut Effects) {
+        let _ = self.swim.broadcast(effects);
+    }
+
+    /// Without a majority, deaths are reported to others only as suspicions.
+    pub(crate) fn set_claim(&mut self, claim: PartitionClaim) {
+        self.ledger.lock().spreads_deaths = claim.has_majority;
+    }
+
+    /// Adapts the settings to the number of members.
+    pub(crate) fn scale(&mut self, config: &GossipConfig) {
+        let _ = self.swim.set_config(config.swim(self.live(), SWIM_BYTES_MAX));
+    }
+
+    /// Continues with another generation.
+    pub(crate) fn renew(&mut self, generation: u64, effects: &mut Effects) {
+        let me = self.me();
+        let _ =
+            self.swim.change_identity(Identity::new(me.node(), generation, me.address), effects);
+    }
+
+    pub(crate) fn leave(&mut self, effects: &mut Effects) {
+        let _ = self.swim.leave_cluster(effects);
+    }
+}
+
+/// Encodes a packet of the failure detector that declares these nodes down.
+pub(crate) fn deaths(
+    from: Identity,
+    to: Identity,
+    down: impl Iterator<Item = Identity>,
+) -> Vec<u8> {
+    let mut bytes =
+        encode_swim(&SwimHeader { from, incarnation: 0, to, message: SwimMessage::Gossip });
+    let count_at = bytes.len();
+    bytes.extend([0; 2]);
+    let mut count: u16 = 0;
+    for identity in down {
+        bytes.extend(encode_swim(&SwimMember { identity, incarnation: 0, state: SwimState::Down }));
+        count += 1;
+    }
+    bytes[count_at..count_at + 2].copy_from_slice(&count.to_be_bytes());
+    bytes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ringcached_wire::gossip::encode_gossip;
+
+    #[test]
+    fn deaths_fit_into_a_packet() {
+        let long = Identity::new(NodeId(u64::MAX), u64::MAX, "[ffff::1]:65535".parse().unwrap());
+        let many = std::iter::repeat_n(long, DEATHS_MAX);
+        let bytes = encode_gossip(&GossipMessage::Swim(&deaths(long, long, many)));
+        assert!(bytes.len() <= GOSSIP_BYTES_MAX, "{}", bytes.len());
+    }
+}

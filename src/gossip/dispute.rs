@@ -1,0 +1,201 @@
+//! The dispute between two nodes of which at least one has declared the other down.
+//!
+//! After a network partition each side has declared the other side down. The failure detector alone
+//! would make the nodes of both sides rejoin. So two such nodes compare their [`PartitionClaim`]s,
+//! and only the side with the lesser claim rejoins.
+//!
+//! A node may learn that it was declared down by a node that it has not declared down itself.
+//! Usually it stalled, and then it rejoins. It disputes only if it did not stall
+//! and has the greater claim. So a node that merely lost its own connections cannot remove others.
+//!
+//! If neither node has a majority, both rejoin. A dispute only picks the ring: which items stay is up to
+//! the epochs.
+
+use crate::reported::ReportedMembers;
+use ringcached_cluster::{ClusterId, NodeInfo, PartitionClaim};
+use ringcached_wire::gossip::{GossipMessage, Identity};
+use std::cmp::Ordering;
+use std::time::Duration;
+
+/// This node's side in disputes.
+#[derive(Debug)]
+pub(crate) struct OwnClaim {
+    claim: PartitionClaim,
+    /// Set after a stall of this node. Until this time its claim may be outdated, because others
+    /// may have taken over its slots.
+    uncertain_until: Duration,
+    /// Whether this process may have taken writes.
+    has_served: bool,
+}
+
+impl OwnClaim {
+    pub(crate) fn new() -> Self {
+        Self { claim: PartitionClaim::NEWCOMER, uncertain_until: Duration::ZERO, has_served: false }
+    }
+
+    pub(crate) fn set(&mut self, claim: PartitionClaim) {
+        self.claim = claim;
+    }
+
+    pub(crate) fn current(&self) -> PartitionClaim {
+        self.claim
+    }
+
+    pub(crate) fn note_own_info(&mut self, info: &NodeInfo) {
+        self.has_served = info.serves_since > 0;
+    }
+
+    /// Distrusts the claim for a while, because this node has stalled.
+    pub(crate) fn doubt_until(&mut self, until: Duration) {
+        self.uncertain_until = until;
+    }
+
+    pub(crate) fn has_majority(&self) -> bool {
+        self.claim.has_majority
+    }
+
+    /// Whether neither node has a majority of their cluster.
+    /// A node that has never served simply gives way, because the other one has missed no writes of it.
+    pub(crate) fn is_tie(&self, theirs: PartitionClaim) -> bool {
+        self.has_served && self.claim == theirs && !self.has_majority()
+    }
+
+    /// The cluster whose ring this node follows, if any.
+    pub(crate) fn cluster(&self) -> Option<ClusterId> {
+        let cluster = self.claim.cluster;
+        (cluster != PartitionClaim::NEWCOMER.cluster).then_some(cluster)
+    }
+
+    /// The message that tells a node that this one has declared it down, and with which claim.
+    pub(crate) fn notice(&self, from: Identity, of: Identity) -> GossipMessage<'static> {
+        let PartitionClaim { cluster: ClusterId { generation, founder }, has_majority } =
+            self.claim;
+        GossipMessage::Dispute { from, of, founded: (generation, founder.0), has_majority }
+    }
+
+    /// Compares this claim with that of a node that has declared this one down. The lesser side has
+    /// to rejoin, and both have to if they are equal.
+    pub(crate) fn compare(
+        &self,
+        by: &Identity,
+        theirs: PartitionClaim,
+        reported: &ReportedMembers,
+        now: Duration,
+    ) -> Ordering {
+        let has_not_stalled = now >= self.uncertain_until;
+        match self.claim.cmp(&theirs) {
+            order if reported.is_down(by) => order,
+            Ordering::Greater if has_not_stalled => Ordering::Greater,
+            Ordering::Equal if has_not_stalled && self.is_tie(theirs) => Ordering::Equal,
+            _ => Ordering::Less,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::samples::{address, info};
+    use crate::{Agent, GossipConfig};
+    use ringcached_cluster::MemberEvent;
+    use ringcached_ring::NodeId;
+    use std::collections::BTreeMap;
+
+    const FOUNDED: ClusterId = ClusterId { generation: 1, founder: NodeId(1) };
+    const MAJORITY: PartitionClaim = PartitionClaim { cluster: FOUNDED, has_majority: true };
+    const MINORITY: PartitionClaim = PartitionClaim { cluster: FOUNDED, has_majority: false };
+
+    /// Three agents, with a network partition that can be switched on.
+    struct Trio {
+        now: Duration,
+        agents: BTreeMap<u64, Agent>,
+        is_cut: bool,
+        renewed: Vec<u64>,
+        down: Vec<(u64, u64)>,
+    }
+
+    impl Trio {
+        fn run(&mut self, seconds: u32) {
+            let end = self.now + Duration::from_secs(1) * seconds;
+            while self.now < end {
+                self.now += Duration::from_millis(5);
+                let mut packets = Vec::new();
+                for (&node, agent) in &mut self.agents {
+                    agent.handle_timeout(self.now);
+                    while let Some((to, bytes)) = agent.poll_transmit() {
+                        packets.push((node, to, bytes));
+                    }
+                }
+                for (from, to, bytes) in packets {
+                    let is_cut = |to: u64| self.is_cut && (from == 1) != (to == 1);
+                    let to = (1..=3).find(|&node| address(node) == to && !is_cut(node));
+                    if let Some(agent) = to.and_then(|to| self.agents.get_mut(&to)) {
+                        agent.handle_packet(address(from), &bytes, self.now);
+                    }
+                }
+                for (&node, agent) in &mut self.agents {
+                    while let Some(event) = agent.poll_event() {
+                        match event {
+                            MemberEvent::Renewed { .. } => self.renewed.push(node),
+                            MemberEvent::Down(notice) => self.down.push((node, notice.node.0)),
+                            _ => {}
+                        }
+                    }
+                }
+            }
+        }
+    }
+
+    /// Cuts node 1 off from the two others until each side has declared the other down, and
+    /// reconnects them. Returns the nodes that rejoin.
+    fn after_a_partition(one: PartitionClaim, others: PartitionClaim) -> Vec<u64> {
+        let config = GossipConfig::local();
+        let agents = (1..=3).map(|node| {
+            let mut agent = Agent::new(config.clone(), info(node), node, Duration::ZERO);
+            agent.set_seeds(&[1, 2, 3].map(address), Duration::ZERO);
+            (node, agent)
+        });
+        let now = Duration::ZERO;
+        let agents = agents.collect();
+        let renewed = Vec::new();
+        let down = Vec::new();
+        let mut world = Trio { now, agents, is_cut: false, renewed, down };
+        world.run(3);
+        world.is_cut = true;
+        for (&node, agent) in &mut world.agents {
+            agent.set_claim(if node == 1 { one } else { others }, world.now);
+        }
+        world.run(10);
+        world.down.sort_unstable();
+        assert_eq!(world.down, [(1, 2), (1, 3), (2, 1), (3, 1)]);
+        world.down.clear();
+        world.is_cut = false;
+        world.run(10);
+        assert!(world.agents.values().all(|agent| agent.live() == 2));
+        assert!(!world.down.iter().any(|&(_, node)| others > one && node != 1), "{:?}", world.down);
+        world.renewed.sort_unstable();
+        world.renewed
+    }
+
+    #[test]
+    fn without_a_majority_a_node_makes_its_accuser_rejoin_only_if_it_may_have_taken_writes() {
+        let accuser = Identity::new(NodeId(2), 1, address(2));
+        let order = |claim: &OwnClaim| {
+            claim.compare(&accuser, MINORITY, &ReportedMembers::default(), Duration::ZERO)
+        };
+        let mut claim = OwnClaim::new();
+        claim.set(MINORITY);
+        assert_eq!(order(&claim), Ordering::Less, "it has never served");
+        claim.note_own_info(&NodeInfo { serves_since: 1, ..info(1) });
+        assert_eq!(order(&claim), Ordering::Equal);
+        claim.doubt_until(Duration::from_secs(1));
+        assert_eq!(order(&claim), Ordering::Less, "it has stalled");
+    }
+
+    #[test]
+    fn the_side_with_the_lesser_claim_rejoins() {
+        assert_eq!(after_a_partition(MINORITY, MAJORITY), [1]);
+        assert_eq!(after_a_partition(MAJORITY, MINORITY), [2, 3]);
+        assert!(after_a_partition(MINORITY, MINORITY).contains(&1), "it may have missed something");
+    }
+}

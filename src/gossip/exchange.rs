@@ -1,0 +1,270 @@
+//! The exchange of node infos, for those that did not arrive with the failure detector's packets.
+//!
+//! From time to time two nodes compare a summary of their node infos. If it differs, they compare
+//! versions and send each other what is missing.
+//!
+//! The node infos of new members are requested without waiting for that. A few members at a time
+//! are asked for their own, which costs little when a whole cluster learns of a new node. If many
+//! are missing, as on the new node itself, all are compared with those of a random member as well.
+//!
+//! Requests are sent at once and then in each gossip period, no more often: a thousand nodes that
+//! start together must not flood each other with node infos.
+
+use crate::config::GossipConfig;
+use crate::detector::FailureDetector;
+use crate::effects::{Effects, Task};
+use crate::infos::packed;
+use crate::ledger::GossipLedger;
+use ringcached_cluster::{NodeInfo, NodeState};
+use ringcached_ring::NodeId;
+use ringcached_wire::decode_info;
+use ringcached_wire::gossip::{GossipMessage, Identity, NodeInfoVersion};
+use std::time::Duration;
+
+/// Rounds of requests after the last new member without a node info. Node infos that are still
+/// missing then arrive with the periodic comparison.
+const ROUNDS_MAX: u8 = 10;
+
+/// Members that are asked for their node infos in one round.
+const ASKED_MAX: usize = 3;
+
+/// Keeps this node's node infos equal to those of the others.
+#[derive(Debug)]
+pub(crate) struct InfoExchange {
+    ledger: GossipLedger,
+    /// How many more times missing node infos are requested.
+    catch_up_rounds: u8,
+}
+
+/// How the node infos of this node differ from those of another one.
+#[derive(Debug)]
+pub(crate) struct InfoDifference {
+    /// The node infos that are newer here.
+    pub(crate) newer: Vec<NodeInfo>,
+    /// The nodes whose infos are newer there.
+    wanted: Vec<u64>,
+}
+
+impl InfoExchange {
+    pub(crate) fn new(ledger: GossipLedger) -> Self {
+        Self { ledger, catch_up_rounds: 0 }
+    }
+
+    pub(crate) fn find(&self, node: NodeId) -> Option<NodeInfo> {
+        self.ledger.lock().infos.find(node).cloned()
+    }
+
+    /// The state that this node has published.
+    pub(crate) fn own_state(&self) -> NodeState {
+        self.ledger.lock().infos.own().map_or(NodeState::Joining, |own| own.state)
+    }
+
+    /// Replaces this node's own info. Returns it with a sequence that makes it the newest.
+    pub(crate) fn set_own(&mut self, mut info: NodeInfo) -> NodeInfo {
+        let infos = &mut self.ledger.lock().infos;
+        let before = infos.own().filter(|own| own.generation == info.generation);
+        let sequence_min = before.map_or(0, |own| own.sequence + 1);
+        info.sequence = info.sequence.max(sequence_min);
+        infos.set_own(info.clone());
+        info
+    }
+
+    /// Whether this generation of a node, which may be this one, is known to have withdrawn.
+    ///
+    /// Such a node is reported as down, but the failure detector keeps it as a member. So it still
+    /// learns what becomes of the others, and can return when they need it. Like any node that was
+    /// down, it returns with a new generation.
+    pub(crate) fn has_withdrawn(&self, member: &Identity) -> bool {
+        let ledger = self.ledger.lock();
+        let info = ledger.infos.find(member.node());
+        info.is_some_and(|it| it.generation == member.generation && it.fitness.is_withdrawn())
+    }
+
+    /// The greatest generation with which another process with this node's id was seen.
+    pub(crate) fn other_generation_with_my_id(&self) -> u64 {
+        self.ledger.lock().infos.other_generation_with_my_id
+    }
+
+    pub(crate) fn note_generation_with_my_id(&mut self, generation: u64) {
+        let greatest = &mut self.ledger.lock().infos.other_generation_with_my_id;
+        *greatest = generation.max(*greatest);
+    }
+
+    /// Stops exchanging the node info of a member that is down. A newcomer that received only that
+    /// would take the member for alive.
+    pub(crate) fn retire(&mut self, member: Identity) {
+        self.ledger.lock().infos.retire(member.node(), member.generation);
+    }
+
+    /// Exchanges the info of a node again, because it may be alive.
+    pub(crate) fn unretire(&mut self, node: NodeId) {
+        self.ledger.lock().infos.unretire(node);
+    }
+
+    pub(crate) fn forget(&mut self, node: NodeId) {
+        self.ledger.lock().infos.forget(node);
+    }
+
+    /// Asks a random member to compare node infos.
+    pub(crate) fn start_comparison(&self, detector: &FailureDetector, effects: &mut Effects) {
+        let Some(with) = detector.random_live(effects) else { return };
+        let (infos, checksum) = self.ledger.lock().infos.summary();
+        let summary =
+            GossipMessage::InfoSummary { from: detector.me(), to: with.into(), infos, checksum };
+        effects.send(with.address, &summary);
+    }
+
+    /// Answers the summary of another node with versions, if the node infos differ.
+    pub(crate) fn answer_summary(
+        &self,
+        me: Identity,
+        from: Identity,
+        theirs: (u32, u64),
+        effects: &mut Effects,
+    ) {
+        self.send_known_generation(me, from, effects);
+        let start = effects.random_below(1 << 16);
+        let ranges = {
+            let infos = &mut self.ledger.lock().infos;
+            if infos.summary() == theirs {
+                return;
+            }
+            infos.ranges(start)
+        };
+        for range in ranges {
+            let first = range.first.0;
+            let last = range.last.0;
+            let message = GossipMessage::InfoVersions {
+                from: me,
+                to: from.into(),
+                first,
+                last,
+                versions: range.versions,
+            };
+            effects.send(from.address, &message);
+        }
+    }
+
+    /// Compares the node infos with ids from `first` to `last` with another node's versions.
+    pub(crate) fn compare(
+        &mut self,
+        first: NodeId,
+        last: NodeId,
+        versions: &[NodeInfoVersion],
+    ) -> InfoDifference {
+        let infos = &mut self.ledger.lock().infos;
+        let newer = infos.newer(first, last, versions).into_iter().cloned().collect();
+        InfoDifference { newer, wanted: infos.wanted(versions) }
+    }
+
+    /// Answers a request for the infos of these nodes.
+    pub(crate) fn answer_request(
+        &self,
+        me: Identity,
+        from: Identity,
+        nodes: &[u64],
+        effects: &mut Effects,
+    ) {
+        let infos: Vec<NodeInfo> =
+            self.ledger.lock().infos.of(nodes).into_iter().cloned().collect();
+        send_infos(me, from, &infos, effects);
+    }
+
+    pub(crate) fn store_infos(&mut self, infos: &[&[u8]]) {
+        let mut ledger = self.ledger.lock();
+        for info in infos.iter().filter_map(|bytes| decode_info(bytes).ok()) {
+            ledger.store_info(info);
+        }
+    }
+
+    /// Sends a node its own earlier node info if that has a greater generation, because the node's
+    /// clock was set back. The node learns from it which generation to exceed.
+    pub(crate) fn send_known_generation(
+        &self,
+        me: Identity,
+        node: Identity,
+        effects: &mut Effects,
+    ) {
+        let before = self.find(node.node());
+        if let Some(before) = before.filter(|info| info.generation > node.generation) {
+            send_infos(me, node, &[before], effects);
+        }
+    }
+
+    /// The node info of a new member. If it is missing, it will be requested.
+    pub(crate) fn find_or_request(
+        &mut self,
+        member: &Identity,
+        effects: &mut Effects,
+    ) -> Option<NodeInfo> {
+        let info = self.find(member.node()).filter(|info| info.generation >= member.generation);
+        if info.is_none() {
+            if self.catch_up_rounds == 0 {
+                effects.plan(Duration::ZERO, Task::CatchUp);
+            }
+            self.catch_up_rounds = ROUNDS_MAX;
+        }
+        info
+    }
+
+    /// Requests the node infos that are still missing.
+    pub(crate) fn catch_up(
+        &mut self,
+        detector: &FailureDetector,
+        config: &GossipConfig,
+        effects: &mut Effects,
+    ) {
+        self.catch_up_rounds = self.catch_up_rounds.saturating_sub(1);
+        let mut missing = self.members_without_info(detector);
+        if missing.is_empty() {
+            return self.stop_catching_up();
+        }
+        if missing.len() > ASKED_MAX {
+            self.start_comparison(detector, effects);
+        }
+        for _ in 0..ASKED_MAX.min(missing.len()) {
+            let index = effects.random_below(missing.len());
+            let member = missing.swap_remove(index);
+            let request = GossipMessage::InfoRequest {
+                from: detector.me(),
+                to: member.into(),
+                nodes: vec![member.node().0],
+            };
+            effects.send(member.address, &request);
+        }
+        if self.catch_up_rounds > 0 {
+            effects.plan(config.gossip_period, Task::CatchUp);
+        }
+    }
+
+    pub(crate) fn stop_catching_up(&mut self) {
+        self.catch_up_rounds = 0;
+    }
+
+    fn members_without_info(&self, detector: &FailureDetector) -> Vec<Identity> {
+        let infos = &self.ledger.lock().infos;
+        let members = detector.live_members();
+        members.filter(|member| !infos.has(member.node(), member.generation)).collect()
+    }
+}
+
+impl InfoDifference {
+    /// Sends the other node what it lacks, and requests what this one lacks.
+    pub(crate) fn resolve(self, me: Identity, other: Identity, effects: &mut Effects) {
+        send_infos(me, other, &self.newer, effects);
+        if !self.wanted.is_empty() {
+            let request =
+                GossipMessage::InfoRequest { from: me, to: other.into(), nodes: self.wanted };
+            effects.send(other.address, &request);
+        }
+    }
+}
+
+/// Sends node infos to another node, as many as one answer may hold.
+fn send_infos(from: Identity, to: Identity, infos: &[NodeInfo], effects: &mut Effects) {
+    let start = effects.random_below(infos.len().max(1));
+    for group in packed(&infos.iter().collect::<Vec<_>>(), start) {
+        let infos = group.iter().map(Vec::as_slice).collect();
+        effects.send(to.address, &GossipMessage::InfoUpdate { from, to: to.into(), infos });
+    }
+}

@@ -1,0 +1,80 @@
+//! The local health of this node (Lifeguard, DSN 2018).
+//!
+//! A node that is itself slow receives all answers late and would suspect every member. So it
+//! counts the probes without an answer, and extends all timeouts the more there are. Answers reduce
+//! the count again. A single miss changes nothing: usually the other node caused it, and a death
+//! has to be detected without delay.
+
+/// The greatest number of counted misses, and thereby the greatest extension of timeouts.
+const MISSES_MAX: u32 = 8;
+
+/// Answers in a row that halve the misses. A node that receives only every second answer is not
+/// healthy.
+const ANSWERS_FOR_HALF: u32 = 3;
+
+/// The health of this node, measured by the answers to its probes.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct LocalHealth {
+    misses: u32,
+    answers: u32,
+}
+
+impl LocalHealth {
+    /// Counts a missing answer of a member that was expected to answer.
+    pub(crate) fn missed(&mut self) {
+        self.misses = (self.misses + 1).min(MISSES_MAX);
+        self.answers = 0;
+    }
+
+    /// Counts an answer.
+    pub(crate) fn answered(&mut self) {
+        self.answers += 1;
+        if self.answers == ANSWERS_FOR_HALF {
+            self.answers = 0;
+            self.misses /= 2;
+        }
+    }
+
+    /// The factor by which all timeouts are extended.
+    pub(crate) fn stretch(self) -> u32 {
+        self.misses.max(1)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_miss_changes_nothing() {
+        let mut health = LocalHealth::default();
+        health.missed();
+        assert_eq!(health.stretch(), 1);
+    }
+
+    #[test]
+    fn many_misses_give_time_up_to_a_bound() {
+        let mut health = LocalHealth::default();
+        let stretches: Vec<u32> = (0..10)
+            .map(|_| {
+                health.missed();
+                health.stretch()
+            })
+            .collect();
+        assert_eq!(stretches, [1, 2, 3, 4, 5, 6, 7, 8, 8, 8]);
+    }
+
+    #[test]
+    fn answers_in_a_row_make_up_for_misses() {
+        let mut health = LocalHealth { misses: 3, answers: 0 };
+        for _ in 0..2 {
+            health.answered();
+        }
+        health.missed();
+        assert_eq!(health.stretch(), 4, "the row was broken");
+        for _ in 0..6 {
+            health.answered();
+        }
+        assert_eq!(health.stretch(), 1);
+    }
+}

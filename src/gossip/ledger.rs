@@ -1,0 +1,265 @@
+//! State that the agent shares with the callbacks of the failure detector. foca owns its codec and
+//! its broadcast handler, and both write here.
+//!
+//! The lock is never contended, because one task runs all of them. It is never held during a call
+//! out of this module.
+
+use crate::infos::NodeInfos;
+use bytes::{Buf, BufMut};
+use foca::{Header, Invalidates, Member, Message, State};
+use ringcached_cluster::NodeInfo;
+use ringcached_ring::NodeId;
+use ringcached_sync::Locked;
+use ringcached_wire::gossip::{
+    GossipDecodeError, Identity, SwimHeader, SwimMember, SwimMessage, SwimState, encode_swim,
+    swim_header, swim_member,
+};
+use ringcached_wire::{decode_info, encode_info};
+use std::sync::{Arc, Mutex, MutexGuard};
+
+/// A handle to the shared state.
+#[derive(Clone, Debug)]
+pub(crate) struct GossipLedger(Arc<Mutex<LedgerState>>);
+
+/// The shared state.
+#[derive(Debug)]
+pub(crate) struct LedgerState {
+    /// All known node infos.
+    pub(crate) infos: NodeInfos,
+    /// Node infos received since the agent last took them.
+    pub(crate) received_infos: Vec<NodeInfo>,
+    /// Member states received since the agent last took them.
+    pub(crate) received_members: Vec<SwimMember>,
+    /// The sender of the packet that is being read.
+    pub(crate) sender: Option<NodeId>,
+    /// The sender and the receiver in the header of the last received packet.
+    pub(crate) received_header: Option<(Identity, Identity)>,
+    /// The probe in progress.
+    pub(crate) probe: Option<Probe>,
+    /// Whether deaths are reported to others as such. Otherwise they are reported as suspicions.
+    pub(crate) spreads_deaths: bool,
+}
+
+/// A probe in progress.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Probe {
+    pub(crate) node: NodeId,
+    number: u8,
+    pub(crate) answered: bool,
+}
+
+impl GossipLedger {
+    pub(crate) fn new(me: NodeId) -> Self {
+        Self(Arc::new(Mutex::new(LedgerState {
+            infos: NodeInfos::new(me),
+            received_infos: Vec::new(),
+            received_members: Vec::new(),
+            sender: None,
+            received_header: None,
+            probe: None,
+            spreads_deaths: true,
+        })))
+    }
+
+    pub(crate) fn lock(&self) -> MutexGuard<'_, LedgerState> {
+        // Each change leaves the state consistent, so it can be used after a panic elsewhere.
+        self.0.locked()
+    }
+}
+
+impl LedgerState {
+    /// Stores a received node info. Returns whether it is newer than the known one.
+    pub(crate) fn store_info(&mut self, info: NodeInfo) -> bool {
+        let is_newer = self.infos.take(&info);
+        if is_newer {
+            self.received_infos.push(info);
+        }
+        is_newer
+    }
+
+    /// Whether a death is reported to other nodes. A node's own end is always reported.
+    fn spreads(&self, down: &Identity) -> bool {
+        self.spreads_deaths || down.node() == self.infos.me()
+    }
+
+    fn record_sent(&mut self, header: &SwimHeader) {
+        if let SwimMessage::Ping(number) = header.message {
+            self.probe = Some(Probe { node: header.to.node(), number, answered: false });
+        }
+    }
+
+    fn record_received(&mut self, header: &SwimHeader) {
+        self.sender = Some(header.from.node());
+        self.received_header = Some((header.from, header.to));
+        self.received_members.push(SwimMember {
+            identity: header.from,
+            incarnation: header.incarnation,
+            state: SwimState::Alive,
+        });
+        let (node, number) = match &header.message {
+            SwimMessage::Ack(number) => (header.from.node(), *number),
+            SwimMessage::ForwardedAck(origin, number) => (origin.node(), *number),
+            _ => return,
+        };
+        if let Some(probe) = &mut self.probe {
+            probe.answered |= probe.node == node && probe.number == number;
+        }
+    }
+}
+
+/// Encodes and decodes the messages of the failure detector.
+#[derive(Debug)]
+pub(crate) struct Codec(pub(crate) GossipLedger);
+
+impl foca::Codec<Identity> for Codec {
+    type Error = GossipDecodeError;
+
+    fn encode_header(
+        &mut self,
+        header: &Header<Identity>,
+        buf: impl BufMut,
+    ) -> Result<(), GossipDecodeError> {
+        let header = header_out(header);
+        put(&encode_swim(&header), buf)?;
+        self.0.lock().record_sent(&header);
+        Ok(())
+    }
+
+    fn decode_header(&mut self, buf: impl Buf) -> Result<Header<Identity>, GossipDecodeError> {
+        let header = get(buf, swim_header)?;
+        self.0.lock().record_received(&header);
+        Ok(header_in(&header))
+    }
+
+    fn encode_member(
+        &mut self,
+        member: &Member<Identity>,
+        buf: impl BufMut,
+    ) -> Result<(), GossipDecodeError> {
+        let state = match member.state() {
+            State::Alive => SwimState::Alive,
+            State::Down if self.0.lock().spreads(member.id()) => SwimState::Down,
+            State::Suspect | State::Down => SwimState::Suspect,
+        };
+        let member =
+            SwimMember { identity: *member.id(), incarnation: member.incarnation(), state };
+        put(&encode_swim(&member), buf)
+    }
+
+    fn decode_member(&mut self, buf: impl Buf) -> Result<Member<Identity>, GossipDecodeError> {
+        let member = get(buf, swim_member)?;
+        self.0.lock().received_members.push(member);
+        let state = match member.state {
+            SwimState::Alive => State::Alive,
+            SwimState::Suspect => State::Suspect,
+            SwimState::Down => State::Down,
+        };
+        Ok(Member::new(member.identity, member.incarnation, state))
+    }
+}
+
+/// Writes all bytes, or none if there is too little room.
+fn put(bytes: &[u8], mut buf: impl BufMut) -> Result<(), GossipDecodeError> {
+    if buf.remaining_mut() < bytes.len() {
+        return Err(GossipDecodeError);
+    }
+    buf.put_slice(bytes);
+    Ok(())
+}
+
+fn get<T>(
+    mut buf: impl Buf,
+    read: impl Fn(&[u8]) -> Result<(T, usize), GossipDecodeError>,
+) -> Result<T, GossipDecodeError> {
+    let (value, length) = read(buf.chunk())?;
+    buf.advance(length);
+    Ok(value)
+}
+
+pub(crate) fn header_out(header: &Header<Identity>) -> SwimHeader {
+    let message = match header.message {
+        Message::Ping(number) => SwimMessage::Ping(number),
+        Message::Ack(number) => SwimMessage::Ack(number),
+        Message::PingReq { target, probe_number } => SwimMessage::PingRequest(target, probe_number),
+        Message::IndirectPing { origin, probe_number } => {
+            SwimMessage::IndirectPing(origin, probe_number)
+        }
+        Message::IndirectAck { target, probe_number } => {
+            SwimMessage::IndirectAck(target, probe_number)
+        }
+        Message::ForwardedAck { origin, probe_number } => {
+            SwimMessage::ForwardedAck(origin, probe_number)
+        }
+        Message::Announce => SwimMessage::Announce,
+        Message::Feed => SwimMessage::Feed,
+        Message::Gossip => SwimMessage::Gossip,
+        Message::Broadcast => SwimMessage::Broadcast,
+        Message::TurnUndead => SwimMessage::TurnUndead,
+    };
+    SwimHeader { from: header.src, incarnation: header.src_incarnation, to: header.dst, message }
+}
+
+fn header_in(header: &SwimHeader) -> Header<Identity> {
+    let message = match header.message {
+        SwimMessage::Ping(number) => Message::Ping(number),
+        SwimMessage::Ack(number) => Message::Ack(number),
+        SwimMessage::PingRequest(target, probe_number) => Message::PingReq { target, probe_number },
+        SwimMessage::IndirectPing(origin, probe_number) => {
+            Message::IndirectPing { origin, probe_number }
+        }
+        SwimMessage::IndirectAck(target, probe_number) => {
+            Message::IndirectAck { target, probe_number }
+        }
+        SwimMessage::ForwardedAck(origin, probe_number) => {
+            Message::ForwardedAck { origin, probe_number }
+        }
+        SwimMessage::Announce => Message::Announce,
+        SwimMessage::Feed => Message::Feed,
+        SwimMessage::Gossip => Message::Gossip,
+        SwimMessage::Broadcast => Message::Broadcast,
+        SwimMessage::TurnUndead => Message::TurnUndead,
+    };
+    Header { src: header.from, src_incarnation: header.incarnation, dst: header.to, message }
+}
+
+/// Identifies the version of a node info that is being broadcast.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct NodeInfoKey {
+    node: NodeId,
+    generation: u64,
+    sequence: u64,
+}
+
+impl Invalidates for NodeInfoKey {
+    fn invalidates(&self, other: &Self) -> bool {
+        self.node == other.node
+            && (self.generation, self.sequence) >= (other.generation, other.sequence)
+    }
+}
+
+/// Receives the node infos that are attached to packets of the failure detector.
+#[derive(Debug)]
+pub(crate) struct NodeInfoHandler(pub(crate) GossipLedger);
+
+impl foca::BroadcastHandler<Identity> for NodeInfoHandler {
+    type Key = NodeInfoKey;
+    type Error = GossipDecodeError;
+
+    fn receive_item(
+        &mut self,
+        data: &[u8],
+        sender: Option<&Identity>,
+    ) -> Result<Option<NodeInfoKey>, GossipDecodeError> {
+        let info = decode_info(data).map_err(|_| GossipDecodeError)?;
+        let key =
+            NodeInfoKey { node: info.node, generation: info.generation, sequence: info.sequence };
+        // A node info without a sender is this node's own.
+        let is_newer = sender.is_none() || self.0.lock().store_info(info);
+        Ok(is_newer.then_some(key))
+    }
+}
+
+/// Encodes a node info, or returns `None` if it exceeds a length limit.
+pub(crate) fn bytes_of(info: &NodeInfo) -> Option<Vec<u8>> {
+    encode_info(info).ok()
+}

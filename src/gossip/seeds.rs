@@ -1,0 +1,191 @@
+//! Seeds: addresses where other nodes may be, and host names that are resolved repeatedly.
+
+use crate::service::NameServers;
+use std::fmt;
+use std::net::SocketAddr;
+use std::time::Duration;
+use tokio::net::lookup_host;
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+/// Seeds, at most. One that answers is enough.
+pub(crate) const SEEDS_MAX: usize = 64;
+
+/// An optional prefix for the name of a service whose nodes change.
+const DNS: &str = "dns://";
+
+/// The prefix of a service whose SRV records name the hosts and ports.
+const SERVICE: &str = "srv://";
+
+/// The interval between two lookups of a name, and the shorter one after a failure.
+const LOOKUP_PERIOD: Duration = Duration::from_secs(30);
+const LOOKUP_RETRY: Duration = Duration::from_secs(2);
+
+/// How long to wait for the answer to a lookup.
+const LOOKUP_MAX: Duration = Duration::from_secs(5);
+
+/// A place where other nodes may be found.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Seed {
+    /// A fixed address.
+    At(SocketAddr),
+    /// All current addresses of `host:port`.
+    Named(Box<str>),
+    /// All current hosts of a service, such as `_ringcached._udp.example.com`.
+    Service(Box<str>),
+}
+
+impl Seed {
+    /// Parses an address, `host:port`, `dns://name:port` or `srv://service`. Returns `None` without a
+    /// port.
+    #[must_use]
+    pub fn parse(text: &str) -> Option<Self> {
+        if let Ok(address) = text.parse() {
+            return Some(Self::At(address));
+        }
+        if let Some(service) = text.strip_prefix(SERVICE) {
+            let is_name = service.contains('.') && !service.contains(['/', ':', ' ']);
+            return is_name.then(|| Self::Service(service.into()));
+        }
+        let named = text.strip_prefix(DNS).unwrap_or(text);
+        let (host, port) = named.rsplit_once(':')?;
+        let is_name = !host.is_empty() && !host.contains(['/', ':', ' ']);
+        (is_name && port.parse::<u16>().is_ok()).then(|| Self::Named(named.into()))
+    }
+
+    /// Whether the seed is a name, whose addresses may change.
+    #[must_use]
+    pub fn is_name(&self) -> bool {
+        !matches!(self, Self::At(_))
+    }
+}
+
+impl fmt::Display for Seed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::At(address) => address.fmt(f),
+            Self::Named(name) => f.write_str(name),
+            Self::Service(name) => write!(f, "{SERVICE}{name}"),
+        }
+    }
+}
+
+/// The result of resolving the seeds.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SeedsFound {
+    /// All addresses that this node can send to.
+    pub addresses: Vec<SocketAddr>,
+    /// Names without such an address.
+    pub unresolved: Vec<Box<str>>,
+}
+
+impl SeedsFound {
+    fn add(&mut self, seed: &Seed, addresses: Vec<SocketAddr>) {
+        if addresses.is_empty() {
+            self.unresolved.push(seed.to_string().into());
+        }
+        self.addresses.extend(addresses);
+    }
+}
+
+/// Resolves the seeds again and again until the receiver is dropped. `own` is this node's
+/// address.
+pub(crate) async fn look_up(seeds: Vec<Seed>, own: SocketAddr, found: watch::Sender<SeedsFound>) {
+    let has_names = seeds.iter().any(Seed::is_name);
+    loop {
+        let current = addresses(&seeds, own).await;
+        // A name that resolves only to this node may soon list others.
+        let has_others = current.addresses.iter().any(|&address| address != own);
+        let complete = current.unresolved.is_empty() && has_others;
+        if found.send(current).is_err() || !has_names {
+            return;
+        }
+        let pause = if complete { LOOKUP_PERIOD } else { LOOKUP_RETRY };
+        tokio::select! {
+            () = sleep(pause) => {}
+            () = found.closed() => return,
+        }
+    }
+}
+
+/// The addresses of `host:port`.
+async fn of_host(host: &str, own: SocketAddr) -> Vec<SocketAddr> {
+    let looked_up = timeout(LOOKUP_MAX, lookup_host(host)).await;
+    let all = looked_up.into_iter().flatten().flatten();
+    all.filter(|at| at.is_ipv4() == own.is_ipv4()).take(SEEDS_MAX).collect()
+}
+
+/// Resolves the seeds once. Only addresses of the same IP version as `own` count.
+async fn addresses(seeds: &[Seed], own: SocketAddr) -> SeedsFound {
+    let mut found = SeedsFound::default();
+    for seed in seeds.iter().take(SEEDS_MAX) {
+        match seed {
+            Seed::At(address) => found.addresses.push(*address),
+            Seed::Named(name) => found.add(seed, of_host(name, own).await),
+            Seed::Service(service) => {
+                let servers = NameServers::of_system();
+                let hosts = timeout(LOOKUP_MAX, servers.look_up(service)).await;
+                let mut all = Vec::new();
+                for host in hosts.into_iter().flatten().take(SEEDS_MAX) {
+                    all.extend(of_host(&host, own).await);
+                }
+                found.add(seed, all);
+            }
+        }
+    }
+    found.addresses.sort_unstable();
+    found.addresses.dedup();
+    found.addresses.truncate(SEEDS_MAX);
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn seeds_are_addresses_or_names_with_a_port() {
+        let named = |name: &str| Some(Seed::Named(name.into()));
+        assert_eq!(Seed::parse("10.0.0.1:7"), Some(Seed::At("10.0.0.1:7".parse().unwrap())));
+        assert_eq!(Seed::parse("[::1]:7"), Some(Seed::At("[::1]:7".parse().unwrap())));
+        assert_eq!(Seed::parse("host:7"), named("host:7"));
+        assert_eq!(Seed::parse("dns://cache.svc:7"), named("cache.svc:7"));
+        let service = Some(Seed::Service("_a._udp.b".into()));
+        assert_eq!(Seed::parse("srv://_a._udp.b"), service);
+        for wrong in [
+            "",
+            "srv://a:7",
+            "srv://a",
+            "host",
+            ":7",
+            "host:",
+            "host:99999",
+            "dns://",
+            "http://host:7",
+            "a b:7",
+        ] {
+            assert_eq!(Seed::parse(wrong), None, "{wrong}");
+        }
+    }
+
+    #[tokio::test]
+    async fn addresses_need_no_lookup_and_unknown_names_are_tried_again() {
+        let at: SocketAddr = "10.0.0.1:7".parse().unwrap();
+        let all = addresses(&[Seed::At(at), Seed::At(at)], at).await;
+        assert_eq!(all, SeedsFound { addresses: vec![at], unresolved: Vec::new() });
+        let unknown = Seed::Named("no such name:7".into());
+        let some = addresses(&[unknown, Seed::At(at)], at).await;
+        assert_eq!(
+            some,
+            SeedsFound { addresses: vec![at], unresolved: vec!["no such name:7".into()] }
+        );
+    }
+
+    #[tokio::test]
+    async fn addresses_of_the_other_family_do_not_count() {
+        let local = |text: &str| text.parse::<SocketAddr>().unwrap();
+        let seeds = [Seed::Named("localhost:7".into())];
+        let found = addresses(&seeds, local("127.0.0.1:1")).await;
+        assert_eq!(found.addresses, [local("127.0.0.1:7")]);
+    }
+}

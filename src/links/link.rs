@@ -1,0 +1,478 @@
+//! A connection to one peer, with the outbox for its frames.
+//!
+//! Any thread appends frames to the outbox, under a lock that is held for nothing else. A task
+//! takes all frames at once and sends them. So a busy link sends many frames in one packet, and an
+//! idle link sends each frame at once.
+//!
+//! On the lanes of workers, frames with large values travel on a second stream of lower priority, so
+//! that small ones need not wait for them.
+
+use crate::purpose::LinkPurpose;
+use bytes::Bytes;
+use quinn::VarInt;
+use ringcached_ring::NodeId;
+use ringcached_sync::Locked;
+use ringcached_wire::{FRAME_PREFIX_BYTES, knows_message};
+use std::net::SocketAddr;
+use std::sync::{Mutex, OnceLock};
+use std::time::Duration;
+use std::{fmt, mem};
+use tokio::sync::Notify;
+
+/// Maximum bytes of a link's send buffer that are kept between two bursts.
+const OUTBOX_KEPT_BYTES_MAX: usize = 256 << 10;
+
+/// Maximum bytes that a link holds back until it sends something else, or until the next tick.
+const OUTBOX_LATER_BYTES_MAX: usize = 32 << 10;
+
+/// A connection to another node. A link that has ended is never reused: the next connection to that
+/// node is a new link.
+pub struct Link {
+    node: NodeId,
+    name: Box<str>,
+    generation: u64,
+    version: u16,
+    lane: u16,
+    lanes: Box<[u16]>,
+    bulk: u16,
+    outbox_bytes_max: usize,
+    frame_bytes_max: usize,
+    outbox: Mutex<Outbox>,
+    on_ready: Box<dyn Fn() + Send + Sync>,
+    large_ready: Notify,
+    connection: Option<quinn::Connection>,
+    ended: OnceLock<Box<str>>,
+}
+
+#[derive(Default)]
+struct Outbox {
+    bytes: Vec<u8>,
+    /// Bytes that were taken from the outbox and are being sent.
+    sending: usize,
+    /// Whether the sending task has been notified of the waiting bytes.
+    announced: bool,
+    /// The pieces of the frames with large values.
+    large: Vec<Bytes>,
+    /// The bytes of those frames, until they have been sent.
+    large_bytes: usize,
+}
+
+impl Outbox {
+    fn len(&self) -> usize {
+        self.bytes.len() + self.sending + self.large_bytes
+    }
+}
+
+/// The error of a send that was refused: the outbox is full, the link has ended, or the peer would
+/// not accept the message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SendRefused;
+
+impl fmt::Display for SendRefused {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("the outbox is full, the link has ended, or the message is not for this node")
+    }
+}
+
+impl std::error::Error for SendRefused {}
+
+/// The parameters of a link.
+pub(crate) struct LinkParts {
+    pub(crate) node: NodeId,
+    pub(crate) name: Box<str>,
+    pub(crate) generation: u64,
+    pub(crate) version: u16,
+    pub(crate) lane: u16,
+    pub(crate) lanes: Box<[u16]>,
+    pub(crate) bulk: u16,
+    pub(crate) outbox_bytes_max: usize,
+    pub(crate) frame_bytes_max: usize,
+    pub(crate) on_ready: Box<dyn Fn() + Send + Sync>,
+    pub(crate) connection: Option<quinn::Connection>,
+}
+
+impl Link {
+    pub(crate) fn new(parts: LinkParts) -> Self {
+        Self {
+            node: parts.node,
+            name: parts.name,
+            generation: parts.generation,
+            version: parts.version,
+            lane: parts.lane,
+            lanes: parts.lanes,
+            bulk: parts.bulk,
+            outbox_bytes_max: parts.outbox_bytes_max,
+            frame_bytes_max: parts.frame_bytes_max,
+            outbox: Mutex::default(),
+            on_ready: parts.on_ready,
+            large_ready: Notify::new(),
+            connection: parts.connection,
+            ended: OnceLock::new(),
+        }
+    }
+
+    /// Creates a link without a connection, whose bytes the caller transfers. `on_ready` is called
+    /// when there are bytes to send, and not again before [`Link::take_outgoing`].
+    #[must_use]
+    pub fn detached(
+        node: NodeId,
+        generation: u64,
+        outbox_bytes_max: usize,
+        on_ready: impl Fn() + Send + Sync + 'static,
+    ) -> Self {
+        Self::new(LinkParts {
+            node,
+            name: Box::default(),
+            generation,
+            version: ringcached_wire::PROTOCOL_VERSION,
+            lane: 0,
+            lanes: Box::default(),
+            bulk: 0,
+            outbox_bytes_max,
+            frame_bytes_max: outbox_bytes_max,
+            on_ready: Box::new(on_ready),
+            connection: None,
+        })
+    }
+
+    /// Makes a [detached](Self::detached) link one of this lane.
+    #[must_use]
+    pub fn on_lane(self, lane: u16) -> Self {
+        Self { lane, ..self }
+    }
+
+    /// The id of the peer.
+    #[must_use]
+    pub fn node(&self) -> NodeId {
+        self.node
+    }
+
+    /// The name of the peer.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// The generation of the peer, which is greater after every restart.
+    #[must_use]
+    pub fn generation(&self) -> u64 {
+        self.generation
+    }
+
+    /// The protocol version that both nodes use.
+    #[must_use]
+    pub fn version(&self) -> u16 {
+        self.version
+    }
+
+    /// The number of the link among those to the same node. Zero is the link for cluster control,
+    /// and greater numbers connect the lanes. [`BULK_LANE`](ringcached_wire::BULK_LANE) is the
+    /// link on which this node sends a slot transfer.
+    #[must_use]
+    pub fn lane(&self) -> u16 {
+        self.lane
+    }
+
+    /// The addresses of the peer's lanes, in order. Only the first link to a node knows them.
+    #[must_use]
+    pub fn lanes(&self) -> Vec<SocketAddr> {
+        let Some(connection) = &self.connection else { return Vec::new() };
+        let ip = connection.remote_address().ip();
+        self.lanes.iter().map(|&port| SocketAddr::new(ip, port)).collect()
+    }
+
+    /// The address where the peer receives slot transfers, if the peer announced one.
+    #[must_use]
+    pub fn bulk(&self) -> Option<SocketAddr> {
+        let ip = self.connection.as_ref()?.remote_address().ip();
+        (self.bulk != 0).then(|| SocketAddr::new(ip, self.bulk))
+    }
+
+    /// The measured round-trip time. Zero for a link without a connection.
+    #[must_use]
+    pub fn round_trip(&self) -> Duration {
+        self.connection.as_ref().map_or(Duration::ZERO, quinn::Connection::rtt)
+    }
+
+    /// The bytes of all datagrams so far. Zero for a link without a connection.
+    #[must_use]
+    pub fn bytes_sent(&self) -> u64 {
+        self.connection.as_ref().map_or(0, |connection| connection.stats().udp_tx.bytes)
+    }
+
+    /// Appends the complete frames that `write` encodes to the outbox, and sends them soon. `write`
+    /// runs with the outbox locked, so it must only encode.
+    ///
+    /// # Errors
+    /// When the outbox is full, when the link has ended, or when the peer would refuse a frame: it
+    /// is too long, or a message that its version does not know. Nothing is sent then.
+    pub fn send(&self, write: impl FnOnce(&mut Vec<u8>)) -> Result<(), SendRefused> {
+        self.append(write)?;
+        self.flush();
+        Ok(())
+    }
+
+    /// Appends frames that are not urgent. They are sent with the next urgent frame or at the next
+    /// [`Link::flush`], so that one wake-up and one packet serve many frames.
+    ///
+    /// # Errors
+    /// As [`Link::send`].
+    pub fn send_deferred(&self, write: impl FnOnce(&mut Vec<u8>)) -> Result<(), SendRefused> {
+        if self.append(write)? >= OUTBOX_LATER_BYTES_MAX {
+            self.flush();
+        }
+        Ok(())
+    }
+
+    /// Sends one frame without copying its pieces. Frames that are sent later may overtake it.
+    ///
+    /// # Errors
+    /// As [`Link::send`].
+    pub fn send_large(&self, pieces: Vec<Bytes>) -> Result<(), SendRefused> {
+        // What these links carry has to stay in order, and no client waits for it.
+        if LinkPurpose::of(self.lane) != LinkPurpose::Lane {
+            return self.send(|frame| pieces.iter().for_each(|it| frame.extend_from_slice(it)));
+        }
+        let bytes: usize = pieces.iter().map(Bytes::len).sum();
+        let mut outbox = self.outbox.locked();
+        if self.is_ended()
+            || bytes > FRAME_PREFIX_BYTES + self.frame_bytes_max
+            || outbox.len() + bytes > self.outbox_bytes_max
+        {
+            return Err(SendRefused);
+        }
+        outbox.large.extend(pieces);
+        outbox.large_bytes += bytes;
+        drop(outbox);
+        self.large_ready.notify_one();
+        Ok(())
+    }
+
+    /// Sends all frames that wait in the outbox.
+    pub fn flush(&self) {
+        let mut outbox = self.outbox.locked();
+        if !outbox.bytes.is_empty() && !std::mem::replace(&mut outbox.announced, true) {
+            drop(outbox);
+            (self.on_ready)();
+        }
+    }
+
+    /// Appends frames to the outbox and returns how many bytes wait there.
+    fn append(&self, write: impl FnOnce(&mut Vec<u8>)) -> Result<usize, SendRefused> {
+        let mut outbox = self.outbox.locked();
+        let before = outbox.bytes.len();
+        if self.is_ended() || outbox.len() >= self.outbox_bytes_max {
+            return Err(SendRefused);
+        }
+        write(&mut outbox.bytes);
+        let fits = outbox.len() <= self.outbox_bytes_max;
+        if !fits || !self.accepts(&outbox.bytes[before..]) {
+            outbox.bytes.truncate(before);
+            outbox.bytes.shrink_to(OUTBOX_KEPT_BYTES_MAX);
+            return Err(SendRefused);
+        }
+        Ok(outbox.bytes.len())
+    }
+
+    /// Whether the bytes are complete frames that the peer accepts.
+    fn accepts(&self, mut bytes: &[u8]) -> bool {
+        while let Some((prefix, rest)) = bytes.split_first_chunk::<FRAME_PREFIX_BYTES>() {
+            let length = u32::from_le_bytes(*prefix) as usize;
+            if length > self.frame_bytes_max || length > rest.len() {
+                return false;
+            }
+            let (frame, behind) = rest.split_at(length);
+            if frame.first().is_some_and(|&kind| !knows_message(self.version, kind)) {
+                return false;
+            }
+            bytes = behind;
+        }
+        bytes.is_empty()
+    }
+
+    /// Takes all waiting bytes, which then count as sent.
+    #[must_use]
+    pub fn take_outgoing(&self) -> Vec<u8> {
+        let mut outbox = self.outbox.locked();
+        outbox.announced = false;
+        mem::take(&mut outbox.bytes)
+    }
+
+    /// Bytes that wait to be sent.
+    #[must_use]
+    pub fn bytes_waiting(&self) -> usize {
+        self.outbox.locked().len()
+    }
+
+    /// The bytes that may wait to be sent.
+    #[must_use]
+    pub fn bytes_waiting_max(&self) -> usize {
+        self.outbox_bytes_max
+    }
+
+    /// Ends the link: nothing is sent or received on it any more. The peer is told the reason. Only
+    /// the first reason counts.
+    pub fn end(&self, why: &str) {
+        let first = self.ended.set(why.into()).is_ok();
+        if let (true, Some(connection)) = (first, &self.connection) {
+            connection.close(ENDED, why.as_bytes());
+        }
+        let mut outbox = self.outbox.locked();
+        outbox.bytes = Vec::new();
+        outbox.large = Vec::new();
+    }
+
+    /// Whether the link has ended.
+    #[must_use]
+    pub fn is_ended(&self) -> bool {
+        self.ended.get().is_some()
+    }
+
+    /// The reason why the link ended, if it has.
+    #[must_use]
+    pub fn why_ended(&self) -> Option<&str> {
+        self.ended.get().map(AsRef::as_ref)
+    }
+
+    /// Waits for frames with large values, and takes their pieces. They count as waiting until
+    /// [`Link::large_sent`].
+    pub(crate) async fn next_large(&self) -> Vec<Bytes> {
+        self.large_ready.notified().await;
+        mem::take(&mut self.outbox.locked().large)
+    }
+
+    pub(crate) fn large_sent(&self, bytes: usize) {
+        self.outbox.locked().large_bytes -= bytes;
+    }
+
+    /// Takes the waiting bytes and hands back the buffer of those sent before, for reuse.
+    pub(crate) fn swap_outgoing(&self, sent: &mut Vec<u8>) {
+        sent.clear();
+        sent.shrink_to(OUTBOX_KEPT_BYTES_MAX);
+        let mut outbox = self.outbox.locked();
+        mem::swap(&mut outbox.bytes, sent);
+        outbox.sending = sent.len();
+        outbox.announced = false;
+    }
+}
+
+/// The QUIC error code of every close. The reason is sent as text.
+pub(crate) const ENDED: VarInt = VarInt::from_u32(1);
+
+impl fmt::Debug for Link {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Link")
+            .field("node", &self.node)
+            .field("name", &self.name)
+            .field("lane", &self.lane)
+            .field("generation", &self.generation)
+            .field("ended", &self.why_ended())
+            .finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ringcached_wire::append_frame;
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicU32, Ordering};
+
+    fn link(bytes_max: usize) -> (Link, Arc<AtomicU32>) {
+        let wakes = Arc::new(AtomicU32::new(0));
+        let counted = Arc::clone(&wakes);
+        let on_ready = move || _ = counted.fetch_add(1, Ordering::Relaxed);
+        (Link::detached(NodeId(1), 1, bytes_max, on_ready), wakes)
+    }
+
+    fn frame(bytes: usize) -> impl FnOnce(&mut Vec<u8>) {
+        move |into| append_frame(into, |into| into.resize(into.len() + bytes, 7))
+    }
+
+    #[test]
+    fn a_batch_is_announced_once() {
+        let (link, wakes) = link(1000);
+        for _ in 0..3 {
+            link.send(frame(6)).unwrap();
+        }
+        assert_eq!((wakes.load(Ordering::Relaxed), link.bytes_waiting()), (1, 30));
+        assert_eq!(link.take_outgoing().len(), 30);
+        link.send(frame(6)).unwrap();
+        assert_eq!(wakes.load(Ordering::Relaxed), 2);
+    }
+
+    #[test]
+    fn deferred_frames_are_sent_with_the_next_urgent_one() {
+        let (link, wakes) = link(1 << 20);
+        let woken = || wakes.load(Ordering::Relaxed);
+        link.send_deferred(frame(6)).unwrap();
+        assert_eq!((woken(), link.bytes_waiting()), (0, 10));
+        link.send(frame(6)).unwrap();
+        assert_eq!((woken(), link.take_outgoing().len()), (1, 20));
+        link.flush();
+        link.send_deferred(frame(6)).unwrap();
+        assert_eq!(woken(), 1);
+        link.flush();
+        link.flush();
+        assert_eq!((woken(), link.take_outgoing().len()), (2, 10));
+        // Many bytes are sent without waiting.
+        link.send_deferred(frame(OUTBOX_LATER_BYTES_MAX)).unwrap();
+        assert_eq!(woken(), 3);
+    }
+
+    #[test]
+    fn a_full_outbox_refuses_and_keeps_what_it_has() {
+        let (link, _) = link(100);
+        link.send(frame(76)).unwrap();
+        assert_eq!(link.send(frame(17)), Err(SendRefused));
+        assert_eq!(link.bytes_waiting(), 80);
+        link.send(frame(16)).unwrap();
+        assert_eq!(link.send(|_| panic!("the outbox is full")), Err(SendRefused));
+        assert_eq!(link.take_outgoing().len(), 100);
+        link.send(frame(1)).unwrap();
+    }
+
+    #[test]
+    fn bytes_being_sent_count_against_the_limit() {
+        let (link, _) = link(100);
+        link.send(frame(76)).unwrap();
+        let mut sending = Vec::new();
+        link.swap_outgoing(&mut sending);
+        assert_eq!(link.send(frame(17)), Err(SendRefused));
+        link.swap_outgoing(&mut sending);
+        link.send(frame(17)).unwrap();
+    }
+
+    #[test]
+    fn a_refused_long_frame_leaves_no_memory_behind() {
+        let (link, _) = link(1000);
+        assert_eq!(link.send(frame(8 << 20)), Err(SendRefused));
+        assert!(link.outbox.locked().bytes.capacity() <= OUTBOX_KEPT_BYTES_MAX);
+    }
+
+    #[test]
+    fn a_message_that_the_peer_does_not_know_is_not_sent() {
+        let (link, _) = link(100);
+        let older = Link { version: 0, ..link };
+        assert_eq!(older.send(frame(6)), Err(SendRefused));
+        assert_eq!(older.bytes_waiting(), 0);
+    }
+
+    #[test]
+    fn incomplete_frames_are_refused() {
+        let (link, _) = link(100);
+        assert_eq!(link.send(|into| into.extend_from_slice(b"\x05\0\0\0abc")), Err(SendRefused));
+        assert_eq!(link.send(|into| into.extend_from_slice(b"\x01\0\0\0abc")), Err(SendRefused));
+        assert_eq!(link.bytes_waiting(), 0);
+    }
+
+    #[test]
+    fn an_ended_link_refuses_frames() {
+        let (link, _) = link(100);
+        link.send(frame(6)).unwrap();
+        link.end("the node is gone");
+        link.end("a second reason");
+        assert_eq!(link.send(frame(6)), Err(SendRefused));
+        assert_eq!((link.why_ended(), link.bytes_waiting()), (Some("the node is gone"), 0));
+    }
+}

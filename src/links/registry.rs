@@ -1,0 +1,297 @@
+//! The registry of known peers and the links to them. Its one lock is held only for short accesses.
+
+use crate::link::Link;
+use crate::refusal::{LinkRefusal, STOPPING};
+use ringcached_ring::NodeId;
+use ringcached_sync::Locked;
+use ringcached_wire::LinkId;
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::ops::RangeInclusive;
+use std::sync::{Arc, Mutex};
+use tokio::sync::{Notify, watch};
+
+const RESTARTED: &str = "the node has restarted";
+const MOVED: &str = "the node's address has changed";
+
+/// Wakes the task that dials a node. The `Arc` also identifies the task.
+pub(crate) type Wakeup = Arc<Notify>;
+
+#[derive(Default)]
+pub(crate) struct PeerRegistry(Mutex<Nodes>);
+
+#[derive(Default)]
+struct Nodes {
+    by_lane: BTreeMap<(NodeId, u16), PeerLane>,
+    /// Whether the lane is closing and accepts no more peers.
+    is_closed: bool,
+}
+
+/// One lane of a node.
+struct PeerLane {
+    /// The address to dial, if the node was announced by [`PeerRegistry::add_peer`].
+    addr: Option<SocketAddr>,
+    /// The greatest generation known of the node.
+    generation: u64,
+    link_entry: Option<RegisteredLink>,
+    /// The task that dials the node.
+    dialler: Option<Wakeup>,
+}
+
+/// A link in use, with a way to wait for its end.
+#[derive(Clone)]
+pub(crate) struct RegisteredLink {
+    pub(crate) link: Arc<Link>,
+    pub(crate) id: LinkId,
+    /// Closed when the task of the link has finished.
+    pub(crate) finished: watch::Receiver<()>,
+}
+
+impl RegisteredLink {
+    /// Waits until the handler has been told that the link ended.
+    pub(crate) async fn until_finished(mut self) {
+        while self.finished.changed().await.is_ok() {}
+    }
+}
+
+/// The address of one lane of a node.
+#[derive(Clone, Copy)]
+pub(crate) struct Target {
+    pub(crate) node: NodeId,
+    pub(crate) lane: u16,
+    pub(crate) addr: SocketAddr,
+}
+
+impl Nodes {
+    /// Stops dialling nodes that had this address earlier. A further connection would replace the
+    /// link to the node that has it now. Returns false if that is a newer node.
+    fn take_address(&mut self, Target { node, addr, .. }: Target, generation: u64) -> bool {
+        let others = self.by_lane.iter_mut().filter(|((other, _), _)| *other != node);
+        for (_, lane) in others.filter(|(_, lane)| lane.addr == Some(addr)) {
+            // Generations are start times.
+            if lane.generation > generation {
+                return false;
+            }
+            lane.addr = None;
+            if let Some(dialler) = lane.dialler.take() {
+                dialler.notify_one();
+            }
+        }
+        true
+    }
+}
+
+impl PeerRegistry {
+    /// Stores the address and generation of a node's lane, and ends the link to an earlier
+    /// generation. If the lane has to be dialled and no task does so yet, returns the notification
+    /// for a new task.
+    pub(crate) fn add_peer(
+        &self,
+        target: Target,
+        generation: u64,
+        is_dialled: bool,
+    ) -> Option<Wakeup> {
+        let mut nodes = self.0.locked();
+        if nodes.is_closed || !nodes.take_address(target, generation) {
+            return None;
+        }
+        let addr = Some(target.addr);
+        let new_lane = PeerLane { addr, generation, link_entry: None, dialler: None };
+        let node = nodes.by_lane.entry((target.node, target.lane)).or_insert(new_lane);
+        if generation < node.generation {
+            return None;
+        }
+        let has_changed = generation > node.generation || node.addr != addr;
+        // The old address may belong to another lane of the node by now.
+        let has_moved = node.addr.is_some() && node.addr != addr;
+        node.addr = addr;
+        node.generation = generation;
+        let is_old = |entry: &RegisteredLink| has_moved || entry.link.generation() < generation;
+        let old = node.link_entry.clone().filter(is_old);
+        let dialler = match &node.dialler {
+            Some(dialler) if has_changed => {
+                dialler.notify_one();
+                None
+            }
+            None if is_dialled => {
+                node.dialler = Some(Wakeup::default());
+                node.dialler.clone()
+            }
+            Some(_) | None => None,
+        };
+        drop(nodes);
+        if let Some(old) = old {
+            old.link.end(if has_moved { MOVED } else { RESTARTED });
+        }
+        dialler
+    }
+
+    /// Ends the links and the dials to generations of a node before this generation.
+    pub(crate) fn end_older_links(&self, node: NodeId, generation: u64) {
+        let mut old = Vec::new();
+        for lane in self.0.locked().by_lane.range_mut(lanes_of(node)).map(|(_, lane)| lane) {
+            if generation > lane.generation {
+                lane.generation = generation;
+                lane.dialler.iter().for_each(|dialler| dialler.notify_one());
+            }
+            old.extend(
+                lane.link_entry.clone().filter(|entry| entry.link.generation() < generation),
+            );
+        }
+        for old in old {
+            old.link.end(RESTARTED);
+        }
+    }
+
+    /// Ends all links to a node and stops dialling it.
+    pub(crate) fn forget(&self, node: NodeId) {
+        self.forget_from(node, 0);
+    }
+
+    /// Ends the links to all lanes of a node above this number, and stops dialling them.
+    pub(crate) fn forget_above(&self, node: NodeId, lane: u16) {
+        self.forget_from(node, lane.saturating_add(1));
+    }
+
+    /// Ends the link to one lane of a node and stops dialling that lane.
+    pub(crate) fn disconnect_lane(&self, node: NodeId, lane: u16) {
+        let lane = self.0.locked().by_lane.remove(&(node, lane));
+        if let Some(lane) = lane {
+            lane.close("transfer finished");
+        }
+    }
+
+    fn forget_from(&self, node: NodeId, lane: u16) {
+        let mut nodes = self.0.locked();
+        let lanes = nodes.by_lane.range((node, lane)..=(node, u16::MAX));
+        let lanes: Vec<_> = lanes.map(|(&lane, _)| lane).collect();
+        let lanes: Vec<PeerLane> =
+            lanes.iter().filter_map(|lane| nodes.by_lane.remove(lane)).collect();
+        drop(nodes);
+        for lane in lanes {
+            lane.close("the node is no longer a member");
+        }
+    }
+
+    /// Ends all links and accepts no new ones. Returns the links that were in use.
+    pub(crate) fn close(&self) -> Vec<RegisteredLink> {
+        let mut nodes = self.0.locked();
+        nodes.is_closed = true;
+        let nodes = std::mem::take(&mut nodes.by_lane);
+        let links = nodes.values().filter_map(|node| node.link_entry.clone()).collect();
+        for node in nodes.into_values() {
+            node.close(STOPPING);
+        }
+        links
+    }
+
+    /// The address that the task with this notification has to dial, and the generation to expect
+    /// there. `None` if the task has to end.
+    pub(crate) fn target(&self, node: NodeId, lane: u16, wakeup: &Wakeup) -> Option<(Target, u64)> {
+        let nodes = self.0.locked();
+        let known = nodes.by_lane.get(&(node, lane))?;
+        known.dialler.as_ref().filter(|dialler| Arc::ptr_eq(dialler, wakeup))?;
+        known.addr.map(|addr| (Target { node, lane, addr }, known.generation))
+    }
+
+    /// Whether there is a link to a node with this ID.
+    pub(crate) fn has_link(&self, node: NodeId, id: LinkId) -> bool {
+        let nodes = self.0.locked();
+        let mut links = nodes.by_lane.range(lanes_of(node)).flat_map(|(_, lane)| &lane.link_entry);
+        links.any(|entry| entry.id == id)
+    }
+
+    /// Registers a new link. An earlier link of the same lane is ended and returned: a node that
+    /// connects again has lost its last connection.
+    pub(crate) fn register(
+        &self,
+        entry: RegisteredLink,
+    ) -> Result<Option<RegisteredLink>, LinkRefusal> {
+        let generation = entry.link.generation();
+        let mut nodes = self.0.locked();
+        if nodes.is_closed {
+            return Err(LinkRefusal::Unreachable(STOPPING.into()));
+        }
+        let new_lane = PeerLane { addr: None, generation, link_entry: None, dialler: None };
+        let node = nodes.by_lane.entry(lane_of(&entry.link)).or_insert(new_lane);
+        if generation < node.generation {
+            return Err(LinkRefusal::Outdated { generation, known: node.generation });
+        }
+        node.generation = generation;
+        let before = node.link_entry.replace(entry);
+        drop(nodes);
+        if let Some(before) = &before {
+            before.link.end("replaced by a newer connection");
+        }
+        Ok(before)
+    }
+
+    /// Removes a link that has ended. A node without a known address is removed with it.
+    pub(crate) fn unregister(&self, link: &Arc<Link>) {
+        let mut nodes = self.0.locked();
+        let Some(node) = nodes.by_lane.get_mut(&lane_of(link)) else { return };
+        if node.link_entry.as_ref().is_some_and(|entry| Arc::ptr_eq(&entry.link, link)) {
+            node.link_entry = None;
+        }
+        if node.link_entry.is_none() && node.addr.is_none() {
+            nodes.by_lane.remove(&lane_of(link));
+        }
+    }
+}
+
+fn lane_of(link: &Link) -> (NodeId, u16) {
+    (link.node(), link.lane())
+}
+
+fn lanes_of(node: NodeId) -> RangeInclusive<(NodeId, u16)> {
+    (node, 0)..=(node, u16::MAX)
+}
+
+impl PeerLane {
+    fn close(self, why: &str) {
+        if let Some(dialler) = self.dialler {
+            dialler.notify_one();
+        }
+        if let Some(entry) = self.link_entry {
+            entry.link.end(why);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::pin::pin;
+
+    #[test]
+    fn a_node_is_not_dialled_at_an_address_that_another_one_has_taken() {
+        let registry = PeerRegistry::default();
+        let at = |node, port| Target {
+            node: NodeId(node),
+            lane: 0,
+            addr: SocketAddr::from(([127, 0, 0, 1], port)),
+        };
+        let is_dialled = |node, wakeup: &Wakeup| registry.target(NodeId(node), 0, wakeup).is_some();
+        let [before, beside, now] =
+            [at(1, 70), at(2, 80), at(3, 70)].map(|one| registry.add_peer(one, 1, true).unwrap());
+        assert!(registry.add_peer(at(4, 70), 0, true).is_none(), "a newer node is there");
+        assert!(!is_dialled(1, &before) && is_dialled(2, &beside) && is_dialled(3, &now));
+        let returned = registry.add_peer(at(1, 90), 2, true).unwrap();
+        assert!(is_dialled(1, &returned) && is_dialled(3, &now));
+    }
+
+    /// The dial in progress names the old process, so the new one would refuse it.
+    #[test]
+    fn a_restart_interrupts_the_dial_to_the_old_process() {
+        let registry = PeerRegistry::default();
+        let node = NodeId(1);
+        let target = Target { node, lane: 1, addr: SocketAddr::from(([127, 0, 0, 1], 70)) };
+        let wakeup = registry.add_peer(target, 1, true).unwrap();
+        let is_interrupted = || pin!(wakeup.notified()).enable();
+        registry.end_older_links(node, 1);
+        assert!(!is_interrupted());
+        registry.end_older_links(node, 2);
+        assert!(is_interrupted());
+        assert_eq!(registry.target(node, 1, &wakeup).map(|(_, generation)| generation), Some(2));
+    }
+}

@@ -1,0 +1,285 @@
+//! QUIC settings for nodes in one network, where they differ from quinn's defaults for the
+//! internet.
+
+use crate::CALL_MS;
+use crate::LaneConfig;
+use crate::burst::{BURST_BYTES_MAX, TRANSMIT_PACKETS_MAX};
+use crate::certificate::NodeCertificate;
+use crate::datagrams::LaneRuntime;
+use crate::purpose::LinkPurpose;
+use quinn::congestion::CubicConfig;
+use quinn::{
+    AckFrequencyConfig, ClientConfig, ConnectionId, ConnectionIdGenerator, Endpoint,
+    EndpointConfig, IdleTimeout, MtuDiscoveryConfig, ServerConfig, TransportConfig, VarInt,
+};
+use ring::hmac::{HMAC_SHA256, Key};
+use ring::rand::{SecureRandom, SystemRandom};
+use socket2::{Domain, Protocol, Socket, Type};
+use std::io;
+use std::net::{SocketAddr, UdpSocket};
+use std::sync::Arc;
+use std::time::Duration;
+use tracing::warn;
+
+/// Milliseconds of silence after which the first link to a node ends, and all calls to it fail.
+///
+/// A stalled replica is declared down before that in a local network, so writes that wait for it
+/// succeed.
+pub const PEER_IDLE_MS: u64 = CALL_MS - 500;
+
+/// The interval of keep-alives on the first link to a node, and on those for slot transfers.
+pub(crate) const KEEP_ALIVE: Duration = Duration::from_secs(1);
+
+/// The interval of keep-alives on the links of workers. These end with the first link to their node,
+/// so they only have to stay in the tables of firewalls, which keep a flow for 30 s or more.
+pub(crate) const WORKER_KEEP_ALIVE: Duration = Duration::from_secs(25);
+
+/// Silence after which the link of a worker ends by itself: three lost keep-alives.
+pub(crate) const WORKER_IDLE: Duration = Duration::from_secs(80);
+
+/// Streams of each kind that a peer may open: one in both directions, and on the lanes of workers
+/// one for its frames with large values.
+const STREAMS: u32 = 1;
+
+/// Bytes that may be sent before the first acknowledgement. A network of 10 Gbit/s with a round
+/// trip of 0.1 ms holds 125 KB.
+const INITIAL_WINDOW_BYTES: u64 = 256 << 10;
+
+/// Bytes in flight on one stream: enough for 10 Gbit/s with a round trip of 3 ms. More would
+/// only use memory for a slow peer.
+pub const WIDE_WINDOW_BYTES: u32 = 4 << 20;
+
+/// Bytes in flight on a stream between workers in one region. Priorities are of no help once packets
+/// have left, so a small request may wait behind this much of a large value. With a round trip of 1 ms
+/// it still allows as much as one thread can encrypt and send.
+pub(crate) const WORKER_WINDOW_BYTES: u32 = 512 << 10;
+
+/// Bytes of a packet with items, at most, where the network allows it. A packet costs both ends more
+/// time than a kilobyte of its content. This fills a jumbo frame of 9,000 bytes over IPv6.
+const PACKET_BYTES_MAX: u16 = 8952;
+
+const _: () = assert!(TRANSMIT_PACKETS_MAX * PACKET_BYTES_MAX as usize <= BURST_BYTES_MAX);
+
+/// Packets that may wait for an acknowledgement. One that is sent alone costs both ends as much as a
+/// packet with data, so it should wait for the next request or reply. Eight large packets are a
+/// quarter of the initial window and eight small ones a twentieth, so the sender does not have to wait.
+const PACKETS_PER_ACK: u32 = 8;
+
+/// The longest wait of an acknowledgement. After heavy loss a window may hold fewer than
+/// [`PACKETS_PER_ACK`], and the sender then pauses for this long.
+const ACK_DELAY: Duration = Duration::from_millis(5);
+
+/// The assumed round trip until one is measured. A lost first packet is sent again after three of
+/// them.
+const INITIAL_RTT: Duration = Duration::from_millis(30);
+
+/// Handshakes that may wait to be accepted, and the bytes buffered for each and for all. No peer
+/// sends data before its handshake is done.
+const INCOMING_MAX: usize = 1024;
+const INCOMING_BYTES: u64 = 16 << 10;
+const INCOMING_BYTES_TOTAL: u64 = 4 << 20;
+
+/// Creates the QUIC endpoint for all connections of a socket, on the current runtime.
+pub(crate) fn endpoint(config: &LaneConfig, socket: UdpSocket) -> io::Result<Endpoint> {
+    // The reset key belongs to the certificate and is not random. So a node that restarted at the
+    // same address can tell its peers that their old connections are gone.
+    let reset_key = Key::new(HMAC_SHA256, &config.certificate.reset_key);
+    let mut quic = EndpointConfig::new(Arc::new(reset_key));
+    quic.cid_generator(|| Box::new(RandomIds));
+    if config.hello.lane != 0 {
+        quic.max_udp_payload_size(PACKET_BYTES_MAX).map_err(io::Error::other)?;
+    }
+    let server = server_config(&config.certificate, config);
+    Endpoint::new(quic, Some(server), socket, Arc::new(LaneRuntime))
+}
+
+/// The configuration for dialling new connections.
+pub(crate) fn client_config(certificate: &NodeCertificate, config: &LaneConfig) -> ClientConfig {
+    let mut client = ClientConfig::new(Arc::clone(&certificate.client) as _);
+    let mut transport = transport(config);
+    // Keep-alives from one side are enough, because the other side acknowledges them.
+    transport.keep_alive_interval(Some(config.keep_alive));
+    client.transport_config(Arc::new(transport));
+    client
+}
+
+/// The configuration for accepting new connections.
+pub(crate) fn server_config(certificate: &NodeCertificate, config: &LaneConfig) -> ServerConfig {
+    let mut server = ServerConfig::with_crypto(Arc::clone(&certificate.server) as _);
+    server
+        .transport_config(Arc::new(transport(config)))
+        .migration(false)
+        .max_incoming(INCOMING_MAX)
+        .incoming_buffer_size(INCOMING_BYTES)
+        .incoming_buffer_size_total(INCOMING_BYTES_TOTAL);
+    server
+}
+
+fn transport(config: &LaneConfig) -> TransportConfig {
+    let idle_ms = u32::try_from(config.idle_timeout.as_millis()).unwrap_or(u32::MAX);
+    let is_for_worker = LinkPurpose::of(config.hello.lane) == LinkPurpose::Lane;
+    let mut cubic = CubicConfig::default();
+    cubic.initial_window(INITIAL_WINDOW_BYTES);
+    let mut transport = TransportConfig::default();
+    transport
+        .max_idle_timeout(Some(IdleTimeout::from(VarInt::from_u32(idle_ms))))
+        .max_concurrent_bidi_streams(VarInt::from_u32(STREAMS))
+        .max_concurrent_uni_streams(VarInt::from_u32(if is_for_worker { STREAMS } else { 0 }))
+        .datagram_receive_buffer_size(None)
+        .stream_receive_window(VarInt::from_u32(config.window_bytes))
+        // Large values must not use up the window for small frames.
+        .receive_window(VarInt::from_u32(2 * WIDE_WINDOW_BYTES))
+        .send_window(u64::from(2 * WIDE_WINDOW_BYTES))
+        .initial_rtt(INITIAL_RTT)
+        .mtu_discovery_config(Some(MtuDiscoveryConfig::default()))
+        .enable_segmentation_offload(config.segmentation_offload)
+        .congestion_controller_factory(Arc::new(cubic));
+    // The first lane carries only the few messages about the cluster.
+    if config.hello.lane != 0 {
+        let mut acks = AckFrequencyConfig::default();
+        acks.ack_eliciting_threshold(PACKETS_PER_ACK.into()).max_ack_delay(Some(ACK_DELAY));
+        transport.ack_frequency_config(Some(acks));
+        let mut packets = MtuDiscoveryConfig::default();
+        packets.upper_bound(PACKET_BYTES_MAX);
+        transport.mtu_discovery_config(Some(packets));
+    }
+    transport
+}
+
+/// Opens the socket of a lane, and logs a warning if the kernel gives smaller buffers than
+/// requested. The kernel's default buffers hold a burst of a hundred packets and lose the next.
+pub(crate) fn socket(listen: SocketAddr, buffer_bytes: usize) -> io::Result<UdpSocket> {
+    let socket = Socket::new(Domain::for_address(listen), Type::DGRAM, Some(Protocol::UDP))?;
+    socket.set_nonblocking(true)?;
+    // Smaller buffers than requested are reported below, whatever the reason.
+    let _ = socket.set_recv_buffer_size(buffer_bytes);
+    let _ = socket.set_send_buffer_size(buffer_bytes);
+    socket.bind(&listen.into())?;
+    // Linux reports twice the usable size, because it includes its own bookkeeping.
+    let given = socket.recv_buffer_size()?.min(socket.send_buffer_size()?) / 2;
+    if given < buffer_bytes {
+        warn!(
+            "the socket for other nodes has buffers of {given} bytes instead of {buffer_bytes}: \
+             raise net.core.rmem_max and net.core.wmem_max"
+        );
+    }
+    Ok(socket.into())
+}
+
+/// Creates random connection ids. quinn's default ids are recognised by a key that changes with
+/// each start. A restarted node would take the ids of its previous process for foreign, and would
+/// not answer their packets with a reset.
+struct RandomIds;
+
+const ID_BYTES: usize = 8;
+
+impl ConnectionIdGenerator for RandomIds {
+    fn generate_cid(&mut self) -> ConnectionId {
+        let mut id = [0; ID_BYTES];
+        SystemRandom::new().fill(&mut id).expect("the machine has random numbers");
+        ConnectionId::new(&id)
+    }
+
+    fn cid_len(&self) -> usize {
+        ID_BYTES
+    }
+
+    fn cid_lifetime(&self) -> Option<Duration> {
+        None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ringcached_credentials::Keyring;
+    use ringcached_ring::{Layout, NodeId};
+    use ringcached_wire::BULK_LANE;
+    use ringcached_wire::{Hello, Versions, layout_fingerprint};
+    use std::net::Ipv4Addr;
+    use tokio::runtime::Builder;
+
+    fn config(lane: u16) -> LaneConfig {
+        let cluster = "ringcached";
+        let hello = Hello {
+            versions: Versions::OURS,
+            cluster: cluster.into(),
+            slot_bits: 16,
+            layout: layout_fingerprint(&Layout::default()),
+            node: NodeId(1),
+            name: "a".into(),
+            generation: 1,
+            lane,
+            lanes: Box::default(),
+            bulk: 0,
+            dialled: None,
+            confirms: None,
+        };
+        let keyring = Keyring::of_machine();
+        let certificate = NodeCertificate::new(&keyring, None, cluster, hello.node).unwrap();
+        LaneConfig::new(certificate, hello, (Ipv4Addr::LOCALHOST, 0).into())
+    }
+
+    /// Both ends of a connection on this lane.
+    async fn connected(lane: u16) -> (quinn::Connection, quinn::Connection) {
+        let config = config(lane);
+        let open = || {
+            let socket = socket(config.listen, config.socket_buffer_bytes).unwrap();
+            endpoint(&config, socket).unwrap()
+        };
+        let one = open();
+        let other = open();
+        let client = client_config(&config.certificate, &config);
+        let dialled = one.connect_with(client, other.local_addr().unwrap(), "node").unwrap();
+        let accepted = async { other.accept().await.unwrap().await.unwrap() };
+        let (dialled, accepted) = tokio::join!(dialled, accepted);
+        (dialled.unwrap(), accepted)
+    }
+
+    /// The packet size between two nodes on this lane, once it has reached `goal` or time is up.
+    async fn packet_bytes(lane: u16, goal: u16) -> u16 {
+        let (dialled, accepted) = connected(lane).await;
+        let bytes = || [&dialled, &accepted].map(|link| link.stats().path.current_mtu);
+        let grown = async {
+            while bytes() != [goal; 2] {
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
+        };
+        let _ = tokio::time::timeout(Duration::from_secs(20), grown).await;
+        bytes()[0].min(bytes()[1])
+    }
+
+    #[test]
+    fn items_travel_in_the_largest_packets() {
+        let runtime = Builder::new_current_thread().enable_all().build().unwrap();
+        for lane in [BULK_LANE, 1] {
+            assert_eq!(runtime.block_on(packet_bytes(lane, PACKET_BYTES_MAX)), PACKET_BYTES_MAX);
+        }
+        // The link for cluster messages keeps quinn's default.
+        assert_eq!(runtime.block_on(packet_bytes(0, 1452)), 1452);
+    }
+
+    #[tokio::test]
+    async fn workers_keep_less_in_flight_than_slot_transfers() {
+        for (lane, window) in [(1, WORKER_WINDOW_BYTES), (BULK_LANE, WIDE_WINDOW_BYTES)] {
+            let (dialled, _accepted) = connected(lane).await;
+            let (mut send, _) = dialled.open_bi().await.unwrap();
+            assert_eq!(send.write(&vec![0; 5 << 20]).await, Ok(window as usize));
+        }
+    }
+
+    #[tokio::test]
+    async fn few_packets_only_acknowledge() {
+        const PACKETS: u64 = 2000;
+        let (dialled, accepted) = connected(1).await;
+        let (mut send, _) = dialled.open_bi().await.unwrap();
+        send.write_all(b"x").await.unwrap();
+        let (_, mut recv) = accepted.accept_bi().await.unwrap();
+        for _ in 0..PACKETS {
+            recv.read_exact(&mut [0]).await.unwrap();
+            send.write_all(b"x").await.unwrap();
+        }
+        let acks = accepted.stats().udp_tx.datagrams;
+        assert!(acks < PACKETS / 3, "{acks}; by default, every second packet is acknowledged");
+    }
+}
