@@ -3,6 +3,7 @@
 
 use crate::error::NamespaceError;
 use crate::policy::{Policy, WhenFull};
+use ringcached_protocol::units;
 use std::fmt;
 
 /// The namespace of all keys that are in no other.
@@ -56,7 +57,7 @@ impl Namespace {
             ("min", min.map(|min| min.to_string())),
             ("max", max.map(|max| max.to_string())),
             ("when-full", (when_full != usual.when_full).then(|| when_full.to_string())),
-            ("max-ttl", ttl_s_max.map(|ttl_s| ringcached_units::exact_seconds(ttl_s.into()))),
+            ("max-ttl", ttl_s_max.map(|ttl_s| units::exact_seconds(ttl_s.into()))),
             ("copies", (copies != usual.copies).then(|| copies.to_string())),
         ]
     }
@@ -167,7 +168,7 @@ fn parse_prefix(text: &str) -> Result<String, String> {
 }
 
 fn parse_ttl_s(text: &str) -> Result<u32, String> {
-    let ttl = ringcached_units::time(text)?;
+    let ttl = units::time(text)?;
     let seconds = u32::try_from(ttl.as_secs()).ok().filter(|&it| it > 0 && ttl.subsec_nanos() == 0);
     seconds.ok_or_else(|| "it must be whole seconds, as in 90s or 12h, or none".to_owned())
 }

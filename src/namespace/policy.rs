@@ -1,5 +1,6 @@
 //! What a namespace asks of the nodes.
 
+use ringcached_protocol::units;
 use std::fmt;
 use std::str::FromStr;
 
@@ -57,14 +58,14 @@ impl FromStr for MemoryAmount {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        match ringcached_units::split(text) {
+        match units::split(text) {
             // `-m` counts megabytes and other sizes count bytes, so a bare number could mean either.
             (_, "") => Err("it needs a unit, as in 512m, 2g or 20%".to_owned()),
-            (number, "%") => match ringcached_units::scaled(number, 10)? {
+            (number, "%") => match units::scaled(number, 10)? {
                 permille @ 1..=1000 => Ok(Self::Permille(permille as u16)),
                 _ => Err("it must be 0.1% to 100%, or none".to_owned()),
             },
-            _ => match ringcached_units::bytes(text)? {
+            _ => match units::bytes(text)? {
                 bytes if (1 << 10..=1 << 44).contains(&bytes) => Ok(Self::Bytes(bytes)),
                 _ => Err("it must be 1k to 16t, or none".to_owned()),
             },
@@ -75,7 +76,7 @@ impl FromStr for MemoryAmount {
 impl fmt::Display for MemoryAmount {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match *self {
-            Self::Bytes(bytes) => f.write_str(&ringcached_units::exact_bytes(bytes)),
+            Self::Bytes(bytes) => f.write_str(&units::exact_bytes(bytes)),
             Self::Permille(permille) => write!(f, "{}%", f64::from(permille) / 10.0),
         }
     }

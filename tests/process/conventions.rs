@@ -6,10 +6,9 @@ use std::path::Path;
 
 /// Crates that do no I/O, and the outside crates that they may use. Every node must compute the same
 /// result with them, and a simulation must repeat from its seed.
-const PURE_CRATES: [(&str, &[&str]); 8] = [
+const PURE_CRATES: [(&str, &[&str]); 7] = [
     ("ring", &["xxhash-rust"]),
     ("protocol", &["base64", "itoa", "memchr", "xxhash-rust"]),
-    ("units", &[]),
     ("namespace", &[]),
     ("cluster", &[]),
     ("wire", &["bincode", "bytes", "foca", "xxhash-rust"]),
